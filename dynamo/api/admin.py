@@ -183,9 +183,11 @@ class Admin:
 
     def held(self, key: Key) -> Held:
         """This node's own copy of a key, and its hints for it."""
-        return held_of(*self._node.stores.of(encode_key(key)), self._node.cluster_ms())
+        return held_of(
+            *self._node.stores.of(self._view.generations.encode(key)), self._node.cluster_ms()
+        )
 
     async def copies(self, key: Key) -> KeyCopies:
         """All copies of a key. Unlike a read, this repairs nothing."""
         properties = self._buckets.properties(key.bucket_type, key.bucket)
-        return await self._node.reports.copies(encode_key(key), properties)
+        return await self._node.reports.copies(self._view.generations.encode(key), properties)

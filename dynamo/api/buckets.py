@@ -20,6 +20,8 @@ class Buckets:
         self._book = node.properties
         self._changes = node.bucket_properties
         self._listing = node.listing
+        self._flusher = node.flusher
+        self._counter = node.key_counter
         self._regions = node.view.regions
 
     def exists(self, bucket: Bucket) -> bool:
@@ -47,6 +49,16 @@ class Buckets:
     async def reset(self, bucket: Bucket) -> None:
         """Give a bucket the properties of its type again."""
         await self._changes.reset(bucket)
+
+    async def flush(self, bucket: Bucket) -> None:
+        """Remove all keys of a bucket; for errors see `Flusher.flush`."""
+        self.properties(*bucket)
+        await self._flusher.flush([bucket])
+
+    async def count(self, bucket: Bucket, timeout_s: float) -> int:
+        """The number of keys of a bucket. `timeout_s` is for each partition."""
+        self._regions.check_serves(encode_bucket(bucket))
+        return await self._counter.count(bucket, self.properties(*bucket), timeout_s)
 
     def keys(
         self,

@@ -10,9 +10,12 @@ from dynamo.api.keys import AT_ONCE_MAX
 from dynamo.api.operations import Operations, Step, failure_of
 from dynamo.core.buckets import property_settings
 from dynamo.core.buckets.eviction import Eviction
+from dynamo.core.buckets.generations import FLUSH_LEVEL
+from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.datatypes.operations import LOOK, Delete, Outcome, Restore
 from dynamo.core.ids import Bucket, Key, encode_bucket
+from dynamo.core.quorum import reads_all_writes
 from dynamo.core.reports.keyspace import KeyCount
 from dynamo.errors import BadRequest, DynamoError, NotPresent, NotReady, OutcomeUnknown
 from dynamo.node.node import Node
@@ -25,7 +28,7 @@ _NAME_BYTES: Final = 48  # of a name in a list, besides its own
 
 
 class Databases:
-    """Requests for whole databases, and for two keys. None of them is atomic.
+    """Requests for whole databases, and for two keys. Only a flush is atomic.
 
     Those that list take time in proportion to the keys, up to `request_timeout_s`.
 
@@ -129,9 +132,9 @@ class Databases:
         return found
 
     async def size(self, database: Bucket) -> int:
-        """The number of keys."""
-        async with aclosing(self._pages(database, self._clock_s() + self._timeout_s)) as pages:
-            return sum([len(page) async for page in pages])
+        """The number of keys. It takes as long as it needs."""
+        properties = self._served(database)
+        return await self._node.key_counter.count(database, properties, self._timeout_s)
 
     async def count(self) -> None:
         """Bring `counts` up to date. Unlike `size`, this costs the same at any number of keys."""
@@ -152,7 +155,42 @@ class Databases:
         return counters.expired_keys_collected, counters.evicted_keys
 
     async def flush(self, databases: Sequence[Bucket]) -> None:
-        """Delete all keys that a listing finds."""
+        """Remove all keys; see `Flusher.flush`.
+
+        Databases that take writes on both sides of a split do not refuse. If the other side is
+        missing, they delete key by key what this side has, as all do below level 4.
+        """
+        node = self._node
+        if node.view.level < FLUSH_LEVEL:
+            await self._delete_listed(databases)
+            return
+        try:
+            await node.flusher.flush(databases)
+        except NotReady:
+            if not (merging := [*filter(self._merges, databases)]):
+                raise
+            if strict := [one for one in databases if one not in merging]:
+                await node.flusher.flush(strict)
+            try:
+                await self._delete_listed(merging)
+            except DynamoError as error:
+                error.definite &= not strict
+                raise
+
+    def _merges(self, database: Bucket) -> bool:
+        properties = self._served(database)
+        is_shared = self._node.view.regions.book.share_of(encode_bucket(database)) is not None
+        return is_shared or not reads_all_writes(
+            properties.read_quorum(), properties.write_quorum()
+        )
+
+    def _served(self, database: Bucket) -> Properties:
+        properties = self._node.properties.of(database)
+        assert properties is not None, "require_usable has checked it"
+        self._node.view.regions.check_serves(encode_bucket(database))
+        return properties
+
+    async def _delete_listed(self, databases: Sequence[Bucket]) -> None:
         deadline_s, deleted = self._clock_s() + self._timeout_s, 0
         try:
             for database in databases:
@@ -172,9 +210,7 @@ class Databases:
         partitions: range | None = None,
         prefix: bytes = b"",
     ) -> AsyncGenerator[list[bytes], None]:
-        properties = self._node.properties.of(database)
-        assert properties is not None, "require_usable has checked it"
-        self._node.view.regions.check_serves(encode_bucket(database))
+        properties = self._served(database)
         return self._node.listing.keys(
             database,
             properties.read_quorum(),

@@ -24,7 +24,7 @@ from dynamo.core.datatypes.operations import (
     only_overwrites,
     touch_from_now,
 )
-from dynamo.core.ids import Key, encode_key
+from dynamo.core.ids import Key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum, reads_all_writes
 from dynamo.core.session_tokens import Session
 from dynamo.core.siblings import WHOLE_CONTEXT_ACTORS_MAX, Context
@@ -137,7 +137,7 @@ class Datatypes:
             operations += (Look(),)
         if is_touched := at_ms is not None or asked.ttl_s == 0:
             operations += (touch_from_now(at_ms, node.cluster_ms()),)
-        known = {} if session is None else session.covering(encode_key(key), {})
+        known = {} if session is None else session.covering(node.view.generations.encode(key), {})
         applied = await node.coordinator.update(
             key,
             Update(operations, update.context, is_atomic=True),

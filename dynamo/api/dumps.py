@@ -21,7 +21,7 @@ from dynamo.core.dumps.contents import (
 from dynamo.core.dumps.states import Outcome, each_checked
 from dynamo.core.regions.book import overlap
 from dynamo.core.steps import DECODED_BYTES_PER_STEP
-from dynamo.errors import BadRequest, Overloaded, UnknownBucketType
+from dynamo.errors import BadRequest, OutcomeUnknown, Overloaded, UnknownBucketType
 from dynamo.node.node import Node
 
 AT_WORK_MAX: Final = 8
@@ -126,12 +126,16 @@ class Dumps:
                     await pace.pause()
             for key in given.keys if self._view.regions.fenced else ():
                 self._view.regions.check_takes_writes(key)
-            for key in given.keys if self._view.regions.book.prefixes else ():
+            generations = self._view.generations
+            keys = [*map(generations.tagged, given.keys)]
+            for key in keys if self._view.regions.book.prefixes else ():
                 self._view.regions.check_serves(key)
                 self._node.regions.channels.note_detached(key)
             outcomes = await self._node.restoring.page(
-                dict(zip(given.keys, states, strict=True)),
+                dict(zip(keys, states, strict=True)),
                 is_own=given.origin == self._origin,
                 undelete=given.undelete,
             )
+        if generations.known and not all(map(generations.is_current, keys)):
+            raise OutcomeUnknown("a bucket was flushed meanwhile: restore the page again")
         return dict(outcomes)

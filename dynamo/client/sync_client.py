@@ -115,6 +115,8 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
     properties = _blocking(BucketClient.properties)
     set_properties = _blocking(BucketClient.set_properties)
     reset_properties = _blocking(BucketClient.reset_properties)
+    count_keys = _blocking(BucketClient.count_keys)
+    flush = _blocking(BucketClient.flush)
     locate = _blocking(BucketClient.locate)
     local = _blocking(BucketClient.local)
 

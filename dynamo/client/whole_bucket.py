@@ -44,6 +44,19 @@ class WholeBucket:
             if not start or name_bytes(key).startswith(start):  # nodes before 0.3.0 send all
                 yield key
 
+    async def count_keys(self, *, timeout_s: float = LISTING_S) -> int:
+        """The exact number of keys. The nodes read the whole bucket for it."""
+        request = Request(method="GET", path=f"{self._path}/count")
+        count = json_object(await self._shared.exchange(request, timeout_s)).get("count")
+        if not isinstance(count, int):
+            raise BadAnswer("a count of keys without 'count'", definite=True)
+        return count
+
+    async def flush(self, *, timeout_s: float | None = None) -> None:
+        """Remove all keys, in all regions that share the bucket. Its properties stay."""
+        request = Request(method="POST", path=f"{self._path}/flush")
+        expect(await self._shared.exchange(request, timeout_s), 204, read=False)
+
     def query(
         self, field: str, first: Term, last: Term | None = None, *, timeout_s: float | None = None
     ) -> AsyncIterator[str]:

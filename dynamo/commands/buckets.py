@@ -1,4 +1,4 @@
-"""`dynamo keys`, `buckets` and `bucket`: listings, and the properties of one bucket."""
+"""`dynamo keys`, `buckets` and `bucket`: listings, and commands for one whole bucket."""
 
 from collections.abc import Iterable
 
@@ -97,7 +97,7 @@ def _print_names(names: Iterable[str], *, as_json: bool) -> None:
     epilog=examples("dynamo bucket show fruit", "dynamo bucket update cache '{\"ttl_s\":60}'")
 )
 def bucket() -> None:
-    """Show and change the properties of a bucket.
+    """Show and change the properties of a bucket; count or flush its keys.
 
     A bucket need not be created. It has the properties of its type, unless they are changed here.
     """
@@ -148,3 +148,36 @@ def reset(urls: list[str], bucket_type: str, name: str) -> None:
     with SyncClient(urls, **credentials()) as client:
         client.bucket(name, bucket_type=bucket_type).reset_properties()
     click.echo(f"{one_line(name)} has the properties of its type")
+
+
+@bucket.command(epilog=examples("dynamo bucket count fruit", "dynamo bucket count --type redis 0"))
+@asks_nodes
+@options.bucket_type
+@options.timeout(LISTING_S)
+@_name
+def count(urls: list[str], bucket_type: str, timeout_s: float, name: str) -> None:
+    """Print the exact number of keys in a bucket. The nodes read all of it."""
+    with SyncClient(urls, **credentials()) as client:
+        click.echo(client.bucket(name, bucket_type=bucket_type).count_keys(timeout_s=timeout_s))
+
+
+@bucket.command(epilog=examples("dynamo bucket flush cache", "dynamo bucket flush --type redis 0"))
+@asks_nodes
+@options.bucket_type
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@_name
+def flush(urls: list[str], bucket_type: str, yes: bool, name: str) -> None:
+    """Remove all keys of a bucket, after a question. Its properties stay.
+
+    This takes the same short time at any size, and holds in all regions that share the bucket. Only
+    a dump brings the keys back.
+    """
+    named = f"{one_line(name)} (type {one_line(bucket_type)})"
+    with SyncClient(urls, **credentials()) as client:
+        flushed = client.bucket(name, bucket_type=bucket_type)
+        if not yes:
+            click.confirm(
+                f"Remove all keys of {named} for good, in every region that shares it?", abort=True
+            )
+        flushed.flush()
+    click.echo(f"{named} is flushed; its space is freed in the background")

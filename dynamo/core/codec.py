@@ -258,6 +258,15 @@ def supersedes(newer: bytes, held: bytes) -> bool:
     return is_ahead and at == len(newer) and _length_at(newer) == (clock_bytes,)
 
 
+def is_lone(encoded: bytes) -> bool:
+    """Whether encoded siblings have one actor and one value, as most have."""
+    if len(encoded) < _LONE_BYTES:
+        return False
+    clock_bytes, _, counter, live, size = _LONE.unpack_from(encoded)
+    is_whole: bool = clock_bytes == _ENTRY_BYTES and size == len(encoded) - _LONE_BYTES
+    return is_whole and 1 == live <= counter <= _COUNTER_MAX
+
+
 def written_death_ms(encoded: bytes) -> int | None:
     """The latest instant of expiry that encoded siblings were written with, or `UNDECIDED`.
 

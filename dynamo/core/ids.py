@@ -3,6 +3,9 @@
 A key is three byte strings: bucket type, bucket and key. Its encoding puts a length before each of
 the first two. That makes it unambiguous and gives all keys of a bucket one prefix, so a bucket is
 one contiguous range of a partition.
+
+In a bucket that was flushed, a *tag* with the generation stands before the key's name
+(`buckets/generations.py`). It changes neither the key's partition nor its `Key`.
 """
 
 import re
@@ -29,6 +32,15 @@ PROCESSES_MAX = 256
 """Of one `dynamo serve`."""
 
 DEFAULT_BUCKET_TYPE = b"default"
+
+TAG_START = bytes.fromhex("f7c1d09a5e83b46c")
+"""Begins the tag of a generation, and so no name. It is not UTF-8, and is otherwise random."""
+
+TAG_BYTE = TAG_START[0]
+"""An encoded key without this byte has no tag. That is ten times as quick to find out."""
+
+_NUMBER_BYTES = 8
+_TAG_BYTES = len(TAG_START) + _NUMBER_BYTES
 
 _NODE_ID = re.compile(r"[a-z0-9][a-z0-9._-]{0,63}")
 
@@ -107,10 +119,51 @@ def prefixes_of(encoded_key: bytes) -> tuple[bytes, bytes]:
     return encoded_key[:bucket_end], encoded_key[:type_end]
 
 
+def has_bucket(prefix: bytes) -> bool:
+    """Whether all encoded keys with this prefix are of one bucket."""
+    type_end = 1 + prefix[0] if prefix else 0
+    return len(prefix) >= type_end + 2 + int.from_bytes(prefix[type_end : type_end + 2])
+
+
+def decode_bucket(encoded: bytes) -> Bucket:
+    """The inverse of `encode_bucket`, for a valid bucket."""
+    return Bucket(encoded[1 : 1 + encoded[0]], encoded[3 + encoded[0] :])
+
+
+def generation_tag(number: int) -> bytes:
+    """What stands between bucket and name in the encoded keys of a generation."""
+    return TAG_START + number.to_bytes(_NUMBER_BYTES) if number else b""
+
+
+def generation_of(encoded_key: bytes) -> tuple[bytes, int]:
+    """The encoded bucket of a key, and the number of its generation."""
+    bucket = encoded_key and prefixes_of(encoded_key)[0]
+    if not encoded_key.startswith(TAG_START, at := len(bucket)):
+        return bucket, 0
+    return bucket, int.from_bytes(encoded_key[at + len(TAG_START) : at + _TAG_BYTES])
+
+
+def generation_prefix(encoded_key: bytes) -> bytes:
+    """All of a valid key that stands before its name."""
+    at = len(prefixes_of(encoded_key)[0])
+    return encoded_key[: at + _TAG_BYTES * encoded_key.startswith(TAG_START, at)]
+
+
+def untagged(encoded_key: bytes) -> bytes:
+    """A key as `encode_key` makes it, without its generation."""
+    at = encoded_key[0] + 3
+    at += int.from_bytes(encoded_key[at - 2 : at])
+    if not encoded_key.startswith(TAG_START, at):
+        return encoded_key
+    return encoded_key[:at] + encoded_key[at + _TAG_BYTES :]
+
+
 def check_key(name: bytes) -> bytes:
-    """The name of a key. Raises `BadRequest` if it is empty or too long."""
+    """The name of a key. Raises `BadRequest` if it is empty, too long or reserved."""
     if not 0 < len(name) <= KEY_BYTES_MAX:
         raise BadRequest(f"a key has 1 to {KEY_BYTES_MAX} bytes, got {len(name)}")
+    if name.startswith(TAG_START):
+        raise BadRequest(f"keys that begin with the bytes {TAG_START.hex()} are reserved")
     return name
 
 
@@ -121,8 +174,8 @@ def encode_key(key: Key) -> bytes:
         BadRequest: a name is empty or too long.
     """
     bucket_type, bucket, name = key
-    if not 0 < len(name) <= KEY_BYTES_MAX:
-        check_key(name)  # raises; a call for every key would show in a profile
+    if not 0 < len(name) <= KEY_BYTES_MAX or name[0] == TAG_BYTE:
+        check_key(name)  # a call for every key would show in a profile
     return _prefix(bucket_type, bucket) + name
 
 
@@ -132,17 +185,21 @@ def _prefix(bucket_type: bytes, bucket: bytes) -> bytes:
 
 
 def decode_key(data: bytes) -> Key:
-    """The inverse of `encode_key`.
+    """The inverse of `encode_key`, for a key of any generation.
 
     Raises:
         CodecError: `data` is no encoded key.
     """
     type_end, bucket_end = check_encoded_key(data)
+    if TAG_BYTE in data:
+        data = untagged(data)
     return Key(data[1:type_end], data[type_end + 2 : bucket_end], data[bucket_end:])
 
 
 def check_encoded_key(data: bytes) -> tuple[int, int]:
     """Where bucket type and bucket end. Raises as `decode_key`, which takes twice as long."""
+    if TAG_BYTE in data:
+        data = untagged(data)
     type_end = 1 + data[0] if data else 0
     bucket_end = type_end + 2 + int.from_bytes(data[type_end : type_end + 2], "big")
     if not (

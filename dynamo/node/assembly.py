@@ -25,6 +25,7 @@ from dynamo.core.reports.holdings import Hints
 from dynamo.node.calls import Send
 from dynamo.node.chunks.answers import ChunkAnswers
 from dynamo.node.chunks.copier import ChunkCopier
+from dynamo.node.coverage.counting import KeyCounter
 from dynamo.node.coverage.dumping import Dumping
 from dynamo.node.coverage.gathering import Gathering
 from dynamo.node.coverage.indexing import Indexing
@@ -32,6 +33,10 @@ from dynamo.node.coverage.listing import Listing
 from dynamo.node.coverage.query_answers import QueryAnswers
 from dynamo.node.coverage.restoring import Restoring
 from dynamo.node.elasticity import Elasticity
+from dynamo.node.generations.flusher import Flusher
+from dynamo.node.generations.guard import GenerationGuard
+from dynamo.node.generations.quorum import FlushQuorum
+from dynamo.node.generations.sweeper import GenerationSweeper
 from dynamo.node.host import Host
 from dynamo.node.maintenance import Maintenance
 from dynamo.node.membership.bucket_properties import BucketProperties
@@ -113,6 +118,8 @@ class Assembly(ABC):
         scripting: runs scripts.
         waiters: the clients that wait in a blocking pop.
         listing: lists keys and buckets.
+        key_counter: counts keys.
+        flusher: flushes buckets.
         dumping: reads the pages of dumps.
         restoring: restores them.
         bucket_properties: changes the properties of buckets.
@@ -204,6 +211,9 @@ class Assembly(ABC):
         self._transfer = self._make_transfer()
         self._own = self._make_own_record()
         self._restore = self._make_restore(backup)
+        guard = GenerationGuard(
+            self.view, self._memory, self.links.gossip, self.stores.refill, self._tasks
+        )
         self.dispatch: Dispatch = Dispatch(
             self.view,
             self._epochs,
@@ -214,6 +224,7 @@ class Assembly(ABC):
             self.replica.fetcher,
             self.replica.space,
             self.terms.acceptor,
+            guard,
         )
         self.chunks = self._make_chunk_copier()
         self._send = ChunkedPuts(
@@ -252,6 +263,14 @@ class Assembly(ABC):
         self.coordinator.on_notable.append(self.request_log.on_notable)
         self.waiters = Waiters(self.view, self._host)
         self.listing = self._make_listing()
+        self.key_counter = KeyCounter(
+            self.view,
+            self.stores.objects,
+            self.stores.refill,
+            self.listing,
+            self._host,
+            config.replica_timeout_s,
+        )
         self.dumping, self.restoring = self._make_dumps()
         self.bucket_properties = BucketProperties(self.view, publisher)
         self.bucket_types = self._make_bucket_types(publisher)
@@ -286,6 +305,12 @@ class Assembly(ABC):
             self.waiters,
             WaitQueues(self.stores.objects, self._host),
             self.listing,
+            self.key_counter,
+            guard,
+            self.flusher,
+            GenerationSweeper(
+                self.view, engine, self.stores.objects, self.stores.trees, self.maintenance.pacer
+            ),
             *self._make_indexes(level_lock),
             self.bucket_types,
             self.redis_addresses,
@@ -586,18 +611,22 @@ class Assembly(ABC):
             return "" if is_fit else f"{self.view.me} is starting or stopping"
 
         config = self.config
+        link = Link(
+            self.view,
+            wire,
+            self.rng,
+            self.upgrade.program,
+            unfit,
+            frame_bytes_max=frame_bytes_max,
+            stragglers_s_max=self.cluster.stragglers_s_max,
+        )
+        quorum = FlushQuorum(self.view, self._send, self.links.gossip)
+        self.flusher = Flusher(self.view, quorum, link.call)
         around = Surroundings(
             view=self.view,
             stores=self.stores,
-            link=Link(
-                self.view,
-                wire,
-                self.rng,
-                self.upgrade.program,
-                unfit,
-                frame_bytes_max=frame_bytes_max,
-                stragglers_s_max=self.cluster.stragglers_s_max,
-            ),
+            link=link,
+            flusher=self.flusher,
             send=self._send,
             publisher=publisher,
             pacer=self.maintenance.pacer,

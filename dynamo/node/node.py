@@ -122,6 +122,7 @@ class Node(Assembly):
             try:
                 self.view.learn(fact)
                 self._epochs.stored(fact)
+                self.view.generations.stored(fact)
             except (CodecError, Overloaded) as error:  # gossip brings it again if it is valid
                 log.error("a stored fact is not valid", extra={"reason": str(error)})
         self.view.on_change.append(self._on_fact)

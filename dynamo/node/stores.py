@@ -35,6 +35,7 @@ class Stores(Part):
     """The stores of one node.
 
     Attributes:
+        engine: the disk.
         objects: its copies of keys.
         hints: the hints that it keeps for others.
         trees: the hash trees over its copies.
@@ -69,7 +70,7 @@ class Stores(Part):
             StorageError: the disk cannot be read.
         """
         self._view = view
-        self._engine = engine
+        self.engine = engine
         partition_of = view.ring.partition_of  # the same in every ring of a cluster
         self.watch = Watch(
             clock_s,
@@ -83,6 +84,7 @@ class Stores(Part):
         self.promises = PromiseStore(engine, view.ring.partitions, _OF_REDIS)
         companions = self.deleted, self.trees, self.terms, self.promises
         self.objects = ObjectStore(engine, partition_of, rng, companions)
+        self.objects.is_flushed = view.generations.is_flushed
         self.hints = HintStore(
             engine,
             partition_of,
@@ -96,7 +98,7 @@ class Stores(Part):
         self.inflow = Inflow(clock_s)
 
     def figures(self) -> Sequence[Figure]:
-        hints, objects, engine = self.hints, self.objects, self._engine
+        hints, objects, engine = self.hints, self.objects, self.engine
         room = hints.room
         return [
             Count("hints_stored", "hints stored", lambda: hints.counts.stored),

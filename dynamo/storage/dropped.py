@@ -9,7 +9,7 @@ partitions objects were dropped, and renews it only before a write there: if the
 from collections.abc import Callable
 from typing import Final
 
-from dynamo.core.ids import prefixes_of
+from dynamo.core.ids import TAG_START, generation_prefix
 from dynamo.storage.records import PARTITION_BYTES
 
 BUCKETS_MAX: Final = 2**16
@@ -27,9 +27,10 @@ class DroppedBuckets:
 
     def add(self, place: bytes, key: bytes) -> None:
         """The object at a place is being dropped."""
-        if place.startswith(self._last):
+        # What the keys of generation 0 begin with, those of later generations do too.
+        if place.startswith(self._last) and not place.startswith(TAG_START, len(self._last[0])):
             return
-        partition, bucket = place[:PARTITION_BYTES], prefixes_of(key)[0]
+        partition, bucket = place[:PARTITION_BYTES], generation_prefix(key)
         self._last = (partition + bucket,)
         if bucket not in (buckets := self._by_partition.setdefault(partition, set())):
             buckets.add(bucket)
@@ -40,7 +41,7 @@ class DroppedBuckets:
     def before_write(self, place: bytes, key: bytes) -> None:
         """The actor is about to mint a dot for the object at a place."""
         buckets = self._by_partition.get(place[:PARTITION_BYTES])
-        if buckets and prefixes_of(key)[0] in buckets:
+        if buckets and generation_prefix(key) in buckets:
             self._start_anew()
 
     def _start_anew(self) -> None:

@@ -69,6 +69,7 @@ class ObjectStore(ObjectReader):
         chunks: those of the large collections.
         space: how much is free.
         on_written: called with the keys of each page of writes that is coordinated here.
+        is_flushed: whether a key is of a past generation, so that a merge need not store it.
     """
 
     def __init__(
@@ -92,6 +93,7 @@ class ObjectStore(ObjectReader):
         self.chunks = ChunkStore(engine, self._place)
         self._companions = [self.chunks, *companions, self.large]
         self.on_written: Callable[[Collection[bytes]], None] | None = None
+        self.is_flushed: Callable[[bytes], bool] = lambda _key: False
         self._pending: dict[bytes, _Pending] = {}
         self._collected = RecentlyCollected()
         self._dropped = DroppedBuckets(self.minter.renew)
@@ -185,7 +187,7 @@ class ObjectStore(ObjectReader):
             self.minter.renew()  # only a restore brings an own dot back; the next ones may be used
         if not held:
             check_encoded_key(key)
-            if self._is_collected(key, incoming):
+            if self._is_collected(key, incoming) or self.is_flushed(key):
                 return held
             if self.space.is_full(len(incoming)) and death_ms(incoming) is not None:
                 # A failed commit would count as a removed value, and delay the key's collection.

@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 
 from dynamo.core.codec import index_entries
-from dynamo.core.ids import prefixes_of
+from dynamo.core.ids import generation_prefix
 from dynamo.core.queries.rows import row_start
 from dynamo.storage.companions import UNREAD, Change
 from dynamo.storage.engine import KEY_BYTES_MAX, Delete, Engine, OnCommit, Operation, Put, Table
@@ -149,7 +149,7 @@ def _places(key: bytes, entries: Sequence[tuple[bytes, bytes]]) -> list[bytes]:
     """Malformed entries, which an old dump may have brought, get none."""
     if not entries:
         return []
-    bucket = prefixes_of(key)[0]
+    bucket = generation_prefix(key)
     name = key[len(bucket) :]
     return [
         place_of(field_prefix(bucket, field), start + name)

@@ -58,6 +58,7 @@ A join is commutative, associative and idempotent, and equal results have equal 
 """
 
 BACKUP = b"b"
+GENERATION = b"f"
 LEVEL = b"l"
 MEMBER = b"m"
 PLACEMENT = b"r"

@@ -16,7 +16,7 @@ from msgspec import Struct
 from dynamo.core.cluster.placement import Placement, Replicas
 from dynamo.core.cluster.replica_counts import ReplicaCount
 from dynamo.core.cluster.zones import spread
-from dynamo.core.ids import NodeId
+from dynamo.core.ids import TAG_BYTE, NodeId, untagged
 from dynamo.errors import ConfigError
 
 PARTITIONS_MAX = 2**16
@@ -145,6 +145,8 @@ class Ring:
 
     def partition_of(self, encoded_key: bytes) -> int:
         """The partition of a key: the top bits of the first half of its 128-bit mmh3 (x64)."""
+        if TAG_BYTE in encoded_key:
+            encoded_key = untagged(encoded_key)
         return hash_halves(encoded_key)[0] >> self._hash_shift
 
     def changed(self, partition: int) -> int:

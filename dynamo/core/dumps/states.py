@@ -30,7 +30,7 @@ from dynamo.core.conflicts import visible_values
 from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
 from dynamo.core.datatypes.versions import level_of, to_version, without_stamp
 from dynamo.core.dumps.counts import check_entries, check_items, check_join
-from dynamo.core.ids import ACTOR_BYTES, Actor, check_encoded_key
+from dynamo.core.ids import ACTOR_BYTES, TAG_START, Actor, check_encoded_key
 from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Siblings
 from dynamo.core.stamps import is_plausible
@@ -90,7 +90,8 @@ def each_checked(keys: Sequence[bytes], states: Sequence[bytes], level: int) -> 
     entries = 0
     for key, encoded in zip(keys, states, strict=True):
         try:
-            check_encoded_key(key)
+            if key.startswith(TAG_START, check_encoded_key(key)[1]):
+                raise CodecError("its name begins with reserved bytes")
             entries = check_entries(encoded, entries)
             if not (until_ms := _plain_until_ms(encoded, level)):
                 _check_state(encoded, level)

@@ -126,6 +126,7 @@ class Share(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         version: counts the changes of this entry.
         deletes_win: whether a delete in this region also ends the concurrent updates of what it
             deletes. It is no part of the `terms`. Level 4.
+        era: in which this region has last joined it (`buckets/generations.py`). Level 4.
     """
 
     prefix: Annotated[bytes, msgspec.Meta(min_length=2)]
@@ -138,6 +139,7 @@ class Share(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     since: int = _stored(1)
     version: int = _stored(1)
     deletes_win: bool = False
+    era: Annotated[int, msgspec.Meta(ge=0, lt=2**31)] = 0
 
     @property
     def names(self) -> tuple[str, str]:

@@ -212,6 +212,7 @@ def drafted(book: Book, asked: Sharing, properties: Properties, origin: bytes) -
         since=version,
         version=version,
         deletes_win=asked.deletes == "win",
+        era=before.era if before else 0,
     )
     if before and before.stage is not Stage.ENDED:
         if asked.deletes is None:
@@ -232,6 +233,7 @@ def with_share(
     *,
     is_empty: bool,
     is_undone: bool = False,
+    era: int = 0,
 ) -> Book:
     """Begin or change a share.
 
@@ -241,6 +243,7 @@ def with_share(
         theirs: what its other regions share with this one under its prefix.
         is_empty: whether no node of this region holds anything of it.
         is_undone: whether no key can have been collected without the regions that are named again.
+        era: begins if this region joins the share.
     """
     before = book.shares.get(share.origin)
     if before is None and theirs:
@@ -253,7 +256,7 @@ def with_share(
                 " them. They count until they are collected, so repeat this command in a few"
                 f" minutes. Only if {name} has no data in it, unshare it there and begin here"
             )
-        share = replace(share, origin=founded.origin, stage=Stage.JOINING)
+        share = replace(share, origin=founded.origin, stage=Stage.JOINING, era=era)
     for region, other in theirs.items():
         is_back = bool(before and region not in before.among and other.stage != Stage.JOINING)
         if conflict := _conflict(book, share, region, other, is_foreign=is_back and not is_undone):

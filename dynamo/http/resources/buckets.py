@@ -124,6 +124,31 @@ class Buckets:
         await self._buckets.reset(bucket)
         return CHANGED
 
+    # -- all keys --------------------------------------------------------------------------------
+
+    async def flush(self, request: Request, target: Target, query: str) -> Reply:
+        """POST that removes all keys of a bucket."""
+        if parse_query(query).keys() - {
+            "timeout"
+        }:  # such as a prefix, by which its sender means to keep the other keys
+            raise BadRequest(
+                "a flush removes all keys of the bucket, and nothing selects among them"
+            )
+        if not self._buckets.exists(bucket := Bucket(target.bucket_type, target.bucket)):
+            return NO_PATH
+        await self._buckets.flush(bucket)
+        return CHANGED
+
+    async def count(self, request: Request, target: Target, query: str) -> Reply:
+        """GET of the number of keys in a bucket."""
+        if "prefix" in parse_query(query):
+            raise BadRequest("only a whole bucket is counted: list the keys with that prefix")
+        if form_for(request.headers, ("application/json",)) is None:
+            return NOT_ACCEPTABLE
+        if not self._buckets.exists(bucket := Bucket(target.bucket_type, target.bucket)):
+            return NO_PATH
+        return json_reply({"count": await self._buckets.count(bucket, KEYS_TIMEOUT_MS / 1000)})
+
     # -- lists -----------------------------------------------------------------------------------
 
     async def keys(self, request: Request, target: Target, query: str) -> Reply | Stream:

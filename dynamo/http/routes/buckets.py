@@ -85,6 +85,31 @@ def _of_bucket(style: str, bucket: str) -> Iterator[Route]:
         needs=(Permission.LIST_KEYS,),
         tag=BUCKETS,
     )
+    yield Route(
+        "GET",
+        f"{bucket}/count",
+        lambda on: on.buckets.count,
+        f"count{style}Keys",
+        "Count the keys of a bucket exactly, which reads all of it.",
+        {**WITH_FORMS, "200": in_json("The number.", "KeyTotal"), "404": shared("NoPath")},
+        needs=(Permission.LIST_KEYS,),
+        tag=BUCKETS,
+    )
+    yield Route(
+        "POST",
+        f"{bucket}/flush",
+        lambda on: on.buckets.flush,
+        f"flush{style}Bucket",
+        "Remove all keys of a bucket, in all regions that share it. Its properties stay.",
+        {
+            **WHEN_WRITING,
+            "204": done("No earlier key shows any more. The space is freed in the background."),
+            "404": shared("NoPath"),
+            "409": shared("LevelTooLow"),
+        },
+        needs=(Permission.LIST_KEYS, Permission.DELETE),
+        tag=BUCKETS,
+    )
     index = f"{bucket}/index/{{field}}/{{term}}"
     yield _query(index, f"query{style}Term", "Find the keys that have a term in an index.")
     said = "Find the keys by a range of terms; both ends belong to it."

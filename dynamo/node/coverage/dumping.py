@@ -14,6 +14,7 @@ former replica. So a dump goes by counting:
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Set
+from itertools import compress
 from typing import Final
 
 from dynamo.core.buckets.properties import Properties
@@ -21,7 +22,7 @@ from dynamo.core.cluster.ring import Slot
 from dynamo.core.deaths import is_dead
 from dynamo.core.dumps.buckets import selected
 from dynamo.core.dumps.contents import Cursor, Page, PageWanted
-from dynamo.core.ids import NodeId, prefixes_of
+from dynamo.core.ids import NodeId, generation_prefix, prefixes_of, untagged
 from dynamo.core.quorum import Conflicts
 from dynamo.core.reports.holdings import Hints
 from dynamo.core.reports.wording import many, subject
@@ -92,7 +93,10 @@ class Dumping:
             is_full = len(page.keys) >= scans.PAGE_KEYS or size_bytes >= PAGE_BYTES
             if is_full or self._clock_s() >= until_s:
                 break
-        return page
+        # A dump has no generations, so it can be restored into any.
+        current = [*map(self._view.generations.is_current, page.keys)]
+        keys, states = map(untagged, compress(page.keys, current)), compress(page.states, current)
+        return Page([*keys], [*states], page.cursor, page.may_lack)
 
     def _keepers(self) -> frozenset[NodeId]:
         """The nodes that may have one of the W copies: also leavers and new gateways, as hints."""
@@ -109,14 +113,17 @@ class Dumping:
 
     async def _part(self, wanted: PageWanted, cursor: Cursor, needed: int) -> Page:
         """The keys of one partition, as far as all nodes have listed them with one message."""
-        ring, prefix = self._view.ring, wanted.selection.encoded()
+        ring, generations = self._view.ring, self._view.generations
+        prefix = generations.tagged(wanted.selection.encoded())
         listings = await self._listings(cursor, prefix)
+        if prefix != generations.tagged(wanted.selection.encoded()):  # they have told of a flush
+            return Page([], [], cursor)
         ends = [listing.last for listing in listings.values() if listing.last]
         until = min(ends, key=order, default=None)
         taken = {node: listing.taken(until) for node, listing in listings.items()}
         holders = [node for node, (live, dead) in taken.items() if live or dead]
         types = set(wanted.bucket_types)
-        listed = {key for live, _ in taken.values() for key in live}
+        listed = {key for live, _ in taken.values() for key in live if generations.is_current(key)}
         keys = sorted(
             (key for key in listed if key.startswith(prefix) and prefixes_of(key)[1][1:] in types),
             key=order,
@@ -140,7 +147,7 @@ class Dumping:
         """The next keys of each node that answers; some may not have the prefix."""
         view = self._view
         # A listing begins behind its prefix, which can itself be a key, and places are cut.
-        if prefix and len(prefix) > len(prefixes_of(prefix)[0]):
+        if prefix and len(prefix) > len(generation_prefix(prefix)):
             prefix = prefix[:-1][: CUT_BYTES - PARTITION_BYTES]
         request = ListKeys(
             cursor.partition,

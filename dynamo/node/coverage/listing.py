@@ -17,10 +17,19 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from contextlib import aclosing, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
+from itertools import filterfalse
 from typing import Protocol
 
 from dynamo.core.figures import Figure, Gauge
-from dynamo.core.ids import Bucket, Key, decode_key, encode_bucket, prefixes_of, type_prefix
+from dynamo.core.ids import (
+    TAG_START,
+    Bucket,
+    Key,
+    decode_key,
+    encode_bucket,
+    generation_prefix,
+    type_prefix,
+)
 from dynamo.core.queries.query import Query, of_prefix
 from dynamo.core.queries.rows import KEYS, shown_starts
 from dynamo.core.quorum import Conflicts, ReadQuorum
@@ -44,6 +53,8 @@ BATCH_KEYS = 100
 LISTINGS_MAX = 64
 """Each holds some pages while its client reads: 300 KB of common keys, 40 MB of the longest. Of a
 stand-in it holds all keys of one partition, at most `HINTED_BYTES_MAX` bytes."""
+
+_Pages = AsyncGenerator[list[bytes], None]
 
 
 class Get(Protocol):
@@ -100,9 +111,9 @@ class Listing(Part):
             DeadlineExceeded: not in time.
             Overloaded: too many listings are under way.
         """
-        query = of_prefix(bucket, prefix or b"")
-        coverage = self._coverage(query.bucket, quorum, conflicts, timeout_s)
-        with self._one_at_work():
+        whole = of_prefix(bucket, prefix or b"")
+
+        async def find(query: Query, coverage: Coverage) -> _Pages:
             if prefix is not None and self._view.level >= FindRows.level:
                 with suppress(QuorumError, BadRequest):
                     async with aclosing(
@@ -114,8 +125,13 @@ class Listing(Part):
                     return
             async with aclosing(self._scanned(coverage, partitions)) as pages:
                 async for page in pages:
-                    if names := [*filter(query.has, page)] if prefix is not None else page:
-                        yield names
+                    yield [*filter(query.has, page)] if prefix is not None else page
+
+        coverage = self._coverage(whole.bucket, quorum, conflicts, timeout_s)
+        with self.one_at_work():
+            async with aclosing(self._current(whole, coverage, find)) as pages:
+                async for page in pages:
+                    yield page
 
     async def rows(
         self,
@@ -135,10 +151,34 @@ class Listing(Part):
             Overloaded: too many listings are under way.
         """
         coverage = self._coverage(query.bucket, replace(quorum, sloppy=False), conflicts, timeout_s)
-        with self._one_at_work(logs=False):
-            async with aclosing(self._search(query, coverage, None, wanted)) as pages:
+        with self.one_at_work(logs=False):
+            find = partial(self._search, partitions=None, wanted=wanted)
+            async with aclosing(self._current(query, coverage, find)) as pages:
                 async for page in pages:
                     yield page
+
+    async def _current(
+        self, query: Query, coverage: Coverage, find: Callable[[Query, Coverage], _Pages]
+    ) -> _Pages:
+        """What `find` finds in the current generation of the query's bucket.
+
+        A flush that was answered before is known with the first page, and the search begins again.
+        A later one ends it, since no key has existed throughout.
+        """
+        generations, has_begun = self._view.generations, False
+        while not has_begun:
+            prefix = generations.tagged(query.bucket)
+            pages = find(query._replace(bucket=prefix), coverage.of_keys(prefix))
+            async with aclosing(pages):
+                async for page in pages:
+                    if not generations.is_current(prefix):
+                        break
+                    # Repair may bring the keys of a first flush before gossip brings its fact.
+                    is_mixed = query.field == KEYS and prefix == query.bucket
+                    if rows := [r for r in page if not (is_mixed and r.startswith(TAG_START))]:
+                        has_begun = True
+                        yield rows
+            has_begun |= generations.is_current(prefix)
 
     def _search(
         self, query: Query, coverage: Coverage, partitions: range | None, wanted: int | None = None
@@ -179,23 +219,25 @@ class Listing(Part):
             DeadlineExceeded: not in time.
             Overloaded: too many listings are under way.
         """
-        prefix = type_prefix(bucket_type)
+        prefix, generations = type_prefix(bucket_type), self._view.generations
         coverage = self._coverage(prefix, quorum, conflicts, timeout_s, buckets_only=True)
         listed: set[bytes] = set()
-        with self._one_at_work():
+        with self.one_at_work():
             for scan in self._scans(coverage):
                 # Each replica goes on to the next bucket after a key that it shows. If these keys
                 # differ, what they listed does not tell whether the bucket has a live key.
                 in_doubt: set[bytes] = set()
                 while not scan.ended:
                     found = await scan.advance()
-                    in_doubt.update(decode_key(key).bucket for key in found.contested)
+                    flushed = filterfalse(generations.is_current, found.live)
+                    in_doubt.update(decode_key(key).bucket for key in (*found.contested, *flushed))
                     names = {decode_key(key).bucket for key in found.live} - in_doubt - listed
                     listed |= names
                     if names:
                         yield sorted(names)
                 for name in sorted(in_doubt - listed):
-                    whole = coverage.of_keys(encode_bucket(Bucket(bucket_type, name)))
+                    bucket = encode_bucket(Bucket(bucket_type, name))
+                    whole = coverage.of_keys(generations.tagged(bucket))
                     if await self._holds_keys(Scan(scan.partition, whole)):
                         listed.add(name)
                         yield [name]
@@ -206,7 +248,7 @@ class Listing(Part):
         return self._at_work
 
     @contextmanager
-    def _one_at_work(self, *, logs: bool = True) -> Iterator[None]:
+    def one_at_work(self, *, logs: bool = True) -> Iterator[None]:
         """Count a listing while it is under way, and log why it failed unless its client sees."""
         if self._at_work >= LISTINGS_MAX:
             raise Overloaded(f"{self._at_work} listings are under way, which is the most")
@@ -266,7 +308,7 @@ class Listing(Part):
 
     async def _is_live(self, key: bytes, coverage: Coverage) -> bool:
         """Whether a client that reads the key would be shown a value."""
-        bucket = prefixes_of(key)[0]
+        bucket = generation_prefix(key)
         return bool(await self._read_starts(coverage, KEYS, bucket, key[len(bucket) :]))
 
     async def _read_starts(

@@ -10,8 +10,10 @@ import logging
 from collections.abc import Callable
 
 from dynamo.core.buckets.bucket_changes import join_changes
+from dynamo.core.buckets.generations import FLUSHED_BUCKETS_MAX, Generations
 from dynamo.core.buckets.property_book import PropertyBook
 from dynamo.core.cluster.facts import (
+    GENERATION,
     LEVEL,
     MEMBER,
     PLACEMENT,
@@ -45,7 +47,7 @@ from dynamo.version import VERSION
 
 log = logging.getLogger(__name__)
 
-FACTS_MAX = 8192 + NAMES_MAX
+FACTS_MAX = 8192 + NAMES_MAX + 2 * FLUSHED_BUCKETS_MAX
 FACTS_BYTES_MAX = 64 * 2**20 + ALL_BYTES_MAX
 """Limits for all facts (members, bucket types, changed buckets), so that peers cannot fill the
 memory.
@@ -55,9 +57,9 @@ Nodes that were cut off from each other may each have accepted that much, and al
 to take the facts of all others. Otherwise they would never become equal.
 """
 
-MEMBERS_MIN = 1024 + NAMES_MAX
+MEMBERS_MIN = 1024 + NAMES_MAX + 2 * FLUSHED_BUCKETS_MAX
 MEMBERS_BYTES_MIN = 8 * 2**20 + ALL_BYTES_MAX
-"""Reserved for members and users, which must be known however many other facts exist."""
+"""Reserved for members, users and flushes, which must be known however many other facts exist."""
 
 
 class ClusterView:
@@ -70,6 +72,7 @@ class ClusterView:
         properties: the bucket types and bucket properties among them.
         users: the users among them.
         regions: the other regions among them, and what is shared with those.
+        generations: the flushes of buckets among them.
         level: limits what this node makes, never what it takes (`core/cluster/levels.py`).
         ring: the placement of partitions, as it is on disk.
         reachable: the nodes that can be reached, including this one.
@@ -87,6 +90,7 @@ class ClusterView:
         self.properties = properties
         self.users = UserBook()
         self.regions = RegionFacts()
+        self.generations = Generations(self.regions)
         self.level = 1
         self.ring = Ring(partitions)
         self.reachable: set[NodeId] = {me}
@@ -109,7 +113,9 @@ class ClusterView:
         if fact == self.facts.get(fact.name):
             return False
         kind = fact.name[:1]
-        self._check_room(fact, is_member=kind in (MEMBER, PLACEMENT, USER, LEVEL, REGIONS))
+        self._check_room(
+            fact, is_member=kind in (MEMBER, PLACEMENT, USER, LEVEL, REGIONS, GENERATION)
+        )
         if kind == MEMBER:
             record = decode_member(fact)
             if any(token >= self.ring.partitions for token in record.tokens):
@@ -131,6 +137,10 @@ class ClusterView:
             self.regions.apply(fact)
             self.facts.replace(fact)
             self._members_hash = b""
+            for restart in self.generations.restarts() if fact.name == BOOK else ():
+                self.learn(restart)
+        elif kind == GENERATION:
+            self.facts.replace(fact := self.generations.apply(fact))
         elif kind == LEVEL:
             self.level = decode_level(fact)
             self.facts.replace(fact)

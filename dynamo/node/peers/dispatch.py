@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError, NotReady
+from dynamo.node.generations.guard import GenerationGuard
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.own_record import OwnRecord
 from dynamo.node.membership.restore import Restore
@@ -53,6 +54,7 @@ class Dispatch:
         fetcher: Fetcher,
         space: FreeSpace,
         acceptor: Acceptor,
+        generations: GenerationGuard,
     ) -> None:
         self._view = view
         self._epochs = epochs
@@ -63,6 +65,7 @@ class Dispatch:
         self._fetcher = fetcher
         self._space = space
         self._acceptor = acceptor
+        self._guarded = generations.guarded
         self._loop = asyncio.get_running_loop()
         self._handlers: Handlers = {}
         self._handlers_for_peers: Handlers = {}
@@ -99,7 +102,7 @@ class Dispatch:
         if not self._witnesses.are_enough and self._witnesses.holds_back(request, is_taken=True):
             raise self._witnesses.refusal()
         self._epochs.check(request)
-        self._handlers_for_peers[type(request)](request, asked)
+        self._handlers_for_peers[type(request)](request, self._guarded(request, asked))
 
     def send(
         self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]

@@ -28,6 +28,7 @@ from dynamo.node.sync.comparison import NODES_MAX, partitions_of
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages import regions as messages
 from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.generations import RegionGeneration
 from dynamo.rpc.messages.replicas import Held
 from dynamo.rpc.messages.sync import DigestsHeld
 
@@ -89,6 +90,7 @@ class RegionAnswers(Part):
             messages.RegionDigests: crossing(later(self._digests_of_nodes)),
             messages.RegionSearch: crossing(later(self._search)),
             messages.RegionFlush: crossing(self._flush),
+            RegionGeneration: crossing(later(self._around.flusher.answer)),
             messages.RegionAsk: crossing(later(lambda request, _: relay.ask(request))),
             messages.RegionCollect: crossing(later(lambda request, _: relay.collect(request))),
         }

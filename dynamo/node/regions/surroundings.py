@@ -14,6 +14,7 @@ from dynamo.core.ids import NodeId
 from dynamo.core.regions.book import LEVEL, Book, RegionId, Share
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
 from dynamo.node.calls import Send, call_all
+from dynamo.node.generations.flusher import Flusher
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.publishing import Publisher
 from dynamo.node.pacing import Pacer
@@ -54,6 +55,7 @@ class Surroundings:
     view: ClusterView
     stores: Stores
     link: Link
+    flusher: Flusher
     send: Send
     publisher: Publisher
     pacer: Pacer

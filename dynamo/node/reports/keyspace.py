@@ -62,7 +62,8 @@ class KeySampler:
         view, found = self._view, []
         has_data = view.ring.placement is not None and not self._stores.refill.nodes_left
         for database in DATABASES:
-            prefix, properties = encode_bucket(database), view.properties.of(database)
+            prefix = view.generations.tagged(encode_bucket(database))
+            properties = view.properties.of(database)
             n = properties.n_val if properties and has_data else 0
             partitions = counted(n, view.overrides.of(prefix, n)) if n else []
             end = after_prefix(prefix) or b""

@@ -119,7 +119,8 @@ class RequestLog(Part):
     def _tell_replicas(self, request_id: str, key: Key) -> None:
         if self._view.level >= LogRequest.level:
             for node, stands_in_for in self._slots(key):
-                message = LogRequest(request_id, encode_key(key), stands_in_for or "")
+                encoded = self._view.generations.encode(key)
+                message = LogRequest(request_id, encoded, stands_in_for or "")
                 self._send(node, message, _TELL_S_MAX, lambda _node, _reply: None)
 
     def _slots(self, key: Key) -> Sequence[Slot]:

@@ -26,7 +26,7 @@ from dynamo.core.datatypes.operations import (
 )
 from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.deaths import is_dead
-from dynamo.core.ids import Key, encode_key
+from dynamo.core.ids import Key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Receipt
 from dynamo.core.session_tokens import Session
@@ -114,7 +114,7 @@ class Coordinator:
 
     def _encoded(self, key: Key) -> bytes:
         """The key of a job. Raises `NotReady` while this region is being filled with its bucket."""
-        encoded = encode_key(key)
+        encoded = self._env.view.generations.encode(key)
         if self._regions.book.closed:
             self._regions.check_serves(encoded)
         return encoded

@@ -23,6 +23,7 @@ from dynamo.core.siblings import Heads
 from dynamo.errors import CodecError, DynamoError, OutcomeUnknown, QuorumError
 from dynamo.node.part import Part
 from dynamo.node.requests.environment import Environment
+from dynamo.node.requests.flushed import retry_flushed
 from dynamo.node.requests.job import AnyJob, Reason
 from dynamo.node.requests.observing import Observers
 from dynamo.node.requests.reads.read_pages import ReadPages
@@ -212,6 +213,8 @@ class Pages(Part):
         self._end([job])
 
     def _end(self, jobs: list[AnyJob]) -> None:
+        if self._env.view.generations.known:
+            retry_flushed(self._env.view.generations, jobs)
         for job in jobs:
             if job.term is not None:
                 ordered.release(job)

@@ -165,7 +165,8 @@ class AntiEntropy(Part):
             pages = comparison.differences()
             async with contextlib.aclosing(pages):
                 async for page in pages:
-                    await self._repair_all(peer, page)
+                    current = [one for one in page if not self._objects.is_flushed(one.key)]
+                    await self._repair_all(peer, current)
                     room -= len(page)
                     if room <= 0:
                         return True

@@ -12,7 +12,7 @@ from dynamo.api.pace import Pace
 from dynamo.api.pops import Waiter
 from dynamo.core.commands.command import Words
 from dynamo.core.commands.replies import Reply, Several
-from dynamo.core.ids import KEY_BYTES_MAX, Bucket, Key, encode_key
+from dynamo.core.ids import KEY_BYTES_MAX, TAG_BYTE, Bucket, Key, encode_key
 from dynamo.core.users.permissions import ANY, Permission, Scope
 from dynamo.core.users.rates import Rates
 from dynamo.resp.activity import Activity
@@ -114,8 +114,8 @@ class Client:
             BadRequest: the name is empty or too long.
         """
         key = Key(*self.database, name)
-        if not 0 < len(name) <= KEY_BYTES_MAX:
-            encode_key(key)  # raises, before any other key of the command is written
+        if not 0 < len(name) <= KEY_BYTES_MAX or name[0] == TAG_BYTE:
+            encode_key(key)  # may raise, before any other key of the command is written
         return key
 
     def may(self, permission: Permission, scope: Scope = ANY) -> bool:

@@ -4,6 +4,7 @@
 from dynamo.rpc.messages import (
     chunks,
     coverage,
+    generations,
     membership,
     ordering,
     placement,
@@ -18,6 +19,7 @@ from dynamo.rpc.messages import (
 __all__ = [
     "chunks",
     "coverage",
+    "generations",
     "membership",
     "ordering",
     "placement",

@@ -88,3 +88,31 @@ class FindRows(Request[RowsPage]):
     limit: int
     policy: int
     epoch: int
+
+
+@reply(240)
+class KeysCounted(Reply):
+    """The live keys of one page.
+
+    Attributes:
+        keys: how many.
+        checksum: the XOR of their hashes.
+        is_sure: no record is damaged, and no key depends on what other replicas hold.
+        rest: where the next page starts; b"" after the last.
+    """
+
+    keys: int
+    checksum: int
+    is_sure: bool
+    rest: bytes
+
+
+@request(239, fence=Fence.PARTITION, is_write=False, awaits=Awaits.NOTHING, level=4)
+class CountKeys(Request[KeysCounted]):
+    """Counts a page of the own copies that `ListKeys` would list. The first `start` is b""."""
+
+    partition: int
+    bucket: bytes
+    start: bytes
+    policy: int
+    epoch: int

@@ -1,3 +1,7 @@
 """The features that bring their own clients and rules to the swarm (`clients.py`), by name."""
 
-FEATURES = {}
+from tests.simulation.features.flushes import FlushClients
+
+FEATURES = {
+    "flushes": FlushClients,
+}

@@ -56,6 +56,8 @@ def draw(seed, *, regions):
     # Only these tell what has crossed a link, and when.
     if regions and (scarce == "link" or "rolling" in outages) and "deliveries" not in applications:
         applications[0] = "deliveries"
+    if random.Random(f"{seed}/flushes").random() < 0.3:
+        applications.append("flushes")
     return Plan(
         nodes={name: rng.choice((3, 3, 4) if regions else (3, 3, 4, 5)) for name in names},
         skews_ms={name: rng.randrange(-3000, 3001, 1000) * are_clocks_apart for name in names},

@@ -11,8 +11,8 @@ from dynamo.node.space.reclaiming import Reclaiming
 from tests.planted import datatype_bugs
 from tests.planted.replacing import replaced
 from tests.simulation import swarm
-from tests.simulation.outages.plans import APPLICATIONS, Plan, draw
-from tests.simulation.outages.trial import follow
+from tests.simulation.outages.plans import Plan, draw
+from tests.simulation.outages.trial import APPLICATIONS, follow
 
 pytestmark = pytest.mark.simulation
 

@@ -12,9 +12,11 @@ from itertools import permutations
 
 from dynamo.api.databases import DATABASES
 from dynamo.errors import DynamoError
+from tests.simulation.features.flushes import DATABASE as FLUSHED
 from tests.simulation.outages.caches import Cache
 from tests.simulation.outages.counters import Counters
 from tests.simulation.outages.deliveries import Deliveries
+from tests.simulation.outages.flushes import Flushes
 from tests.simulation.outages.history import History
 from tests.simulation.outages.limiters import Claims, Limiter
 from tests.simulation.outages.outages import Outages
@@ -34,6 +36,7 @@ APPLICATIONS = {
     "renewals": Renewals,
     "counters": Counters,
     "deliveries": Deliveries,
+    "flushes": Flushes,
 }
 
 LOOSE = {"sloppy_quorum": True, "r": 1, "w": 1, "dw": 1}
@@ -98,7 +101,10 @@ async def _build(globe, first, plan):
             machine.disk.bytes_max = plan.disk_bytes or machine.disk.bytes_max
         await _change(world, DATABASES[0], LOOSE if plan.is_loose else {})
         await _change(world, DATABASES[1], {"eviction": plan.eviction} if plan.disk_bytes else {})
-    for bucket in ("0", "1")[: 1 + bool(plan.disk_bytes)] if plan.has_regions else ():
+    shared = (
+        ["0"] + ["1"] * bool(plan.disk_bytes) + [f"{FLUSHED}"] * ("flushes" in plan.applications)
+    )
+    for bucket in shared if plan.has_regions else ():
         options = {"deletes": "win"} if (plan.deletes, bucket) == ("win", "0") else {}
         await globe.share(
             *plan.nodes, bucket_type="redis", bucket=bucket, claims=plan.claims, **options

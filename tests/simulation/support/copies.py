@@ -18,9 +18,15 @@ def primaries(node: Node, key: Key, n: int = 3) -> list[NodeId]:
     return list(node.view.preference_list(encode_key(key), n).primaries)
 
 
+def stored_key(world: World, key: Key) -> bytes:
+    """A key as the nodes hold it, in the current generation of its bucket."""
+    node = next(world.running(), None)
+    return node.view.generations.encode(key) if node else encode_key(key)
+
+
 def held(world: World, key: Key) -> dict[NodeId, Held]:
     """What each running node has of a key on its disk."""
-    encoded = encode_key(key)
+    encoded = stored_key(world, key)
     return {node.view.me: node.stores.of(encoded) for node in world.running()}
 
 
@@ -31,7 +37,7 @@ def holders(world: World, key: Key) -> set[NodeId]:
 
 def only_copy_is_damaged(world: World, key: Key, n: int) -> bool:
     """Whether a primary has a damaged record of a key, and nobody has anything to replace it."""
-    encoded, nodes = encode_key(key), primaries(next(world.running()), key, n)
+    encoded, nodes = stored_key(world, key), primaries(next(world.running()), key, n)
     is_damaged = any(world.node(name).stores.objects.is_lost(encoded) for name in nodes)
     return is_damaged and not holders(world, key)
 
@@ -82,7 +88,7 @@ def wrong_trees(world: World, keys: Iterable[Key], n: int = 3) -> list[str]:
     ring = next(world.running()).ring
     wanted: dict[tuple[NodeId, int], int] = {}
     for key in keys:
-        encoded = encode_key(key)
+        encoded = stored_key(world, key)
         partition = ring.partition_of(encoded)
         for name, (copy, _) in held(world, key).items():
             if copy:

@@ -10,6 +10,12 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         "Names as text; bytes that are no UTF-8 are lone surrogates (U+DC80 to U+DCFF).",
         array(TEXT),
     ),
+    "KeyTotal": {
+        "type": "object",
+        "description": "The number of keys in a bucket.",
+        "properties": {"count": {"type": "integer", "minimum": 0}},
+        "required": ["count"],
+    },
     "KeyList": {
         "type": "object",
         "description": "Keys of a bucket, in no order; an error instead if not all could be found.",

@@ -13,6 +13,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from dynamo.core.buckets.generations import FLUSH_LEVEL
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.regions import changes
@@ -103,8 +104,9 @@ class ShareChanges:
         if around.book.entries != book.entries:
             return False
         is_empty = not any(one.holds for one in prospects.values())
+        era = self._view.generations.next_era() if self._view.level >= FLUSH_LEVEL else 0
         changed = changes.with_share(
-            around.book, share, theirs, is_empty=is_empty, is_undone=is_undone
+            around.book, share, theirs, is_empty=is_empty, is_undone=is_undone, era=era
         )
         if before and before.stage is Stage.SERVING and before.claims != share.claims == book.me:
             await self._catch_up(share, [r for r in theirs if theirs[r].stage is Stage.SERVING])

@@ -12,6 +12,7 @@ import random
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable, Sequence
 from functools import partial
+from itertools import filterfalse
 from typing import Final, NamedTuple
 
 from dynamo.core.ids import NodeId
@@ -141,6 +142,7 @@ class Comparing:
         owned = [partition for partition in held if owner_of(view, partition) == view.me]
         is_refilled = around.stores.refill.is_over
         try:
+            await around.flusher.deliver(self._origin, self._region)
             await committed(around.stores.trees.barrier)  # the index has only what is durable
             # The own ones first: the other replicas do the same, and then little is left to send.
             is_whole = await self._compare_all(owned, RegionOwners())
@@ -177,7 +179,7 @@ class Comparing:
         try:
             differing = await self._differing(partner, partitions)
             async for listed in self._listed(partitions, differing):
-                keys = list(listed)
+                keys = [*filterfalse(self._around.objects.is_flushed, listed)]
                 theirs = await self._digests(RegionDigests(self._origin, node, keys), keys, keys)
                 lacking = [key for key, one in zip(keys, theirs, strict=True) if one != listed[key]]
                 if not await self._send(lacking):

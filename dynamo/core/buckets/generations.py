@@ -1,0 +1,175 @@
+"""The generations of buckets. A flush (FLUSHDB) begins a new one, which has no keys.
+
+The generation is part of the encoded key (`core/ids.py`). So a key from before a flush and the key
+of the same name after it are two keys. Nothing merges, ranks or compares them, and states, hints,
+repair, session tokens and links need no rule for flushes. Generation 0 takes no bytes.
+
+The argument
+============
+The current generation of a bucket is a fact, and the highest wins. No step reads a clock.
+
+1. A flush is answered when a *flush quorum* has its generation on disk: so many nodes that the
+   others can make up neither R nor W of any key, nor half of its replicas. A shared bucket needs
+   one in each of its regions (`node/generations/flusher.py`).
+2. A node that is asked about another generation than its own holds its reply back until it has
+   exchanged facts with the sender (`node/generations/guard.py`).
+3. By 1 and 2, a request that begins after the flush's answer cannot meet its quorum before its
+   coordinator knows of the flush, however long that was away.
+4. A request whose generation has passed when it ends is made again in the current one
+   (`node/requests/flushed.py`). So it shows no earlier key, and writes none that is flushed.
+5. A flush first learns the generation from a flush quorum, and takes the next one. That quorum
+   meets those of all earlier flushes and writes, so the new generation has no earlier write.
+   Concurrent flushes may take the same, and are then one flush.
+6. A generation begins only when a flush quorum has the one before. So a flush that has failed is
+   at most one ahead, and can have no effect after a later one was answered.
+7. A node that copies a partition is told all generations as in 2. So moves and refills keep 1 true.
+8. A node drops the keys of a generation only when it has a later one on disk
+   (`node/generations/sweeper.py`). That needs no proof, since no client can name them any more.
+
+A region joins a shared bucket empty, and must forget its own flushes of it: they would empty the
+bucket everywhere. So each join begins an *era* of this region, in which generations start from 0.
+"""
+
+import struct
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from dynamo.core.cluster.facts import GENERATION, Fact
+from dynamo.core.ids import (
+    Key,
+    check_encoded_key,
+    encode_key,
+    generation_of,
+    generation_tag,
+    prefixes_of,
+)
+from dynamo.core.regions.facts import RegionFacts
+from dynamo.errors import CodecError
+
+FLUSH_LEVEL: Final = 4
+
+FLUSHED_BUCKETS_MAX: Final = 1024
+"""Each keeps its fact for ever."""
+
+NUMBER_MAX: Final = 2**62
+
+_ORIGIN_BYTES: Final = 3
+_VERSION: Final = struct.Struct(">IQ")
+
+
+class Generation(NamedTuple):
+    """A generation of an encoded bucket. Only its number is in keys, and crosses links."""
+
+    bucket: bytes
+    era: int
+    number: int
+
+    def to_fact(self) -> Fact:
+        """The generation for gossip."""
+        return Fact(GENERATION + self.bucket, _VERSION.pack(self.era, self.number), b"")
+
+
+def decode_generation(fact: Fact) -> Generation:
+    """The inverse of `Generation.to_fact`. Raises `CodecError` if the fact is malformed."""
+    kind, bucket = fact.name[:1], fact.name[1:]
+    is_bucket = check_encoded_key(bucket + b"k")[1] == len(bucket)
+    if kind != GENERATION or not is_bucket or len(fact.version) != _VERSION.size or fact.body:
+        raise CodecError("not the generation of a bucket")
+    generation = Generation(bucket, *_VERSION.unpack(fact.version))
+    if generation.number > NUMBER_MAX:
+        raise CodecError(f"a generation is at most {NUMBER_MAX}")
+    return generation
+
+
+class Generations:
+    """The generations that one node knows. Buckets and keys are encoded, unless they are a `Key`.
+
+    Attributes:
+        known: the current generation of each bucket that was ever flushed.
+    """
+
+    def __init__(self, regions: RegionFacts) -> None:
+        self.known: dict[bytes, Generation] = {}
+        self._stored: dict[bytes, Generation] = {}
+        self._regions = regions
+
+    # -- facts -----------------------------------------------------------------------------------
+
+    def apply(self, fact: Fact) -> Fact:
+        """Take up a newer fact, and return what counts of it. Raises `CodecError`."""
+        heard = decode_generation(fact)
+        self.known[heard.bucket] = current = max(heard, self._first(heard.bucket))
+        return current.to_fact()
+
+    def stored(self, fact: Fact) -> None:
+        """A fact of any kind is on disk."""
+        if fact.name[:1] == GENERATION:
+            self._stored[fact.name[1:]] = decode_generation(fact)
+
+    def is_stored(self, bucket: bytes) -> bool:
+        """Whether the current generation of a bucket is on disk."""
+        return self._stored.get(bucket) == self.known.get(bucket)
+
+    def of(self, bucket: bytes) -> Generation:
+        """The current generation of a bucket."""
+        return self.known.get(bucket) or self._first(bucket)
+
+    def after(self, generation: Generation) -> Generation:
+        """The generation that follows another.
+
+        Its number ends in the origin of the share. So it is not one from before a region joined,
+        of which a write that crossed the join may have left a key.
+        """
+        share = self._regions.book.share_of(generation.bucket)
+        origin, bits = share.origin[:_ORIGIN_BYTES] if share else b"", 8 * _ORIGIN_BYTES
+        count = (generation.number >> bits) + 1
+        return generation._replace(number=count << bits | int.from_bytes(origin))
+
+    # -- eras ------------------------------------------------------------------------------------
+
+    def _first(self, bucket: bytes) -> Generation:
+        shares = self._regions.book.entries.values()
+        era = max((one.era for one in shares if bucket.startswith(one.prefix)), default=0)
+        return Generation(bucket, era, 0)
+
+    def next_era(self) -> int:
+        """The era for a share that this region joins."""
+        eras = [one.era for one in self._regions.book.entries.values()]
+        return 1 + max([0, *eras, *(one.era for one in self.known.values())])
+
+    def restarts(self) -> Iterator[Fact]:
+        """The facts that end the generations of past eras."""
+        for known in [*self.known.values()]:
+            if (first := self._first(known.bucket)) > known:
+                yield first.to_fact()
+
+    # -- keys ------------------------------------------------------------------------------------
+
+    def encode(self, key: Key) -> bytes:
+        """`encode_key` in the current generation: the key as replicas hold it."""
+        return self.tagged(encode_key(key)) if self.known else encode_key(key)
+
+    def tagged(self, plain: bytes) -> bytes:
+        """A key or a prefix of generation 0 in the current generation."""
+        known = self.known.get(prefixes_of(plain)[0]) if self.known and plain else None
+        if known is None:
+            return plain
+        return known.bucket + generation_tag(known.number) + plain[len(known.bucket) :]
+
+    def is_current(self, key: bytes) -> bool:
+        """Whether a key, or a prefix with all of its bucket, is of the current generation."""
+        bucket, number = generation_of(key)
+        known = self.known.get(bucket)
+        return number == (known.number if known else 0)
+
+    def flushed_below(self, bucket: bytes) -> int:
+        """The keys of generations below this number may be dropped."""
+        stored = self._stored.get(bucket)
+        return stored.number if stored and stored.era == self.of(bucket).era else 0
+
+    def is_flushed(self, key: bytes) -> bool:
+        """Whether a key may be dropped."""
+        if not self.known:
+            return False
+        bucket, number = generation_of(key)
+        return number < self.flushed_below(bucket)

@@ -1,0 +1,160 @@
+"""Flushes buckets, in this cluster and in the regions that share them.
+
+`core/buckets/generations.py` has the argument. The work does not depend on the number of keys.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+
+from dynamo.core.buckets.generations import (
+    FLUSH_LEVEL,
+    FLUSHED_BUCKETS_MAX,
+    NUMBER_MAX,
+    Generation,
+    decode_generation,
+)
+from dynamo.core.buckets.property_settings import DATABASES
+from dynamo.core.figures import Count, Figure
+from dynamo.core.ids import Bucket, encode_bucket
+from dynamo.core.regions.book import RegionId, Share
+from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown, ProtocolError
+from dynamo.node.generations.quorum import ROUND_S_MAX, FlushQuorum
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Asked, Part
+from dynamo.rpc.messages.generations import GenerationHeld, RegionGeneration
+
+log = logging.getLogger(__name__)
+
+AskRegion = Callable[[RegionId, RegionGeneration, float], Awaitable[GenerationHeld]]
+
+
+class Flusher(Part):
+    """Coordinates flushes."""
+
+    def __init__(self, view: ClusterView, quorum: FlushQuorum, ask_region: AskRegion) -> None:
+        self._view = view
+        self._generations = view.generations
+        self._quorum = quorum
+        self._ask_region = ask_region
+        self._delivered: dict[tuple[bytes, RegionId, bytes], int] = {}
+        self._flushed = 0
+
+    def figures(self) -> Sequence[Figure]:
+        meaning = "buckets and databases that were flushed through this node"
+        return [Count("buckets_flushed", meaning, lambda: self._flushed)]
+
+    async def flush(self, buckets: Sequence[Bucket]) -> None:
+        """Remove all keys of some buckets.
+
+        Raises:
+            LevelTooLow: the cluster knows no generations yet.
+            BadRequest: too many buckets were flushed.
+            NotReady: too few nodes answer, or a region does not; nothing was removed.
+            OutcomeUnknown: that happened later, and the flush may still take effect.
+        """
+        self._check(buckets)
+        generations, encoded = self._generations, [*map(encode_bucket, buckets)]
+        shares, known = self._shares(encoded), [*map(generations.of, encoded)]
+        await self._store(known)
+        if (latest := [*map(generations.of, encoded)]) != known:
+            await self._store(latest)
+        self._check(buckets)
+        self._check_shares(encoded, shares)
+        try:
+            await self._store([*map(generations.after, latest)])
+            self._check_shares(encoded, shares)
+        except DynamoError as error:
+            raise OutcomeUnknown(
+                f"the flush may still take effect, so repeat it until it succeeds: {error}"
+            ) from error
+        self._flushed += len(buckets)
+        names = [b"/".join(bucket).decode(errors="replace") for bucket in buckets]
+        log.info("buckets were flushed", extra={"buckets": " ".join(names)})
+
+    def _check(self, buckets: Sequence[Bucket]) -> None:
+        view, known = self._view, self._generations.known
+        view.require_level(FLUSH_LEVEL, "flushing a bucket")
+        for bucket in buckets:
+            view.regions.check_serves(encoded := encode_bucket(bucket))
+            view.regions.check_takes_writes(encoded)
+            if len(known) >= FLUSHED_BUCKETS_MAX and not (encoded in known or bucket in DATABASES):
+                raise BadRequest(
+                    f"{len(known)} different buckets were flushed, which is the most in the life"
+                    " of a cluster: delete the keys of this one, or use one of those again"
+                )
+
+    def _shares(self, buckets: Sequence[bytes]) -> list[Share | None]:
+        return [*map(self._view.regions.book.share_of, buckets)]
+
+    def _check_shares(self, buckets: Sequence[bytes], before: list[Share | None]) -> None:
+        if self._shares(buckets) != before:
+            raise NotReady("the regions of the bucket have just changed: try again")
+
+    async def _store(self, generations: Sequence[Generation]) -> None:
+        """`FlushQuorum.store` in all regions that have the buckets."""
+        book = self._view.regions.book
+        abroad = [
+            self._store_in(region, share, generation, sorted(share.among))
+            for generation in generations
+            if (share := book.share_of(generation.bucket))
+            for region in book.others(share)
+        ]
+        here = self._quorum.store(generations)
+        for error in await asyncio.gather(here, *abroad, return_exceptions=True):
+            if error is not None:
+                raise error
+
+    # -- other regions ---------------------------------------------------------------------------
+
+    async def _store_in(
+        self, region: RegionId, share: Share, generation: Generation, among: Sequence[str] = ()
+    ) -> None:
+        book, (bucket, _, number) = self._view.regions.book, generation
+        try:
+            if not book.may_cross(share.origin, region, [bucket]):
+                raise NotReady("the link is paused")
+            request = RegionGeneration(share.origin, bucket, number, [*among])
+            held = await self._ask_region(region, request, ROUND_S_MAX + 1)
+            if held.number > number:
+                self._view.learn(_numbered(generation, held.number).to_fact())
+        except DynamoError as error:
+            raise NotReady(
+                f"a flush of {share} needs the region {book.name_of(region)} (see `dynamo region"
+                f" status`): {error}"
+            ) from error
+        if number:
+            self._delivered[share.origin, region, bucket] = number
+
+    async def deliver(self, origin: bytes, region: RegionId) -> None:
+        """Tell a region the generations of a share: it may be new, or a flush may have failed.
+
+        Raises:
+            NotReady: it has not confirmed them.
+        """
+        for bucket in [*self._generations.known]:
+            share, known = self._view.regions.book.share_of(bucket), self._generations.of(bucket)
+            is_news = known.number > self._delivered.get((origin, region, bucket), 0)
+            if is_news and share and share.origin == origin:
+                await self._store_in(region, share, known)
+
+    async def answer(self, request: RegionGeneration, asked: Asked) -> GenerationHeld:
+        """Answer another region."""
+        self._check_asker(request, asked)
+        await self._quorum.store([_numbered(self._generations.of(request.key), request.number)])
+        self._check_asker(request, asked)
+        return GenerationHeld(self._generations.of(request.key).number)
+
+    def _check_asker(self, request: RegionGeneration, asked: Asked) -> None:
+        book = self._view.regions.book
+        if not book.may_cross(request.origin, RegionId(asked.node), [request.key]):
+            raise NotReady(f"{book.name} does not share that with this region now")
+        if request.among and not {*book.others(book.shares[request.origin])} <= {*request.among}:
+            raise NotReady(f"{book.name} shares it with further regions")
+
+
+def _numbered(generation: Generation, number: int) -> Generation:
+    """A generation with the number that another region has sent. Raises `CodecError`."""
+    if not 0 <= number <= NUMBER_MAX:
+        raise ProtocolError(f"{number} is not the number of a generation")
+    return decode_generation(generation._replace(number=number).to_fact())

@@ -1,0 +1,117 @@
+"""Brings generations to a flush quorum of this cluster (`core/buckets/generations.py`)."""
+
+import asyncio
+from collections.abc import Sequence, Set
+from typing import Final
+
+from dynamo.core.buckets.generations import Generation
+from dynamo.core.cluster.facts import encode_fact
+from dynamo.core.ids import NodeId, decode_bucket
+from dynamo.core.needs import share_of
+from dynamo.core.reports.wording import listed
+from dynamo.errors import DynamoError, NotReady, PlacementPassed, UnknownBucketType
+from dynamo.node.calls import Send, call
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.gossip import Gossip
+from dynamo.rpc.messages.generations import StoreGenerations
+
+ROUND_S_MAX: Final = 3.0
+RETRY_S: Final = 0.1
+
+GRACE_S: Final = 0.25
+"""How long the other nodes that are up are awaited, for requests that lower their R or W."""
+
+
+def can_spare(view: ClusterView, bucket: bytes, missing: Set[NodeId]) -> bool:
+    """Whether all nodes but these are a flush quorum of an encoded bucket.
+
+    Raises:
+        BadRequest: its type is unknown, or its quorums exceed its `n_val`.
+    """
+    if not missing:
+        return True
+    if (properties := view.properties.of(names := decode_bucket(bucket))) is None:
+        raise UnknownBucketType(names.bucket_type)
+    read, write = properties.read_quorum(), properties.write_quorum()
+    needed, count = min(read.needed, write.needed), view.overrides.of(bucket, write.n)
+    for partition in range(view.ring.partitions):
+        preference = view.ring.preference_list(partition, write.n, count)
+        for replicas in preference.sets or [frozenset(preference.primaries)]:
+            # In a sloppy quorum any node can stand in for a replica.
+            apart = len(missing if write.sloppy else missing & replicas)
+            if apart >= share_of(needed, len(replicas), write.n) or 2 * apart >= len(replicas):
+                return False
+    return True
+
+
+class FlushQuorum:
+    """Tells the nodes of this cluster generations, and learns theirs."""
+
+    def __init__(self, view: ClusterView, send: Send, gossip: Gossip) -> None:
+        self._view = view
+        self._send = send
+        self._gossip = gossip
+        self._clock_s = asyncio.get_running_loop().time
+
+    async def store(self, generations: Sequence[Generation]) -> None:
+        """Wait until a flush quorum has these on disk, and this node knows all that it knows.
+
+        Raises:
+            NotReady: too few nodes have confirmed them. Some may have stored them.
+            BadRequest: as for `can_spare`.
+        """
+        view, until_s = self._view, self._clock_s() + ROUND_S_MAX
+        buckets = [one.bucket for one in generations]
+        facts = [encode_fact(one.to_fact()) for one in generations if one.number]
+        while not (missing := self._missing(buckets, dict.fromkeys(view.reachable, False))):
+            try:
+                missing = await self._ask_all(buckets, facts, until_s)
+            except PlacementPassed:
+                missing = view.peers() or {view.me}
+            if not missing:
+                return
+            if self._clock_s() + RETRY_S >= until_s:
+                break
+            await asyncio.sleep(RETRY_S)
+        raise NotReady(
+            f"a flush needs more nodes: {listed(missing)} did not confirm it, and could go on"
+            " serving the old keys (see `dynamo status`)"
+        )
+
+    def _missing(self, buckets: Sequence[bytes], may_lack: dict[NodeId, bool]) -> Set[NodeId]:
+        """The nodes that do not count after these answers; none if the others are enough."""
+        view = self._view
+        nodes = {view.me, *view.peers(), *view.placement.members} - view.removed_members()
+        if nodes <= may_lack.keys():
+            return set()
+        missing = {node for node in nodes if may_lack.get(node, True)}
+        return set() if all(can_spare(view, one, missing) for one in buckets) else missing
+
+    async def _ask_all(
+        self, buckets: Sequence[bytes], facts: list[bytes], until_s: float
+    ) -> Set[NodeId]:
+        """Ask each node that is up once. Returns as `_missing`."""
+        view, may_lack = self._view, dict[NodeId, bool]()
+        request = StoreGenerations(facts, view.ring.epoch)
+
+        async def ask(node: NodeId) -> None:
+            try:
+                stored = await call(self._send, node, request, until_s - self._clock_s())
+                if node != view.me:
+                    await self._gossip.exchange(node)
+            except DynamoError:
+                return
+            may_lack[node] = stored.may_lack
+
+        pending = {asyncio.create_task(ask(node)) for node in sorted(view.reachable)}
+        try:
+            while pending and self._clock_s() < until_s:
+                _, pending = await asyncio.wait(pending, timeout=GRACE_S)
+                if pending and not self._missing(buckets, may_lack):
+                    break
+        finally:
+            for task in pending:
+                task.cancel()
+        if view.ring.epoch != request.epoch:
+            raise PlacementPassed("the placement has changed")
+        return self._missing(buckets, may_lack)

@@ -1,0 +1,47 @@
+"""Flushes of buckets (`core/buckets/generations.py`)."""
+
+from dynamo.rpc.messages.base import Awaits, Fence, Items, Reply, Request, reply, request
+
+
+@reply(236)
+class GenerationsStored(Reply):
+    """The node has these generations or later ones on disk.
+
+    Attributes:
+        may_lack: it has lost its disk, and may have known later ones.
+    """
+
+    may_lack: bool
+
+
+@request(235, fence=Fence.ALL, is_write=True, awaits=Awaits.NOTHING, level=4)
+class StoreGenerations(Request[GenerationsStored]):
+    """Tells a node generations, as encoded facts."""
+
+    facts: Items[bytes]
+    epoch: int
+
+
+@reply(238)
+class GenerationHeld(Reply):
+    """The number of the highest generation that a flush quorum of a region knows."""
+
+    number: int
+
+
+@request(237, fence=Fence.NONE, is_write=True, awaits=Awaits.NOTHING, level=4)
+class RegionGeneration(Request[GenerationHeld]):
+    """Has a flush quorum of another region store a generation.
+
+    Attributes:
+        origin: the share.
+        key: the encoded bucket.
+        number: of the generation.
+        among: the regions that a flush asks. The receiver refuses if it knows of others. Empty if
+            no flush waits for the answer.
+    """
+
+    origin: bytes
+    key: bytes
+    number: int
+    among: Items[str]

@@ -1,0 +1,63 @@
+"""Ways to flush that look right. Each leaves out a step of `core/buckets/generations.py`."""
+
+import asyncio
+
+from dynamo.core.buckets.generations import Generations
+from dynamo.node.generations import quorum
+from dynamo.node.generations.flusher import Flusher
+from dynamo.node.generations.guard import GenerationGuard
+from dynamo.node.generations.sweeper import GenerationSweeper
+from dynamo.node.requests import pages
+from tests.planted.replacing import replaced
+
+
+def _nothing(_right):
+    return lambda *_: asyncio.sleep(0)
+
+
+def any_nodes_will_do():
+    """A flush is answered when the nodes that are up have it."""
+    return replaced(quorum, "can_spare", lambda _: lambda *_: True)
+
+
+def gossip_will_tell():
+    """Replicas answer a coordinator that has not heard of a flush."""
+    return replaced(GenerationGuard, "guarded", lambda _: lambda _self, _request, asked: asked)
+
+
+def no_second_attempt():
+    """A request that hears of a flush ends in the generation in which it began."""
+    return replaced(pages, "retry_flushed", lambda _: lambda *_: None)
+
+
+def counts_from_its_own():
+    """A flush takes the generation after the one that its own node knows."""
+
+    def wrong(right):
+        async def store(it, generations):
+            if any(one > it._generations.of(one.bucket) for one in generations):
+                await right(it, generations)
+
+        return store
+
+    return replaced(Flusher, "_store", wrong)
+
+
+def regions_hear_later():
+    """A flush is answered by its own region, and comparisons bring it to the others."""
+    return replaced(Flusher, "_store", lambda _: lambda it, some: it._quorum.store(some))
+
+
+def new_regions_are_not_told():
+    """Only a flush itself tells other regions a generation."""
+    return replaced(Flusher, "deliver", _nothing)
+
+
+def joins_with_its_flushes():
+    """A region keeps its generations when it joins a share."""
+    return replaced(Generations, "next_era", lambda _: lambda _self: 0)
+
+
+def never_sweeps():
+    """Flushed keys are only hidden."""
+    return replaced(GenerationSweeper, "_sweep", _nothing)

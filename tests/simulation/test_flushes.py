@@ -1,0 +1,424 @@
+"""After a flush no earlier key shows, no later write is lost, and the space comes back."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from dynamo.api.databases import DATABASES
+from dynamo.core.buckets.properties import NO_OPTIONS
+from dynamo.core.dumps.contents import Selection
+from dynamo.core.ids import KEY_BYTES_MAX, Bucket, Key
+from dynamo.core.queries.query import of_terms
+from dynamo.core.queries.rows import name_in
+from dynamo.core.quorum import Conflicts, ReadQuorum
+from dynamo.core.session_tokens import Session
+from dynamo.core.values import Value
+from dynamo.errors import BadRequest, NotReady
+from dynamo.node.coverage import counting
+from dynamo.node.generations import flusher
+from dynamo.node.membership.gossip import Gossip
+from dynamo.node.sync.partition_copier import Cursor
+from dynamo.storage.engine import Table
+from tests.planted import flush_bugs
+from tests.planted.replacing import replaced
+from tests.simulation import swarm
+from tests.simulation.features.flushes import unswept
+from tests.simulation.outages.test_outages import REGIONS
+from tests.simulation.outages.trial import follow
+from tests.simulation.regions.globe import on_globe
+from tests.simulation.support.links import Cut
+from tests.simulation.support.redis_clients import redis
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.trial import BAD_DISK_ERRORS
+from tests.simulation.support.world import Options, until
+from tests.simulation.test_dumps import dumped, restored, states_in
+
+pytestmark = pytest.mark.simulation
+
+THREE = Options(nodes=3, partitions=8)
+FRUIT = Bucket(b"default", b"fruit")
+R2 = ReadQuorum(n=3, r=2)
+
+
+def run(scenario, options=THREE, **more):
+    async def started(world):
+        await world.start_all()
+        await scenario(world)
+
+    in_world(1, options, started, **more)
+
+
+def without_gossip():
+    return replaced(Gossip, "round", lambda _: lambda *_: asyncio.sleep(0))
+
+
+async def isolate(world, *side):
+    for name in side:
+        for other in sorted({*world.names} - {*side}):
+            world.network.cut(name, other, Cut.REFUSE)
+            world.network.cut(other, name, Cut.REFUSE)
+    await asyncio.sleep(3)
+
+
+async def heal(world):
+    world.network.heal_all()
+    nodes = [*world.running()]
+    await until(lambda: all(len(one.view.reachable) == len(nodes) for one in nodes), within_s=30)
+
+
+async def put(world, name, bucket=FRUIT, **more):
+    key, value = Key(*bucket, name), Value(body=b"v", indexes=(("colour_bin", "red"),))
+    await world.ask("n1", lambda api: api.objects.put(key, value, None, NO_OPTIONS, 5, **more))
+
+
+async def flush(world, at="n1", bucket=FRUIT):
+    await world.ask(at, lambda api: api.buckets.flush(bucket))
+
+
+async def all_of(pages):
+    return sorted([name async for page in pages for name in page])
+
+
+def rows_on_disks(world):
+    tables = {*Table} - {Table.META}
+    return sum(node.stores.engine.count(table) for node in world.running() for table in tables)
+
+
+def through_a_node_that_was_away(ask):
+    """n3 has missed a flush and a later write, and `ask` sends it its first request."""
+
+    async def scenario(world):
+        await redis(world, "n1", "SET old 1", "SET n 7", "SELECT 1", "SET other 1")
+        with without_gossip():
+            await isolate(world, "n3")
+            assert await redis(world, "n1", "FLUSHALL", "SET new 2") == ["OK", "OK"]
+            await heal(world)
+            assert not world.node("n3").view.generations.known
+            await ask(world)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("line", "reply", "left"),
+    [
+        ("MGET old new", [None, "2"], ["new"]),
+        ("SET old 3", "OK", ["new", "old"]),
+        ("INCR n", 1, ["n", "new"]),
+        ("DEL new", 1, []),
+        ("KEYS *", ["new"], ["new"]),
+        ("KEYS n*", ["new"], ["new"]),
+        ("DBSIZE", 1, ["new"]),
+        ("FLUSHDB", "OK", []),
+    ],
+)
+def test_a_node_that_missed_a_flush_answers_as_if_it_had_not(line, reply, left):
+    async def ask(world):
+        assert await redis(world, "n3", line) == [reply]
+        assert sorted(*await redis(world, "n2", "KEYS *")) == left
+
+    through_a_node_that_was_away(ask)
+
+
+@pytest.mark.parametrize(
+    "selection", [Selection(), Selection(bucket_type=b"redis", bucket=b"0", prefix=b"n")]
+)
+def test_it_dumps_no_flushed_key(selection):
+    async def ask(world):
+        assert [key.key for key in states_in(await dumped(world, "n3", selection))] == [b"new"]
+
+    through_a_node_that_was_away(ask)
+
+
+def test_it_lists_no_flushed_bucket():
+    async def ask(world):
+        assert await world.ask("n3", lambda api: all_of(api.buckets.names(b"redis", 5))) == [b"0"]
+
+    through_a_node_that_was_away(ask)
+
+
+def test_a_node_that_copies_a_partition_learns_its_flushes():
+    async def ask(world):
+        def copy(node):
+            return node.elasticity.copying._copier.copy(0, "n1", Cursor(), lambda: True)
+
+        await world.call("n3", copy)
+        assert world.node("n3").view.generations.known
+
+    through_a_node_that_was_away(ask)
+
+
+def test_neither_hints_nor_a_node_that_was_down_bring_a_key_back_and_all_space_is_freed():
+    async def scenario(world):
+        await redis(world, "n1", *(f"SET k{n} v EX 1000" for n in range(20)), "DEL k0")
+        for name in (b"\0", b"\xff", b"x" * KEY_BYTES_MAX):
+            await put(world, name)
+        world.crash("n3")
+        await redis(world, "n1", *(f"SET hinted{n} v" for n in range(5)))
+        assert await redis(world, "n2", "FLUSHDB", "DBSIZE") == ["OK", 0]
+        await flush(world)
+        world.crash("n1")
+        world.crash("n2")
+        await world.start_all()
+        assert await redis(world, "n3", "GET k1", "GET hinted1", "DBSIZE") == [None, None, 0]
+        await until(lambda: not rows_on_disks(world), within_s=20, every_s=0.5)
+
+    run(scenario)
+
+
+def test_full_disks_take_a_flush_and_then_writes_again():
+    async def scenario(world):
+        for machine in world.machines.values():
+            machine.disk.bytes_max = 2**20
+        for number in range(100):
+            [reply] = await redis(world, "n1", ("SET", f"k{number}", "x" * 50_000))
+            if reply != "OK":
+                break
+        assert reply.startswith("OOM")
+        assert await redis(world, "n1", "FLUSHDB") == ["OK"]
+        await until(lambda: not unswept(world), within_s=5, every_s=0.1)
+        assert await redis(world, "n1", ("SET", "k", "x" * 50_000)) == ["OK"]
+
+    run(scenario, excused=BAD_DISK_ERRORS)
+
+
+def test_a_minority_refuses_without_effect():
+    async def scenario(world):
+        await redis(world, "n1", "SET k v")
+        await isolate(world, "n3")
+        assert (await redis(world, "n3", "FLUSHDB"))[0].startswith("TRYAGAIN")
+        await world.calm()
+        assert await redis(world, "n3", "GET k") == ["v"]
+
+    run(scenario)
+
+
+def test_nodes_that_could_make_a_sloppy_quorum_are_not_left_out():
+    async def scenario(world):
+        await isolate(world, "n5")
+        await flush(world)
+        await isolate(world, "n4", "n5")
+        with pytest.raises(NotReady, match="n4 and n5"):
+            await flush(world)
+
+    run(scenario, replace(THREE, nodes=5))
+
+
+def test_a_loose_database_in_a_split_deletes_what_its_side_has():
+    async def scenario(world):
+        loose = {"sloppy_quorum": True, "r": 1, "w": 1, "dw": 1}
+        await world.ask("n1", lambda api: api.buckets.change(DATABASES[0], loose))
+        await redis(world, "n1", "SET old 1")
+        await isolate(world, "n3")
+        assert await redis(world, "n1", "FLUSHALL", "GET old") == ["OK", None]
+        await redis(world, "n3", "SET later 2")
+        await world.calm()
+        await asyncio.sleep(10)
+        assert await redis(world, "n1", "MGET old later") == [[None, "2"]]
+
+    run(scenario)
+
+
+def test_a_frozen_node_delays_a_flush_little():
+    async def scenario(world):
+        world.freeze("n3")
+        began_s = world.loop.time()
+        assert await redis(world, "n1", "FLUSHALL") == ["OK"]
+        assert world.loop.time() - began_s < 1
+
+    run(scenario)
+
+
+def test_indexes_and_sessions_follow_and_other_buckets_stay():
+    async def scenario(world):
+        async def red(bucket):
+            query = of_terms(bucket, b"colour_bin", b"red", b"red")
+            rows = await world.call(
+                "n2", lambda it: all_of(it.listing.rows(query, R2, Conflicts.LATEST, timeout_s=5))
+            )
+            return [name_in(query.field, row) for row in rows]
+
+        session, other, long = Session(), Bucket(b"default", b"fruits"), b"x" * KEY_BYTES_MAX
+        await put(world, b"apple", session=session)
+        await put(world, b"apple", other)
+        await flush(world)
+        await put(world, b"cherry")
+        await put(world, long)
+        assert (await red(FRUIT), await red(other)) == ([b"cherry", long], [b"apple"])
+        assert await world.ask("n2", lambda api: all_of(api.buckets.keys(FRUIT, 5))) == await red(
+            FRUIT
+        )
+        key = Key(*FRUIT, b"apple")
+        state = await world.call(
+            "n2", lambda it: it.coordinator.get(key, R2, timeout_s=5, session=session)
+        )
+        assert state.is_empty
+
+    run(scenario)
+
+
+def test_a_dump_is_restored_into_any_generation():
+    async def scenario(world):
+        await redis(world, "n1", "SET k v")
+        for _ in range(2):
+            dump = await dumped(world)
+            assert await redis(world, "n1", "FLUSHDB", "GET k") == ["OK", None]
+            assert await restored(world, dump) == {"restored": 1}
+            assert await redis(world, "n2", "GET k") == ["v"]
+
+    run(scenario)
+
+
+@pytest.mark.slow
+def test_hundreds_of_flushes_leave_nothing_behind_whatever_the_clocks_say():
+    async def scenario(world):
+        actors = [node.stores.objects.minter.actor for node in world.running()]
+        for number in range(200):
+            world.set_clock(at := world.names[number % 3], -3 * number)
+            assert await redis(world, at, "INCR n", "SET lock 1 NX") == [1, "OK"]
+            both = [redis(world, name, "FLUSHDB") for name in ("n1", "n2")]
+            assert await asyncio.gather(*both) == [["OK"], ["OK"]]
+        await until(lambda: not rows_on_disks(world), within_s=5, every_s=0.5)
+        assert actors == [node.stores.objects.minter.actor for node in world.running()]
+
+    run(scenario)
+
+
+def test_only_so_many_buckets_are_flushed_but_every_database(monkeypatch):
+    async def scenario(world):
+        await flush(world)
+        with pytest.raises(BadRequest, match="the most"):
+            await flush(world, bucket=Bucket(b"default", b"another"))
+        await flush(world)
+        await flush(world, bucket=DATABASES[3])
+
+    monkeypatch.setattr(flusher, "FLUSHED_BUCKETS_MAX", 1)
+    run(scenario)
+
+
+def test_dbsize_is_exact_where_replicas_agree_and_where_they_differ(monkeypatch):
+    async def scenario(world):
+        await redis(world, "n1", *(f"SET k{n} v" for n in range(60)), "DEL k0", "PEXPIRE k1 500")
+        await asyncio.sleep(1)
+        with replaced(world.node("n1").listing, "keys", lambda _: None):
+            assert await redis(world, "n1", "DBSIZE") == [58]
+        await isolate(world, "n3")
+        await redis(world, "n1", *(f"DEL k{n}" for n in range(20)))
+        await redis(world, "n1", *(f"SET new{n} v" for n in range(15)))
+        world.crash("n1")
+        await heal(world)
+        assert await redis(world, "n3", "DBSIZE") == [55]
+
+    monkeypatch.setattr(counting, "PAGE_KEYS", 3)
+    settings = replace(THREE.settings, anti_entropy=False, hinted_handoff=False)
+    run(scenario, replace(THREE, settings=settings))
+
+
+# -- regions -------------------------------------------------------------------------------------
+
+
+async def shared(globe):
+    await globe.share("eu", "us", bucket_type="redis", bucket="0", claims="each")
+
+
+@pytest.mark.slow
+def test_a_flush_holds_in_all_regions_when_it_is_answered():
+    async def story(globe):
+        await globe.link("eu", "us")
+        await shared(globe)
+        eu, us = globe.worlds["eu"], globe.worlds["us"]
+        await redis(us, "us1", "SET old 1")
+        assert await redis(eu, "eu1", "FLUSHALL") == ["OK"]
+        assert await redis(us, "us2", "GET old", "SET new 2") == [None, "OK"]
+        await globe.wait("us", "eu")
+        assert await redis(eu, "eu2", "KEYS *") == [["new"]]
+        assert len(us.node("us1").view.generations.known) == 1
+
+        globe.cut("eu", "us")
+        with pytest.raises(NotReady, match="region us"):
+            await flush(eu, "eu1", DATABASES[0])
+        assert await redis(eu, "eu1", "GET new", "FLUSHDB", "GET new") == ["2", "OK", None]
+        await redis(us, "us1", "SET later 3")
+        globe.heal("eu", "us")
+        await globe.wait("eu", "us")
+        assert await redis(us, "us1", "KEYS *") == [["later"]]
+
+    on_globe(story)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("of_first", "of_joiner"), [(0, 3), (1, 3), (2, 0)])
+def test_a_region_that_joins_takes_the_generation_of_the_share(of_first, of_joiner):
+    async def story(globe):
+        await globe.link("eu", "us")
+        eu, us = globe.worlds["eu"], globe.worlds["us"]
+        await redis(eu, "eu1", *["FLUSHDB"] * of_first, "SET k v")
+        await redis(us, "us1", *["SET own 1", "FLUSHDB"] * of_joiner)
+        await until(lambda: not unswept(us), within_s=5)
+        await shared(globe)
+        assert await redis(us, "us2", "KEYS *") == [["k"]]
+        for name in us.names:
+            us.crash(name)
+        await us.start_all()
+        await globe.wait("us", "eu")
+        assert await redis(us, "us2", "GET k") == await redis(eu, "eu2", "GET k") == ["v"]
+        assert await redis(us, "us1", "FLUSHDB") == ["OK"]
+        assert await redis(eu, "eu1", "GET k") == [None]
+
+    on_globe(story)
+
+
+# -- planted bugs --------------------------------------------------------------------------------
+
+_missed = test_a_node_that_missed_a_flush_answers_as_if_it_had_not
+_joins = test_a_region_that_joins_takes_the_generation_of_the_share
+
+STORIES = {
+    flush_bugs.any_nodes_will_do: test_a_minority_refuses_without_effect,
+    flush_bugs.gossip_will_tell: lambda: _missed("SET old 3", "OK", ["new", "old"]),
+    flush_bugs.no_second_attempt: lambda: _missed("SET old 3", "OK", ["new", "old"]),
+    flush_bugs.counts_from_its_own: lambda: _missed("FLUSHDB", "OK", []),
+    flush_bugs.regions_hear_later: test_a_flush_holds_in_all_regions_when_it_is_answered,
+    flush_bugs.new_regions_are_not_told: lambda: _joins(2, 0),
+    flush_bugs.joins_with_its_flushes: lambda: _joins(1, 3),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("bug", STORIES, ids=lambda bug: bug.__name__)
+def test_a_planted_bug_fails_its_story(bug):
+    with bug(), pytest.raises(AssertionError):
+        STORIES[bug]()
+
+
+def amid_faults(seed):
+    return swarm.run(seed, only="flushes")
+
+
+def across_regions(seed):
+    return follow(seed, replace(REGIONS, applications=["flushes"]))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("world", [amid_faults, across_regions])
+@pytest.mark.parametrize("seed", range(4))
+def test_the_rules_hold_in_the_swarm(world, seed):
+    result = world(seed)
+    assert not result.violations, f"{result.trace}\n{result}"
+    assert result.seen["flushes answered"]
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    ("bug", "world", "rules"),
+    [
+        (flush_bugs.any_nodes_will_do, amid_faults, {"flushed", "kept"}),
+        (flush_bugs.no_second_attempt, amid_faults, {"flushed", "kept"}),
+        (flush_bugs.regions_hear_later, across_regions, {"flushed", "kept"}),
+        (flush_bugs.never_sweeps, across_regions, {"swept"}),
+    ],
+)
+def test_the_swarm_finds_a_planted_bug(bug, world, rules):
+    with bug():
+        assert any(one.rule in rules for seed in range(40) for one in world(seed).violations)
