@@ -16,7 +16,6 @@ hold it, and to remove its dots here would delete its value there.
 import asyncio
 import random
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 
 from dynamo.core.actors import Minter
@@ -239,26 +238,17 @@ class ObjectStore(ObjectReader):
         """Whether a record is gone without a trace, as when the disk damaged its key."""
         return any(companion.remembers(key) for companion in self._companions)
 
-    def forget(
-        self, key: bytes, expected: bytes, on_done: OnCommit, *, is_dead: bool = False
-    ) -> bool:
+    def forget(self, key: bytes, expected: bytes, on_done: OnCommit) -> bool:
         """Remove an object if its newest state is still `expected`; returns whether it is.
 
         Only what all other replicas hold may be forgotten. `on_done` is called once the object is
-        durably gone, or soon if it has changed and stays. `is_dead`: all replicas agree that its
-        values have expired or are tombstones.
+        durably gone, or soon if it has changed and stays.
 
         Raises:
             Overloaded: too much waits for the disk; nothing was removed.
             StorageError: the disk cannot be read.
         """
-        if bytes(self.minter.actor) in clock_of(expected):  # much cheaper than to decode it
-            state = decode_siblings(expected)
-            if (not is_dead and is_live(state)) or not self.minter.has_minted(state.seen()):
-                # The next write of the key begins from nothing. By the same actor, its clock would
-                # say that a value which lives on elsewhere was seen and replaced; and replicas that
-                # know higher dots of the actor would take the write for one that they have seen.
-                self.minter.renew()
+        self._before_removal(expected, is_dead=False)
         change = self._change_of(key, {})
         is_expected = change.before == expected
         if is_expected:
@@ -288,20 +278,49 @@ class ObjectStore(ObjectReader):
         self._commit(changes, on_done, {})
         return len(changes)
 
-    def collect(self, key: bytes, tombstone: bytes, on_done: OnCommit) -> None:
-        """Like `forget`, for a dead state that all replicas are about to collect."""
-        if self.forget(key, tombstone, on_done, is_dead=True):
-            self._collected.add(key, tombstone, asyncio.get_running_loop().time())
+    def collect_page(
+        self, keys: Iterable[bytes], is_agreed: Callable[[bytes, bytes], bool], on_done: OnCommit
+    ) -> list[bytes]:
+        """Remove dead objects that all replicas are about to collect. Returns the keys that stay.
 
-    def give_up(self, key: bytes, on_done: OnCommit) -> None:
-        """Make a record a lost one, since its chunks cannot be repaired. Raises `Overloaded`."""
+        Args:
+            keys: each once.
+            is_agreed: of a key and its newest state, whether that is the dead one.
+            on_done: called once the other keys are durably gone, also those that were missing.
 
-        def stored(error: StorageError | None) -> None:
-            with suppress(StorageError):
-                self.get(key)  # finds it lost
-            on_done(error)
+        Raises:
+            Overloaded: too much waits for the disk; some may be removed anyway.
+            StorageError: the disk cannot be read; likewise.
+        """
+        page: dict[bytes, Change] = {}
+        awaited: _Awaited = {}
+        kept, held_bytes, now_s = [], 0, asyncio.get_running_loop().time()
+        # A removal needs free space too, and on a full disk only a small one may find it.
+        bytes_max = _PAGE_BYTES_MAX if self.has_room else 0
+        for key in keys:
+            if held_bytes > bytes_max:
+                self._queue(page.values(), awaited)
+                page, held_bytes = {}, 0
+            change = self._change_of(key, page)
+            if not (state := change.before):
+                continue
+            if is_agreed(key, state):
+                self._before_removal(state, is_dead=True)
+                self._collected.add(key, state, now_s)
+                change.after, held_bytes = b"", held_bytes + len(state)
+            else:
+                kept.append(page.pop(key).key)
+        self._commit(page.values(), on_done, awaited)
+        return kept
 
-        self._engine.commit([Put(_TABLE, self._place(key), b"lost")], stored)
+    def _before_removal(self, encoded: bytes, *, is_dead: bool) -> None:
+        if bytes(self.minter.actor) in clock_of(encoded):  # much cheaper than to decode it
+            state = decode_siblings(encoded)
+            if (not is_dead and is_live(state)) or not self.minter.has_minted(state.seen()):
+                # The next write of the key begins from nothing. By the same actor, its clock would
+                # say that a value which lives on elsewhere was seen and replaced; and replicas that
+                # know higher dots of the actor would take the write for one that they have seen.
+                self.minter.renew()
 
     def _is_collected(self, key: bytes, state: bytes) -> bool:
         if self._collected.is_empty or death_ms(state) is None:

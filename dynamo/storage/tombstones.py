@@ -17,7 +17,8 @@ entry compares it with the object, and removes it if the object belongs elsewher
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import compress
+from itertools import compress, starmap
+from operator import itemgetter
 from typing import NamedTuple
 
 from dynamo.core.deaths import death_ms
@@ -41,6 +42,24 @@ class Tombstone(NamedTuple):
     key: bytes
     since_ms: int
     size_bytes: int = 0
+
+
+_Row = tuple[bytes, bytes]
+
+
+class DuePage(NamedTuple):
+    """Entries as they are stored, how many were read to find them, and the end of their page."""
+
+    rows: list[_Row]
+    read: int
+    end: bytes
+
+    @property
+    def size_bytes(self) -> int:
+        """Of the states and keys of entries that expire; a long key counts as far as its place."""
+        sizes = slice(_TIME_BYTES, _TIME_BYTES + _SIZE_BYTES)
+        in_all = sum([len(place) + int.from_bytes(entry[sizes]) for place, entry in self.rows])
+        return in_all - PARTITION_BYTES * len(self.rows)
 
 
 class KeyList:
@@ -111,14 +130,29 @@ class KeyList:
         Raises:
             StorageError: the disk cannot be read.
         """
+        rows, end = self._rows(partition, after, limit)
+        return [*filter(None, starmap(self._decoded, rows))], end
+
+    def due(self, partition: int, after: bytes, limit: int, now_ms: int) -> DuePage:
+        """As `page`, of the entries whose instant has come. It lowers `earliest_ms` by all."""
+        (rows, end), later = self._rows(partition, after, limit), _time(max(now_ms, 0) + 1)
+        # An entry begins with its instant, so the others need not be decoded.
+        earliest = min(map(itemgetter(1), rows), default=None)
+        if earliest is not None:
+            self.earliest_ms = min(self.earliest_ms, int.from_bytes(earliest[:_TIME_BYTES]))
+        return DuePage([row for row in rows if row[1] < later], len(rows), end)
+
+    def decoded(self, page: DuePage) -> list[Tombstone]:
+        """The entries of a page, without the damaged ones."""
+        return [*filter(None, starmap(self._decoded, page.rows))]
+
+    def _rows(self, partition: int, after: bytes, limit: int) -> tuple[list[_Row], bytes]:
         prefix = partition_prefix(partition)
         stop = after_prefix(prefix)
         rows = self._engine.scan(self._table, after or prefix, stop, limit + 2)
         if rows and rows[0][0] == after:
             del rows[0]
-        more = len(rows) > limit
-        found = [self._decoded(place, entry) for place, entry in rows[:limit]]
-        return [one for one in found if one is not None], rows[limit - 1][0] if more else b""
+        return rows[:limit], rows[limit - 1][0] if len(rows) > limit else b""
 
     def strike(self, key: bytes, on_done: OnCommit) -> None:
         """Remove a wrong entry. No change of the object may be on its way.
@@ -128,10 +162,9 @@ class KeyList:
         """
         self._engine.commit([self.delete(key)], on_done)
 
-    def is_for(self, state: bytes) -> bool:
-        """Whether an encoded state belongs in this list."""
-        at_ms = death_ms(state)
-        return at_ms is not None and (at_ms > 0) is (self._table is Table.EXPIRIES)
+    def is_for(self, at_ms: int) -> bool:
+        """Whether a state with this `death_ms` belongs in this list."""
+        return (at_ms > 0) is (self._table is Table.EXPIRIES)
 
     def put(self, place: bytes, key: bytes, facts: bytes) -> Put:
         """The operation that stores an entry."""

@@ -155,19 +155,19 @@ class BulkSteps:
         )
 
 
-async def main():
+async def main(kind=BulkSteps, names=STEPS, **settings):
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("steps", nargs="*", default=STEPS, help=", ".join(STEPS))
+    parser.add_argument("steps", nargs="*", default=names, help=", ".join(names))
     parser.add_argument("--keys", type=int, default=300_000)
     parser.add_argument("--value-bytes", type=int, default=200)
     parser.add_argument("--partitions", type=int, default=ClusterConfig().partitions)
     parser.add_argument("--rate", type=float, default=0.0, help="requests a second")
     parser.add_argument("--node-command", type=shlex.split, default=COMMAND)
     options = parser.parse_args()
-    if unknown := {*options.steps} - {*STEPS}:
+    if unknown := {*options.steps} - {*names}:
         parser.error(f"no such step: {', '.join(unknown)}")
     shared = Settings(
-        cluster=ClusterConfig(partitions=options.partitions),
+        cluster=ClusterConfig(partitions=options.partitions, **settings),
         node=NodeConfig(node_id="any", data_dir=Path()),
     )
     with tempfile.TemporaryDirectory() as directory:
@@ -182,8 +182,8 @@ async def main():
         async with cluster, Client(cluster.urls, timeout_s=60) as client:
             await preload(cluster, options.keys, value_bytes=options.value_bytes)
             gc.freeze()  # a full collection in this process would count as latency
-            steps = BulkSteps(cluster, client, options)
-            for step in filter(options.steps.__contains__, STEPS):
+            steps = kind(cluster, client, options)
+            for step in filter(options.steps.__contains__, names):
                 if options.rate:
                     await Foreground(client, options.rate).during("quiet", asyncio.sleep(20))
                 await getattr(steps, step)()

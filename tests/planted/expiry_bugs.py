@@ -21,7 +21,7 @@ def drops_by_time() -> Iterator[None]:
 
     async def look(it):
         async for _, expired in it._paced(list(it._store.partitions())):
-            for one in expired:
+            for one in it._store.decoded(expired):
                 it._objects.forget(one.key, it._objects.newest(one.key), lambda error: None)
 
     with replaced(Expired, "look", lambda _: look):

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.tombstones import answers as tombstone_answers
 from dynamo.node.tombstones import rounds as tombstone_rounds
 from dynamo.node.tombstones.answers import TombstoneAnswers
 from dynamo.node.tombstones.rounds import Round, Rounds
@@ -104,15 +105,5 @@ def asks_only_whom_it_knows() -> Iterator[None]:
 @contextmanager
 def drops_whatever_is_there() -> Iterator[None]:
     """Step 9: a node that is told to forget a key does not look at what it holds by then."""
-
-    def wrong(_: Wrong) -> Wrong:
-        def forget(answers: TombstoneAnswers, key: bytes, _digest: bytes, ended: Wrong) -> bool:
-            state = answers._objects.newest(key)
-            return state is not None and answers._objects.forget(
-                key, state, lambda error: ended(key, error)
-            )
-
-        return forget
-
-    with replaced(TombstoneAnswers, "_collect_key", wrong):
+    with replaced(tombstone_answers, "_is_agreed", lambda _: lambda *_: True):
         yield

@@ -2,11 +2,12 @@
 
 import enum
 import hashlib
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 
 from dynamo.core.codec import clock_of
 from dynamo.core.deaths import is_collectable
-from dynamo.core.ids import decode_key
+from dynamo.core.ids import check_encoded_key
 from dynamo.errors import BadRequest, DynamoError, StorageError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, answered_by
@@ -165,10 +166,11 @@ class TombstoneAnswers(Part):
         _check_count(request.keys, KEYS_MAX, "deleted keys")
         since = Since(request.process, request.since_ms)
         wanted = _by_key(request.keys, request.digests)
-        return TombstoneStands([self._standing(key, digest, since) for key, digest in wanted])
+        now_ms = self._cluster_ms()
+        return TombstoneStands([self._standing(*one, since, now_ms) for one in wanted])
 
-    def _standing(self, key: bytes, wanted: bytes, since: Since) -> Standing:
-        decode_key(key)
+    def _standing(self, key: bytes, wanted: bytes, since: Since, now_ms: int) -> Standing:
+        check_encoded_key(key)
         self._forget_detached(key)
         state = self._objects.newest(key)
         digest = digest_of(state)
@@ -177,7 +179,7 @@ class TombstoneAnswers(Part):
             return (
                 Standing.SURPLUS if not wanted else Standing.OTHER if digest else Standing.MISSING
             )
-        if state is not None and not is_collectable(state, self._cluster_ms()):
+        if state is not None and not is_collectable(state, now_ms):
             return Standing.ALIVE
         if self._watch.keeps_hints(self._objects.partition_of(key)) and self._hints.has_hint(key):
             return Standing.HINT
@@ -194,39 +196,19 @@ class TombstoneAnswers(Part):
             BadRequest: there are too many keys, or their number differs from that of the digests.
         """
         _check_count(request.keys, KEYS_MAX, "deleted keys")
-        kept: set[bytes] = set()
-        waiting: set[bytes] = set()
+        digests, now_ms = dict(_by_key(request.keys, request.digests)), self._cluster_ms()
 
-        def ended(key: bytes, error: StorageError | None) -> None:
-            waiting.discard(key)
-            if error is not None:
-                kept.add(key)
-            if not waiting:
-                respond(TombstonesKept(sorted(kept)))
+        def ended(error: DynamoError | None) -> None:
+            respond(TombstonesKept(sorted(digests if error else kept)))
 
-        for key, digest in dict(_by_key(request.keys, request.digests)).items():
-            (waiting if self._collect_key(key, digest, ended) else kept).add(key)
-        if not waiting:
-            respond(TombstonesKept(sorted(kept)))
-
-    def _collect_key(
-        self, key: bytes, digest: bytes, ended: Callable[[bytes, StorageError | None], None]
-    ) -> bool:
-        """Start to collect a key; `ended` is called later.
-
-        Returns False, and never calls `ended`, if the key must be kept.
-        """
         try:
-            state = self._objects.newest(key)
-            if state is None:  # perhaps not durably yet
-                self._objects.after_newest(key, lambda error: ended(key, error))
-                return True
-            if digest_of(state) != digest or not is_collectable(state, self._cluster_ms()):
-                return False
-            self._objects.collect(key, state, lambda error: ended(key, error))
-        except DynamoError:  # the collector asks again later
-            return False
-        return True
+            kept = self._objects.collect_page(digests, partial(_is_agreed, digests, now_ms), ended)
+        except DynamoError as error:  # the collector asks again later
+            ended(error)
+
+
+def _is_agreed(digests: Mapping[bytes, bytes], now_ms: int, key: bytes, state: bytes) -> bool:
+    return digest_of(state) == digests[key] and is_collectable(state, now_ms)
 
 
 def _by_key(keys: list[bytes], digests: list[bytes]) -> Iterable[tuple[bytes, bytes]]:

@@ -15,8 +15,8 @@ however long this takes. So a node that is down delays collecting.
     collect    the primaries collect the key if they still hold just this tombstone; this node last.
                For some seconds they do not take it back from each other (`storage/collected.py`)
 
-So a key costs two messages to each of its primaries, shared with 200 other keys, regardless of the
-number of nodes. It needs no memory while it waits.
+So a key costs two messages to each of its primaries and one commit there, all shared with 200 other
+keys, regardless of the number of nodes. It needs no memory while it waits.
 
 The proof
 =========
@@ -84,7 +84,8 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import NamedTuple, Protocol
 
-from dynamo.core.deaths import is_dead
+from dynamo.core.deaths import death_ms
+from dynamo.core.expiry import NEVER_MS
 from dynamo.core.reports.tombstones import Tombstones as TombstoneReport
 from dynamo.core.reports.tombstones import TombstoneTally, WaitingKeys
 from dynamo.errors import DynamoError, StorageError
@@ -97,7 +98,7 @@ from dynamo.node.tombstones.questions import SETTLING, Questions, Ripe
 from dynamo.node.tombstones.rounds import Round, Rounds
 from dynamo.node.tombstones.watch import Since, Watch
 from dynamo.storage.objects import ObjectStore
-from dynamo.storage.tombstones import KeyList, Tombstone
+from dynamo.storage.tombstones import DuePage, KeyList
 
 log = logging.getLogger(__name__)
 
@@ -108,6 +109,9 @@ CHECKS_PER_S = 25_000
 """Tombstones checked per second, at 2 us each. Most of them must still wait."""
 
 CHECKED_AT_ONCE = 500
+
+SKIPPED_PER_CHECK = 4
+"""So many entries of keys that have not expired yet cost as much as one check."""
 
 COUNTED_MAX = 5000
 """Up to this number, tombstones are counted again for each report (5 ms). With more, the report
@@ -263,7 +267,8 @@ class Tombstones(Part):
     ) -> None:
         """Do the same for some partitions."""
         checks: dict[Proof | None, _Checked | None] = {}
-        async for partition, tombstones in self._paced(partitions):
+        async for partition, page in self._paced(partitions):
+            tombstones = self._store.decoded(page)
             found.found([one.since_ms for one in tombstones])
             by_proof = defaultdict[Proof | None, list[bytes]](list)
             for one in tombstones:
@@ -293,32 +298,34 @@ class Tombstones(Part):
         questions = (proof.questions if proof else self._questions)(partitions, settled)
         return _Checked(questions, settled.clocks[self._view.me], [])
 
-    async def _paced(self, partitions: Iterable[int]) -> AsyncIterator[tuple[int, list[Tombstone]]]:
+    async def _paced(self, partitions: Iterable[int]) -> AsyncIterator[tuple[int, DuePage]]:
         """The dead keys of some partitions, read page by page with pauses."""
         checked = 0
         for partition in partitions:
             after, more = b"", True
             while more:
-                entries, after = self._store.page(partition, after, CHECKED_AT_ONCE)
-                more = after != b""
-                yield partition, self._due(entries)
-                checked += len(entries)
+                page = self._store.due(partition, after, CHECKED_AT_ONCE, self._due_ms())
+                after, more = page.end, page.end != b""
+                yield partition, page
+                checked += len(page.rows) + (page.read - len(page.rows)) // SKIPPED_PER_CHECK
                 if checked >= CHECKED_AT_ONCE:
                     await asyncio.sleep(checked / CHECKS_PER_S)
                     checked = 0
 
-    def _due(self, entries: list[Tombstone]) -> list[Tombstone]:
-        return entries
+    def _due_ms(self) -> int:
+        """Entries with a later instant are left out."""
+        return NEVER_MS
 
     def _ripe(
         self, partition: int, keys: Iterable[bytes], check: _Checked, found: TombstoneTally
     ) -> Iterator[Ripe]:
         """The keys that were deleted before the settled round, as far as this node knows."""
         settling: list[bytes] = []
+        now_ms = self._cluster_ms()
         for key in keys:
             if not self._watch.is_quiet(key, check.since):
                 settling.append(key)
-            elif not (state := self._deleted(key)):
+            elif not (state := self._deleted(key, now_ms)):
                 found.owned -= 1
             elif obstacle := check.questions.obstacle(state):
                 found.wait([key], obstacle)
@@ -326,11 +333,12 @@ class Tombstones(Part):
                 yield Ripe(key, partition, digest_of(state))
         found.wait(settling, SETTLING)
 
-    def _deleted(self, key: bytes) -> bytes | None:
+    def _deleted(self, key: bytes, now_ms: int) -> bytes | None:
         """The state of a dead key. If the key certainly is not of this list, its entry goes."""
         newest = self._objects.newest(key)
-        if newest is not None and self._store.is_for(newest):
-            return newest if is_dead(newest, self._cluster_ms()) else None
+        at_ms = death_ms(newest) if newest else None
+        if at_ms is not None and self._store.is_for(at_ms):
+            return newest if at_ms <= max(now_ms, 0) else None
         if newest == self._objects.get(key):
             self._store.strike(key, _removed)
         return None

@@ -8,7 +8,6 @@ from dynamo.core.figures import Figure, Gauge
 from dynamo.core.reports.tombstones import ExpiredKeys
 from dynamo.node.part import Job
 from dynamo.node.tombstones.collector import SWITCHED_OFF, Tombstones
-from dynamo.storage.tombstones import Tombstone
 
 PAUSE_S_MIN: Final = 5.0
 PAUSE_S_MAX: Final = 60.0
@@ -61,17 +60,15 @@ class Expired(Tombstones):
             await super().look()
         keys = size_bytes = 0
         async for _, expired in self._paced(self._store.partitions()):
-            keys += len(expired)
-            size_bytes += sum(one.size_bytes + len(one.key) for one in expired)
+            keys += len(expired.rows)
+            size_bytes += expired.size_bytes
         obstacle = self._rounds.obstacle if self._collects else SWITCHED_OFF
         self.waiting = ExpiredKeys(
             keys=keys, size_bytes=size_bytes, obstacle=obstacle if keys else ""
         )
 
-    def _due(self, entries: list[Tombstone]) -> list[Tombstone]:
-        now_ms, store = self._cluster_ms(), self._store
-        store.earliest_ms = min([store.earliest_ms, *(one.since_ms for one in entries)])
-        return [one for one in entries if one.since_ms <= now_ms]
+    def _due_ms(self) -> int:
+        return self._cluster_ms()
 
     def _count_collected(self, keys: int) -> None:
         self._counters.expired_keys_collected += keys

@@ -1,10 +1,11 @@
 """Asks other nodes whether deleted keys can be collected (`collector.py`)."""
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import groupby
 from typing import Final, NamedTuple
 
-from dynamo.core.ids import NodeId
+from dynamo.core.ids import NodeId, prefixes_of
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send, call_all
 from dynamo.node.membership.cluster_view import ClusterView
@@ -44,6 +45,15 @@ class Ripe(NamedTuple):
     key: bytes
     partition: int
     digest: bytes
+
+
+class _Group(NamedTuple):
+    """Keys that have the same primaries, and the digests of their states."""
+
+    partition: int
+    primaries: Sequence[NodeId]
+    keys: Sequence[bytes]
+    digests: Sequence[bytes]
 
 
 COLLECT_TRIES = 3
@@ -93,8 +103,13 @@ class Questions:
             self._holders = await self._find_holders()
         if self._view.members_hash != self._settled.members:
             return {one.key: "the members changed meanwhile" for one in ripe}
-        primaries = {one.key: self._view.primaries(one.key) for one in ripe}
-        return await self._ask(ripe, primaries, self._holders)
+        return await self._ask(ripe, self._holders)
+
+    def _groups(self, ripe: Sequence[Ripe]) -> Iterator[_Group]:
+        """The runs of keys that are of one bucket in one partition."""
+        for _, run in groupby(ripe, lambda one: (one.partition, prefixes_of(one.key)[0])):
+            keys, partitions, digests = zip(*run, strict=True)
+            yield _Group(partitions[0], self._view.primaries(keys[0]), keys, digests)
 
     async def _find_holders(self) -> dict[int, list[NodeId]]:
         """The nodes that may hold anything in each partition, including those without an answer."""
@@ -110,35 +125,22 @@ class Questions:
         return holders
 
     async def _ask(
-        self,
-        ripe: Sequence[Ripe],
-        primaries: dict[bytes, tuple[NodeId, ...]],
-        holders: dict[int, list[NodeId]],
+        self, ripe: Sequence[Ripe], holders: dict[int, list[NodeId]]
     ) -> dict[bytes, str]:
         """Ask all nodes that may hold something of these keys. Returns the keys that must wait."""
         waits: dict[bytes, str] = {}
         questions: dict[NodeId, TombstoneAsk] = {}
-
-        def ask(node: NodeId, key: bytes, digest: bytes) -> None:
-            question = questions.get(node)
-            if question is None:
-                since = self._settled.clocks[node]
-                question = questions[node] = TombstoneAsk([], [], *since)
-            question.keys.append(key)
-            question.digests.append(digest)
-
-        asked = self._settled.clocks.keys()
-        for key, partition, digest in ripe:
-            if not primaries[key]:
-                waits[key] = "its bucket type is unknown here"
-            if self._view.ring.is_moving(partition) or not asked >= {*primaries[key]}:
-                waits[key] = "its partition is moving"
+        clocks = self._settled.clocks
+        for partition, primaries, keys, digests in self._groups(ripe):
+            if not primaries:
+                waits |= dict.fromkeys(keys, "its bucket type is unknown here")
+            if self._view.ring.is_moving(partition) or not clocks.keys() >= {*primaries}:
+                waits |= dict.fromkeys(keys, "its partition is moving")
                 continue
-            for node in primaries[key]:
-                ask(node, key, digest)
-            for node in holders[partition]:
-                if node not in primaries[key]:
-                    ask(node, key, b"")
+            for node in dict.fromkeys([*primaries, *holders[partition]]):
+                question = questions.setdefault(node, TombstoneAsk([], [], *clocks[node]))
+                question.keys += keys
+                question.digests += digests if node in primaries else [b""] * len(keys)
         replies = await call_all(self._send, questions, self._call_timeout_s)
         for node, reply in replies.items():
             waits |= _obstacles(node, questions[node].keys, reply)
@@ -148,12 +150,12 @@ class Questions:
         """Let the other primaries collect these keys, then this node. Returns those that remain."""
         me = self._view.me
         asked: dict[NodeId, TombstoneCollect] = {}
-        for key, _, digest in settled:
-            for node in self._view.primaries(key):
+        for _, primaries, keys, digests in self._groups(settled):
+            for node in primaries:
                 if node != me:
                     request = asked.setdefault(node, TombstoneCollect([], []))
-                    request.keys.append(key)
-                    request.digests.append(digest)
+                    request.keys += keys
+                    request.digests += digests
         kept = await self._collect_at(asked)
         mine = [one for one in settled if one.key not in kept]
         if mine:

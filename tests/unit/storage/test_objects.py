@@ -327,7 +327,7 @@ async def test_a_value_that_a_dump_brings_back_after_its_collection_makes_no_dot
     tombstone = await opened.write(
         K, lambda held, me, floor: held.write(me, TOMBSTONE, context, floor)
     )
-    opened.store.collect(K, tombstone, told)
+    opened.store.collect_page([K], lambda _, state: state == tombstone, told)
     assert await told.error() is None
     await opened.merge(K, dumped)
     written = decode_siblings(await opened.write(K, blind(b"2")))
