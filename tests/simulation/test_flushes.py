@@ -141,7 +141,7 @@ def test_it_lists_no_flushed_bucket():
 def test_a_node_that_copies_a_partition_learns_its_flushes():
     async def ask(world):
         def copy(node):
-            return node.elasticity.copying._copier.copy(0, "n1", Cursor(), lambda: True)
+            return node.elasticity.copying._copier.copy(0, "n1", Cursor(), lambda: True, int)
 
         await world.call("n3", copy)
         assert world.node("n3").view.generations.known

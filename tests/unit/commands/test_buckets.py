@@ -58,3 +58,13 @@ async def test_keys_are_found_by_prefix_or_by_one_index(node):
     assert (await run(node, "keys", "b", "--index", "n_int=-1", "--to", "5")).stdout == "k\n"
     for wrong in ("--index n=1", "--to 5", "--index n_int=1 --prefix a"):
         assert (await run(node, "keys", "b", *wrong.split())).exit_code == 2
+
+
+async def test_a_bucket_is_flushed_only_after_a_yes(node):
+    node.says("POST /buckets/b/flush", status=204)
+    node.reports("/buckets/b/count", {"count": 7})
+    assert (await run(node, "bucket", "flush", "b")).exit_code != 0
+    assert not node.asked
+    assert (await run(node, "bucket", "flush", "b", "--yes")).exit_code == 0
+    assert (await run(node, "bucket", "count", "b")).stdout == "7\n"
+    assert [method for method, *_ in node.asked] == ["POST", "GET"]

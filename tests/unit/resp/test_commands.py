@@ -9,7 +9,7 @@ import pytest
 from dynamo.api import keys
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.figures import named
-from dynamo.core.ids import Bucket, Key
+from dynamo.core.ids import Bucket, Key, generation_tag
 from dynamo.core.values import Value
 from dynamo.errors import OutcomeUnknown, QuorumError
 from dynamo.resp import plans
@@ -122,7 +122,6 @@ async def test_an_exec_with_an_argument_ends_its_multi():
         ({b"a": DEFINITE}, [("MULTI",), ("INCR", "b"), ("INCR", "a"), ("EXEC",)], "ERR outcome"),
         ({b"a": DEFINITE}, [("RENAME", "old", "a")], "TRYAGAIN"),
         ({b"old": DEFINITE}, [("RENAME", "old", "a")], "ERR outcome unknown"),
-        ({b"old": DEFINITE}, [("SET", "a", 1), ("FLUSHDB",)], "ERR outcome unknown"),
     ],
 )
 async def test_tryagain_is_said_only_if_nothing_can_have_changed(errors, commands, begins):
@@ -133,6 +132,23 @@ async def test_tryagain_is_said_only_if_nothing_can_have_changed(errors, command
         assert last.startswith(begins)
         if begins == "TRYAGAIN":
             assert await at.talk.ask("KEYS", "*") == [b"old"]
+
+
+async def test_below_level_4_a_flush_goes_key_by_key_and_says_if_some_remain():
+    async with door() as at:
+        at.node.view.level = 3
+        assert await at.talk.pipeline(("SET", "a", 1), ("FLUSHDB",), ("DBSIZE",)) == ["OK", "OK", 0]
+        await at.talk.ask("MSET", "old", 1, "a", 1)
+        fail_updates(at, {b"old": DEFINITE})
+        assert (await at.talk.ask("FLUSHDB")).startswith("ERR outcome unknown")
+        assert not at.node.view.generations.known
+
+
+async def test_no_client_can_name_a_key_of_another_generation():
+    async with door() as at:
+        assert "reserved" in await at.talk.ask("MSET", "a", 1, generation_tag(1) + b"b", 2)
+        assert await at.talk.ask("SET", b"b" + generation_tag(1), 2) == "OK"
+        assert await at.talk.ask("KEYS", "*") == [b"b" + generation_tag(1)]
 
 
 async def test_a_bad_key_refuses_a_whole_command():

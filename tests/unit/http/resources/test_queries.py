@@ -120,3 +120,15 @@ async def test_the_terms_of_a_value_are_decoded_once_for_all_pages(talk, monkeyp
     monkeypatch.setattr(rows, "index_entries", lambda one: decoded.append(1) or index_entries(one))
     assert await said(talk, f"{INDEX}/n_int/0/99") == {"keys": keys * 30}
     assert len(decoded) == len(keys)
+
+
+async def test_a_flush_empties_a_whole_bucket_or_is_refused(talk):
+    await store(talk, "a", age_int=1)
+    assert (await talk.ask("POST", "/buckets/b/flush?prefix=x")).status == 400
+    assert (await talk.ask("POST", "/types/none/buckets/b/flush")).status == 404
+    assert await said(talk, "/buckets/b/count") == {"count": 1}
+    assert (await talk.ask("POST", "/buckets/b/flush")).status == 204
+    assert await said(talk, "/buckets/b/count") == {"count": 0}
+    for key in "bc":
+        await store(talk, key, age_int=1)
+    assert await paged(talk, f"{INDEX}/age_int/1", 1) == [["b"], ["c"], []]
