@@ -128,9 +128,8 @@ class Buckets:
 
     async def flush(self, request: Request, target: Target, query: str) -> Reply:
         """POST that removes all keys of a bucket."""
-        if parse_query(query).keys() - {
-            "timeout"
-        }:  # such as a prefix, by which its sender means to keep the other keys
+        # Such as a prefix, by which its sender means to keep the other keys.
+        if parse_query(query).keys() - {"", "timeout"}:
             raise BadRequest(
                 "a flush removes all keys of the bucket, and nothing selects among them"
             )
