@@ -13,15 +13,16 @@ from dynamo.core.commands.scripts import require_few_scripts
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import object_in
 from dynamo.core.datatypes.operations import (
+    NEEDS_ORDER,
     Look,
     Operation,
     Refusal,
     Result,
     Update,
-    changes_a_list,
     feature_of_level_3,
     names_an_instant,
     only_overwrites,
+    ordered_feature,
     touch_from_now,
 )
 from dynamo.core.ids import Key
@@ -89,6 +90,17 @@ class Datatypes:
         at_ms = None if content is None else content.expires_at_ms
         return Found(content, view.state.seen(), self._left_ms(at_ms), view.is_from_stand_ins)
 
+    def orders_reads(self, key: Key) -> bool:
+        """Whether the reads of a key have to be updates, because its database asks for that."""
+        linearizable = self._node.modes.linearizable
+        return bool(linearizable) and key[:2] in linearizable
+
+    def require_strict(self, key: Key) -> None:
+        """Raise unless the database of a key can keep the promise of `orders_reads`."""
+        self._node.view.require_level(4, "linearizable_reads")
+        if key[:2] not in self._node.modes.strict:
+            raise BadRequest(f"linearizable_reads {NEEDS_ORDER}; set that property to false")
+
     def update(
         self, key: Key, update: Update, asked: RequestOptions, timeout_s: float
     ) -> Job[list[Result]]:
@@ -101,8 +113,9 @@ class Datatypes:
         self._node.view.require_level(2, "a data type")
         if len(update.operations) > 1:
             require_few_scripts(update.operations)
-        if self._node.view.level < 4 and any(map(changes_a_list, update.operations)):
-            self._node.view.require_level(4, "a list")
+        for operation in update.operations if self._node.view.level < 4 else ():
+            if feature := ordered_feature(operation):
+                self._node.view.require_level(4, feature)
         for operation in update.operations if self._node.view.level < 3 else ():
             if feature := feature_of_level_3(operation):
                 self._node.view.require_level(3, feature)

@@ -11,7 +11,16 @@ from dynamo.api.keys import Job, Keys, Work
 from dynamo.api.objects import Objects
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.datatypes.content import Content, Kind
-from dynamo.core.datatypes.operations import Look, Operation, Outcome, Seen, Take, Update, announces
+from dynamo.core.datatypes.operations import (
+    CheckVersion,
+    Look,
+    Operation,
+    Outcome,
+    Seen,
+    Take,
+    Update,
+    announces,
+)
 from dynamo.core.ids import Key
 from dynamo.errors import DynamoError, OutcomeUnknown, Overloaded
 
@@ -45,7 +54,8 @@ class Operations:
         self, steps: Sequence[Step], timeout_s: float, memory: AnswerMemory | None
     ) -> list[Done]:
         """Run all steps as `Keys.many` does. An overloaded node begins none of them."""
-        reads = [is_read(operations) for _, operations in steps]
+        orders = self._datatypes.orders_reads
+        reads = [is_read(operations) and not orders(key) for key, operations in steps]
 
         def work(at: int, left_s: float) -> Work[Sequence[Outcome]]:
             return self._work(*steps[at], left_s, memory)
@@ -117,7 +127,9 @@ class Operations:
         memory: AnswerMemory | None,
     ) -> Work[Sequence[Outcome]]:
         if is_read(operations):
-            return self._objects.read(key, NO_OPTIONS, timeout_s, partial(self._seen, memory))
+            if not self._datatypes.orders_reads(key):
+                return self._objects.read(key, NO_OPTIONS, timeout_s, partial(self._seen, memory))
+            self._datatypes.require_strict(key)
         job = self._datatypes.update(key, Update(tuple(operations)), NO_OPTIONS, timeout_s)
         return job.showing(partial(self._results, operations, memory))
 
@@ -152,6 +164,10 @@ def is_read(operations: Sequence[Operation]) -> bool:
     return all(type(operation) is Look for operation in operations)
 
 
+def _may_change(operations: Sequence[Operation]) -> bool:
+    return any(type(operation) not in (Look, CheckVersion) for operation in operations)
+
+
 def _announcing(steps: Sequence[Step], reads: Sequence[bool]) -> set[int]:
     return {
         at for at in range(1, len(steps)) if not reads[at] and any(map(announces, steps[at][1]))
@@ -166,7 +182,7 @@ def failure_of(steps: Sequence[Step], done: Sequence[Done]) -> DynamoError | Non
     errors = [one for one in done if isinstance(one, DynamoError)]
     if not errors:
         return None
-    updates = [one for step, one in zip(steps, done, strict=True) if not is_read(step[1])]
+    updates = [one for step, one in zip(steps, done, strict=True) if _may_change(step[1])]
     doubts = [one for one in updates if isinstance(one, DynamoError) and not one.definite]
     if doubts:
         return doubts[0]

@@ -20,7 +20,7 @@ from dynamo.core.users.permissions import ANY, OF_CLUSTER, Permission, Scope
 from dynamo.errors import DynamoError, NotReady, Overloaded, TooManyRequests
 from dynamo.resp import output, plans
 from dynamo.resp.activity import Call
-from dynamo.resp.commands import slowlog, subscriptions
+from dynamo.resp.commands import slowlog, subscriptions, watching
 from dynamo.resp.commands.command import TIMEOUT_S, Client
 from dynamo.resp.commands.table import Command, find
 from dynamo.resp.parser import Limits, Malformed, Parser
@@ -242,7 +242,7 @@ class Session:
             subscriptions.require_allowed(client, command.name)
         if command.needs is None:
             if command.name == "reset":
-                self._transaction = None
+                self._end_transaction()
             return None
         needs = command.needs_for(words)
         if command.name == "exec" and self._transaction:  # a grant may be revoked meanwhile
@@ -274,9 +274,10 @@ class Session:
     # -- MULTI -----------------------------------------------------------------------------------
 
     def _plan(self, command: Command, words: Words) -> Plan:
-        transaction = self._transaction
+        transaction, watched = self._transaction, self._client.watched
         if command.plan is not None and transaction is None:
-            return command.plan(self._client, words)
+            plan = command.plan(self._client, words)
+            return plan if watched is None else watching.in_order(plan, watched)
         match command.name:
             case "quit":
                 self._client.is_leaving = True
@@ -289,12 +290,15 @@ class Session:
                 raise Failure(f"EXECABORT Transaction discarded because of: {why}")
             case _ if transaction is None:
                 raise Failure(f"ERR {command.name.upper()} without MULTI")
+            case "watch":
+                return ready(Failure("ERR WATCH inside MULTI is not allowed"))
             case "discard":
-                self._transaction = None
+                self._end_transaction()
             case "exec":
-                self._transaction = None
+                self._end_transaction()
                 self._batch_bytes += transaction.size_bytes
-                return transaction.plan(self._client)
+                plan = transaction.plan(self._client)
+                return plan if watched is None else watching.if_unchanged(plan, watched)
             case _:
                 self._queue(transaction, command, words)
                 return ready(_QUEUED)
@@ -311,7 +315,12 @@ class Session:
 
     def _abort(self, failed: Command | None) -> None:
         """After an error inside a MULTI, its EXEC runs nothing. A refused EXEC ends it too."""
+        if self._transaction is None:
+            return
         if failed is not None and failed.name in ("exec", "discard"):
-            self._transaction = None
-        elif self._transaction is not None:
+            self._end_transaction()
+        else:
             self._transaction = Transaction(is_aborted=True)
+
+    def _end_transaction(self) -> None:
+        self._transaction = self._client.watched = None

@@ -25,6 +25,7 @@ WORDS = {
     "adding": "NX XX GT LT CH ch INCR",
     "showing": "WITHSCORES withscores REV BYSCORE LIMIT",
     "amount": "1 -7 4611686018427387904 -4611686018427387904 9223372036854775807",
+    "float": "0.1 0.2 -0.3 5.0e3 1e17 .7 3. -1e-20 +2 1e300 -1e300 123456.789 inf nan x 1e",
     "text": "hello 12 -4611686018427387904",
 }
 
@@ -64,6 +65,14 @@ FORMS = {
         "ZRANGEBYLEX key lex lex LIMIT index index",
         "ZREVRANGEBYLEX key lex lex",
         "ZSCAN key 0 MATCH m*",
+    ],
+    "floats": [
+        *["INCRBYFLOAT key float", "HINCRBYFLOAT c member float"] * 4,
+        "SET key float",
+        "HSET c member float",
+        "INCR key",
+        "GET key",
+        "DEL key",
     ],
     "strings": [
         "SET key text",

@@ -121,6 +121,11 @@ class Properties:
         return eviction_of(self.everything)
 
     @property
+    def linearizable_reads(self) -> bool:
+        """Whether Redis commands that only read are ordered too."""
+        return self.everything.get("linearizable_reads") is True
+
+    @property
     def datatype(self) -> str:
         """The data type of all keys; "" if the bucket has none."""
         return str(self.everything.get("datatype") or "")

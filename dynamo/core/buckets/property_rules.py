@@ -1,6 +1,6 @@
 """The names, defaults and allowed values of bucket properties.
 
-All but `ttl_s`, `ttl_jitter` and `eviction` are Riak's, and so are the conversions and error texts:
+All but those of `own_errors` are Riak's, and so are the conversions and error texts:
 its clients read the properties of a bucket, change one and write the whole set back. Properties
 that this store does not use (hooks, vector clock pruning, a backend's name) are stored and returned
 anyway.
@@ -66,13 +66,18 @@ NOT_CONSISTENT = "there is no strong consistency here"
 
 _SET_AT_CREATION = ("write_once", "consistent")
 
-_NAMES_WITHOUT_CHECK = frozenset({"backend", "claimant", "datatype", "eviction", *ALLOWED})
+_NAMES_WITHOUT_CHECK = frozenset(
+    {"backend", "claimant", "datatype", "eviction", "linearizable_reads", *ALLOWED}
+)
 """Not checked in stored facts, as earlier releases stored any value; but see `own_errors`."""
 
 
 def own_errors(given: Mapping[str, object]) -> dict[str, str]:
     """Errors by name in the properties that Riak lacks. They are checked where they are set."""
-    return lifetime_errors(given) | eviction_errors(given)
+    errors = lifetime_errors(given) | eviction_errors(given)
+    if not isinstance(given.get("linearizable_reads", False), bool):
+        errors["linearizable_reads"] = "must be true or false"
+    return errors
 
 
 def coerced(properties: Mapping[str, object]) -> tuple[dict[str, object], dict[str, str]]:
@@ -308,6 +313,7 @@ _ALLOWED_VALUES: Mapping[str, str] = {
     **dict.fromkeys(QUORUMS_FROM_0, 'a whole number from 0, "one", "quorum" or "all"'),
     **ALLOWED,
     "eviction": ALLOWED_EVICTION,
+    "linearizable_reads": "true or false",
     "n_val": f"a whole number from 1 to {N_MAX}",
     "sync_on_write": '"backend", "one" or "all"',
     "hll_precision": "a whole number from 4 to 16",

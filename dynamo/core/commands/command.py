@@ -1,6 +1,6 @@
 """What a command is, and what the functions of all commands share."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, Set
 from typing import Final, Generic, Protocol, TypeAlias, TypeVar
 
 from msgspec import Struct
@@ -74,7 +74,7 @@ class Row(Struct, Generic[_Caller], frozen=True):
         arity: the number of words, with the name; -n for n or more.
         needs: the permissions on the selected database; none for only a login; None not even that.
         plan: turns it into operations on keys.
-        reads_with: an option with which it also needs `riak_kv.get`, and its first place.
+        reads_with: options with which it also needs `riak_kv.get`, and their first place.
         keys: which words are keys: the first, the last (-1 for the end), and the step. None for a
             command whose first argument is its only key, or that reads and writes no named key.
         key_count_at: which word says how many keys follow it; 0 if none does.
@@ -84,7 +84,7 @@ class Row(Struct, Generic[_Caller], frozen=True):
     arity: int
     needs: tuple[Permission, ...] | None
     plan: Callable[[_Caller, Words], Plan] | None = None
-    reads_with: tuple[bytes, int] | None = None
+    reads_with: tuple[Set[bytes], int] | None = None
     keys: tuple[int, int, int] | None = None
     key_count_at: int = 0
 
@@ -98,8 +98,9 @@ class Row(Struct, Generic[_Caller], frozen=True):
         needs = self.needs or ()
         if self.reads_with is None:
             return needs
-        option, start = self.reads_with
-        return (*needs, Permission.GET) if option in map(bytes.upper, words[start:]) else needs
+        options, start = self.reads_with
+        is_blind = options.isdisjoint(map(bytes.upper, words[start:]))
+        return needs if is_blind else (*needs, Permission.GET)
 
 
 def ready(reply: Reply) -> Plan:

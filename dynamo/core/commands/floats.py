@@ -1,12 +1,18 @@
-"""Floats in arguments, which Redis reads with C's `strtod`."""
+"""Floats in arguments, which Redis reads with C's `strtod`, and increments by them."""
 
 import math
 import re
+from collections.abc import Sequence
+from operator import attrgetter
 from typing import Final
 
-from dynamo.core.commands.replies import Failure
-from dynamo.core.datatypes.operations import Scores
+from dynamo.core.commands.command import Caller, Plan, Words, on_key
+from dynamo.core.commands.replies import Failure, Reply
+from dynamo.core.datatypes import float_texts
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.operations import AddFloat, Outcome, Refusal, Scores
 
+_INVALID: Final = "ERR value is not a valid float"
 _FLOAT: Final = re.compile(
     rb"[+-]?(?:inf|infinity"
     rb"|(?P<digits>[0-9]++\.?[0-9]*+|\.[0-9]++)(?:e[+-]?[0-9]++)?"
@@ -21,7 +27,7 @@ def score(word: bytes) -> float:
         number, digits = _float(found), found["digits"] or found["hex"]
         if digits is None or not (math.isinf(number) or (digits.strip(b"0.") and not number)):
             return number
-    raise Failure("ERR value is not a valid float")
+    raise Failure(_INVALID)
 
 
 def scores(low: bytes, high: bytes) -> Scores:
@@ -37,3 +43,32 @@ def _float(found: re.Match[bytes]) -> float:
         return float.fromhex(found[0].decode()) if found["hex"] else float(found[0])
     except (OverflowError, ValueError):  # only the hexadecimal form raises them
         return -math.inf if found[0].startswith(b"-") else math.inf
+
+
+def incrbyfloat(caller: Caller, words: Words) -> Plan:
+    """INCRBYFLOAT key amount."""
+    return _adding(caller, words[1], AddFloat(Kind.STRING, words[2]), _INVALID)
+
+
+def hincrbyfloat(caller: Caller, words: Words) -> Plan:
+    """HINCRBYFLOAT key field amount."""
+    if not float_texts.is_float(words[3]):
+        raise Failure(_INVALID)
+    if float_texts.is_infinite(words[3]):
+        raise Failure("ERR value is NaN or Infinity")
+    adding = AddFloat(Kind.HASH, words[3], (words[2],))
+    return _adding(caller, words[1], adding, "ERR hash value is not a float")
+
+
+def _adding(caller: Caller, name: bytes, adding: AddFloat, no_float: str) -> Plan:
+    plan = on_key(caller, name, adding, attrgetter("packed"))
+
+    def render(outcomes: Sequence[Outcome]) -> Reply:
+        match outcomes[0].refusal:
+            case Refusal.NOT_A_NUMBER:
+                return Failure(no_float)
+            case Refusal.OVERFLOW:
+                return Failure("ERR increment would produce NaN or Infinity")
+        return plan.render(outcomes)
+
+    return Plan(plan.steps, render)

@@ -19,7 +19,16 @@ from dynamo.core.commands.command import (
 from dynamo.core.commands.expiry import EX, EXAT, PX, PXAT, Expiry, Scale
 from dynamo.core.commands.replies import OK, Failure, Reply, unsupported
 from dynamo.core.datatypes.content import NUMBERS, Kind, Node
-from dynamo.core.datatypes.operations import LOOK, Append, Increment, Outcome, SetText, Take, Touch
+from dynamo.core.datatypes.operations import (
+    LOOK,
+    Append,
+    Increment,
+    Outcome,
+    SetIfEqual,
+    SetText,
+    Take,
+    Touch,
+)
 
 _SCALES: Final = {b"EX": EX, b"PX": PX, b"EXAT": EXAT, b"PXAT": PXAT}
 _ONLY_IF: Final[dict[bytes | None, Literal["missing", "present"]]] = {
@@ -29,7 +38,8 @@ _ONLY_IF: Final[dict[bytes | None, Literal["missing", "present"]]] = {
 
 # Each option with its group. The options of a group exclude each other.
 _TIMES: Final = dict.fromkeys(_SCALES, "expiry")
-_OF_SET: Final = _TIMES | {b"KEEPTTL": "expiry", b"NX": "if", b"XX": "if", b"GET": "get"}
+_CONDITIONS: Final = dict.fromkeys((b"NX", b"XX", b"IFEQ"), "if")
+_OF_SET: Final = _TIMES | _CONDITIONS | {b"KEEPTTL": "expiry", b"GET": "get"}
 _OF_GETEX: Final = _TIMES | {b"PERSIST": "expiry"}
 
 get = reading(Kind.STRING, lambda string, _: string.text if string.exists else None)
@@ -37,9 +47,9 @@ strlen = reading(Kind.STRING, lambda string, _: len(string.text))
 
 
 def set_(caller: Caller, words: Words) -> Plan:
-    """SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]."""
-    chosen, time = _options(words[3:], _OF_SET)
-    at_ms, ttl_ms = _expiry(caller, words, chosen, time)
+    """SET key value [NX | XX | IFEQ old] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]."""
+    chosen, given = _options(words[3:], _OF_SET)
+    at_ms, ttl_ms = _expiry(caller, words, chosen, given.get("expiry"))
     setting = SetText(
         words[2],
         only_if=_ONLY_IF.get(chosen.get("if")),
@@ -48,7 +58,8 @@ def set_(caller: Caller, words: Words) -> Plan:
         returns_old="get" in chosen,
         ttl_ms=ttl_ms,
     )
-    return on_key(caller, words[1], setting, _text_of if setting.returns_old else _ok_if_set)
+    operation = SetIfEqual(given["if"], setting) if "if" in given else setting
+    return on_key(caller, words[1], operation, _text_of if setting.returns_old else _ok_if_set)
 
 
 def setex(scale: Scale) -> Planner:
@@ -79,11 +90,11 @@ def getdel(caller: Caller, words: Words) -> Plan:
 
 def getex(caller: Caller, words: Words) -> Plan:
     """GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]."""
-    chosen, time = _options(words[2:], _OF_GETEX)
+    chosen, given = _options(words[2:], _OF_GETEX)
     if not chosen:
         return get(caller, words)
     try:
-        at_ms, ttl_ms = _expiry(caller, words, chosen, time)
+        at_ms, ttl_ms = _expiry(caller, words, chosen, given.get("expiry"))
     except Failure as failure:
         return if_present(Kind.STRING, failure, None)(caller, words)
     touch = Touch(at_ms, ("expiring",) if at_ms is None else (), returns_old=True, ttl_ms=ttl_ms)
@@ -139,17 +150,22 @@ def increment(sign: int) -> Planner:
     return plan
 
 
-def _options(words: Words, groups: Mapping[bytes, str]) -> tuple[dict[str, bytes], bytes | None]:
-    """The option that is chosen of each group, and the time if one has that."""
+def _options(
+    words: Words, groups: Mapping[bytes, str]
+) -> tuple[dict[str, bytes], dict[str, bytes]]:
+    """By group, the option that is chosen, and its argument if it has one."""
     chosen: dict[str, bytes] = {}
-    time, rest = None, iter(words)
+    given: dict[str, bytes] = {}
+    rest = iter(words)
     for word in rest:
         option = word.upper()
         if option not in groups or chosen.setdefault(groups[option], option) != option:
             raise Failure(SYNTAX)
-        if option in _SCALES and (time := next(rest, None)) is None:
-            raise Failure(SYNTAX)
-    return chosen, time
+        if option in _SCALES or option == b"IFEQ":
+            if (argument := next(rest, None)) is None:
+                raise Failure(SYNTAX)
+            given[groups[option]] = argument
+    return chosen, given
 
 
 def _expiry(

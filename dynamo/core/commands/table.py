@@ -3,7 +3,16 @@
 from operator import iand, ior, isub
 from typing import Final
 
-from dynamo.core.commands import collections, expiry, keys, lists, pops, sorted_sets, strings
+from dynamo.core.commands import (
+    collections,
+    expiry,
+    floats,
+    keys,
+    lists,
+    pops,
+    sorted_sets,
+    strings,
+)
 from dynamo.core.commands.command import Caller, Row
 from dynamo.core.commands.expiry import EX, EXAT, PX, PXAT
 from dynamo.core.datatypes.content import Kind
@@ -19,7 +28,7 @@ ON_KEYS: Final[tuple[Row[Caller], ...]] = (
     Row("get", 2, _GET, strings.get),
     Row("mget", -2, _GET, strings.mget, keys=(1, -1, 1)),
     Row("strlen", 2, _GET, strings.strlen),
-    Row("set", -3, _PUT, strings.set_, reads_with=(b"GET", 3)),
+    Row("set", -3, _PUT, strings.set_, reads_with=({b"GET", b"IFEQ"}, 3)),
     Row("setex", 4, _PUT, strings.setex(EX)),
     Row("psetex", 4, _PUT, strings.setex(PX)),
     Row("setnx", 3, _PUT, strings.setnx),
@@ -32,6 +41,7 @@ ON_KEYS: Final[tuple[Row[Caller], ...]] = (
     Row("getdel", 2, _GET + _DELETE, strings.getdel),
     Row("incr", 2, _GET + _PUT, strings.increment(1)),
     Row("incrby", 3, _GET + _PUT, strings.increment(1)),
+    Row("incrbyfloat", 3, _GET + _PUT, floats.incrbyfloat),
     Row("decr", 2, _GET + _PUT, strings.increment(-1)),
     Row("decrby", 3, _GET + _PUT, strings.increment(-1)),
     # any key
@@ -53,6 +63,7 @@ ON_KEYS: Final[tuple[Row[Caller], ...]] = (
     Row("hmset", -4, _PUT, collections.hmset),
     Row("hsetnx", 4, _PUT, collections.hsetnx),
     Row("hincrby", 4, _GET + _PUT, collections.hincrby),
+    Row("hincrbyfloat", 4, _GET + _PUT, floats.hincrbyfloat),
     Row("hdel", -3, _PUT, collections.remove(Kind.HASH)),
     Row("hget", 3, _GET, collections.hget),
     Row("hmget", -3, _GET, collections.hmget),
@@ -78,7 +89,7 @@ ON_KEYS: Final[tuple[Row[Caller], ...]] = (
     Row("sinter", -2, _GET, collections.combined(iand), keys=(1, -1, 1)),
     Row("sdiff", -2, _GET, collections.combined(isub), keys=(1, -1, 1)),
     # sorted sets
-    Row("zadd", -4, _PUT, sorted_sets.zadd, reads_with=(b"INCR", 2)),
+    Row("zadd", -4, _PUT, sorted_sets.zadd, reads_with=({b"INCR"}, 2)),
     Row("zincrby", 4, _GET + _PUT, sorted_sets.zadd),
     Row("zrem", -3, _PUT, collections.remove(Kind.ZSET)),
     Row("zremrangebyrank", 4, _PUT, sorted_sets.zremrangebyrank),

@@ -6,7 +6,7 @@ from typing import TypeGuard
 
 from msgspec.structs import asdict, replace
 
-from dynamo.core.datatypes import hyperloglog
+from dynamo.core.datatypes import float_texts, hyperloglog
 from dynamo.core.datatypes.content import (
     Claim,
     Content,
@@ -26,10 +26,13 @@ from dynamo.core.datatypes.members.queries import MemberQuery
 from dynamo.core.datatypes.members.selecting import select
 from dynamo.core.datatypes.merging.trees import is_pending
 from dynamo.core.datatypes.operations import (
+    NEEDS_ORDER,
     Add,
+    AddFloat,
     AddScores,
     Append,
     Assign,
+    CheckVersion,
     Confirm,
     Delete,
     Increment,
@@ -43,17 +46,26 @@ from dynamo.core.datatypes.operations import (
     Remove,
     Restore,
     Result,
+    SetIfEqual,
     SetText,
     Take,
     Touch,
     Trim,
+    ordered_feature,
 )
 from dynamo.core.datatypes.versions import copy_of, pack, pack_content, unpack_content
 from dynamo.core.expiry import NEVER_MS
+from dynamo.errors import BadRequest
 
 
 class Draft(ListEditor):
-    """An `Editor` that takes operations."""
+    """An `Editor` that takes operations.
+
+    Attributes:
+        version: gives that of the key before the update, for `CheckVersion`.
+    """
+
+    version: Callable[[], int] = int
 
     def saved(self) -> Callable[[], None]:
         """A function that undoes all later operations."""
@@ -76,7 +88,11 @@ class Draft(ListEditor):
         return undo
 
     def apply(self, operation: Operation) -> Result:
-        """Apply one operation."""
+        """Apply one operation. Raises `BadRequest` if it needs an order that its update lacks."""
+        if not self.moment.is_ordered and (feature := ordered_feature(operation)):
+            raise BadRequest(
+                f"{feature} {NEEDS_ORDER}, since replicas cannot merge it; use another database"
+            )
         try:
             return self._apply(operation)
         except Refused as refused:
@@ -116,6 +132,16 @@ class Draft(ListEditor):
                 whole = self._find(Kind.STRING).text + text
                 self._make(Kind.STRING).entries = (self._text(whole, self._find(Kind.STRING)),)
                 return Result(len(whole))
+            case SetIfEqual(expected, setting):
+                if (string := self._find(Kind.STRING)).exists and string.text == expected:
+                    return self._set_text(setting)
+                return Result(0, self._packed() if setting.returns_old else b"")
+            case AddFloat():
+                return Result(0, self._add_float(operation))
+            case CheckVersion(expected):
+                if expected not in (None, version := self.version()):
+                    raise Refused(Refusal.CHANGED, "the key has changed")
+                return Result(version)
             case Keep(kind, path):
                 self._make(kind, path).entries = (Mark(*self.dot),)
             case Observe(members, precision):
@@ -168,9 +194,18 @@ class Draft(ListEditor):
             self._replace(Kind.STRING, root, old.expires_at_ms)
         return Result(1, packed)
 
+    def _add_float(self, adding: AddFloat) -> bytes:
+        """The update is ordered, so the sum is simply assigned."""
+        node = self._find(adding.kind, adding.path)
+        old = node.text if node.exists else b"0"
+        if not (float_texts.is_float(old) and float_texts.is_float(adding.by)):
+            raise Refused(Refusal.NOT_A_NUMBER, "the value is not a float")
+        if (total := float_texts.added(old, adding.by)) is None:
+            raise Refused(Refusal.OVERFLOW, "the sum is not finite")
+        self._make(adding.kind, adding.path).entries = (self._text(total, node),)
+        return total
+
     def _restore(self, content: Content) -> None:
-        if content.kind is Kind.LIST:
-            self._require_ordered()
         if content.kind is Kind.OBJECT:
             raise Refused(Refusal.WRONG_KIND, PLAIN_OBJECT)
         self.expired = []

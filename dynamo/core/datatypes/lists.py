@@ -37,22 +37,13 @@ _FIRST_POSITION: Final = 0x8888_8888_8888_8888  # its neighbours on both sides s
 _HALF: Final = b"\x80\0\0"
 _STRIDE: Final = 256
 
-_UNORDERED: Final = (
-    "a list can be changed only in a database that has strict majority quorums and is not shared"
-    " with another region, since replicas cannot merge lists; use another database"
-)
 _CROWDED: Final = "the list has no position left at this place; push its elements to a new list"
 
 
 class ListEditor(Editor):
     """An `Editor` that knows lists."""
 
-    def _require_ordered(self) -> None:
-        if not self.moment.is_ordered:
-            raise BadRequest(_UNORDERED)
-
     def _change_list(self, operation: ListOperation | Pop) -> Result:
-        self._require_ordered()
         root = self._find(Kind.LIST)
         match operation:
             case PushElements(texts, at_end, only_if_present, length):

@@ -21,6 +21,10 @@ from dynamo.core.ids import Actor
 
 Path = Annotated[tuple[bytes, ...], Meta(max_length=DEPTH_MAX)]
 
+NEEDS_ORDER: Final = (
+    "needs a database that has strict majority quorums and is not shared with another region"
+)
+
 _SELECTED_START: Final = b"\x94"  # no packed content is an array of four
 _unpack_selected = unpacker(Selected, "members of a collection")
 
@@ -59,6 +63,30 @@ class SetText(_Operation, frozen=True):
     keeps_expiry: bool = False
     returns_old: bool = False
     ttl_ms: int | None = None
+
+
+class SetIfEqual(_Operation, frozen=True):
+    """Does a `SetText` if the key is this string, and has its result."""
+
+    expected: bytes
+    setting: SetText
+
+
+class AddFloat(_Operation, frozen=True):
+    """Adds to a string, or to a field of a hash, that is a float. Result: the sum, in `packed`."""
+
+    kind: Kind
+    by: bytes
+    path: Path = ()
+
+
+class CheckVersion(_Operation, frozen=True):
+    """Changes nothing. Result: a number that changes whenever the key is written or expires.
+
+    If that is not `expected`, the whole update is refused.
+    """
+
+    expected: int | None = None
 
 
 class Append(_Operation, frozen=True):
@@ -274,6 +302,9 @@ class Script(_Operation, frozen=True):
 Operation: TypeAlias = (
     Look
     | SetText
+    | SetIfEqual
+    | AddFloat
+    | CheckVersion
     | Append
     | Take
     | Delete
@@ -324,6 +355,7 @@ class Refusal(enum.Enum):
     NOT_A_SCORE = "not a score"
     OVERFLOW = "overflow"
     NOT_PRESENT = "not present"
+    CHANGED = "changed"
 
 
 class Result(Struct, frozen=True, array_like=True):
@@ -375,6 +407,8 @@ def touch_from_now(expires_at_ms: int | None, now_ms: int) -> Touch:
 
 def names_an_instant(operation: Operation) -> bool:
     """Whether this needs the right time, whatever the key holds."""
+    if type(operation) is SetIfEqual:
+        operation = operation.setting
     if isinstance(operation, SetText | Touch):
         return operation.expires_at_ms is not None
     return type(operation) is Script
@@ -418,12 +452,18 @@ def is_claim(operation: Operation, level: int) -> bool:
     return has_one_winner(operation)
 
 
-def changes_a_list(operation: Operation) -> bool:
-    """Whether this needs an ordered update, and so level 4."""
+def ordered_feature(operation: Operation) -> str | None:
+    """The name of what needs an ordered update, and so level 4; None for any other operation."""
     match operation:
         case ListOperation() | Pop(kind=Kind.LIST) | Restore(Content(kind=Kind.LIST)):
-            return True
-    return False
+            return "a change of a list"
+        case SetIfEqual():
+            return "SET with IFEQ"
+        case AddFloat():
+            return "an increment by a float"
+        case CheckVersion():
+            return "WATCH"
+    return None
 
 
 def feature_of_level_3(operation: Operation) -> str | None:

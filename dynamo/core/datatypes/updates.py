@@ -17,6 +17,8 @@ from operator import attrgetter
 from types import MappingProxyType
 from typing import Final, NamedTuple, TypeAlias
 
+from mmh3 import hash64
+
 from dynamo.core.codec import encode_value
 from dynamo.core.datatypes.content import Content, Ending, Kind
 from dynamo.core.datatypes.draft import Draft
@@ -30,6 +32,7 @@ from dynamo.core.datatypes.operations import (
     Append,
     Confirm,
     Delete,
+    Refusal,
     Result,
     Script,
     Take,
@@ -137,8 +140,9 @@ def state_after_update(
     draft = Draft(old, found.expired, dot, moment, context, found.ending)
     # A join that took long is stored, so that the next request need not repeat it.
     draft.is_changed = len(values) > 1 and moment.forest is not None and moment.forest.has_paused
+    draft.version = found.version
     results = _results(draft, update, bytes_max, run_script)
-    if update.is_atomic and results and results[-1].refusal is not None:
+    if results and results[-1].refusal is not None and _ends(update, results[-1]):
         results = results[-1:] * len(update.operations)
         if moment.stamping is None:
             return Updated(state, results)
@@ -219,6 +223,10 @@ class _Found:
         """The dots up to the last change of the key. A new stamp for the same content adds none."""
         return reduce(join_contexts, [one.seen for one in self._versions], dict[Actor, int]())
 
+    def version(self) -> int:
+        """A hash of `seen`, and of whether the key has expired."""
+        return hash64(pack((sorted(self.seen.items()), self.content is None)))[0]
+
     def is_written_anyway(self, draft: Draft, update: Update) -> bool:
         """Whether an update that has changed nothing writes a value."""
         if (stamping := self.moment.stamping) is None:
@@ -278,7 +286,7 @@ def _results(
         else:
             raise NotReady("this node does not know yet that the cluster runs scripts")
         results.append(result)
-        if result.refusal is not None and update.is_atomic:
+        if result.refusal is not None and _ends(update, result):
             break
         told_bytes += len(result.packed)
         if told_bytes > bytes_max:
@@ -289,6 +297,10 @@ def _results(
         if draft.ranked > RANKED_MAX:
             raise BadRequest("too many pops or ranges of a large key at once; send fewer")
     return results
+
+
+def _ends(update: Update, refused: Result) -> bool:
+    return update.is_atomic or refused.refusal is Refusal.CHANGED
 
 
 def expires_by(state: Siblings, at_ms: float) -> bool:

@@ -45,13 +45,15 @@ class UpdateModes:
 
     Attributes:
         strict: the databases whose updates are ordered, by type and name.
+        linearizable: those that have the property `linearizable_reads`.
     """
 
     def __init__(self, view: ClusterView, lock: LevelLock, renew_actor: Callable[[], None]) -> None:
         self._view = view
         self._lock = lock
         self._renew_actor = renew_actor
-        self.strict = self._strict_now()
+        self.strict: dict[tuple[bytes, bytes], Properties] = {}
+        self.linearizable: set[tuple[bytes, bytes]] = set()
         view.on_change.append(self._on_fact)
 
     def of(self, key: Key, update: Update, read: ReadQuorum, write: WriteQuorum) -> UpdateMode:
@@ -69,21 +71,21 @@ class UpdateModes:
         return key[:2] in _DATABASES and self._lock.level >= ORDERING_LEVEL
 
     def _on_fact(self, fact: Fact) -> None:
-        if fact.name[:1] in (LEVEL, PROPERTIES, TYPE, REGIONS):
-            before, self.strict = self.strict, self._strict_now()
-            if before.keys() - self.strict.keys():
-                # Otherwise an increment could continue the run of an update that then loses.
-                self._renew_actor()
-
-    def _strict_now(self) -> dict[tuple[bytes, bytes], Properties]:
-        view = self._view
-        return {
+        if fact.name[:1] not in (LEVEL, PROPERTIES, TYPE, REGIONS):
+            return
+        view, before = self._view, self.strict
+        known = {one: its for one in DATABASES if (its := view.properties.of(one)) is not None}
+        self.linearizable = {one for one, its in known.items() if its.linearizable_reads}
+        self.strict = {
             database: properties
-            for database in (DATABASES if view.level >= ORDERING_LEVEL else ())
-            if (properties := view.properties.of(database)) is not None
+            for database, properties in known.items()
+            if view.level >= ORDERING_LEVEL
             and _has_majorities(properties)
             and view.regions.book.share_of(encode_bucket(database)) is None
         }
+        if before.keys() - self.strict.keys():
+            # Otherwise an increment could continue the run of an ordered update that then loses.
+            self._renew_actor()
 
 
 def _has_majorities(properties: Properties) -> bool:

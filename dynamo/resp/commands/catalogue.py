@@ -107,7 +107,7 @@ def _description(row: Row[Any]) -> list[Reply]:
     reads = row.name.endswith("_ro") or (bool(needs & _READS) and not writes)
     has = {
         b"write": writes,
-        b"readonly": reads,
+        b"readonly": reads and row.name != "watch",  # it needs the grant, but shows no value
         b"admin": bool(needs & _ADMIN),
         b"no_auth": row.needs is None,
         b"movablekeys": bool(_count_at(row)),

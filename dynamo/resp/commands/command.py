@@ -73,6 +73,13 @@ class Subscription(NamedTuple):
     is_pattern: bool
 
 
+class WatchedKey(NamedTuple):
+    """A key and its version at the WATCH; None if that has failed."""
+
+    key: Key
+    version: int | None
+
+
 @dataclass(slots=True)
 class Client:
     """What commands know and change of their connection. Times are by `Api.stopwatch_s`.
@@ -96,6 +103,7 @@ class Client:
     protocol: int = 2
     database: Bucket = DATABASES[0]
     credentials: Credentials | None = None
+    watched: WatchedKey | None = None
     is_leaving: bool = False
     waiter: Waiter | None = None
     on_wait: Callable[[], None] = lambda: None

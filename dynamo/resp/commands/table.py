@@ -20,6 +20,7 @@ from dynamo.resp.commands import (
     sentinel,
     slowlog,
     subscriptions,
+    watching,
 )
 from dynamo.resp.commands.catalogue import Catalogue
 from dynamo.resp.commands.command import Client, Runner
@@ -71,6 +72,8 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command("multi", 1, _LOGIN, changes_connection=True),
     Command("exec", -1, _LOGIN),  # an argument ends the MULTI too
     Command("discard", 1, _LOGIN),
+    Command("watch", -2, _GET, run=watching.watch, keys=(1, -1, 1), changes_connection=True),
+    Command("unwatch", 1, _LOGIN, watching.unwatch),
     # for operators and their tools
     Command("info", -1, _LOGIN, info.info, waits_for=info.counted),
     Command("client|info", 2, _LOGIN, clients.info),
@@ -109,7 +112,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command("script|flush", -2, _SCRIPT + _DELETE, run=scripts.flush, is_for_all=True),
     # two keys, and whole databases
     Command("rename", 3, _GET + _PUT + _DELETE, run=keys.rename, keys=(1, 2, 1)),
-    Command("scan", -2, _LIST, run=keys.scan, reads_with=(b"TYPE", 2)),
+    Command("scan", -2, _LIST, run=keys.scan, reads_with=({b"TYPE"}, 2)),
     Command("keys", 2, _LIST, run=keys.keys),
     Command("dbsize", 1, _LIST, run=keys.dbsize),
     Command("flushdb", -1, _LIST + _DELETE, run=keys.flush),
@@ -118,9 +121,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
 
 _REFUSED: Final = {
     "function fcall fcall_ro": "this store has no functions; use EVAL",
-    "watch unwatch renamenx smove": (
-        "this store has no WATCH and no transactions across keys; use a script on one key"
-    ),
+    "renamenx smove": ("this store has no transactions across keys; use a script on one key"),
     "xadd xread xreadgroup xgroup xack xrange xrevrange xlen xdel xtrim xinfo xpending xclaim": (
         "this store has no streams, since its replicas agree on no order; use a message broker"
     ),
@@ -129,9 +130,6 @@ _REFUSED: Final = {
     ),
     "zunionstore zinterstore zdiffstore zrangestore zunion zinter zdiff": (
         "this store has no transactions across keys; read each key with ZRANGE"
-    ),
-    "incrbyfloat hincrbyfloat": (
-        "counters are whole numbers here; count in a smaller unit, or use ZINCRBY"
     ),
     "wait waitaof save bgsave bgrewriteaof": (
         "a write is acknowledged only when a quorum of its replicas has stored it"

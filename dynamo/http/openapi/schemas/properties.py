@@ -54,6 +54,7 @@ _SHOWN: Final[Mapping[str, Json]] = {
     "sync_on_write": {"type": "string", "enum": ["backend", "one", "all"]},
     "hll_precision": _whole_number(4, 16),
     "eviction": {"type": "string", "enum": [one.value for one in Eviction]},
+    "linearizable_reads": {"type": "boolean"},
     "ttl_s": TTL_S,
     "ttl_jitter": TTL_JITTER,
 }
@@ -80,6 +81,7 @@ _USES: Final = {
     "eviction": "Which keys a node deletes when its disk is nearly full.",
     "hll_precision": "A HyperLogLog takes 2 to this power of bytes; it can only be lowered.",
     "last_write_wins": "Whether clocks decide between concurrent values, which loses some.",
+    "linearizable_reads": "Whether the reads of Redis clients go through the key's coordinator.",
     "linkfun": "Kept and shown, without effect here.",
     "n_val": "Replicas of each key.",
     "node_confirms": "Distinct machines that must answer a read or hold a write.",

@@ -1,0 +1,46 @@
+"""Adds floats that are stored as texts, with the results that Redis has on x86-64.
+
+Redis computes in C's `long double`, which has 64 significant bits there, and keeps 17 decimal
+places. So 0.1 + 0.2 is "0.3". Numbers are limited to the range of a double, to bound the work.
+"""
+
+import math
+import re
+from decimal import Decimal
+from fractions import Fraction
+from typing import Final
+
+TEXT_BYTES_MAX: Final = 400
+
+_BITS: Final = 64
+_PLACES: Final = 17
+_DECIMAL: Final = re.compile(rb"[+-]?(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:[eE][+-]?[0-9]{1,3})?")
+_INFINITE: Final = re.compile(rb"[+-]?inf(?:inity)?", re.IGNORECASE)
+
+
+def is_float(text: bytes) -> bool:
+    """Whether a text is a decimal number, or infinity."""
+    return len(text) <= TEXT_BYTES_MAX and bool(_DECIMAL.fullmatch(text) or is_infinite(text))
+
+
+def is_infinite(text: bytes) -> bool:
+    """Whether a text names infinity."""
+    return _INFINITE.fullmatch(text) is not None
+
+
+def added(one: bytes, other: bytes) -> bytes | None:
+    """The sum of two texts that are floats; None if it is not finite."""
+    if not math.isfinite(float(one) + float(other)):
+        return None
+    first, second = (_rounded(Fraction(Decimal(text.decode()))) for text in (one, other))
+    scaled = round(_rounded(first + second) * 10**_PLACES)
+    text = b"%d.%017d" % divmod(abs(scaled), 10**_PLACES)
+    return b"-" * (scaled < 0) + text.rstrip(b"0").rstrip(b".")
+
+
+def _rounded(number: Fraction) -> Fraction:
+    """The nearest number with `_BITS` significant bits; the even one of two."""
+    exponent = number.numerator.bit_length() - number.denominator.bit_length()
+    exponent += abs(number) >= Fraction(2) ** exponent
+    unit = Fraction(2) ** (exponent - _BITS)
+    return round(number / unit) * unit

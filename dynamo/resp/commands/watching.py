@@ -1,0 +1,65 @@
+"""WATCH, for one key. Its EXEC is one ordered update, which begins by comparing the key's version.
+
+The server keeps nothing of a WATCH but that version, on the connection. So it costs other clients
+nothing, and survives a change of coordinator.
+"""
+
+import asyncio
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from dynamo.core.commands.command import Plan, Words, ready
+from dynamo.core.commands.replies import NO_ARRAY, OK, Failure, Reply, quoted, unsupported
+from dynamo.core.datatypes.operations import CheckVersion, Look, Outcome
+from dynamo.core.ids import Key
+from dynamo.resp.commands.command import TIMEOUT_S, Client, WatchedKey
+
+_ACROSS_KEYS = "since this store has no transactions across keys"
+
+
+async def watch(client: Client, words: Words) -> Reply:
+    """WATCH key. If it fails, so does the next EXEC: its client may not have waited for this."""
+    key, before = client.key(words[1]), client.watched
+    kept = before if before and before.version is not None else None
+    client.watched = WatchedKey(key, None)
+    if len({*words[1:]}) > 1 or (kept and kept.key != key):
+        raise unsupported(f"a connection can WATCH only one key, {_ACROSS_KEYS}")
+    if kept is None:
+        deadline_s = asyncio.get_running_loop().time() + TIMEOUT_S
+        [found] = await client.api.databases.run_all([(key, [CheckVersion()])], deadline_s)
+        kept = WatchedKey(key, found.number)
+    client.watched = kept
+    return OK
+
+
+def unwatch(client: Client, _: Words) -> Plan:
+    """UNWATCH."""
+    client.watched = None
+    return ready(OK)
+
+
+def in_order(plan: Plan, watched: WatchedKey) -> Plan:
+    """Order the reads of the watched key. A plain one may show a write that follows the EXEC."""
+    reads = any(key == watched.key and type(one) is Look for key, one in plan.steps)
+    return _checking(plan, watched.key, None) if reads and watched.version is not None else plan
+
+
+def if_unchanged(plan: Plan, watched: WatchedKey) -> Plan:
+    """The plan of an EXEC after a WATCH. Raises a `Failure` if that cannot guard it."""
+    if watched.version is None:
+        raise Failure("EXECABORT Transaction discarded because its WATCH has failed.")
+    for key, operation in plan.steps:
+        if key != watched.key and type(operation) is not Look:
+            raise unsupported(
+                f"the MULTI had no effect: it can write only the watched key, and not"
+                f" '{quoted(key.key)}', {_ACROSS_KEYS}"
+            )
+    return _checking(plan, watched.key, watched.version)
+
+
+def _checking(plan: Plan, key: Key, version: int | None) -> Plan:
+    def render(outcomes: Sequence[Outcome]) -> Reply:
+        return plan.render(outcomes[1:]) if outcomes[0].refusal is None else NO_ARRAY
+
+    return replace(plan, steps=[(key, CheckVersion(version)), *plan.steps], render=render)
