@@ -23,6 +23,7 @@ from dynamo.api.objects import Objects
 from dynamo.api.operations import Operations
 from dynamo.api.password_checks import PasswordChecks
 from dynamo.api.pops import Pops
+from dynamo.api.pubsub import PubSub
 from dynamo.api.queries import Queries
 from dynamo.api.readiness import Readiness
 from dynamo.api.scripts import Scripts
@@ -44,6 +45,7 @@ class Api:
         databases: the numbered databases of Redis clients.
         pops: those that name several keys, or wait.
         scripts: those that Redis clients have loaded.
+        pubsub: publish and subscribe.
         buckets: properties, types and lists.
         keys: runs the jobs of a request for many keys.
         queries: finds keys by their names and terms.
@@ -115,6 +117,7 @@ class Api:
         self.databases = Databases(node, uncounted, self.answer_memory)
         self.pops = Pops(node, self.databases)
         self.scripts = Scripts(node, self.databases)
+        self.pubsub = PubSub(node, self.logins)
         self.readiness = Readiness(node, self.databases, self.admin.unready)
         self._beat: asyncio.TimerHandle | None = None
 

@@ -19,6 +19,7 @@ from dynamo.api.password_checks import PasswordChecks
 from dynamo.config import Logins as Mode
 from dynamo.core.figures import Count, Figure
 from dynamo.core.users.book import LOCAL_ADMIN, User, UserBook
+from dynamo.core.users.channels import ALL_CHANNELS, NO_CHANNELS, ChannelGrants
 from dynamo.core.users.permissions import Permission, Scope, scope_in_words
 from dynamo.core.users.rates import Rates
 from dynamo.errors import (
@@ -162,6 +163,12 @@ class Logins:
         if (user := self._limited(credentials)) and (refusal := self._take(user, keys)):
             self._refuse(refusal, credentials, origin, self.is_required)
 
+    def charge(self, credentials: Credentials | None) -> None:
+        """Count a request that cannot be refused any more, such as a message of a script."""
+        if user := self._limited(credentials):
+            name, limit = user.info.name, user.info.requests_per_s
+            self._requests.charge(name, limit, self._clock_s(), 1)
+
     def check_rate(
         self, credentials: Credentials | None, keys: int
     ) -> tuple[int, TooManyRequests | None]:
@@ -192,6 +199,35 @@ class Logins:
             return asked
         user = credentials and self._recognised(credentials)
         return tuple(permission for permission in asked if user and user.may(permission, scope))
+
+    def channels(self, credentials: Credentials | None) -> ChannelGrants:
+        """The channels that a caller whose login was checked may use."""
+        if not self.is_required or (credentials and credentials.user == LOCAL_ADMIN):
+            return ALL_CHANNELS
+        user = credentials and self._recognised(credentials)
+        return user.channels if user else NO_CHANNELS
+
+    def check_channel(
+        self,
+        credentials: Credentials | None,
+        origin: Origin,
+        permission: Permission,
+        name: bytes,
+        *,
+        is_prefix: bool = False,
+    ) -> None:
+        """`check` for a channel, or all that begin with `name`, after the login was checked."""
+        if not self._is_on:
+            return
+        user = credentials and self._recognised(credentials)
+        grants = user.channels if user else self.channels(credentials)
+        if not grants.allow(permission, name, is_prefix=is_prefix):
+            on = name[:128].decode(errors="replace") + "*" * is_prefix
+            denied = PermissionDenied(
+                f"Permission denied: User '{self.name_of(credentials)}' does not have"
+                f" '{permission}' on redis '{on}'"
+            )
+            self._refuse(denied, credentials, origin, self.is_required)
 
     def name_of(self, credentials: Credentials | None) -> str | None:
         """The user's name, if it is one. A trial lets any pass, also a password in its place."""

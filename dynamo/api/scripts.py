@@ -102,6 +102,8 @@ class Scripts:
         dot = Dot(Actor(b""), node.rng.getrandbits(32))  # seeds `math.random`
         result = node.scripting.run(script, Draft(None, [], dot, Moment(now_ms, now_ms, 0, 3)), own)
         work.steps += own.steps
+        if result.messages:
+            node.broker.require_capacity()
         return result
 
     async def _read(self, key: Key, deadline_s: float) -> dict[bytes, content.Node]:

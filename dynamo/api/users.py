@@ -14,7 +14,7 @@ from dynamo.core.users.passwords import (
     hash_generated,
     is_generated,
 )
-from dynamo.core.users.permissions import Permission
+from dynamo.core.users.permissions import OF_CHANNELS, Permission
 from dynamo.errors import BadRequest
 from dynamo.node.node import Node
 
@@ -79,6 +79,8 @@ class Users:
             if grant.permission in (Permission.SCRIPT, Permission.INDEX):
                 # Release 0.2.0 would keep this grant, but could neither show nor revoke it.
                 self._view.require_level(3, f"a grant of {grant.permission}")
+            if grant.permission in OF_CHANNELS:
+                self._view.require_level(4, f"a grant of {grant.permission}")
         unaware = await self._publisher.publish(fact)
         user = self._book.users.get(name)
         return UserChanged(

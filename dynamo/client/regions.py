@@ -11,6 +11,7 @@ from dynamo.client.errors import BadAnswer
 from dynamo.client.requests import Request
 from dynamo.core.regions.book import Card, Deletes, State
 from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
+from dynamo.core.regions.channels import ChannelSharing
 from dynamo.core.reports.regions import Regions
 from dynamo.errors import BadRequest
 
@@ -71,6 +72,11 @@ class RegionAdmin:
             even_if_paused=even_if_paused,
         )
         return await self._ask(_post("share", asked), Regions)
+
+    async def share_channels(self, prefix: str, *, among: Sequence[str]) -> Regions:
+        """Share the Redis channels that begin with a prefix; among none to end the share."""
+        asked = ChannelSharing(prefix=prefix, among=[*among])
+        return await self._ask(_post("channels", asked), Regions)
 
     async def wait(self, region: str, timeout_s: float = 60.0) -> Regions:
         """Wait until another region has all that was acknowledged here before."""

@@ -26,7 +26,10 @@ def print_status(report: Regions) -> None:
         shares.add_row(
             printable(it.name), ",".join(it.among), it.claims, it.deletes, it.stage, *counts
         )
-    for table in (regions, shares):
+    channels = table_of("channels", "among")
+    for shared in report.channels:
+        channels.add_row(printable(shared.prefix), ",".join(shared.among))
+    for table in (regions, shares, channels):
         if table.rows:
             console.print(table)
     for line in (*_notes(report), *problems_in(report)):
@@ -64,5 +67,11 @@ def problems_in(report: Regions) -> list[str]:
         if one.slow_key and one.slow_key.problem:
             found.append(f"{one.name} lacks {_described(one.slow_key)}: {one.slow_key.problem}")
         found += [f"{it.sentence} {it.to_do}" for it in warnings_of(report.name, one)]
+    found += [
+        f"{name} does not share the channels {shared.prefix!r}: run `dynamo region share"
+        " --channels` there, or `unshare` here"
+        for shared in report.channels
+        for name in shared.refused_by
+    ]
     unsettled = (it for it in report.shares if it.problem or it.stage != "serving")
     return found + [f"{it.name}: {it.problem or 'it answers 503 until filled'}" for it in unsettled]

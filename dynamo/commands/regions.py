@@ -38,6 +38,13 @@ _type = click.option(
     "--type", "bucket_type", callback=_not_empty, help="The bucket type.  [default: default]"
 )
 _bucket = click.option("--bucket", callback=_not_empty, help="One bucket of it; by default all.")
+_channels = click.option(
+    "--channels",
+    "prefix",
+    callback=_not_empty,
+    metavar="PREFIX",
+    help="Instead of buckets: the Redis channels that begin so.",
+)
 _yes = click.option("--yes", is_flag=True, help="Do not ask.")
 _other = click.argument("name", callback=region_name)
 
@@ -128,8 +135,16 @@ def add(urls: list[str], file: BinaryIO) -> None:
 
 def _shared(bucket_type: str, bucket: str) -> str:
     if not (bucket_type or bucket):
-        raise click.UsageError("give --type, --bucket, or both")
+        raise click.UsageError("give --type, --bucket, or both; or --channels")
     return bucket_type or "default"
+
+
+def _share_channels(urls: Sequence[str], prefix: str, among: Sequence[str], *rest: object) -> None:
+    if any(rest):
+        raise click.UsageError("--channels goes without --type, --bucket, --claims and --deletes")
+    here = _ask(urls, lambda regions: regions.share_channels(prefix, among=among)).name
+    others = ", ".join(name for name in among if name != here) or "no other region"
+    click.echo(f"{here} shares these channels with {others}; each region needs this command")
 
 
 def _name(bucket_type: str, bucket: str) -> str:
@@ -140,11 +155,13 @@ def _name(bucket_type: str, bucket: str) -> str:
     epilog=examples(
         "dynamo region share --type carts --among eu,us",
         "dynamo region share --type redis --bucket 0 --among eu,us --claims each",
+        "dynamo region share --channels socket.io --among eu,us",
     )
 )
 @asks_nodes
 @_type
 @_bucket
+@_channels
 @click.option(
     "--among", required=True, callback=region_names, metavar="NAMES", help="All its regions."
 )
@@ -166,12 +183,13 @@ def share(
     urls: list[str],
     bucket_type: str,
     bucket: str,
+    prefix: str,
     among: list[str],
     claims: str,
     deletes: Deletes | None,
     yes: bool,
 ) -> None:
-    """Share a bucket or a bucket type, or change its regions.
+    """Share a bucket, a bucket type or channels, or change the regions of a share.
 
     Run it in each of these regions, first in the one that has the data. In the others the bucket
     must be empty, and answers 503 until it is filled.
@@ -179,6 +197,9 @@ def share(
     On a terminal it asks before it leaves a region out, or takes the claims from a paused one. In a
     script the first gives a warning, and the second needs --yes.
     """
+    if prefix:
+        _share_channels(urls, prefix, among, bucket_type, bucket, claims, deletes)
+        return
     named = _shared(bucket_type, bucket)
     confirmed = {"takeover"} if yes else _confirmed(urls, _name(named, bucket), among, claims)
     report = _ask(
@@ -202,13 +223,17 @@ def share(
 @asks_nodes
 @_type
 @_bucket
+@_channels
 @_yes
-def unshare(urls: list[str], bucket_type: str, bucket: str, yes: bool) -> None:
-    """Stop sharing a bucket or a bucket type. What has crossed stays where it is.
+def unshare(urls: list[str], bucket_type: str, bucket: str, prefix: str, yes: bool) -> None:
+    """Stop sharing a bucket, a bucket type or channels. What has crossed stays where it is.
 
     To share it again, this region must first delete its keys, so on a terminal the command asks. In
     a restored region it lets the bucket take writes again.
     """
+    if prefix:
+        _share_channels(urls, prefix, (), bucket_type, bucket)
+        return
     named = _shared(bucket_type, bucket)
     confirmed = set() if yes else _confirmed(urls, _name(named, bucket), ())
     report = _ask(urls, lambda regions: regions.share(named, bucket, among=()))

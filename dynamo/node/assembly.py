@@ -66,6 +66,7 @@ from dynamo.node.peers.large_states import Transfer
 from dynamo.node.peers.links import Links
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, PutBatches
 from dynamo.node.placement.planner import Planner
+from dynamo.node.pubsub.broker import Broker
 from dynamo.node.regions.link import Link
 from dynamo.node.regions.regions import Regions
 from dynamo.node.regions.surroundings import Surroundings
@@ -115,6 +116,7 @@ class Assembly(ABC):
         coordinator: coordinates reads and writes.
         modes: says which updates are ordered.
         terms: the partitions whose ordered updates this node coordinates.
+        broker: publish and subscribe.
         scripting: runs scripts.
         waiters: the clients that wait in a blocking pop.
         listing: lists keys and buckets.
@@ -256,7 +258,10 @@ class Assembly(ABC):
         self.plans = self.elasticity.plans
         self._joining = self._make_joining()
         self._searching = self._make_searching()
-        self.scripting = Scripting()
+        self.broker = Broker(
+            self.view, self._send, self._marks.lineage.last_start, self.links.instances.nodes
+        )
+        self.scripting = Scripting(self.broker.audience)
         self.coordinator = self._make_coordinator()
         self.forwarded = self.coordinator.forwarded
         self.request_log = RequestLog(self.view, self.replica, self._host)
@@ -314,6 +319,7 @@ class Assembly(ABC):
             *self._make_indexes(level_lock),
             self.bucket_types,
             self.redis_addresses,
+            *self.broker.parts,
             *self.maintenance.parts,
             *self.regions.parts,
         ]
@@ -644,6 +650,7 @@ class Assembly(ABC):
             self._memory,
             self.maintenance,
             self._searching,
+            self.broker,
             self.rng,
             self.cluster,
             config,

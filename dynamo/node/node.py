@@ -141,6 +141,8 @@ class Node(Assembly):
         await self.regions.start()
         self._own.announce()
         self.links.keep()
+        if self.config.redis_port:  # any other node begins when it first meets a channel
+            self.broker.polls.start()
         for part in self._parts:
             for name, job in part.jobs().items():
                 self._tasks.repeat(job, name)
@@ -235,6 +237,7 @@ class Node(Assembly):
         await self._tasks.close()
         await self.coordinator.pages.close()
         await self.regions.close()
+        self.broker.feed.close()
         await self.links.close()
         await self.stores.hints.close()
         await self._engine.close()

@@ -9,13 +9,12 @@ import logging
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
-from itertools import chain
 from typing import Final, Protocol, cast
 
 from dynamo.api.api import Api
 from dynamo.api.logins import origin_of
-from dynamo.core.commands.replies import Reply, encode
 from dynamo.core.ids import Address
+from dynamo.resp.commands import subscriptions
 from dynamo.resp.commands.command import Backlog, Client, Socket, Totals
 from dynamo.resp.session import Session
 
@@ -93,6 +92,7 @@ class Connection(asyncio.Protocol):
             self._totals,
             _socket_of(transport, now_s),
             active_s=now_s,
+            outlet=self,
             on_wait=self._on_wait,
         )
         self._session = Session(client)
@@ -116,7 +116,8 @@ class Connection(asyncio.Protocol):
         session, self._has_job = self._session, False
         assert session is not None, "otherwise the job is cancelled"
         try:
-            reply = session.end(may_send=not self._transport.get_write_buffer_size())
+            is_next = not (self.client.mailbox or self._transport.get_write_buffer_size())
+            reply = session.end(may_send=is_next)
         except Exception:
             log.exception("a Redis command failed")
             reply, self._is_broken = _BROKEN, True
@@ -145,6 +146,8 @@ class Connection(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self._is_blocked = False
+        if mailbox := self.client.mailbox:
+            mailbox.flush()
         self._wake()
 
     def advance(self) -> None:
@@ -158,17 +161,21 @@ class Connection(asyncio.Protocol):
         self.client.is_leaving = True
         self._wake()
 
-    def push(self, message: Reply) -> None:
-        """Send what no command has asked for; dropped unless all replies are out."""
-        is_waiting = self._woken is not None and not self._woken.done()
-        if is_waiting and not (self._has_job or self._is_blocked):
-            self._send(b"".join(chain.from_iterable(encode(message, self.client.protocol))))
-
     def abort(self) -> None:
         """End at once, whatever is in progress."""
         self._transport.abort()
         if self._task is not None:
             self._task.cancel()
+
+    @property
+    def protocol(self) -> int:
+        """See `Outlet`."""
+        return self.client.protocol
+
+    @property
+    def is_blocked(self) -> bool:
+        """See `Outlet`."""
+        return self._is_blocked
 
     # -- serving ---------------------------------------------------------------------------------
 
@@ -196,6 +203,11 @@ class Connection(asyncio.Protocol):
             session.end(may_send=False)
             client.memory.release()
             client.on_wait = lambda: None  # breaks a reference cycle
+            subscriptions.end_all(client)
+            if client.mailbox:
+                client.mailbox.flush()
+                client.mailbox.close()
+            client.outlet = client.mailbox = None
             self._count(0)
             self._session = None
             self._close()
@@ -207,12 +219,18 @@ class Connection(asyncio.Protocol):
         self._totals.commands += session.commands - before
         if session.commands > before and not (session.is_in_multi or session.awaits_login):
             self._set_timer(None)
+        if mailbox := self.client.mailbox:
+            mailbox.hold()
+            while self._is_blocked:  # until the earlier messages are out
+                await self._wait(session)
         for start in range(0, len(replies), _PIECE_BYTES):
             self._send(replies[start : start + _PIECE_BYTES])
             if self._is_blocked and session.awaits_login:
                 self.abort()
             while self._is_blocked:
                 await self._wait(session)
+        if mailbox:
+            mailbox.release()
         if session.has_input:
             self._regulate(session)
             await asyncio.sleep(0)  # commands without keys never let other clients in
@@ -255,9 +273,12 @@ class Connection(asyncio.Protocol):
             self._totals.sent_bytes += len(data)
             self._transport.write(data)
 
+    write = _send
+
     def _backlog(self, session: Session) -> Backlog:
         transport = self._transport
         output_bytes = 0 if transport.is_closing() else transport.get_write_buffer_size()
+        output_bytes += self.client.mailbox.size_bytes if self.client.mailbox else 0
         return Backlog(session.held_bytes, output_bytes, session.queued)
 
     def _regulate(self, session: Session) -> None:

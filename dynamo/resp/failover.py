@@ -12,7 +12,7 @@ from typing import Final
 
 from dynamo.api.api import Api
 from dynamo.core.ids import Address, Bucket, NodeId
-from dynamo.resp.commands import sentinel
+from dynamo.resp.commands import sentinel, subscriptions
 from dynamo.resp.connection import Connection
 
 log = logging.getLogger(__name__)
@@ -58,8 +58,8 @@ class Failover:
             if not (client := connection.client).subscriptions:
                 continue
             if nodes:
-                connection.push(sentinel.switch(client, self._nodes_before or nodes, nodes))
-            else:
+                sentinel.switch(client, self._nodes_before or nodes, nodes)
+            elif not subscriptions.needs_no_quorum(client):
                 connection.leave()
 
     def _send_away(self) -> None:
@@ -71,5 +71,6 @@ class Failover:
             return
         log.warning("Redis clients are sent away, since this node reaches too few replicas")
         for connection in self._connections():
-            if connection.client.database in new:
+            client = connection.client
+            if client.database in new and not subscriptions.needs_no_quorum(client):
                 connection.leave()

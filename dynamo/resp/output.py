@@ -24,6 +24,7 @@ _COPIED_BYTES_PER_STEP: Final = 1024
 async def encoded(client: Client, batch: Sequence[Plan], replies: Iterable[Reply]) -> bytearray:
     """The bytes of the replies. In `Client.memory` they take the place of the values read."""
     output, memory, pace = bytearray(), client.memory, client.pace
+    published = client.published
     for plan, reply in zip(batch, replies, strict=True):
         start, steps_max = len(output), pace.steps + REPLY_STEPS_MAX
         try:
@@ -41,7 +42,9 @@ async def encoded(client: Client, batch: Sequence[Plan], replies: Iterable[Reply
                     await pace.pause()
         except DynamoError as error:
             doubt = OutcomeUnknown(f"the command was run, but {error}")
-            failure = plans.failure(client, doubt if plans.writes(plan) else error)
+            had_effect = plans.writes(plan) or client.published > published
+            failure = plans.failure(client, doubt if had_effect else error)
             output[start:] = b"".join(chain.from_iterable(encode(failure, client.protocol)))
+        published = client.published
     memory.shrink_to(len(output))
     return output

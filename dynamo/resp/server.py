@@ -37,6 +37,16 @@ class RespServer:
             [
                 Gauge("redis_connections", "connections of Redis clients", lambda: totals.open),
                 Count("redis_commands", "commands of Redis clients", lambda: totals.commands),
+                Gauge(
+                    "subscriber_backlog_bytes",
+                    "messages that subscribers have not read",
+                    lambda: totals.mailboxes.size_bytes,
+                ),
+                Count(
+                    "slow_subscribers_closed",
+                    "subscribers that were closed because too many messages waited",
+                    lambda: totals.mailboxes.closed,
+                ),
             ]
         )
 

@@ -130,7 +130,8 @@ class Session:
             reply = plans.reply_of(client, plan, [(key, [operation])], [done])
         else:
             reply = plan.render(done)
-        if client.is_leaving or not may_send or (data := short(reply, client.protocol)) is None:
+        may_send = may_send and not (client.is_leaving or client.deliveries)
+        if not may_send or (data := short(reply, client.protocol)) is None:
             self._replies = [reply]
             return None
         client.memory.release()
@@ -157,6 +158,8 @@ class Session:
                 self._refuse(command, error)
         await client.pace.pause()
         encoded = await output.encoded(client, batch, replies or await plans.run(client, batch))
+        while client.deliveries:
+            await client.deliveries.pop().wait()
         self.commands += len(batch)
         self._end_batch()
         return encoded

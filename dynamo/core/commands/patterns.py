@@ -63,7 +63,7 @@ class Pattern:
         Raises:
             Failure: that would take too long.
         """
-        steps = sum(map(self._steps, names))
+        steps = sum(map(self.steps_for, names))
         self._pace.steps += len(names)
         if steps > AT_ONCE_STEPS_MAX:
             raise unsupported(
@@ -75,7 +75,7 @@ class Pattern:
 
     def matches_key(self, name: bytes) -> bool:
         """Whether a key matches. None is long enough for that to take too long."""
-        self._pace.steps += self._steps(name)
+        self._pace.steps += self.steps_for(name)
         return self._matches(name)
 
     @cached_property
@@ -97,7 +97,8 @@ class Pattern:
     def _comparisons(self) -> int:
         return max((part.comparisons for part in self._parts[1:-1]), default=0)
 
-    def _steps(self, name: bytes) -> int:
+    def steps_for(self, name: bytes) -> int:
+        """The most work of matching a name of this length."""
         if len(name) < self._length_min:
             return 1
         comparisons = self._length_min + len(name) * self._comparisons

@@ -21,6 +21,7 @@ import zlib
 from collections.abc import Callable, Iterable
 from typing import Final, Protocol, TypeAlias
 
+from dynamo.core.commands.channels import Audience, ScriptChannels
 from dynamo.core.commands.command import Caller, Row, Words
 from dynamo.core.commands.replies import Failure, Reply, encode, quoted, unsupported
 from dynamo.core.commands.table import ON_KEYS
@@ -90,10 +91,17 @@ def require_few_scripts(operations: Iterable[Operation]) -> None:
         raise BadRequest(f"a MULTI's scripts for one key have at most {_SOURCES_BYTES_MAX} bytes")
 
 
-def run_script(interpreter: Interpreter, script: Script, draft: Draft, work: Steps) -> Result:
-    """Apply a script. One that ends with an error has changed nothing."""
+def run_script(
+    interpreter: Interpreter,
+    script: Script,
+    draft: Draft,
+    work: Steps,
+    audience: Callable[[], Audience] | None = None,
+) -> Result:
+    """Apply a script. One that ends with an error has changed nothing, and has no messages."""
+    channels = ScriptChannels(script, audience, work) if audience else None
     seed = zlib.crc32(b"%b %d %d" % (*draft.dot, work.steps))
-    caller = _Caller(script, draft, seed)
+    caller = _Caller(script, draft, seed, channels)
     ranked = draft.ranked  # the script's clock covers what it adds
     try:
         reply = interpreter.run(script, caller.call, seed, work)
@@ -103,19 +111,24 @@ def run_script(interpreter: Interpreter, script: Script, draft: Draft, work: Ste
         return Result(0, b"".join(next(encode(failure, script.protocol))))
     finally:
         draft.claims_texts, draft.ranked = False, ranked
-    return Result(int(caller.has_decided), reply)
+    return Result(
+        int(caller.has_decided), reply, messages=(*channels.messages,) if channels else ()
+    )
 
 
 class _Caller:
     """A script as the sender of commands."""
 
-    def __init__(self, script: Script, draft: Draft, seed: int) -> None:
+    def __init__(
+        self, script: Script, draft: Draft, seed: int, channels: ScriptChannels | None
+    ) -> None:
         self.pace = Steps()  # not read, since a script is timed
         self.has_decided = False
         self.undo: Callable[[], None] | None = None
         self._script = script
         self._draft = draft
         self._seed = seed
+        self._channels = channels
         self._only_counts = True
         self._may_read = False
 
@@ -136,9 +149,11 @@ class _Caller:
 
     def call(self, words: Words) -> Reply:
         if (row := _ROWS.get(words[0].lower())) is None:
+            if self._channels and words[0].lower() in ScriptChannels.COMMANDS:
+                return self._channels.call(words)
             raise unsupported(
-                f"a script cannot call '{quoted(words[0])}', but only TIME and this store's"
-                " commands on one key"
+                f"a script cannot call '{quoted(words[0])}', but only TIME, PUBLISH, PUBSUB and"
+                " this store's commands on one key"
             )
         assert row.plan is not None
         try:

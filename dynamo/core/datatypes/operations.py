@@ -287,7 +287,7 @@ class Script(_Operation, frozen=True):
 
     Attributes:
         keys: the name of the key, any number of times.
-        granted: those permissions of its user that commands need.
+        granted: those permissions of its user that commands need; and its `ChannelGrants`.
         protocol: the version of RESP for its reply.
     """
 
@@ -366,12 +366,14 @@ class Result(Struct, frozen=True, array_like=True):
         packed: `found`, encoded.
         refusal: None if the operation was applied.
         reason: the refusal as a sentence.
+        messages: what a script has published, each with its channel before it.
     """
 
     number: int = 0
     packed: bytes = b""
     refusal: Refusal | None = None
     reason: str = ""
+    messages: tuple[tuple[bytes, bytes], ...] = ()
 
     @property
     def found(self) -> Content | None:

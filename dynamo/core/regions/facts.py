@@ -17,6 +17,7 @@ from dynamo.core.cluster.facts import REGIONS, Fact, newer
 from dynamo.core.datatypes.updates import SETTLED_MS
 from dynamo.core.ids import Actor, NodeId
 from dynamo.core.regions.book import EACH, NAME, Book, RegionId, decode_as, join_books, united
+from dynamo.core.regions.channels import CHANNELS, SharedChannels
 from dynamo.core.regions.fences import FENCE, Fences
 from dynamo.errors import BadRequest, NotReady
 
@@ -105,6 +106,7 @@ class RegionFacts:
         self.marks = Marks()
         self.received_ms: dict[RegionId, int] = {}
         self.clock_ahead_ms: dict[RegionId, int] = {}
+        self.channels = SharedChannels()
         self.fences = Fences()
         self.fenced: Mapping[bytes, str] = {}
         self._answering: set[RegionId] = set()
@@ -128,6 +130,8 @@ class RegionFacts:
         elif fact.name.startswith(INNER):
             node = fact.name.removeprefix(INNER).decode(errors="replace")
             self._inner[node] = decode_as(fact.body, Inner)
+        elif fact.name.startswith(CHANNELS):
+            self.channels.apply(fact)
         elif fact.name.startswith(FENCE):
             self.fences.apply(fact)
         self.fenced = self.fences.reasons(self.book, self._answering)

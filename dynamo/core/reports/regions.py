@@ -90,6 +90,20 @@ class ShareStatus(msgspec.Struct, frozen=True, kw_only=True):
         return "/".join(filter(None, (self.bucket_type, self.bucket)))
 
 
+class ChannelShareStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """Channels that this region shares.
+
+    Attributes:
+        prefix: their beginning.
+        among: the names of the regions, with this one.
+        refused_by: those that do not share them with this one, and so drop their messages.
+    """
+
+    prefix: str
+    among: list[str]
+    refused_by: list[str]
+
+
 class Regions(msgspec.Struct, frozen=True, kw_only=True):
     """The regions, as one node or all nodes of a region see them.
 
@@ -97,6 +111,7 @@ class Regions(msgspec.Struct, frozen=True, kw_only=True):
         name: of this region; "" if the cluster is none.
         regions: the others.
         shares: what this region shares.
+        channels: the channels that it shares; only in the report of all nodes.
         silent: its nodes that have not answered.
         fenced: for each bucket that takes no writes, why, and what to do.
         warning: in the answer to a change, what may not be undone of it; otherwise "".
@@ -105,6 +120,7 @@ class Regions(msgspec.Struct, frozen=True, kw_only=True):
     name: str = ""
     regions: list[RegionStatus] = []
     shares: list[ShareStatus] = []
+    channels: list[ChannelShareStatus] = []
     silent: list[str] = []
     fenced: list[str] = []
     warning: str = ""

@@ -3,10 +3,13 @@
 import re
 from typing import Final
 
+from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.users.changes import UserChange, UserInfo
+from dynamo.core.users.channels import ChannelGrants
 from dynamo.core.users.permissions import (
     ANY,
+    OF_CHANNELS,
     OF_CLUSTER,
     OF_TYPES,
     Grant,
@@ -40,6 +43,7 @@ class User:
 
     Attributes:
         passwords: in their stored forms; the current one first.
+        channels: those that it may use.
         info: all the rest.
     """
 
@@ -57,6 +61,7 @@ class User:
             requests_per_s=int.from_bytes(held.get(_RATE, b"")[:4], "big"),
             has_old_password=_OLD_PASSWORD in held,
         )
+        self.channels = ChannelGrants.among(grants)
         self._granted = {(grant.permission, grant.scope) for grant in grants}
 
     def may(self, permission: Permission, scope: Scope) -> bool:
@@ -181,4 +186,10 @@ def _entry_of(grant: Grant) -> Name:
         raise BadRequest(f"{grant.permission} can be granted only on any")
     if grant.bucket and grant.permission in OF_TYPES:
         raise BadRequest(f"{grant.permission} can be granted only on a bucket type, or on any")
+    is_on_channels = grant.scope[0] in (b"", REDIS_TYPE) and "*" not in grant.bucket[:-1]
+    if grant.permission in OF_CHANNELS and not is_on_channels:
+        raise BadRequest(
+            f"{grant.permission} is granted on `redis` for all channels, on `redis CHANNEL`, or on"
+            " `redis 'PREFIX*'`"
+        )
     return _GRANT, grant.permission.value, grant.bucket_type, grant.bucket

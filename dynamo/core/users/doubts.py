@@ -8,7 +8,7 @@ from typing import Final
 from dynamo.core.ids import BUCKET_TYPE_BYTES_MAX
 from dynamo.core.users.book import User
 from dynamo.core.users.changes import UserChange
-from dynamo.core.users.permissions import Grant, scope_in_words
+from dynamo.core.users.permissions import OF_CHANNELS, Grant, scope_in_words
 
 _TYPES_NAMED_MAX: Final = 5  # the search for a similar name is slow
 
@@ -18,11 +18,18 @@ def doubts_about(change: UserChange, user: User, types: Mapping[bytes, bool]) ->
     by_type = {grant.bucket_type: grant for grant in change.grant if grant.bucket_type}
     doubts = (doubt for grant in by_type.values() for doubt in _about_type(grant, types))
     said = list(islice(doubts, _TYPES_NAMED_MAX))
+    said += [
+        f"channels belong to no database, so {grant.permission} is granted only on the channel"
+        f" named {grant.bucket}; for all channels, grant it on `redis`"
+        for grant in change.grant
+        if grant.permission in OF_CHANNELS and grant.bucket.isdigit()
+    ]
     return said + [
         f"{user.info.name} keeps {grant.permission} on {scope_in_words(grant.scope)} through a"
         " wider grant"
         for grant in change.revoke
         if user.may(grant.permission, grant.scope)
+        or user.channels.allow(grant.permission, grant.scope[1])
     ]
 
 

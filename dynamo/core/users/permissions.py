@@ -24,6 +24,8 @@ class Permission(enum.StrEnum):
     GET_BUCKET_TYPE = "riak_core.get_bucket_type"
     SET_BUCKET_TYPE = "riak_core.set_bucket_type"
     SCRIPT = "dynamo.script"
+    PUBLISH = "dynamo.publish"
+    SUBSCRIBE = "dynamo.subscribe"
     OBSERVE = "dynamo.observe"
     OPERATE = "dynamo.operate"
     ADMIN = "dynamo.admin"
@@ -36,6 +38,9 @@ OF_TYPES: Final = frozenset(
 
 OF_CLUSTER: Final = frozenset({Permission.OBSERVE, Permission.OPERATE, Permission.ADMIN})
 """These can be granted only on everything."""
+
+OF_CHANNELS: Final = (Permission.PUBLISH, Permission.SUBSCRIBE)
+"""These are granted on channels instead of buckets (`channels.py`)."""
 
 Scope = tuple[bytes, bytes]
 """A bucket type and a bucket. An empty name stands for all."""

@@ -32,6 +32,11 @@ class Rates:
             del self._full_at_s[next(iter(self._full_at_s))]
         return 0.0 if is_allowed else wait_s
 
+    def charge(self, subject: Hashable, count: int, now_s: float, events: int) -> None:
+        """Count events that have happened already, so that later ones wait for longer."""
+        if self.take(subject, count, now_s, events):
+            self._full_at_s[subject] += events * self._period_s / count
+
     def forget(self, subject: Hashable) -> None:
         """Let a subject start afresh."""
         self._full_at_s.pop(subject, None)

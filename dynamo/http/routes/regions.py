@@ -13,6 +13,7 @@ _POSTS: Final = {
     "add": ("addRegion", "Card", "Link with the region of a card; or take its new addresses."),
     "turn": ("turnRegion", "Turn", "Pause, resume or remove another region."),
     "share": ("shareBucket", "Sharing", "Share a bucket or bucket type; or change or end that."),
+    "channels": ("shareChannels", "ChannelSharing", "Share channels; or change or end that."),
     "wait": ("waitForRegion", "Awaited", "Wait until a region has all that was acknowledged here."),
 }
 """By the end of its path and the name of its handler: the operation, its body, and what it does."""
@@ -29,7 +30,7 @@ def routes() -> Iterator[Route]:
         reported("Regions"),
         needs=(Permission.OBSERVE,),
     )
-    too_low = answer("The level is below 3.", TEXT_BODY, ("X-Dynamo-Acks", "X-Dynamo-Definite"))
+    too_low = answer("The level is too low.", TEXT_BODY, ("X-Dynamo-Acks", "X-Dynamo-Definite"))
     for end, (name, body, description) in _POSTS.items():
         done = in_json("It is done.", "Card" if end == "card" else "Regions")
         yield Route(

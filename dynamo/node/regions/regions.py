@@ -22,6 +22,7 @@ from dynamo.errors import DynamoError, NotReady
 from dynamo.node.maintenance import Maintenance
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.part import Part
+from dynamo.node.pubsub.broker import Broker
 from dynamo.node.regions.admin.operating import Operating
 from dynamo.node.regions.admin.reporting import Reporting
 from dynamo.node.regions.answers import RegionAnswers
@@ -32,6 +33,7 @@ from dynamo.node.regions.pinging import PING_S, Heard, Pinging
 from dynamo.node.regions.proof import SharedRounds
 from dynamo.node.regions.relay import Relay
 from dynamo.node.regions.sending.channels import Channels
+from dynamo.node.regions.sending.messages import RegionBridge
 from dynamo.node.regions.sending.pieces import Assembling
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.requests.reads.searching import Searching
@@ -59,6 +61,7 @@ class Regions:
         memory: FactStore,
         maintenance: Maintenance,
         searching: Searching,
+        broker: Broker,
         rng: random.Random,
         cluster: ClusterConfig,
         config: NodeConfig,
@@ -83,7 +86,8 @@ class Regions:
         answers = RegionAnswers(
             around, self.channels, self._relay, searching, assembling, wire.authority, tasks
         )
-        around.link.handlers = answers.for_regions()
+        self._bridge = bridge = RegionBridge(around, broker)
+        around.link.handlers = {**answers.for_regions(), **bridge.for_regions()}
         searching.abroad = self._searches
         for collector in self._collectors:
             collector.proof_of = self._proof_of
@@ -93,6 +97,7 @@ class Regions:
             self.operating,
             self._marking,
             answers,
+            bridge,
             assembling,
         ]
 
@@ -112,6 +117,7 @@ class Regions:
         self._view.on_change[:] = [one for one in self._view.on_change if one != self._on_fact]
         for tasks in (self._tasks, *(channel.tasks for channel in self.channels)):
             await tasks.close()
+        await self._bridge.tasks.close()
         await self._around.link.close()
 
     # -- the book --------------------------------------------------------------------------------

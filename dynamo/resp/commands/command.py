@@ -1,5 +1,6 @@
 """What commands know of the client that sends them."""
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeAlias
@@ -10,12 +11,14 @@ from dynamo.api.databases import DATABASES
 from dynamo.api.logins import LOG_PAUSE_S, Credentials, Origin
 from dynamo.api.pace import Pace
 from dynamo.api.pops import Waiter
+from dynamo.core.commands.channels import Topic
 from dynamo.core.commands.command import Words
 from dynamo.core.commands.replies import Reply, Several
 from dynamo.core.ids import KEY_BYTES_MAX, TAG_BYTE, Bucket, Key, encode_key
 from dynamo.core.users.permissions import ANY, Permission, Scope
 from dynamo.core.users.rates import Rates
 from dynamo.resp.activity import Activity
+from dynamo.resp.mailbox import Mailbox, MailboxMemory, Outlet
 
 TIMEOUT_S: Final = 4.0
 """For a command with keys. redis-py and go-redis give up after 5 s, and send it again."""
@@ -44,6 +47,7 @@ class Totals:
     clients: dict[int, tuple["Client", Callable[[], Backlog]]] = field(default_factory=dict)
     activity: Activity = field(default_factory=Activity)
     logged: Rates = field(default_factory=lambda: Rates(LOG_PAUSE_S))
+    mailboxes: MailboxMemory = field(default_factory=MailboxMemory)
     made: int = 0
     rejected: int = 0
     commands: int = 0
@@ -86,6 +90,9 @@ class Client:
 
     Attributes:
         library: what CLIENT SETINFO has told, by the names in CLIENT LIST.
+        outlet: its connection, for the `mailbox` that it gets with its first subscription.
+        published: counts its messages.
+        deliveries: of its last messages; the replies of their batch wait for them.
         waiter: of its blocking pop, until that is answered.
         on_wait: tells its connection that there is a new one.
     """
@@ -108,12 +115,27 @@ class Client:
     waiter: Waiter | None = None
     on_wait: Callable[[], None] = lambda: None
     pace: Pace = field(default_factory=Pace)
-    subscriptions: dict[Subscription, None] = field(default_factory=dict)
+    subscriptions: dict[Topic, None] = field(default_factory=dict)
+    outlet: Outlet | None = None
+    mailbox: Mailbox | None = None
+    published: int = 0
+    deliveries: list[asyncio.Event] = field(default_factory=list)
 
     @property
     def only_listens(self) -> bool:
         """Whether it has subscribed in RESP2, where messages look like replies."""
         return bool(self.subscriptions) and self.protocol == 2
+
+    def open_mailbox(self) -> Mailbox:
+        """Its mailbox, which is made if it has none."""
+        assert self.outlet is not None, "only a connection subscribes"
+        self.mailbox = self.mailbox or Mailbox(self.outlet, self.totals.mailboxes)
+        return self.mailbox
+
+    def publish(self, channel: bytes, message: bytes) -> int:
+        """Publish a message that was checked. Returns the number of its receivers."""
+        self.published += 1
+        return self.api.pubsub.publish(channel, message, self.deliveries, self.pace)
 
     def key(self, name: bytes) -> Key:
         """A key of the selected database.

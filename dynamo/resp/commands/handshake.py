@@ -11,6 +11,7 @@ from dynamo.core.commands.replies import OK, Failure, Reply, Status, quoted, uns
 from dynamo.core.users.permissions import ANY
 from dynamo.errors import NotLoggedIn
 from dynamo.resp import activity
+from dynamo.resp.commands import subscriptions
 from dynamo.resp.commands.command import Client, hang_up
 
 REDIS_VERSION: Final = "7.0.15"
@@ -107,7 +108,8 @@ async def select(client: Client, words: Words) -> Reply:
 async def reset(client: Client, _: Words) -> Reply:
     """RESET: as a new connection. The session has ended its MULTI."""
     client.name, client.protocol, client.database, client.credentials = None, 2, DATABASES[0], None
-    client.subscriptions.clear()
+    if subscriptions.end_all(client):
+        await client.api.pubsub.confirmed()
     return Status(b"RESET")
 
 

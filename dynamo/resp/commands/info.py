@@ -4,6 +4,7 @@ A figure that the node does not have is left out. Only the sections that are ask
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
@@ -89,6 +90,7 @@ def _memory(client: Client) -> _Fields:
 def _stats(client: Client) -> _Fields:
     totals = client.totals
     expired, evicted = client.api.databases.removed()
+    kinds = Counter(topic.is_pattern for topic in client.api.pubsub.topics())
     return {
         "total_connections_received": totals.made,
         "total_commands_processed": totals.commands,
@@ -99,6 +101,8 @@ def _stats(client: Client) -> _Fields:
         "evicted_keys": evicted,
         "keyspace_hits": client.api.operations.hits,
         "keyspace_misses": client.api.operations.misses,
+        "pubsub_channels": kinds[False],
+        "pubsub_patterns": kinds[True],
     }
 
 

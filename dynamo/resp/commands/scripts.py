@@ -35,7 +35,8 @@ def evaluate(client: Client, words: Words) -> Plan:
         )
     if keys and not keys[0]:
         raise unsupported("the key in KEYS is empty; name a key, or give 0 as the number of keys")
-    granted = client.api.logins.granted(client.credentials, _OF_COMMANDS, client.database)
+    on_keys = client.api.logins.granted(client.credentials, _OF_COMMANDS, client.database)
+    granted = (*on_keys, *client.api.pubsub.grants_for_script(client.credentials).entries)
     script = Script(source, keys, arguments, granted, name.endswith(b"_ro"), client.protocol)
 
     def render(outcomes: Sequence[Outcome]) -> Reply:
@@ -46,9 +47,12 @@ def evaluate(client: Client, words: Words) -> Plan:
         assert isinstance(result, Result), "a script is an update"
         if result.packed.startswith(_NOT_COMPILED):  # only the node that runs it compiles it
             scripts.forget(sha)
+        for channel, message in result.messages:  # its write is acknowledged by now
+            client.api.logins.charge(client.credentials)
+            client.publish(channel, message)
         return Encoded(result.packed)
 
-    return Plan([(client.key(keys[0]), script)] if keys else (), render)
+    return Plan([(client.key(keys[0]), script)] if keys else (), render, announces=not keys)
 
 
 def fetched(client: Client, words: Words, check: Awaitable[None] | None) -> Awaitable[None] | None:

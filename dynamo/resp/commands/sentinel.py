@@ -121,11 +121,7 @@ async def address(client: Client, words: Words) -> Reply:
         return Encoded(b"*-1\r\n") if client.protocol == 2 else None
 
 
-def switch(
-    client: Client, before: Mapping[NodeId, Address], now: Mapping[NodeId, Address]
-) -> Reply:
-    """The messages that tell a subscriber its node, which may be the same as before."""
+def switch(client: Client, before: Mapping[NodeId, Address], now: Mapping[NodeId, Address]) -> None:
+    """Tell a subscriber its node, which may be the same as before."""
     old, new = (_ranked(client, nodes)[0].host_and_port for nodes in (before, now))
-    return subscriptions.switch_master(
-        client, b" ".join([client.api.cluster_name.encode(), *old, *new])
-    )
+    subscriptions.switch_master(client, b" ".join([client.api.cluster_name.encode(), *old, *new]))

@@ -1,48 +1,139 @@
-"""SUBSCRIBE and its relatives, for the channels of a Sentinel only.
+"""PUBLISH, SUBSCRIBE and their relatives.
 
-Any other channel is refused, since an application would wait on it in silence.
+A message is published when the reply to its command is rendered. That is after the earlier commands
+of its pipeline and all writes of its MULTI, and never if its EXEC fails.
+
+The channels of a Sentinel belong to the node, which tells each client something else there. They
+need neither a grant nor a level, and wait for no peer.
 """
 
+from collections.abc import Awaitable, Sequence
+from contextlib import suppress
 from typing import Final
 
-from dynamo.core.commands.command import Words
+from dynamo.api.pubsub import Delivery, Recipient
+from dynamo.core.commands import channels
+from dynamo.core.commands.channels import SENTINEL_CHANNELS, SENTINEL_EVENTS, Topic
+from dynamo.core.commands.command import Plan, Words
 from dynamo.core.commands.replies import Failure, Push, Reply, Several, quoted, unsupported
-from dynamo.resp.commands.command import Client, Runner, Subscription
+from dynamo.core.users.permissions import Permission
+from dynamo.errors import Overloaded, PermissionDenied
+from dynamo.resp.commands.command import Client, Runner
+from dynamo.resp.failures import reply_to
 
 _SWITCH: Final = b"+switch-master"
-_MATCH_SWITCH: Final = (_SWITCH, b"*")
+_ON_SWITCH: Final = (Topic(_SWITCH, False), Topic(_SWITCH, True), Topic(b"*", True))
 
-_EVENTS: Final = (
-    b"switch-master sdown odown sentinel slave slave-reconf-done replica-reconf-done"
-    b" failover-end reboot"
+_OF_SENTINEL: Final = SENTINEL_CHANNELS | {b"[-+]" + event for event in SENTINEL_EVENTS}
+
+_OF_BOTH: Final = frozenset(
+    {Topic(b"*", True), *(Topic(one, kind) for one in SENTINEL_EVENTS for kind in (False, True))}
 )
-_CHANNELS: Final = frozenset(
-    sign + event for event in _EVENTS.split() for sign in (b"+", b"-", b"[-+]", b"")
-)
-"""The names and patterns that clients of a Sentinel ask for. Lettuce asks for the pattern `*`."""
+"""Clients of a Sentinel ask for these too, as Lettuce does for `*`. So they are never refused, and
+without a grant they bring only the messages of the Sentinel."""
+
+_NOTIFICATIONS: Final = (b"__keyspace@", b"__keyevent@", b"__key*", b"__redis__:invalidate")
+
+_PATTERNS_BYTES_MAX: Final = 2**16  # they are parsed without a pause
 
 _WHILE_SUBSCRIBED: Final = frozenset(
     {"subscribe", "psubscribe", "unsubscribe", "punsubscribe", "ping", "quit", "reset"}
 )
 
 
+def admitted(client: Client, words: Words, check: Awaitable[None] | None) -> Awaitable[None] | None:
+    """Check and count a PUBLISH after its login, so that a refusal discards its MULTI."""
+
+    def admit() -> None:
+        client.api.pubsub.require_usable()
+        channels.require_publishable(words[1], words[2])
+        _check_publish(client, words[1])
+        client.api.logins.count(client.credentials, client.origin, 1)
+
+    async def admit_after(login: Awaitable[None]) -> None:
+        await login
+        admit()
+
+    if check is not None:
+        return admit_after(check)
+    admit()
+    return None
+
+
+def _check_publish(client: Client, channel: bytes) -> None:
+    client.api.logins.check_channel(client.credentials, client.origin, Permission.PUBLISH, channel)
+
+
+def publish(client: Client, words: Words) -> Plan:
+    """PUBLISH channel message."""
+    if client.last_command == "exec":  # the grant may be revoked by now
+        _check_publish(client, words[1])
+
+    def render(_: object) -> Reply:
+        try:
+            client.api.pubsub.require_capacity()
+        except Overloaded as error:
+            return reply_to(error)
+        return client.publish(words[1], words[2])
+
+    return Plan((), render, announces=True)
+
+
+def introspect(client: Client, words: Words) -> Plan:
+    """PUBSUB CHANNELS, NUMSUB and NUMPAT."""
+    client.api.pubsub.require_usable()
+    client.api.logins.count(client.credentials, client.origin, 1)
+
+    def render(_: object) -> Reply:
+        try:
+            return client.api.pubsub.introspect(client.credentials, words, client.pace)
+        except Failure as failure:
+            return failure.with_traceback(None)
+
+    return Plan((), render)
+
+
 def subscribe(*, is_pattern: bool) -> Runner:
-    """SUBSCRIBE channel [channel ...], or PSUBSCRIBE pattern [pattern ...]."""
+    """SUBSCRIBE channel [channel ...], or PSUBSCRIBE pattern [pattern ...]. All or none."""
 
     async def run(client: Client, words: Words) -> Reply:
-        for name in words[1:]:
-            if name not in _CHANNELS and not (is_pattern and name == b"*"):
-                raise unsupported(
-                    f"{words[0].upper().decode()} is not supported for '{quoted(name)}': this"
-                    " store has no pub/sub and no keyspace notifications; use a message broker"
-                )
+        api, topics = client.api, [Topic(name, is_pattern) for name in words[1:]]
+        if is_pattern and sum(map(len, words)) > _PATTERNS_BYTES_MAX:
+            raise unsupported(f"a PSUBSCRIBE has at most {_PATTERNS_BYTES_MAX} bytes")
+        of_cluster = [topic for topic in topics if _is_of_cluster(client, topic)]
+        api.logins.count(client.credentials, client.origin, len(of_cluster))
+        api.pubsub.subscribe(_recipient(client), client.credentials, of_cluster)
         confirmed = []
-        for name in words[1:]:
-            client.subscriptions[Subscription(name, is_pattern)] = None
-            confirmed.append(Push([words[0].lower(), name, len(client.subscriptions)]))
+        for topic in topics:
+            client.subscriptions[topic] = None
+            confirmed.append(Push([words[0].lower(), topic.name, len(client.subscriptions)]))
+        if of_cluster:
+            client.open_mailbox().hold()
+            await api.pubsub.confirmed()
         return Several(confirmed)
 
     return run
+
+
+def _is_of_cluster(client: Client, topic: Topic) -> bool:
+    """Whether a subscription gets the messages of clients. Raises if it is refused."""
+    pubsub = client.api.pubsub
+    if topic.name in _OF_SENTINEL:
+        return False
+    if topic in _OF_BOTH:
+        with suppress(PermissionDenied):
+            pubsub.check_subscribe(client.credentials, client.origin, topic)
+            return True
+        return False
+    if topic.name.startswith(_NOTIFICATIONS):
+        raise unsupported(
+            f"nothing would arrive on '{quoted(topic.name)}': this store has no keyspace"
+            " notifications; PUBLISH after the write instead"
+        )
+    pubsub.require_usable()
+    channels.require_short(topic.name)
+    pubsub.check_subscribe(client.credentials, client.origin, topic)
+    return True
 
 
 def unsubscribe(*, is_pattern: bool) -> Runner:
@@ -50,13 +141,32 @@ def unsubscribe(*, is_pattern: bool) -> Runner:
 
     async def run(client: Client, words: Words) -> Reply:
         held = client.subscriptions
+        named = [Topic(name, is_pattern) for name in words[1:]]
+        topics = named or [one for one in held if one.is_pattern == is_pattern]
         confirmed = []
-        for name in words[1:] or [one.name for one in held if one.is_pattern == is_pattern]:
-            held.pop(Subscription(name, is_pattern), None)
-            confirmed.append(Push([words[0].lower(), name, len(held)]))
+        for topic in topics:
+            held.pop(topic, None)
+            confirmed.append(Push([words[0].lower(), topic.name, len(held)]))
+        if _end(client, topics):
+            await client.api.pubsub.confirmed()
         return Several(confirmed or [Push([words[0].lower(), None, len(held)])])
 
     return run
+
+
+def end_all(client: Client) -> bool:
+    """End the subscriptions of a connection. Returns whether the peers are told of any."""
+    topics, client.subscriptions = [*client.subscriptions], {}
+    return _end(client, topics)
+
+
+def _end(client: Client, topics: Sequence[Topic]) -> bool:
+    return client.mailbox is not None and client.api.pubsub.unsubscribe(_recipient(client), topics)
+
+
+def _recipient(client: Client) -> Recipient:
+    assert client.outlet is not None, "only a connection subscribes"
+    return Recipient(client.open_mailbox().receive, client.outlet.abort)
 
 
 def require_allowed(client: Client, command: str) -> None:
@@ -68,12 +178,15 @@ def require_allowed(client: Client, command: str) -> None:
         )
 
 
-def switch_master(client: Client, text: bytes) -> Reply:
-    """A message on `+switch-master`, once for each subscription that covers it."""
-    return Several(
-        [
-            Push([b"pmessage", name, _SWITCH, text] if is_pattern else [b"message", name, text])
-            for name, is_pattern in client.subscriptions
-            if name in _MATCH_SWITCH
-        ]
+def needs_no_quorum(client: Client) -> bool:
+    """Whether a connection is used for messages, which a node that is cut off still carries."""
+    return client.last_command in ("publish", "pubsub|numsub") or any(
+        topic.name not in _OF_SENTINEL and topic not in _OF_BOTH for topic in client.subscriptions
     )
+
+
+def switch_master(client: Client, text: bytes) -> None:
+    """Send a message on `+switch-master`, once for each subscription that covers it."""
+    for topic in _ON_SWITCH:
+        if topic in client.subscriptions:
+            client.open_mailbox().receive(Delivery(topic, _SWITCH, text))

@@ -95,10 +95,16 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command("sentinel|replicas", 3, _LOGIN, run=sentinel.replicas),
     Command("sentinel|slaves", 3, _LOGIN, run=sentinel.replicas),
     Command("role", 1, _LOGIN, lambda _, __: ready([b"master", 0, []])),
+    # channels, whose grants the commands check themselves
+    Command("publish", 3, _LOGIN, subscriptions.publish, waits_for=subscriptions.admitted),
+    Command("pubsub|channels", -2, _LOGIN, subscriptions.introspect),
+    Command("pubsub|numsub", -2, _LOGIN, subscriptions.introspect),
+    Command("pubsub|numpat", 2, _LOGIN, subscriptions.introspect),
     Command("subscribe", -2, _LOGIN, run=subscriptions.subscribe(is_pattern=False)),
     Command("psubscribe", -2, _LOGIN, run=subscriptions.subscribe(is_pattern=True)),
     Command("unsubscribe", -1, _LOGIN, run=subscriptions.unsubscribe(is_pattern=False)),
     Command("punsubscribe", -1, _LOGIN, run=subscriptions.unsubscribe(is_pattern=True)),
+    # keys
     Command("memory|usage", -3, _GET, memory_usage, keys=(2, 2, 1)),
     *(replace(Command(*astuple(row)), run=pops.runner(row)) for row in ON_KEYS),
     # scripts
@@ -125,8 +131,9 @@ _REFUSED: Final = {
     "xadd xread xreadgroup xgroup xack xrange xrevrange xlen xdel xtrim xinfo xpending xclaim": (
         "this store has no streams, since its replicas agree on no order; use a message broker"
     ),
-    "ssubscribe sunsubscribe publish spublish pubsub": (
-        "this store has no pub/sub and no keyspace notifications; use a message broker"
+    "ssubscribe sunsubscribe spublish": (
+        "shard channels belong to Redis Cluster; use SUBSCRIBE and PUBLISH, whose messages go only"
+        " to nodes with a subscriber"
     ),
     "zunionstore zinterstore zdiffstore zrangestore zunion zinter zdiff": (
         "this store has no transactions across keys; read each key with ZRANGE"

@@ -21,6 +21,7 @@ from dynamo.rpc.messages.regions import RegionPut, RegionSearch
 from dynamo.rpc.messages.replicas import ReplicaGet
 from dynamo.storage.tree_index import state_digest
 from tests.simulation.regions import trial
+from tests.simulation.regions.channels import ChannelClients
 from tests.simulation.regions.clients import MARKER, RESIDENT
 from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of, redis
 from tests.simulation.support.world import until
@@ -234,7 +235,7 @@ def test_expired_siblings_do_not_pile_up_while_the_link_works():
 
 @pytest.mark.slow
 def test_nothing_of_resident_data_crosses_the_link():
-    """Also with hints, a move, tokens and collection at work, and if a region asks for it."""
+    """Also with hints, a move, tokens, channels and collection, and if a region asks for it."""
     digests = set()
 
     async def write_resident(globe, at):
@@ -253,6 +254,9 @@ def test_nothing_of_resident_data_crosses_the_link():
         await write_resident(globe, "eu1")
         await sharing(globe)
         await globe.put("eu1", KEY, "shared value")
+        await (channels := ChannelClients(globe, broken := [])).prepare()
+        await channels.judge(globe.worlds)
+        assert not broken
         await eu.start(eu.add_machine())
         await write_resident(globe, "eu2")
         await eu.all_well()

@@ -15,6 +15,7 @@ from dynamo.core.deaths import is_dead
 from dynamo.core.moves.changes import Changes
 from dynamo.errors import DynamoError
 from dynamo.storage.tree_index import state_digest
+from tests.simulation.regions.channels import ChannelClients
 from tests.simulation.regions.clients import MARKER, Clients
 from tests.simulation.regions.globe import on_globe, options_of
 from tests.simulation.support.links import Cut
@@ -221,10 +222,12 @@ async def _trial(globe, rng):
             world.set_clock(name, skew_ms)
     await troubles.share()
     await globe.serving(*names)
+    await (channels := ChannelClients(globe, clients.broken)).prepare()
     until_s = globe.loop.time() + TROUBLE_S
     await asyncio.gather(
         troubles.run(between, until_s),
         troubles.run(within, until_s),
+        channels.run(until_s),
         *(clients.run(name, until_s) for name in names),
     )
     worlds = await _calm(globe, troubles)
@@ -234,6 +237,7 @@ async def _trial(globe, rng):
         clients.broken.append(f"{unsettled(worlds)}; {await globe.status('eu')}")
     for region in troubles.members:
         await clients.judge(region)
+    await channels.judge(troubles.members)
     if any(MARKER.encode() in stream for stream in globe.streams):
         clients.broken.append("resident data has crossed the link")
     for world in worlds:

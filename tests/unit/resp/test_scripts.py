@@ -54,7 +54,7 @@ async def test_the_oldest_scripts_are_dropped_from_the_cluster_and_the_cache(mon
     [
         ("redis.pcall('set', 'other', 1)", "UNSUPPORTED"),
         ("pcall(redis.call, 'mset', KEYS[1], 1, 'other', 1)", "UNSUPPORTED"),
-        ("redis.pcall('publish', 'channel', 1)", "UNSUPPORTED"),
+        ("redis.pcall('spublish', 'channel', 1)", "UNSUPPORTED"),
         ("redis.pcall('keys', '*')", "UNSUPPORTED"),
         ("while true do redis.call('append', KEYS[1], ('x'):rep(1e6)) end", "UNSUPPORTED"),
         (ENDLESS, "UNSUPPORTED"),

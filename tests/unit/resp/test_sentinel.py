@@ -120,9 +120,9 @@ async def test_a_switch_is_published_and_repeated_until_no_node_is_left():
         assert await at.talk.read() == CLOSED
 
 
-async def test_only_the_channels_of_a_sentinel_can_be_subscribed():
+async def test_the_channels_of_a_sentinel_can_be_subscribed_but_no_notifications():
     async with door() as at:
-        assert (await at.talk.ask("SUBSCRIBE", "+sdown", "chat")).code == "UNSUPPORTED"
+        assert (await at.talk.ask("SUBSCRIBE", "+sdown", "__keyspace@0__:k")).code == "UNSUPPORTED"
         assert (await at.talk.ask("PSUBSCRIBE", "__keyevent@0__:*")).code == "UNSUPPORTED"
         assert await at.talk.ask("SUBSCRIBE", "+sdown", "-sdown") == [b"subscribe", b"+sdown", 1]
         assert await at.talk.read() == [b"subscribe", b"-sdown", 2]
@@ -163,6 +163,16 @@ async def test_the_clients_of_a_loosened_database_stay_at_a_node_that_is_cut_off
         assert await strict.read() == CLOSED
         assert await at.talk.ask("SET", "k", 1) == "OK"
         assert b"redis" in await at.talk.ask("HELLO", 2)
+
+
+async def test_publishers_and_subscribers_stay_at_a_node_that_is_cut_off():
+    async with sentinel(n_val=3) as at, at.another() as listener, at.another() as other:
+        await listener.ask("SUBSCRIBE", "c")
+        await at.talk.ask("PUBLISH", "d", "m")
+        cut_off(at)
+        assert await other.read() == CLOSED
+        assert await at.talk.ask("PUBLISH", "c", "m") == 1
+        assert await listener.read() == [b"message", b"c", b"m"]
 
 
 async def test_a_node_that_starts_leaves_the_answer_to_the_next_sentinel():

@@ -13,6 +13,7 @@ from dynamo.core.moves.changes import Changes, Commit
 from dynamo.core.moves.report import MoveStatus, Preview
 from dynamo.core.regions.book import Card
 from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
+from dynamo.core.regions.channels import ChannelSharing
 from dynamo.core.reports.bucket_types import TypeActivated, TypeList, TypeStatus
 from dynamo.core.reports.divergence import Comparison, Divergence
 from dynamo.core.reports.history import History
@@ -27,7 +28,17 @@ from dynamo.core.reports.verdict import Health
 from dynamo.core.users.changes import UserChange, UserChanged, UserInfo, UserList
 from dynamo.http.openapi.parts import Json, named, or_null, table
 
-_REQUESTS: Final = (Changes, Commit, UserChange, Naming, Card, Turn, Sharing, Awaited)
+_REQUESTS: Final = (
+    Changes,
+    Commit,
+    UserChange,
+    Naming,
+    Card,
+    Turn,
+    Sharing,
+    ChannelSharing,
+    Awaited,
+)
 _REPORTS: Final = (
     *(Members, RingTable, RoutingTable, Place, Partitions, Rights),
     *(Held, Hints, HintsWaited, Tombstones, KeyCopies, Divergence, Comparison),

@@ -20,10 +20,12 @@ from dynamo.core.regions.book import (
     decode_as,
 )
 from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
+from dynamo.core.regions.channels import ChannelSharing
 from dynamo.core.reports.regions import Regions, of_all
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, NotReady
 from dynamo.node.calls import call_all
 from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.node.regions.admin import channel_shares
 from dynamo.node.regions.admin.reporting import Reporting
 from dynamo.node.regions.admin.share_changes import POLL_S, ShareChanges
 from dynamo.node.regions.sending.channels import Channels
@@ -78,7 +80,8 @@ class Operating(Part):
                 reports.append(msgspec.json.decode(reply.report, type=Regions))
             else:
                 silent.append(str(node))
-        return of_all(self._report(), reports, silent)
+        report = of_all(self._report(), reports, silent)
+        return replace(report, channels=await channel_shares.status(around))
 
     async def card(self, asked: Naming) -> Card:
         """The card of this region. The first call names it."""
@@ -124,6 +127,11 @@ class Operating(Part):
         """Begin, change or end a share; see `ShareChanges.make`."""
         warning = await self._shares.make(asked)
         return replace(await self.status(), warning=warning)
+
+    async def share_channels(self, asked: ChannelSharing) -> Regions:
+        """Begin, change or end a share of channels."""
+        await channel_shares.change(self._around, asked)
+        return await self.status()
 
     async def wait(self, asked: Awaited) -> Regions:
         """Wait until a region serves all that was acknowledged here before.

@@ -1,8 +1,10 @@
 """Runs scripts on this node, but only so many in one turn of the loop that the node stays alive."""
 
 import asyncio
+from collections.abc import Callable
 from typing import Final
 
+from dynamo.core.commands.channels import Audience
 from dynamo.core.commands.scripts import STEPS_MAX, run_script
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.operations import Result, Script
@@ -17,7 +19,8 @@ TURN_STEPS_MAX: Final = STEPS_MAX
 class Scripting:
     """The node's interpreter. It raises `Overloaded` if other scripts have used up this turn."""
 
-    def __init__(self) -> None:
+    def __init__(self, audience: Callable[[], Audience]) -> None:
+        self._audience = audience
         self._sandbox = Sandbox()
         self._turn_steps = 0
 
@@ -33,7 +36,7 @@ class Scripting:
         """Apply a script. `work` is that of all scripts of its update."""
         self._require_time(work)
         before = work.steps
-        result = run_script(self._sandbox, script, draft, work)
+        result = run_script(self._sandbox, script, draft, work, self._audience)
         self._count(work.steps - before)
         return result
 

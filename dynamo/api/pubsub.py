@@ -1,0 +1,133 @@
+"""Publish and subscribe for one connection of a client: its grants, and what it waits for."""
+
+import asyncio
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+from dynamo.api.logins import Credentials, Logins, Origin
+from dynamo.core.cluster.facts import USER, Fact
+from dynamo.core.commands.channels import LEVEL, Topic, introspect
+from dynamo.core.commands.command import Words
+from dynamo.core.commands.patterns import Pattern
+from dynamo.core.commands.replies import Reply
+from dynamo.core.steps import Steps
+from dynamo.core.users.channels import NO_CHANNELS, ChannelGrants
+from dynamo.core.users.permissions import Permission
+from dynamo.errors import NotReady
+from dynamo.node.node import Node
+from dynamo.node.pubsub.broker import Delivery, Subscriber
+
+__all__ = ["Delivery", "PubSub", "Recipient"]
+
+
+class Recipient(NamedTuple):
+    """A connection that subscribes.
+
+    Attributes:
+        receive: takes its messages.
+        close: ends it, because it has lost a grant.
+    """
+
+    receive: Subscriber
+    close: Callable[[], None]
+
+
+class PubSub:
+    """The channels of the cluster. `work` is charged with matching and delivering."""
+
+    def __init__(self, node: Node, logins: Logins) -> None:
+        self._node = node
+        self._broker = node.broker
+        self._work = node.broker.table.work
+        self._logins = logins
+        # Each subscription with the login that has made it.
+        self._held: dict[Recipient, dict[Topic, Credentials | None]] = {}
+        self.require_capacity = node.broker.require_capacity
+        self.confirmed = node.broker.feed.confirmed
+        node.view.on_change.append(self._on_fact)
+
+    def require_usable(self) -> None:
+        """Raise `NotReady` or `LevelTooLow` unless clients may use channels."""
+        if not self._node.serving:
+            raise NotReady("this node is starting or stopping")
+        self._broker.audience()
+
+    def grants_for_script(self, credentials: Credentials | None) -> ChannelGrants:
+        """The channels that a script of this user may use."""
+        is_usable = self._node.view.level >= LEVEL
+        return self._logins.channels(credentials) if is_usable else NO_CHANNELS
+
+    def publish(
+        self, channel: bytes, message: bytes, pending: list[asyncio.Event], work: Steps
+    ) -> int:
+        """Publish a message that was checked. Returns the number of its receivers.
+
+        The client's answer waits for the events in `pending`. So it publishes no faster than the
+        nodes take its messages, and whatever is published after that answer arrives later.
+        """
+        before = self._work.steps
+        receivers, ended = self._broker.publish(channel, message)
+        work.steps += self._work.steps - before
+        if ended not in pending[-1:]:
+            pending.append(ended)
+        return receivers
+
+    def introspect(self, credentials: Credentials | None, words: Words, work: Steps) -> Reply:
+        """The reply to PUBSUB. May raise a `Failure`."""
+        before = self._work.steps
+        try:
+            return introspect(self._broker.table, self._logins.channels(credentials), words, work)
+        finally:
+            work.steps += self._work.steps - before
+
+    def topics(self) -> Iterable[Topic]:
+        """All that has a subscriber at this node."""
+        return self._broker.table.topics_of(self._node.view.me)
+
+    def check_subscribe(self, credentials: Credentials | None, origin: Origin, to: Topic) -> None:
+        """Raise `PermissionDenied` unless the grants cover all channels that a topic does."""
+        if self._logins.applies_to(()):
+            self._logins.check_channel(
+                credentials, origin, Permission.SUBSCRIBE, _literal(to), is_prefix=to.is_pattern
+            )
+
+    def subscribe(
+        self, recipient: Recipient, credentials: Credentials | None, topics: Iterable[Topic]
+    ) -> None:
+        """Add subscriptions that were checked; they hold on all nodes after `confirmed`.
+
+        Raises:
+            BadRequest: they exceed a limit, and none was added.
+        """
+        held = self._held.get(recipient, {})
+        if new := {topic: credentials for topic in topics if topic not in held}:
+            self._broker.subscribe(recipient.receive, new)
+            self._held.setdefault(recipient, held).update(new)
+
+    def unsubscribe(self, recipient: Recipient, topics: Iterable[Topic]) -> bool:
+        """End those of these subscriptions that exist. Returns whether any did."""
+        held = self._held.get(recipient, {})
+        ended = {topic: held.pop(topic) for topic in topics if topic in held}
+        self._broker.unsubscribe(recipient.receive, ended)
+        if not held:
+            self._held.pop(recipient, None)
+        return bool(ended)
+
+    def _on_fact(self, fact: Fact) -> None:
+        """A subscriber sends no further command at which a revocation could take effect."""
+        if fact.name[:1] != USER or not self._logins.is_required:
+            return
+        user = fact.name[1:].decode()
+        for recipient, held in [*self._held.items()]:
+            of_user = ((login, to) for to, login in held.items() if login and login.user == user)
+            if not all(self._is_granted(login, topic) for login, topic in of_user):
+                self.unsubscribe(recipient, [*held])
+                recipient.close()
+
+    def _is_granted(self, credentials: Credentials, topic: Topic) -> bool:
+        grants = self._logins.channels(credentials)
+        return grants.allow(Permission.SUBSCRIBE, _literal(topic), is_prefix=topic.is_pattern)
+
+
+def _literal(topic: Topic) -> bytes:
+    return Pattern(topic.name, Steps()).prefix if topic.is_pattern else topic.name

@@ -1,0 +1,146 @@
+"""The rules of PUBLISH and PUBSUB, which are the same for clients and for scripts."""
+
+from collections.abc import Callable, Collection
+from typing import Final, NamedTuple, Protocol
+
+from dynamo.core.commands.command import Words
+from dynamo.core.commands.patterns import Pattern
+from dynamo.core.commands.replies import Failure, Reply, quoted, unsupported
+from dynamo.core.datatypes.operations import Script
+from dynamo.core.steps import Steps
+from dynamo.core.users.channels import ChannelGrants
+from dynamo.core.users.permissions import Permission
+from dynamo.errors import LevelTooLow
+
+LEVEL: Final = 4
+
+CHANNEL_BYTES_MAX: Final = 1024
+MESSAGE_BYTES_MAX: Final = 8 * 2**20
+
+SCRIPT_MESSAGES_MAX: Final = 1024
+SCRIPT_BYTES_MAX: Final = 2**20
+"""Of the messages of one script, which travel with its reply."""
+
+_BYTES_PER_STEP: Final = 64
+"""Counted for a script's messages, so that all scripts of a MULTI together have a bound too."""
+
+SENTINEL_EVENTS: Final = (
+    *(b"switch-master", b"sdown", b"odown", b"sentinel", b"slave", b"slave-reconf-done"),
+    *(b"replica-reconf-done", b"failover-end", b"reboot"),
+)
+SENTINEL_CHANNELS: Final = frozenset(
+    sign + event for event in SENTINEL_EVENTS for sign in (b"+", b"-")
+)
+
+
+class Topic(NamedTuple):
+    """What is subscribed to: a channel, or a pattern for channels."""
+
+    name: bytes
+    is_pattern: bool
+
+
+class Audience(Protocol):
+    """The subscriptions of all nodes that can be reached."""
+
+    def receivers(self, channel: bytes) -> int:
+        """How many a message would go to."""
+
+    def subscribers(self, topic: Topic) -> int:
+        """How many there are for exactly this channel or pattern."""
+
+    def names(self, *, of_patterns: bool, prefix: bytes = b"") -> Collection[bytes]:
+        """The channels or patterns that have a subscriber."""
+
+
+def require_short(name: bytes) -> None:
+    """Raise a `Failure` if the name of a channel or pattern is too long."""
+    if len(name) > CHANNEL_BYTES_MAX:
+        raise unsupported(f"a channel or pattern has at most {CHANNEL_BYTES_MAX} bytes")
+
+
+def require_publishable(channel: bytes, message: bytes) -> None:
+    """Raise a `Failure` if no user may publish this."""
+    require_short(channel)
+    if len(message) > MESSAGE_BYTES_MAX:
+        raise unsupported(
+            f"a message has at most {MESSAGE_BYTES_MAX} bytes; store it, and publish its key"
+        )
+    if channel in SENTINEL_CHANNELS:
+        raise unsupported(f"'{quoted(channel)}' is a channel of Sentinel; choose another name")
+
+
+def introspect(audience: Audience, grants: ChannelGrants, words: Words, work: Steps) -> Reply:
+    """PUBSUB CHANNELS [pattern], NUMSUB [channel ...] or NUMPAT. May raise a `Failure`."""
+    match [words[1].lower(), *words[2:]]:
+        case [b"channels", *given] if len(given) <= 1:
+            pattern = Pattern(given[0] if given else b"*", work)
+            names = audience.names(of_patterns=False, prefix=pattern.prefix)
+            return [*filter(grants.show, pattern.select(names) if given else names)]
+        case [b"numsub", *channels]:
+            counts: list[Reply] = []
+            for channel in channels:
+                if not grants.show(channel):
+                    raise _denied(Permission.SUBSCRIBE, channel)
+                counts += channel, audience.subscribers(Topic(channel, False))
+            return counts
+        case [b"numpat"]:
+            return len(audience.names(of_patterns=True))
+    return Failure(
+        f"ERR unknown subcommand or wrong number of arguments for '{quoted(words[1])}'."
+        " Try PUBSUB HELP."
+    )
+
+
+def _denied(permission: Permission, channel: bytes) -> Failure:
+    return Failure(
+        f"NOPERM Permission denied: the user does not have '{permission}' on the channel"
+        f" '{quoted(channel)}'"
+    )
+
+
+class ScriptChannels:
+    """Answers a script's PUBLISH and PUBSUB, and only collects its messages.
+
+    A script may be run again, or its write may fail. So the node of its client publishes them, once
+    the write is acknowledged.
+    """
+
+    COMMANDS: Final = (b"publish", b"pubsub")
+
+    def __init__(self, script: Script, audience: Callable[[], Audience], work: Steps) -> None:
+        """`audience` raises `LevelTooLow` if the cluster has no channels yet."""
+        self.messages: list[tuple[bytes, bytes]] = []
+        self._script = script
+        self._audience = audience
+        self._work = work
+        self._size_bytes = 0
+
+    def call(self, words: Words) -> Reply:
+        """`redis.call` for one of `COMMANDS`."""
+        try:
+            audience, grants = self._audience(), ChannelGrants(self._script.granted)
+        except LevelTooLow as error:
+            raise unsupported(str(error)) from None
+        match [words[0].lower(), *words[1:]]:
+            case [b"pubsub", _, *_]:
+                return introspect(audience, grants, words, Steps())  # a script is timed
+            case [b"publish", channel, message]:
+                if not grants.allow(Permission.PUBLISH, channel):
+                    raise _denied(Permission.PUBLISH, channel)
+                self._collect(channel, message)
+                return audience.receivers(channel)
+        return Failure("ERR Wrong number of args calling Redis command from script")
+
+    def _collect(self, channel: bytes, message: bytes) -> None:
+        if self._script.is_read_only:
+            raise Failure("ERR Write commands are not allowed from read-only scripts.")
+        require_publishable(channel, message)
+        self._size_bytes += (size_bytes := len(channel) + len(message))
+        self._work.steps += size_bytes // _BYTES_PER_STEP
+        if len(self.messages) >= SCRIPT_MESSAGES_MAX or self._size_bytes > SCRIPT_BYTES_MAX:
+            raise unsupported(
+                f"a script publishes at most {SCRIPT_MESSAGES_MAX} messages and"
+                f" {SCRIPT_BYTES_MAX} bytes"
+            )
+        self.messages.append((channel, message))

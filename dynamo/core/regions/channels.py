@@ -1,0 +1,70 @@
+"""The channels that a region shares, by their beginnings. Each prefix is a fact of its own.
+
+Messages are not stored, so these shares need none of the stages and terms of those in the book.
+"""
+
+from typing import Annotated, Final
+
+import msgspec
+
+from dynamo.core.cluster.facts import REGIONS, Fact
+from dynamo.core.regions.book import REGIONS_MAX, SHARES_MAX, Book, Name, RegionId, decode_as
+from dynamo.core.regions.changes import other_region
+from dynamo.errors import BadRequest
+
+CHANNELS: Final = REGIONS + b"channels/"
+
+_KNOWN_MAX: Final = 256  # the fact of a share that has ended stays
+
+
+class ChannelSharing(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Shares the channels of publish and subscribe that begin alike.
+
+    Attributes:
+        prefix: their beginning. It is no pattern.
+        among: the names of the regions, with this one; empty to end the share.
+    """
+
+    prefix: Annotated[str, msgspec.Meta(min_length=1, max_length=100)]
+    among: Annotated[list[Name], msgspec.Meta(max_length=REGIONS_MAX)] = []
+
+
+class SharedChannels:
+    """What these facts say."""
+
+    def __init__(self) -> None:
+        self._versions: dict[bytes, int] = {}
+        self._others: dict[bytes, tuple[RegionId, ...]] = {}
+
+    def apply(self, fact: Fact) -> None:
+        """Take up the newest fact about a prefix. Raises `CodecError` if it is malformed."""
+        prefix = fact.name.removeprefix(CHANNELS)
+        self._others[prefix] = decode_as(fact.body, tuple[RegionId, ...])
+        self._versions[prefix] = int.from_bytes(fact.version)
+
+    def shares(self, book: Book) -> dict[bytes, list[RegionId]]:
+        """The prefixes that are shared, each with its other regions, linked or paused."""
+        present = {region for region, one in book.regions.items() if not one.is_removed}
+        shares = {one: sorted(present.intersection(its)) for one, its in self._others.items()}
+        return {prefix: others for prefix, others in sorted(shares.items()) if others}
+
+    def prefixes(self, region: str) -> tuple[bytes, ...]:
+        """Of the channels that may go to a region, or come from it."""
+        return tuple(prefix for prefix, others in self._others.items() if region in others)
+
+    def change(self, book: Book, asked: ChannelSharing) -> Fact:
+        """The fact that begins, changes or ends a share. Raises `BadRequest` for a mistake."""
+        prefix, shares = asked.prefix.encode(), self.shares(book)
+        if not asked.among and prefix not in shares:
+            raise BadRequest("that prefix is not shared: `dynamo region status` lists the shares")
+        if asked.among and (book.name not in asked.among or len({*asked.among}) < 2):
+            raise BadRequest(f"a share is among this region ({book.name or 'unnamed'}) and others")
+        if b"*" in prefix:
+            raise BadRequest("channels are shared by their beginning, not by a pattern: omit the *")
+        if prefix not in shares and len(shares) >= SHARES_MAX:
+            raise BadRequest(f"{SHARES_MAX} prefixes are shared already: share a shorter one")
+        if prefix not in self._versions and len(self._versions) >= _KNOWN_MAX:
+            raise BadRequest(f"{_KNOWN_MAX} prefixes were shared in this cluster's life: reuse one")
+        others = sorted({other_region(book, name) for name in asked.among if name != book.name})
+        version = self._versions.get(prefix, 0) + 1
+        return Fact(CHANNELS + prefix, version.to_bytes(8), msgspec.msgpack.encode(others))

@@ -1,0 +1,42 @@
+"""Grants on channels.
+
+Channels belong to no database. So in a grant on the bucket type `redis`, the place of the bucket
+holds a channel, or the beginning of channels and a `*`.
+"""
+
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from dynamo.core.users.permissions import OF_CHANNELS, Grant, Permission
+
+
+class ChannelGrants(NamedTuple):
+    """The channels that a user may use.
+
+    Attributes:
+        entries: such as "dynamo.publish chat:*". A script carries them among its `granted`.
+    """
+
+    entries: tuple[str, ...]
+
+    @classmethod
+    def among(cls, grants: Iterable[Grant]) -> "ChannelGrants":
+        """Those of a user with these grants."""
+        own = (one for one in grants if one.permission in OF_CHANNELS)
+        return cls(tuple(f"{one.permission} {one.bucket or '*'}" for one in own))
+
+    def allow(self, permission: Permission, name: bytes, *, is_prefix: bool = False) -> bool:
+        """Whether they cover a channel, or all channels that begin with `name`."""
+        asked = b"%b %b" % (permission.encode(), name)
+        return any(
+            asked.startswith(entry[:-1]) if entry[-1:] == b"*" else asked == entry and not is_prefix
+            for entry in map(str.encode, self.entries)
+        )
+
+    def show(self, channel: bytes) -> bool:
+        """Whether the user may know who has subscribed to a channel."""
+        return self is ALL_CHANNELS or any(self.allow(one, channel) for one in OF_CHANNELS)
+
+
+ALL_CHANNELS: Final = ChannelGrants.among(map(Grant, OF_CHANNELS))
+NO_CHANNELS: Final = ChannelGrants(())

@@ -1,0 +1,70 @@
+"""Sends the messages of one turn of the loop, as one request to each node that needs some."""
+
+import asyncio
+from collections import defaultdict
+from functools import partial
+from typing import Final
+
+from dynamo.core.ids import NodeId
+from dynamo.errors import DynamoError
+from dynamo.node.calls import Send
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.pubsub import Deliver
+
+AGE_S_MAX: Final = 3.0
+"""A node drops a batch that has been on its way for longer, as it does with every request."""
+
+
+class MessageBatch:
+    """Messages that were published together at one node.
+
+    Attributes:
+        source: see `Deliver`; also `sequence`.
+        messages: all of them, each with its channel before it.
+        by_node: those that each peer gets.
+        steps: the work of matching them, which each of these peers has too.
+        ended: set once each of these peers has confirmed or failed.
+    """
+
+    def __init__(self, source: bytes, sequence: int) -> None:
+        self.source = source
+        self.sequence = sequence
+        self.messages: list[tuple[bytes, bytes]] = []
+        self.by_node = defaultdict[NodeId, list[tuple[bytes, bytes]]](list)
+        self.size_bytes = self.steps = 0
+        self.ended = asyncio.Event()
+
+
+class BatchSender:
+    """Sends each batch once, and counts what becomes of its messages, once for each peer.
+
+    Attributes:
+        forwarded: messages that a peer has confirmed.
+        dropped: the others. Some may have arrived.
+        unconfirmed_bytes: of the batches that have not ended.
+    """
+
+    def __init__(self, send: Send) -> None:
+        self.forwarded = self.dropped = self.unconfirmed_bytes = 0
+        self._send = send
+
+    def send(self, batch: MessageBatch) -> None:
+        """Send a batch. A peer without a connection fails at once."""
+        self.unconfirmed_bytes += batch.size_bytes
+        on_reply = partial(self._on_reply, batch)
+        for node, messages in batch.by_node.items():
+            self._send(node, Deliver(batch.source, batch.sequence, messages), AGE_S_MAX, on_reply)
+        self._end_if_answered(batch)
+
+    def _on_reply(self, batch: MessageBatch, node: NodeId, reply: Done | DynamoError) -> None:
+        count = len(batch.by_node.pop(node))
+        if isinstance(reply, DynamoError):
+            self.dropped += count
+        else:
+            self.forwarded += count
+        self._end_if_answered(batch)
+
+    def _end_if_answered(self, batch: MessageBatch) -> None:
+        if not batch.by_node:
+            self.unconfirmed_bytes -= batch.size_bytes
+            batch.ended.set()

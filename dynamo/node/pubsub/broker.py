@@ -1,0 +1,220 @@
+"""Brings each message to the subscribers of its channel, on all nodes.
+
+While node A is connected to node B, a message published at A reaches a confirmed subscription at B
+once, and in order:
+
+1. A sends it to B if its table shows a subscriber there, or may lack one (`polls.py`).
+2. B confirms a subscription only once each node that polls it has that in its table (`feed.py`).
+   A node that does not poll B knows that its table may lack one.
+3. Polls and messages use the one connection from A to B, so they fail together.
+4. Nothing is sent twice. B drops a batch that is late, or that a later one has overtaken, as can
+   happen when a connection is replaced.
+"""
+
+import asyncio
+from collections.abc import Callable, Collection, Iterable, Sequence, Set
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple, TypeAlias
+
+from dynamo.core.commands.channels import LEVEL, Audience, Topic
+from dynamo.core.figures import Count, Figure, Gauge
+from dynamo.core.ids import NodeId
+from dynamo.errors import DeadlineExceeded, Overloaded
+from dynamo.node.calls import DONE, Send
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.node.pubsub.batches import BatchSender, MessageBatch
+from dynamo.node.pubsub.feed import SubscriptionFeed
+from dynamo.node.pubsub.polls import SubscriptionPolls
+from dynamo.node.pubsub.table import SubscriptionTable
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.pubsub import Deliver
+
+BATCH_MESSAGES_MAX: Final = 256
+BATCH_BYTES_MAX: Final = 64 * 2**10
+BATCH_STEPS_MAX: Final = 2**14
+"""A batch is sent as soon as it reaches one of these."""
+
+UNCONFIRMED_BYTES_MAX = 32 * 2**20
+"""Half of what may wait on the connection to a peer, so that reads and writes still pass."""
+
+_SOURCES_MAX: Final = 8192
+_RECEIVERS_PER_STEP: Final = 4
+
+
+@dataclass(slots=True)
+class Delivery:
+    """A message for the subscribers of one topic.
+
+    Attributes:
+        encoded: its bytes by protocol, which the first subscriber leaves for the others.
+    """
+
+    topic: Topic
+    channel: bytes
+    message: bytes
+    encoded: dict[int, Sequence[bytes]] = field(default_factory=dict)
+
+
+Subscriber: TypeAlias = Callable[[Delivery], None]
+"""Takes a message. It must not wait, raise, or change a subscription."""
+
+
+class Published(NamedTuple):
+    """How many subscriptions a message goes to; `ended` is that of its `MessageBatch`."""
+
+    receivers: int
+    ended: asyncio.Event
+
+
+class Broker(Part):
+    """This node's subscribers, and the way to those of the others.
+
+    Attributes:
+        on_batch: called with what was published at this node.
+        parts: all that answer peers or have jobs.
+    """
+
+    def __init__(
+        self, view: ClusterView, send: Send, source: bytes, connected: Callable[[], Set[NodeId]]
+    ) -> None:
+        """`source` differs for each process. For `connected` see `SubscriptionFeed`."""
+        self.table = SubscriptionTable(view.reachable)
+        self.feed = SubscriptionFeed(view.me, self.table, connected)
+        self.polls = SubscriptionPolls(view, self.table, send)
+        self.parts = self, self.feed, self.polls
+        self.on_batch: list[Callable[[MessageBatch], None]] = []
+        self._view = view
+        self._loop = asyncio.get_running_loop()
+        self._sender = BatchSender(send)
+        self._batch = MessageBatch(source, 1)
+        self._subscribers: dict[Topic, dict[Subscriber, None]] = {}
+        self._sequences: dict[bytes, int] = {}
+        self._subscriptions = self._published = self._delivered = 0
+
+    def handlers(self) -> Handlers:
+        return {Deliver: answered_by(self._on_deliver)}
+
+    def figures(self) -> Sequence[Figure]:
+        return [
+            Gauge("subscriptions", "to channels and patterns", lambda: self._subscriptions),
+            Count("messages_published", "messages published here", lambda: self._published),
+            Count("messages_delivered", "messages to subscribers here", lambda: self._delivered),
+            Count(
+                "messages_forwarded",
+                "messages that a peer has taken for its subscribers",
+                lambda: self._sender.forwarded,
+            ),
+            Count(
+                "messages_dropped",
+                "messages that a peer with subscribers has not confirmed",
+                lambda: self._sender.dropped,
+            ),
+        ]
+
+    def audience(self) -> Audience:
+        """The subscriptions of the cluster. Raises `LevelTooLow` if it has no channels yet."""
+        self._view.require_level(LEVEL, "publish and subscribe")
+        self.polls.start()
+        return self.table
+
+    # -- subscribers -----------------------------------------------------------------------------
+
+    def subscribe(self, subscriber: Subscriber, topics: Collection[Topic]) -> None:
+        """Add new subscriptions, or none and raise `BadRequest`. `feed.confirmed` must follow."""
+        self.table.require_space(topics)
+        self._subscriptions += len(topics)
+        for topic in topics:
+            self._subscribers.setdefault(topic, {})[subscriber] = None
+            self.feed.put(topic, len(self._subscribers[topic]))
+
+    def unsubscribe(self, subscriber: Subscriber, topics: Collection[Topic]) -> None:
+        """End subscriptions that exist. They get no further message."""
+        self._subscriptions -= len(topics)
+        for topic in topics:
+            del self._subscribers[topic][subscriber]
+            self.feed.put(topic, len(self._subscribers[topic]))
+            if not self._subscribers[topic]:
+                del self._subscribers[topic]
+
+    # -- messages --------------------------------------------------------------------------------
+
+    def require_capacity(self) -> None:
+        """Raise `Overloaded` if too many messages are on their way."""
+        if self._sender.unconfirmed_bytes >= UNCONFIRMED_BYTES_MAX:
+            raise Overloaded("too many messages are on their way to other nodes")
+
+    def publish(self, channel: bytes, message: bytes) -> Published:
+        """Hand a message to the subscribers here, and send it on at the end of this turn."""
+        batch = self._batch
+        if not batch.messages:
+            self._loop.call_soon(self._flush)
+        self._published += 1
+        receivers = self._route(batch, channel, message)
+        if (
+            len(batch.messages) >= BATCH_MESSAGES_MAX
+            or batch.size_bytes >= BATCH_BYTES_MAX
+            or batch.steps >= BATCH_STEPS_MAX
+        ):
+            self._flush()
+        return Published(receivers, batch.ended)
+
+    def relay(self, request: Deliver) -> None:
+        """Bring the messages of another region to the subscribers of this one.
+
+        Raises:
+            RequestError: all were dropped.
+        """
+        self.audience()
+        self.require_capacity()
+        self._require_in_order(request)
+        batch = MessageBatch(request.source, request.sequence)
+        for channel, message in request.messages:
+            self._route(batch, channel, message)
+        self._sender.send(batch)
+
+    def _route(self, batch: MessageBatch, channel: bytes, message: bytes) -> int:
+        table, steps_before = self.table, self.table.work.steps
+        topics, nodes = table.matching(channel), {*self.polls.unknown()}
+        receivers = sum(map(table.subscribers, topics))
+        nodes.update(*map(table.counts, topics))
+        for node in sorted(nodes):
+            if node == self._view.me:
+                self._deliver(topics, channel, message)
+            else:
+                batch.by_node[node].append((channel, message))
+        table.work.steps += receivers // _RECEIVERS_PER_STEP
+        batch.messages.append((channel, message))
+        batch.size_bytes += len(channel) + len(message)
+        batch.steps += table.work.steps - steps_before
+        return receivers
+
+    def _flush(self) -> None:
+        if (batch := self._batch).messages:
+            self._batch = MessageBatch(batch.source, batch.sequence + 1)
+            self._sender.send(batch)
+            for published in self.on_batch:
+                published(batch)
+
+    def _on_deliver(self, request: Deliver) -> Done:
+        self._require_in_order(request)
+        for channel, message in request.messages:
+            self._deliver(self.table.matching(channel), channel, message)
+        return DONE
+
+    def _require_in_order(self, request: Deliver) -> None:
+        sequences = self._sequences
+        last = sequences.pop(request.source, 0)
+        sequences[request.source] = max(last, request.sequence)
+        if len(sequences) > _SOURCES_MAX:
+            del sequences[next(iter(sequences))]
+        if request.sequence <= last:
+            raise DeadlineExceeded("later messages have overtaken these", definite=True)
+
+    def _deliver(self, topics: Iterable[Topic], channel: bytes, message: bytes) -> None:
+        for topic in topics:
+            if subscribers := self._subscribers.get(topic):
+                self._delivered += len(subscribers)
+                delivery = Delivery(topic, channel, message)
+                for subscriber in subscribers:
+                    subscriber(delivery)

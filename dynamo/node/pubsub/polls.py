@@ -1,0 +1,82 @@
+"""Keeps one poll open at each peer, and enters the answers in the table of subscriptions."""
+
+import asyncio
+from collections.abc import Mapping, Set
+from typing import Final
+
+from dynamo.core.commands.channels import LEVEL, Topic
+from dynamo.core.ids import NodeId
+from dynamo.errors import DynamoError
+from dynamo.node.calls import Send
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Job, Part
+from dynamo.node.pubsub.feed import IDLE_S
+from dynamo.node.pubsub.table import SubscriptionTable
+from dynamo.rpc.messages.pubsub import PollSubscriptions, SubscriptionChanges
+
+PAUSE_S: Final = 0.25
+"""Before a poll that has failed is sent again."""
+
+
+class SubscriptionPolls(Part):
+    """The asking side of `PollSubscriptions`. It sends nothing before `start`."""
+
+    def __init__(self, view: ClusterView, table: SubscriptionTable, send: Send) -> None:
+        self._view = view
+        self._table = table
+        self._send = send
+        self._is_started = False
+        self._has_failed = asyncio.Event()
+        self._polled = {view.me}
+        self._current = {view.me}
+        self._entered: set[NodeId] = set()
+        view.on_return.append(self._poll_all)
+        view.on_change.append(lambda _fact: self._poll_all())
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"polls for subscriptions": self._retry}
+
+    def start(self) -> None:
+        """Poll from now on. Further calls do nothing."""
+        if not self._is_started:
+            self._is_started = True
+            self._poll_all()
+
+    def unknown(self) -> Set[NodeId]:
+        """The reachable peers that may have subscribers which the table lacks."""
+        return self._view.reachable - self._current
+
+    async def _retry(self) -> None:
+        await self._has_failed.wait()
+        await asyncio.sleep(PAUSE_S)
+        self._has_failed.clear()
+        self._poll_all()
+
+    def _poll_all(self) -> None:
+        if not self._is_started or self._view.level < LEVEL:
+            return
+        for node in sorted(self._entered - self._view.peers()):
+            self._entered.remove(node)
+            self._table.clear(node)
+        for node in sorted(self._view.reachable - self._polled):
+            self._polled.add(node)
+            self._poll(node, is_first=True)
+
+    def _poll(self, node: NodeId, *, is_first: bool) -> None:
+        self._send(node, PollSubscriptions(is_first), 2 * IDLE_S, self._on_reply)
+
+    def _on_reply(self, node: NodeId, changes: SubscriptionChanges | DynamoError) -> None:
+        self._current.discard(node)
+        if isinstance(changes, DynamoError):
+            # Its subscriptions stay in the table, so that the messages which it misses are counted.
+            self._polled.remove(node)
+            self._has_failed.set()
+            return
+        if changes.is_first:
+            self._table.clear(node)
+        self._entered.add(node)
+        for name, is_pattern, count in changes.counts:
+            self._table.put(node, Topic(name, is_pattern), count)
+        if not changes.has_more:
+            self._current.add(node)
+        self._poll(node, is_first=False)

@@ -1,0 +1,142 @@
+"""How many subscribers each node of the cluster has, for each channel and pattern. Pure."""
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Mapping, Set
+from typing import Final
+
+from dynamo.core.commands.channels import CHANNEL_BYTES_MAX, Topic
+from dynamo.core.commands.patterns import Pattern
+from dynamo.core.ids import NodeId
+from dynamo.core.steps import Steps
+from dynamo.errors import BadRequest
+
+SIZE_BYTES_MAX = 256 * 2**20
+SUBSCRIPTION_BYTES: Final = 512
+"""What a subscription counts besides its name. So a cluster has about 500,000."""
+
+PATTERN_STEPS_MAX = 2**15
+"""For matching the worst channel against all patterns: about 5,000 usual ones."""
+
+_PARSED_BYTES_PER_STEP: Final = 4  # bounds the length of all patterns, which each node parses
+_INDEXED_BYTES_MAX: Final = 64
+
+
+class SubscriptionTable:
+    """The subscriptions of all nodes. Those of a node that cannot be reached are in no count.
+
+    Patterns are indexed by their literal beginnings, so a channel is compared only with those that
+    can match.
+
+    Attributes:
+        work: all that was spent on matching and listing.
+    """
+
+    def __init__(self, reachable: Set[NodeId]) -> None:
+        """`reachable` is a live view."""
+        self.work = Steps()
+        self._reachable = reachable
+        self._counts: dict[Topic, dict[NodeId, int]] = {}
+        self._topics = defaultdict[NodeId, dict[Topic, None]](dict)
+        self._patterns: dict[Topic, Pattern] = {}
+        self._by_prefix: dict[bytes, dict[Topic, Pattern]] = {}
+        self._prefix_lengths = Counter[int]()
+        self._size_bytes = self._pattern_steps = 0
+
+    def require_space(self, topics: Collection[Topic]) -> None:
+        """Raise `BadRequest` unless one more subscription to each of these is within the limits."""
+        if topics and self._size_bytes + sum(map(_size_bytes, topics)) > SIZE_BYTES_MAX:
+            raise BadRequest(
+                f"the cluster has too many subscriptions: each counts {SUBSCRIPTION_BYTES} bytes"
+                f" and its name, of {SIZE_BYTES_MAX} in all"
+            )
+        steps = self._pattern_steps
+        for topic in topics:
+            if topic.is_pattern and topic not in self._patterns:
+                steps += _steps(topic, Pattern(topic.name, self.work))
+                if steps > PATTERN_STEPS_MAX:
+                    raise BadRequest(
+                        "the cluster's patterns would take too long to match; subscribe to"
+                        " channels, or use fewer and shorter patterns with one star"
+                    )
+
+    def put(self, node: NodeId, topic: Topic, count: int) -> None:
+        """Record how many subscribers a node has now."""
+        if topic not in self._counts:
+            self._add(topic)
+        counts = self._counts[topic]
+        self._size_bytes += (count - counts.pop(node, 0)) * _size_bytes(topic)
+        if count:
+            counts[node], self._topics[node][topic] = count, None
+        else:
+            self._topics[node].pop(topic, None)
+        if not counts:
+            self._remove(topic)
+
+    def clear(self, node: NodeId) -> None:
+        """Drop all subscriptions of a node."""
+        for topic in [*self._topics[node]]:
+            self.put(node, topic, 0)
+        del self._topics[node]
+
+    def _add(self, topic: Topic) -> None:
+        if topic.is_pattern:
+            pattern = self._patterns[topic] = Pattern(topic.name, self.work)
+            prefix = pattern.prefix[:_INDEXED_BYTES_MAX]
+            self._by_prefix.setdefault(prefix, {})[topic] = pattern
+            self._prefix_lengths[len(prefix)] += 1
+            self._pattern_steps += _steps(topic, pattern)
+        self._counts[topic] = {}
+
+    def _remove(self, topic: Topic) -> None:
+        del self._counts[topic]
+        if pattern := self._patterns.pop(topic, None):
+            prefix = pattern.prefix[:_INDEXED_BYTES_MAX]
+            del self._by_prefix[prefix][topic]
+            if not self._by_prefix[prefix]:
+                del self._by_prefix[prefix]
+            self._prefix_lengths -= Counter([len(prefix)])
+            self._pattern_steps -= _steps(topic, pattern)
+
+    def matching(self, channel: bytes) -> list[Topic]:
+        """The subscribed topics that cover a channel, the channel itself first."""
+        found = [own] if (own := Topic(channel, False)) in self._counts else []
+        for length in self._prefix_lengths:
+            if length <= len(channel) and (patterns := self._by_prefix.get(channel[:length])):
+                found += [topic for topic, one in patterns.items() if one.matches_key(channel)]
+        return found
+
+    def counts(self, topic: Topic) -> Mapping[NodeId, int]:
+        """The subscribers of a topic by node, also at nodes that cannot be reached."""
+        return self._counts.get(topic, {})
+
+    def topics_of(self, node: NodeId) -> Collection[Topic]:
+        """All that has a subscriber at a node."""
+        return self._topics.get(node, ())
+
+    def subscribers(self, topic: Topic) -> int:
+        """See `Audience`."""
+        return sum([count for node, count in self.counts(topic).items() if node in self._reachable])
+
+    def receivers(self, channel: bytes) -> int:
+        """See `Audience`."""
+        return sum(map(self.subscribers, self.matching(channel)))
+
+    def names(self, *, of_patterns: bool, prefix: bytes = b"") -> list[bytes]:
+        """See `Audience`."""
+        topics = self._patterns if of_patterns else self._counts
+        self.work.steps += len(topics)
+        return [
+            topic.name
+            for topic in topics
+            if topic.name.startswith(prefix)
+            and topic.is_pattern == of_patterns
+            and not self._reachable.isdisjoint(self._counts[topic])
+        ]
+
+
+def _size_bytes(topic: Topic) -> int:
+    return len(topic.name) + SUBSCRIPTION_BYTES
+
+
+def _steps(topic: Topic, pattern: Pattern) -> int:
+    return pattern.steps_for(bytes(CHANNEL_BYTES_MAX)) + len(topic.name) // _PARSED_BYTES_PER_STEP

@@ -1,0 +1,40 @@
+"""Shares channels with other regions, and reports whether those share them too."""
+
+from contextlib import suppress
+
+from dynamo.core.commands.channels import LEVEL
+from dynamo.core.regions.book import RegionId
+from dynamo.core.regions.channels import ChannelSharing
+from dynamo.core.reports.regions import ChannelShareStatus
+from dynamo.errors import DynamoError
+from dynamo.node.membership.cluster_view import FACTS_MAX
+from dynamo.node.regions.surroundings import Surroundings
+from dynamo.rpc.messages.pubsub import RegionChannels
+
+
+async def change(around: Surroundings, asked: ChannelSharing) -> None:
+    """Begin, change or end a share. Raises `BadRequest` for a mistake."""
+    around.view.require_level(LEVEL, "sharing channels")
+    fact = around.view.regions.channels.change(around.book, asked)
+    await around.publisher.publish(fact, peers_max=FACTS_MAX)
+
+
+async def status(around: Surroundings) -> list[ChannelShareStatus]:
+    """All shares. A region that does not answer has that as a problem of its own."""
+    book, theirs = around.book, dict[RegionId, tuple[bytes, ...]]()
+    shares = around.view.regions.channels.shares(book)
+    for region in sorted({region for others in shares.values() for region in others}):
+        with suppress(DynamoError):
+            if around.link.is_up(region):
+                reply = await around.link.call(region, RegionChannels(), around.call_timeout_s)
+                theirs[region] = (*reply.prefixes,)
+    return [
+        ChannelShareStatus(
+            prefix=prefix.decode(errors="replace"),
+            among=sorted(map(book.name_of, (book.me, *others))),
+            refused_by=sorted(
+                book.name_of(one) for one in others if not prefix.startswith(theirs.get(one, b""))
+            ),
+        )
+        for prefix, others in shares.items()
+    ]

@@ -1,0 +1,108 @@
+"""Carries the messages of shared channels to other regions, and takes theirs.
+
+A message goes once to the contact in each region of its share, which routes it as if it had been
+published there, but to no further region. Sender and receiver both check that they share its
+channel. No subscription crosses the link, and no publisher waits for it.
+"""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import Final
+
+from dynamo.core.figures import Count, Figure
+from dynamo.core.regions.book import REGIONS_MAX, RegionId
+from dynamo.errors import DynamoError, Overloaded
+from dynamo.node.calls import DONE
+from dynamo.node.part import Asked, Handlers, Part
+from dynamo.node.pubsub.batches import AGE_S_MAX, MessageBatch
+from dynamo.node.pubsub.broker import Broker
+from dynamo.node.regions.surroundings import Surroundings
+from dynamo.node.tasks import Tasks
+from dynamo.rpc.messages.pubsub import ChannelPrefixes, Deliver, RegionChannels, RegionDeliver
+
+UNCONFIRMED_BYTES_MAX: Final = 2**20
+UNCONFIRMED_S_MAX: Final = 1.5
+"""Further messages for a region are dropped, so that they leave a slow link to the writes."""
+
+_BATCH_BYTES: Final = 512  # what a batch counts besides its messages, which bounds the tasks
+
+
+class _Unconfirmed:
+    """The batches on their way to one region, by sequence."""
+
+    def __init__(self) -> None:
+        self.sent_s: dict[int, float] = {}
+        self.size_bytes = 0
+
+    def is_full(self, now_s: float) -> bool:
+        oldest_s = next(iter(self.sent_s.values()), now_s)
+        return self.size_bytes >= UNCONFIRMED_BYTES_MAX or now_s - oldest_s > UNCONFIRMED_S_MAX
+
+
+class RegionBridge(Part):
+    """Connects the broker with the link to other regions. Its owner closes `tasks`."""
+
+    def __init__(self, around: Surroundings, broker: Broker) -> None:
+        self._around = around
+        self._broker = broker
+        self.tasks = Tasks(tasks_max=REGIONS_MAX * UNCONFIRMED_BYTES_MAX // _BATCH_BYTES)
+        self._shared = around.view.regions.channels
+        self._unconfirmed = defaultdict[RegionId, _Unconfirmed](_Unconfirmed)
+        self._sent = self._dropped = 0
+        broker.on_batch.append(self._on_batch)
+
+    def for_regions(self) -> Handlers:
+        """What another region may ask."""
+        return {
+            RegionDeliver: self._receive,
+            RegionChannels: lambda _, asked: asked.respond(
+                ChannelPrefixes([*self._shared.prefixes(asked.node)])
+            ),
+        }
+
+    def figures(self) -> Sequence[Figure]:
+        return [
+            Count("region_messages_sent", "messages that reached a region", lambda: self._sent),
+            Count(
+                "region_messages_dropped",
+                "messages that a region has not confirmed, or that came on a channel not shared",
+                lambda: self._dropped,
+            ),
+        ]
+
+    def _shared_among(self, batch: MessageBatch | Deliver, region: str) -> Deliver:
+        prefixes = self._shared.prefixes(region)
+        messages = [one for one in batch.messages if one[0].startswith(prefixes)]
+        return Deliver(batch.source, batch.sequence, messages)
+
+    def _on_batch(self, batch: MessageBatch) -> None:
+        for region, known in self._around.book.regions.items():
+            if not known.is_removed and (shared := self._shared_among(batch, region)).messages:
+                try:
+                    self.tasks.spawn(self._send(region, shared), "messages for a region")
+                except Overloaded:
+                    self._dropped += len(shared.messages)
+
+    async def _send(self, region: RegionId, batch: Deliver) -> None:
+        unconfirmed, now_s = self._unconfirmed[region], self._around.clock_s()
+        if unconfirmed.is_full(now_s) or not self._around.link.is_up(region):
+            self._dropped += len(batch.messages)
+            return
+        size_bytes = _BATCH_BYTES + sum(len(name) + len(text) for name, text in batch.messages)
+        unconfirmed.sent_s[batch.sequence] = now_s
+        unconfirmed.size_bytes += size_bytes
+        try:
+            await self._around.link.call(region, RegionDeliver(batch), AGE_S_MAX)
+            self._sent += len(batch.messages)
+        except DynamoError:
+            self._dropped += len(batch.messages)
+        finally:
+            del unconfirmed.sent_s[batch.sequence]
+            unconfirmed.size_bytes -= size_bytes
+
+    def _receive(self, request: RegionDeliver, asked: Asked) -> None:
+        shared = self._shared_among(request.batch, asked.node)
+        self._dropped += len(request.batch.messages) - len(shared.messages)
+        if shared.messages:
+            self._broker.relay(shared)
+        asked.respond(DONE)

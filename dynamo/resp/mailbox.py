@@ -1,0 +1,181 @@
+"""The messages that wait for one subscriber, and the bounds on them.
+
+The messages of one turn of the loop are one write. What the socket does not take waits here instead
+of in its transport, since here all subscribers share one copy of a message.
+"""
+
+import asyncio
+import logging
+from collections import Counter, deque
+from collections.abc import Sequence
+from typing import Final, Protocol
+
+from dynamo.api.pubsub import Delivery
+
+log = logging.getLogger(__name__)
+
+BYTES_MAX = 32 * 2**20
+"""For one subscriber, as Redis's `client-output-buffer-limit` for pubsub."""
+
+ALL_BYTES_MAX = 256 * 2**20
+"""For all subscribers of a node. Beyond it, the one that is furthest behind is closed."""
+
+_WRITE_BYTES: Final = 64 * 2**10
+_COPIED_BYTES_MAX: Final = 1024
+_REFERENCE_BYTES: Final = 8
+_OBJECT_BYTES: Final = 128
+
+
+class Outlet(Protocol):
+    """The connection of a subscriber."""
+
+    @property
+    def protocol(self) -> int:
+        """Its version of RESP."""
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether it takes no more bytes now."""
+
+    def write(self, data: bytes) -> None:
+        """Send bytes."""
+
+    def abort(self) -> None:
+        """End at once."""
+
+
+class MailboxMemory:
+    """What waits in all mailboxes of a node. A piece counts once, however many hold it.
+
+    Attributes:
+        behind: the mailboxes in which something waits.
+        closed: subscribers that were too slow.
+    """
+
+    def __init__(self) -> None:
+        self.size_bytes = self.closed = 0
+        self.behind: dict[Mailbox, None] = {}
+        self._holders = Counter[int]()
+
+    def add(self, piece: bytes) -> None:
+        """A mailbox holds a piece."""
+        self._holders[id(piece)] += 1
+        self.size_bytes += self._cost_bytes(piece)
+
+    def remove(self, piece: bytes) -> None:
+        """It holds it no more."""
+        self.size_bytes -= self._cost_bytes(piece)
+        if holders := self._holders.pop(id(piece)) - 1:
+            self._holders[id(piece)] = holders
+
+    def _cost_bytes(self, piece: bytes) -> int:
+        is_only = self._holders[id(piece)] == 1
+        return _REFERENCE_BYTES + (len(piece) + _OBJECT_BYTES if is_only else 0)
+
+
+class Mailbox:
+    """Writes messages to a connection, between its replies.
+
+    Attributes:
+        size_bytes: what waits beyond this turn of the loop.
+    """
+
+    def __init__(self, outlet: Outlet, memory: MailboxMemory) -> None:
+        self.size_bytes = 0
+        self._outlet = outlet
+        self._memory = memory
+        self._loop = asyncio.get_running_loop()
+        self._new: list[bytes] = []  # of this turn
+        self._waiting = deque[bytes]()
+        self._written_bytes = 0  # of the first that waits
+        self._due_bytes = 0  # of those that wait; the others are held
+        self._is_held = self._is_closed = False
+
+    def receive(self, delivery: Delivery) -> None:
+        """Take a message."""
+        protocol = self._outlet.protocol
+        if (pieces := delivery.encoded.get(protocol)) is None:
+            pieces = delivery.encoded[protocol] = _encoded(delivery, protocol)
+        if not self._new:
+            self._loop.call_soon(self.flush)
+        self._new += pieces
+
+    def hold(self) -> None:
+        """Keep further messages back until `release`, because a reply has to come before them."""
+        self.flush()
+        self._is_held = True
+
+    def release(self) -> None:
+        """The reply is written."""
+        self._is_held = False
+        self.flush()
+
+    def flush(self) -> None:
+        """Write as much as the connection takes."""
+        new, self._new = self._new, []
+        if self._is_closed or not (new or self._waiting):
+            return
+        size_bytes = sum(map(len, new))
+        if self._waiting or self._is_held or self._outlet.is_blocked or size_bytes > _WRITE_BYTES:
+            self._queue(new, size_bytes)
+            while self._due_bytes and not self._outlet.is_blocked:
+                self._outlet.write(self._take(min(self._due_bytes, _WRITE_BYTES)))
+            self._enforce_bounds()
+        else:
+            self._outlet.write(b"".join(new))
+
+    def close(self) -> None:
+        """Drop what waits, and all that comes later."""
+        while self._waiting:
+            self._memory.remove(self._waiting.pop())
+        self._memory.behind.pop(self, None)
+        self.size_bytes, self._due_bytes, self._is_closed = 0, 0, True
+
+    def _queue(self, pieces: Sequence[bytes], size_bytes: int) -> None:
+        for piece in pieces:
+            self._memory.add(piece)
+        self._memory.behind[self] = None
+        self._waiting += pieces
+        self.size_bytes += size_bytes
+        if not self._is_held:
+            self._due_bytes = self.size_bytes
+
+    def _take(self, size_bytes: int) -> bytes:
+        self.size_bytes -= size_bytes
+        self._due_bytes -= size_bytes
+        parts = []
+        while size_bytes:
+            parts.append(self._waiting[0][self._written_bytes : self._written_bytes + size_bytes])
+            size_bytes -= len(parts[-1])
+            self._written_bytes += len(parts[-1])
+            if self._written_bytes == len(self._waiting[0]):
+                self._memory.remove(self._waiting.popleft())
+                self._written_bytes = 0
+        if not self._waiting:
+            del self._memory.behind[self]
+        return b"".join(parts)
+
+    def _enforce_bounds(self) -> None:
+        if self.size_bytes > BYTES_MAX:
+            self.overflow()
+        while self._memory.size_bytes > ALL_BYTES_MAX:
+            max(self._memory.behind, key=lambda mailbox: mailbox.size_bytes).overflow()
+
+    def overflow(self) -> None:
+        """Close the connection, so that its client knows that it has missed messages."""
+        log.warning("a slow subscriber is closed", extra={"waiting_bytes": self.size_bytes})
+        self._memory.closed += 1
+        self.close()
+        self._outlet.abort()
+
+
+def _encoded(delivery: Delivery, protocol: int) -> Sequence[bytes]:
+    (name, is_pattern), channel, message = delivery.topic, delivery.channel, delivery.message
+    head = b">" if protocol == 3 else b"*"
+    if is_pattern:
+        head += b"4\r\n$8\r\npmessage\r\n$%d\r\n%b\r\n" % (len(name), name)
+    else:
+        head += b"3\r\n$7\r\nmessage\r\n"
+    head += b"$%d\r\n%b\r\n$%d\r\n" % (len(channel), channel, len(message))
+    pieces = head, message, b"\r\n"
+    return pieces if len(message) > _COPIED_BYTES_MAX else (b"".join(pieces),)

@@ -1,0 +1,63 @@
+"""Messages for publish and subscribe (`node/pubsub/`)."""
+
+from dynamo.rpc.messages.base import Awaits, Done, Fence, Items, Reply, Request, reply, request
+
+
+@reply(131)
+class SubscriptionChanges(Reply):
+    """What has changed at a node since its last answer to the asker.
+
+    Attributes:
+        counts: a name, whether it is a pattern, and its subscribers at that node now.
+        is_first: all earlier answers are void.
+        has_more: further changes did not fit.
+    """
+
+    counts: Items[tuple[bytes, bool, int]]
+    is_first: bool
+    has_more: bool
+
+
+@request(130, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+class PollSubscriptions(Request[SubscriptionChanges]):
+    """Confirms the last answer, and is answered when the receiver's subscriptions change.
+
+    Attributes:
+        is_first: confirms nothing, and asks for all subscriptions.
+    """
+
+    is_first: bool
+
+
+@request(132, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+class Deliver(Request[Done]):
+    """Messages for the subscribers of a node.
+
+    Attributes:
+        source: identifies the process at which they were published.
+        sequence: rises with each batch of that process.
+        messages: each with its channel before it.
+    """
+
+    source: bytes
+    sequence: int
+    messages: Items[tuple[bytes, bytes]]
+
+
+@request(135, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+class RegionDeliver(Request[Done]):
+    """Messages on shared channels, for the subscribers of all nodes of another region."""
+
+    batch: Deliver
+
+
+@reply(134)
+class ChannelPrefixes(Reply):
+    """The beginnings of the channels that a region shares with the asking one."""
+
+    prefixes: Items[bytes]
+
+
+@request(133, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+class RegionChannels(Request[ChannelPrefixes]):
+    """Asks another region which channels it shares with this one."""

@@ -1,0 +1,50 @@
+"""Ways to publish and subscribe that look right. They are planted as the bugs of `bugs.py` are."""
+
+from dynamo.core.commands.channels import ScriptChannels
+from dynamo.node.pubsub.batches import BatchSender
+from dynamo.node.pubsub.feed import SubscriptionFeed
+from dynamo.node.pubsub.table import SubscriptionTable
+from dynamo.resp.mailbox import Mailbox
+from tests.planted.replacing import replaced
+
+
+def subscriptions_are_confirmed_at_once():
+    """SUBSCRIBE is answered while the other nodes are still being told."""
+
+    async def confirmed(_feed):
+        pass
+
+    return replaced(SubscriptionFeed, "confirmed", lambda _right: confirmed)
+
+
+def messages_pass_their_confirmation():
+    """A message is written while the reply to its SUBSCRIBE still waits."""
+    return replaced(Mailbox, "hold", lambda _right: Mailbox.flush)
+
+
+def subscriptions_outlive_their_node():
+    """What a node tells after its restart is added to what it has told before."""
+    return replaced(SubscriptionTable, "clear", lambda _right: lambda _table, _node: None)
+
+
+def batches_are_grouped_by_channel():
+    """Each channel keeps its order, but a pattern covers several."""
+
+    def wrong(right):
+        def send(sender, batch):
+            for messages in batch.by_node.values():
+                messages.sort(key=lambda one: one[0])
+            right(sender, batch)
+
+        return send
+
+    return replaced(BatchSender, "send", wrong)
+
+
+def scripts_publish_while_they_run():
+    """A script's message leaves before its write is acknowledged."""
+
+    def collect(channels, channel, message):
+        channels._audience.__self__.publish(channel, message)
+
+    return replaced(ScriptChannels, "_collect", lambda _right: collect)
