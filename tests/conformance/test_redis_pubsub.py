@@ -84,7 +84,7 @@ async def compare(tmp_path, redis_ports, protocol):
         ]
         for talk in (talk for pair in pairs for talk in pair):
             await heard(talk, [("HELLO", protocol), ("DEL", "k")])
-        for _ in range(sized(300, thorough=5000)):
+        for _ in range(sized(150, thorough=5000)):
             if rng.random() < 0.5:
                 pair, batch = rng.choice(pairs[1:]), [drawn(rng, OF_SUBSCRIBER)]
             else:

@@ -69,6 +69,7 @@ def test_in_a_split_each_side_goes_on_and_nothing_is_sent_late(mode):
         for other in ("n1", "n2"):
             world.network.cut(other, "n3", mode)
             world.network.cut("n3", other, mode)
+        await asyncio.sleep(0.01)  # a reset takes its time too
         await publish(world, "n1", "unnoticed")
         new = await subscribed(world, "n3", "d")
         await asyncio.sleep(4)

@@ -16,6 +16,7 @@ from fnmatch import fnmatchcase
 from functools import partial
 from itertools import count
 
+from dynamo.core.ids import Key
 from tests.simulation.features.clients import FeatureClients
 from tests.simulation.support.process import ProcessDied
 from tests.simulation.support.redis_clients import Error
@@ -68,6 +69,7 @@ class PubSubClients(FeatureClients):
 
     def __init__(self, world, plan):
         super().__init__(world, plan)
+        self.keys.append(Key(b"redis", b"%d" % DATABASE, b"n"))
         self._now_s, self._numbers = world.loop.time, count()
         self._sent, self._subscriptions = {}, []
 
@@ -100,6 +102,7 @@ class PubSubClients(FeatureClients):
         socket = RedisSocket(self.world, self.rng.choice(self.world.names))
         try:
             with suppress(ProcessDied):
+                await socket.ask("SELECT", DATABASE)
                 await work(socket)
         finally:
             socket.close()
@@ -158,7 +161,6 @@ class PubSubClients(FeatureClients):
     # -- publishers ------------------------------------------------------------------------------
 
     async def _publisher(self, socket):
-        await socket.ask("SELECT", DATABASE)
         for _ in range(10):
             await self._publish(socket, self.rng.choice((["PUBLISH"], [*_FORMS])))
             await asyncio.sleep(self.rng.expovariate(2.0))

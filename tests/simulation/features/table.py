@@ -1,7 +1,9 @@
 """The features that bring their own clients and rules to the swarm (`clients.py`), by name."""
 
 from tests.simulation.features.flushes import FlushClients
+from tests.simulation.features.pubsub import PubSubClients
 
 FEATURES = {
     "flushes": FlushClients,
+    "pubsub": PubSubClients,
 }

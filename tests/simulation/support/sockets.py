@@ -10,6 +10,8 @@ from tests.simulation.support.process import ProcessDied
 from tests.simulation.support.redis_clients import Error
 from tests.unit.resp.talk import encoded
 
+LIFE_S = 3600.0
+
 
 class RedisSocket(asyncio.Transport):
     """Speaks RESP2 with short texts. Its methods raise `ProcessDied` once its node has died.
@@ -42,6 +44,8 @@ class RedisSocket(asyncio.Transport):
         if self._connection is None:
             self._connection = Connection(self._api, Clients(1), Totals())
             self._connection.connection_made(self)
+            # The timer keeps the connection's task from the garbage collector, as a server does.
+            asyncio.get_running_loop().call_later(LIFE_S, self.close)
         replies = [asyncio.get_running_loop().create_future() for _ in commands]
         self._awaited += replies
         self._connection.data_received(b"".join(encoded(*words) for words in commands))
