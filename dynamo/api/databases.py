@@ -13,7 +13,8 @@ from dynamo.core.buckets.eviction import Eviction
 from dynamo.core.buckets.generations import FLUSH_LEVEL
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.datatypes.operations import LOOK, Delete, Outcome, Restore
+from dynamo.core.datatypes.members.queries import EVERY_MEMBER, TOO_MANY
+from dynamo.core.datatypes.operations import LOOK, Delete, Look, Outcome, Restore
 from dynamo.core.ids import Bucket, Key, encode_bucket
 from dynamo.core.quorum import reads_all_writes
 from dynamo.core.reports.keyspace import KeyCount
@@ -74,12 +75,16 @@ class Databases:
             NotPresent: the old key is missing.
         """
         deadline_s = self._clock_s() + timeout_s
-        (seen,) = await self.run_all([(old, [LOOK])], deadline_s, memory)
+        (seen,) = await self.run_all([(old, [Look(EVERY_MEMBER)])], deadline_s, memory)
         if seen.found is None:
             raise NotPresent("no such key")
         if old == new:
             return
-        (restored,) = await self.run_all([(new, [Restore(seen.found)])], deadline_s)
+        selected = seen.answer_to(EVERY_MEMBER)
+        if selected is not None and selected.is_too_large:
+            raise BadRequest(f"RENAME copies the key, and {TOO_MANY}; copy it in pages instead")
+        content = seen.found if selected is None else selected.as_part_of(seen.found)
+        (restored,) = await self.run_all([(new, [Restore(content)])], deadline_s)
         if restored.refusal is not None:
             raise BadRequest("the key holds a plain object, which cannot be renamed")
         try:

@@ -12,6 +12,9 @@ from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.commands.scripts import require_few_scripts
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import object_in
+from dynamo.core.datatypes.members.chunked import is_chunked
+from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery, Selected
+from dynamo.core.datatypes.members.selecting import select
 from dynamo.core.datatypes.operations import (
     NEEDS_ORDER,
     Look,
@@ -45,19 +48,23 @@ class Found(NamedTuple):
         seen: all dots of the key.
         left_ms: the time until it expires; None if it does not.
         is_from_stand_ins: no primary has answered, so older updates may be missing.
+        selected: the members that `content` has, if not simply all. If they were too many, it is an
+            outline.
     """
 
     content: Content | None
     seen: Context
     left_ms: int | None = None
     is_from_stand_ins: bool = False
+    selected: Selected | None = None
 
     @property
     def context(self) -> Context:
         """With it, a removal spares what was added since. A long one names only what matters."""
         if self.content is None or len(self.seen) <= WHOLE_CONTEXT_ACTORS_MAX:
             return self.seen
-        root = self.content.root
+        if is_chunked(root := self.content.root):
+            return self.seen
         actors = {entry.actor for node in (root, *root.below()) for entry in node.entries}
         return {actor: counter for actor, counter in self.seen.items() if actor in actors}
 
@@ -80,15 +87,21 @@ class Datatypes:
         timeout_s: float,
         trace: Trace | None = None,
         session: Session | None = None,
+        query: MemberQuery = EVERY_MEMBER,
     ) -> Found:
-        """Read a key. One that holds only plain objects has the kind `OBJECT`."""
+        """Read members of a key. One that holds only plain objects has the kind `OBJECT`."""
         self._node.view.require_level(2, "a data type")
-        view = await self._objects.get(key, asked, timeout_s, trace, session)
-        content = view.content
+        view = await self._objects.get(key, asked, timeout_s, trace, session, query)
+        content, selected = view.content, view.selected
+        if content is not None and selected is None and query is not EVERY_MEMBER:
+            selected = select(content.root, content.kind, query)
+            content = selected.as_part_of(content)
         if content is None and view.exists:
             content = object_in([value for _, value in view.values], view.now_ms)
         at_ms = None if content is None else content.expires_at_ms
-        return Found(content, view.state.seen(), self._left_ms(at_ms), view.is_from_stand_ins)
+        return Found(
+            content, view.state.seen(), self._left_ms(at_ms), view.is_from_stand_ins, selected
+        )
 
     def orders_reads(self, key: Key) -> bool:
         """Whether the reads of a key have to be updates, because its database asks for that."""
@@ -147,7 +160,7 @@ class Datatypes:
         node.view.require_level(2, "a data type")
         at_ms, operations = expires_at_ms(node, properties, asked), update.operations
         if return_content:
-            operations += (Look(),)
+            operations += (Look(EVERY_MEMBER),)
         if is_touched := at_ms is not None or asked.ttl_s == 0:
             operations += (touch_from_now(at_ms, node.cluster_ms()),)
         known = {} if session is None else session.covering(node.view.generations.encode(key), {})
@@ -162,11 +175,14 @@ class Datatypes:
         _raise_refusal(applied)
         if not return_content:
             return Found(None, {}, self._left_ms(at_ms))
-        content, seen = applied.results[len(update.operations)].found, applied.seen()
+        looked, seen = applied.results[len(update.operations)], applied.seen()
+        content, selected = looked.found, looked.answer_to(EVERY_MEMBER)
+        if content is not None and selected is not None:
+            content = selected.as_part_of(content)
         if content is not None and not is_touched:
             at_ms = content.expires_at_ms
         if all(seen.get(actor, 0) >= counter for actor, counter in known.items()):
-            return Found(content, seen, self._left_ms(at_ms))
+            return Found(content, seen, self._left_ms(at_ms), selected=selected)
         try:  # the session has seen more than the coordinator
             return await self.read(key, asked, timeout_s, session=session)
         except DynamoError as error:

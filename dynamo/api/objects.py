@@ -26,6 +26,7 @@ from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.bulk import BYTES_MAX
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import content_now, values_of
+from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery
 from dynamo.core.ids import Bucket, Key, encode_bucket
 from dynamo.core.lifetimes import lifetime_errors
 from dynamo.core.session_tokens import Session
@@ -124,9 +125,12 @@ class Objects:
         timeout_s: float,
         trace: Trace | None = None,
         session: Session | None = None,
+        query: MemberQuery = EVERY_MEMBER,
     ) -> Work[ObjectView]:
-        """Read an object, and count it as a hit or a miss."""
-        return self.read(key, asked, timeout_s, self._counted, trace, session, self._in_steps)
+        """Read an object, and count it as a hit or a miss. `query` is for a large collection."""
+        return self.read(
+            key, asked, timeout_s, self._counted, trace, session, self._in_steps, (query,)
+        )
 
     def read(
         self,
@@ -137,6 +141,7 @@ class Objects:
         trace: Trace | None = None,
         session: Session | None = None,
         shown_in_steps: Callable[[Job[Any]], Coroutine[Any, Any, _T]] | None = None,
+        queries: Sequence[MemberQuery] | None = None,
     ) -> Work[_T]:
         """Read a key, for any result; see `Job`.
 
@@ -148,11 +153,12 @@ class Objects:
             key, properties.read_quorum(asked), timeout_s=timeout_s, trace=trace, session=session
         )
         job.conflicts, job.shown, job.shown_in_steps = properties.conflicts, shown, shown_in_steps
+        job.queries = queries
         return self._large.in_turn(job) if self._large.expects(key) else job
 
     def _counted(self, job: Job[Any], view: ObjectView | None = None) -> ObjectView:
         if view is None:
-            view = view_of(job.state, job.conflicts, self._sure_ms, not job.primaries)
+            view = view_of(job.state, job.conflicts, self._sure_ms, not job.primaries, job.seen)
         if job.size_bytes > VALUE_BYTES and any(len(v.body) > VALUE_BYTES for _, v in view.values):
             self._large.note(job.key)
         if view.exists:
@@ -167,12 +173,14 @@ class Objects:
 
     async def _uncounted(self, job: Job[Any]) -> ObjectView:
         seen = job.state, job.conflicts, self._sure_ms, not job.primaries
+        if job.seen is not None:
+            return view_of(*seen, job.seen)
         return view_of(*seen) if job.size_bytes <= VALUE_BYTES else await view_in_steps(*seen)
 
     def content_in(self, job: Job[Any]) -> Content | None:
         """What a `read` has found, as a data type. As `get`, without the cost of a view."""
         values = values_of(job.state)
-        content = content_now(values, self._sure_ms)
+        content = content_now(values, self._sure_ms) if job.seen is None else job.seen.found
         if job.size_bytes > VALUE_BYTES and len(values[0].body) > VALUE_BYTES:
             self._large.note(job.key)
         if content is not None:

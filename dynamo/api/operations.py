@@ -1,6 +1,6 @@
 """Operations on the keys of data types, as the Redis protocol has them: any number, on any keys."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final, TypeAlias
 
@@ -10,8 +10,11 @@ from dynamo.api.datatypes import Datatypes
 from dynamo.api.keys import Job, Keys, Work
 from dynamo.api.objects import Objects
 from dynamo.core.buckets.properties import NO_OPTIONS
-from dynamo.core.datatypes.content import Content, Kind
+from dynamo.core.datatypes.content import Content, Kind, Node
+from dynamo.core.datatypes.members.chunked import is_chunked
+from dynamo.core.datatypes.members.queries import MemberQuery
 from dynamo.core.datatypes.operations import (
+    LOOK,
     CheckVersion,
     Look,
     Operation,
@@ -24,6 +27,7 @@ from dynamo.core.datatypes.operations import (
 from dynamo.core.ids import Key
 from dynamo.errors import DynamoError, OutcomeUnknown, Overloaded
 
+_ONLY_LOOK: Final = (LOOK,)
 _MEMBER_BYTES: Final = 256  # of a decoded member or field, besides its name and text
 
 Step: TypeAlias = tuple[Key, Sequence[Operation]]
@@ -56,9 +60,11 @@ class Operations:
         """Run all steps as `Keys.many` does. An overloaded node begins none of them."""
         orders = self._datatypes.orders_reads
         reads = [is_read(operations) and not orders(key) for key, operations in steps]
+        looks = _shared_looks(steps, reads)
 
         def work(at: int, left_s: float) -> Work[Sequence[Outcome]]:
-            return self._work(*steps[at], left_s, memory)
+            key, operations = steps[at]
+            return self._work(key, looks.get(at, operations), left_s, memory)
 
         try:
             keys = [key for key, _ in steps]
@@ -128,16 +134,20 @@ class Operations:
     ) -> Work[Sequence[Outcome]]:
         if is_read(operations):
             if not self._datatypes.orders_reads(key):
-                return self._objects.read(key, NO_OPTIONS, timeout_s, partial(self._seen, memory))
+                queries = () if operations == _ONLY_LOOK else _queries_of(operations)
+                shown = partial(self._seen, memory)
+                return self._objects.read(key, NO_OPTIONS, timeout_s, shown, queries=queries)
             self._datatypes.require_strict(key)
         job = self._datatypes.update(key, Update(tuple(operations)), NO_OPTIONS, timeout_s)
         return job.showing(partial(self._results, operations, memory))
 
     def _seen(self, memory: AnswerMemory | None, job: Job[Any]) -> Sequence[Outcome]:
         content = self._objects.content_in(job)
+        seen = job.seen or Seen(content)
         if memory is not None and content is not None:
-            memory.add(job.size_bytes if content.kind is Kind.STRING else _size_bytes(content))
-        return (Seen(content),)
+            is_string = content.kind is Kind.STRING
+            memory.add(job.size_bytes if is_string else _size_bytes(content, seen))
+        return (seen,)
 
     def _results(
         self, operations: Sequence[Operation], memory: AnswerMemory | None, job: Job[Any]
@@ -168,6 +178,22 @@ def _may_change(operations: Sequence[Operation]) -> bool:
     return any(type(operation) not in (Look, CheckVersion) for operation in operations)
 
 
+def _queries_of(looks: Sequence[Operation]) -> list[MemberQuery]:
+    return [one.query for one in looks if type(one) is Look and one.query is not None]
+
+
+def _shared_looks(steps: Sequence[Step], reads: Sequence[bool]) -> dict[int, list[Operation]]:
+    """Reads of a key that follow each other share the first one, so that gets all their queries."""
+    looks: dict[int, list[Operation]] = {}
+    firsts: dict[Key, int] = {}
+    for at, (key, operations) in enumerate(steps):
+        if not reads[at]:
+            firsts.pop(key, None)
+        elif (first := firsts.setdefault(key, at)) != at:
+            looks.setdefault(first, list(steps[first][1])).extend(operations)
+    return looks
+
+
 def _announcing(steps: Sequence[Step], reads: Sequence[bool]) -> set[int]:
     return {
         at for at in range(1, len(steps)) if not reads[at] and any(map(announces, steps[at][1]))
@@ -192,6 +218,8 @@ def failure_of(steps: Sequence[Step], done: Sequence[Done]) -> DynamoError | Non
     return errors[0]
 
 
-def _size_bytes(content: Content) -> int:
-    children = content.root.children
-    return sum([len(name) + len(child.text) + _MEMBER_BYTES for name, child in children.items()])
+def _size_bytes(content: Content, seen: Seen) -> int:
+    members: Iterable[tuple[bytes, Node]] = content.root.children.items()
+    if seen.answers is not None and is_chunked(content.root):
+        members = (member for selected in seen.answers.values() for member in selected.members)
+    return sum([len(name) + len(child.text) + _MEMBER_BYTES for name, child in members])

@@ -12,19 +12,19 @@ from collections.abc import Collection
 from typing import Final
 
 from dynamo.api.databases import Databases
-from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.buckets.property_settings import SCRIPTS_BUCKET
 from dynamo.core.commands.scripts import SOURCE_BYTES_MAX, sha_of
 from dynamo.core.datatypes import content
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.moment import Moment
 from dynamo.core.datatypes.operations import LOOK, Assign, Delete, Remove, Result, Script
-from dynamo.core.ids import Actor, Bucket, Dot, Key
+from dynamo.core.ids import Actor, Dot, Key
 from dynamo.core.steps import Steps
 from dynamo.errors import BadRequest
 from dynamo.node.node import Node
 
-BUCKET: Final = Bucket(REDIS_TYPE, b"scripts")
+BUCKET: Final = SCRIPTS_BUCKET
 HASHES: Final = 64
 HASH_BYTES_MAX: Final = 128 * 2**10
 CACHE_BYTES_MAX: Final = HASHES * HASH_BYTES_MAX
@@ -108,7 +108,7 @@ class Scripts:
 
     async def _read(self, key: Key, deadline_s: float) -> dict[bytes, content.Node]:
         (seen,) = await self._databases.run_all([(key, [LOOK])], deadline_s)
-        return {} if seen.found is None else seen.found.root.children
+        return {} if seen.found is None else dict(seen.found.root.children)
 
     def _keep(self, sha: bytes, source: bytes) -> None:
         self._cache[sha] = source

@@ -9,6 +9,8 @@ from dynamo.core.conflicts import visible_values
 from dynamo.core.datatypes.as_objects import joined_values
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import time_for
+from dynamo.core.datatypes.members.queries import Selected
+from dynamo.core.datatypes.operations import Seen
 from dynamo.core.ids import Dot
 from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Context, Siblings
@@ -28,6 +30,7 @@ class ObjectView(msgspec.Struct, frozen=True):
         expired: how many values have expired.
         now_ms: the cluster time of the view; 0 if no value has an instant of expiry.
         content: of the data type among the values, whose siblings are joined into one.
+        selected: the members that `content` has of a large collection.
     """
 
     values: list[tuple[Dot, Value]]
@@ -38,6 +41,7 @@ class ObjectView(msgspec.Struct, frozen=True):
     expired: int = 0
     now_ms: int = 0
     content: Content | None = None
+    selected: Selected | None = None
 
     def is_version(self, context: Context) -> bool:
         """Whether a context names exactly this version. A tombstone is a version, too."""
@@ -50,8 +54,12 @@ def view_of(
     conflicts: Conflicts,
     cluster_ms: Callable[[], int],
     by_stand_ins: bool = False,
+    seen: Seen | None = None,
 ) -> ObjectView:
-    """The object with this state now, in a bucket that resolves conflicts in this way."""
+    """The object with this state now, in a bucket that resolves conflicts in this way.
+
+    A large collection is an outline, unless a read has `seen` it.
+    """
     values, context = visible_values(state, conflicts), encoded_context_of(state)
     exists = may_expire = is_typed = False
     for _, value in values:
@@ -63,13 +71,18 @@ def view_of(
         return ObjectView(values, context, exists, state, by_stand_ins)
     now_ms, content = time_for((value for _, value in values), cluster_ms), None
     if is_typed:
-        values, content = joined_values(state, now_ms)
+        values, content = joined_values(state, now_ms, seen)
+    selected = next(iter(seen.answers.values())) if seen and seen.answers else None
+    if content is not None and selected is not None:
+        content = selected.as_part_of(content)
     shown = [(dot, value) for dot, value in values if not value.has_expired(now_ms)]
     expired = len(values) - len(shown)
     exists = any(not value.deleted for _, value in shown)
     if not exists:
         shown = [(dot, _as_tombstone(value)) for dot, value in values]
-    return ObjectView(shown, context, exists, state, by_stand_ins, expired, now_ms, content)
+    return ObjectView(
+        shown, context, exists, state, by_stand_ins, expired, now_ms, content, selected
+    )
 
 
 def _as_tombstone(value: Value) -> Value:

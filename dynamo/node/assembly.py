@@ -78,6 +78,7 @@ from dynamo.node.reports.recorder import Recorder
 from dynamo.node.reports.reports import Reports
 from dynamo.node.reports.request_log import RequestLog
 from dynamo.node.reports.statistics import Statistics
+from dynamo.node.requests.collections.forests import KeyForests
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.observing import Observers
@@ -258,6 +259,7 @@ class Assembly(ABC):
         self.plans = self.elasticity.plans
         self._joining = self._make_joining()
         self._searching = self._make_searching()
+        self._forests = KeyForests(self.chunks, self._tasks)
         self.broker = Broker(
             self.view, self._send, self._marks.lineage.last_start, self.links.instances.nodes
         )
@@ -297,6 +299,8 @@ class Assembly(ABC):
             self._make_batch_answers(),
             ChunkAnswers(self.replica),
             self.chunks,
+            self._forests,
+            self.coordinator.pages.members,
             self.terms,
             self.terms.acceptor,
             self.links,
@@ -547,6 +551,8 @@ class Assembly(ABC):
             modes=self.modes,
             terms=self.terms,
             send=batches.send,
+            chunks=self.chunks,
+            forests=self._forests,
             counters=self.stats.counters,
             stopwatch_s=self.stopwatch_s,
             cluster_ms=self.cluster_ms,

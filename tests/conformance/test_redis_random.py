@@ -1,13 +1,15 @@
 """Seeded random commands get the same bytes from a node as from `redis-server` 7.0.
 
 A form is a command whose words in lower case are drawn from `WORDS`; one with `?` may be left out.
-The draws avoid what the manual states as different: the score -0, and the order of ZSCAN.
+The draws avoid what the manual states as different: the score -0, and the order of scans.
+With tiny leaves, a key crosses the threshold between the two forms at about three members.
 """
 
 from random import Random
 
 import pytest
 
+from dynamo.core.chunks import forest
 from tests.conformance.redis.real_server import needs_redis, redis_server
 from tests.search import SEARCH, sized
 from tests.unit.resp.talk import connected, door
@@ -26,6 +28,10 @@ WORDS = {
     "showing": "WITHSCORES withscores REV BYSCORE LIMIT",
     "amount": "1 -7 4611686018427387904 -4611686018427387904 9223372036854775807",
     "float": "0.1 0.2 -0.3 5.0e3 1e17 .7 3. -1e-20 +2 1e300 -1e300 123456.789 inf nan x 1e",
+    "digit": "1 2 3 4 5 6 7 8",
+    "small": "0 1 2 -1 -3",
+    "none": "0 x",
+    "valued": "WITHVALUES withvalues x",
     "text": "hello 12 -4611686018427387904",
 }
 
@@ -74,6 +80,42 @@ FORMS = {
         "GET key",
         "DEL key",
     ],
+    "hashes": [
+        *["HSET key member text member text member text", "HDEL key member member?"] * 2,
+        "HSETNX key member text",
+        "HINCRBY key member small",
+        "HGET key member",
+        "HMGET key member member member",
+        "HEXISTS key member",
+        "HSTRLEN key member",
+        "HLEN key",
+        "HRANDFIELD key none valued? valued?",
+        "RENAME key key",
+        "SADD c member",
+        "DEL key",
+    ],
+    "sets": [
+        *["SADD key digit digit digit digit", "SREM key digit digit?"] * 2,
+        "SMEMBERS key",
+        "SISMEMBER key digit",
+        "SMISMEMBER key digit digit",
+        "SCARD key",
+        "SRANDMEMBER key none none?",
+        "SUNION key key?",
+        "SINTER key key key?",
+        "SDIFF key key key?",
+        "HSET c m text",
+        "DEL key",
+    ],
+    "one member": [
+        "HSET h m text",
+        "SADD s m",
+        "ZADD z score m",
+        "HRANDFIELD h small? valued?",
+        "SRANDMEMBER s small?",
+        "ZRANDMEMBER z small? showing?",
+        "DEL h s z",
+    ],
     "strings": [
         "SET key text",
         "MSETNX key text text?",
@@ -97,7 +139,7 @@ def drawn(rng, form):
 def commands(rng, forms):
     """One command, or a MULTI of a few. The first may be called by a script."""
     some = [drawn(rng, form) for form in rng.choices(forms, k=rng.choice((1, 1, 1, 4)))]
-    if (words := some[0])[0].startswith("Z") and rng.random() < 0.25:
+    if (words := some[0])[0].startswith(("Z", "H")) and rng.random() < 0.25:
         some[0] = ["EVAL", CALL, 1, words[1], words[0], *words[2:]]
     if len(some) == 1 or any(words[0] in ("RENAME", "INCRBY", "DECRBY") for words in some):
         return some
@@ -110,7 +152,9 @@ async def replies(talk, batch):
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-async def test_replies_are_those_of_redis(tmp_path, protocol):
+@pytest.mark.parametrize("leaf_bytes", [forest.LEAF_BYTES, 32])
+async def test_replies_are_those_of_redis(tmp_path, monkeypatch, protocol, leaf_bytes):
+    monkeypatch.setattr(forest, "LEAF_BYTES", leaf_bytes)
     with redis_server(tmp_path) as port:
         async with door() as at, connected(port) as redis:
             for subject, forms in FORMS.items():

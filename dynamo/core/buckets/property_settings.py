@@ -10,6 +10,8 @@ from dynamo.errors import ConfigError
 REDIS_TYPE: Final = b"redis"
 """The built-in type whose buckets are the databases of Redis clients."""
 
+SCRIPTS_BUCKET: Final = Bucket(REDIS_TYPE, b"scripts")
+
 DATABASES: Final = tuple(Bucket(REDIS_TYPE, b"%d" % number) for number in range(16))
 
 

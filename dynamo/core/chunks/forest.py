@@ -2,7 +2,7 @@
 
 Most requests read a few chunks. One that has to visit many members, as a join after a long split
 does, raises `Unfinished` before it has had any effect. Its caller runs the rest in slices, and
-repeats the request with the same forest, which remembers the result.
+repeats the request with the same `progress`, which has the result.
 """
 
 from collections import Counter
@@ -12,9 +12,9 @@ from typing import Final, Protocol
 
 from dynamo.core.chunks.chunk import (
     ChunkId,
+    InnerChunk,
     Ref,
     TrieChunk,
-    children_of,
     decode_chunk,
     encode_chunk,
     id_of,
@@ -54,11 +54,15 @@ class Unfinished(NotReady):
     """A request needs more than one slice of work, and has had no effect.
 
     Attributes:
+        forest: has the progress so far.
         slices: each `next` does a slice, and may raise `ChunksMissing` or `CodecError`.
     """
 
-    def __init__(self, slices: Iterator[None]) -> None:
-        super().__init__("this large collection is being merged or trimmed; try again")
+    REASON: Final = "this large collection is being merged or trimmed; try again"
+
+    def __init__(self, forest: "Forest", slices: Iterator[None]) -> None:
+        super().__init__(self.REASON)
+        self.forest = forest
         self.slices = slices
 
 
@@ -92,7 +96,8 @@ class Forest:
         steps: the work since the last pause.
         progress: of long work, for the next attempt of a request.
         searched: for a text, whether each chunk that was searched has it below it.
-        has_paused: whether it has raised `Unfinished`.
+        has_paused: whether any of that work has raised `Unfinished`.
+        has_resumed: whether this attempt has used any of it.
     """
 
     def __init__(
@@ -105,7 +110,7 @@ class Forest:
         self.steps = 0
         self.progress: dict[Hashable, Progress] = {}
         self.searched: dict[bytes, dict[ChunkId, bool]] = {}
-        self.has_paused = False
+        self.has_paused = self.has_resumed = False
         self._calls: Counter[Hashable] | None = None
 
     def load(self, chunk_id: ChunkId) -> TrieChunk:
@@ -128,18 +133,20 @@ class Forest:
         waiting = list(roots)
         while waiting:
             if (chunk_id := waiting.pop()) in self.made and chunk_id not in found:
-                found[chunk_id] = self.made[chunk_id][0]
-                waiting += children_of(found[chunk_id])
+                found[chunk_id], chunk = self.made[chunk_id]
+                if isinstance(chunk, InnerChunk):
+                    waiting += [one.id for one in chunk.slots.values() if one.id in self.made]
         return found
 
     def begin_attempt(self) -> None:
-        """Start the first slice of a request, or of its repetition."""
-        self.steps, self._calls = 0, None
+        """Start a request again."""
+        self._calls = None
 
     def progress_key(self, work: Hashable) -> Hashable:
         """A key of `progress` that each attempt gets again for its nth call with this argument."""
         self._calls = self._calls or Counter()
         self._calls[work] += 1
+        self.has_resumed |= (work, self._calls[work]) in self.progress
         return work, self._calls[work]
 
     def roots_in_progress(self) -> list[ChunkId]:
@@ -160,7 +167,7 @@ class Forest:
             if self.steps > steps_max:
                 progress.pauses += 1
                 self.has_paused = True
-                raise Unfinished(self._slices(work))
+                raise Unfinished(self, self._slices(work))
 
     def _slices(self, work: Iterator[None]) -> Iterator[None]:
         for _ in work:

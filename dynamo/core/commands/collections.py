@@ -142,10 +142,11 @@ def scan(kind: Kind) -> Planner:
         def render(selected: Selected) -> Reply:
             found = dict(selected.members)
             try:
-                page = list(options.pattern.select(found))
+                page = sorted(options.pattern.select(found))
             except Failure as failure:
                 return failure.with_traceback(None)
             if kind is Kind.ZSET:
+                page.sort(key=lambda name: found[name].score)
                 page = [word for name in page for word in (name, float_text(found[name].score))]
             elif kind is Kind.HASH:
                 page = [word for name in page for word in (name, found[name].text)]

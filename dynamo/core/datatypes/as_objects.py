@@ -9,19 +9,26 @@ import mmh3
 from dynamo.core import expiry
 from dynamo.core.datatypes.content import Content, Kind, Shown
 from dynamo.core.datatypes.join import join
+from dynamo.core.datatypes.members.chunked import is_chunked
+from dynamo.core.datatypes.operations import Seen
 from dynamo.core.datatypes.versions import to_version
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
 from dynamo.core.siblings import Siblings
 from dynamo.core.values import Value
 
+SUMMARY_TYPE = "application/riak_summary"
+
 _encode = json.JSONEncoder(separators=(",", ":")).encode
 
 
-def joined_values(state: Siblings, now_ms: int) -> tuple[list[tuple[Dot, Value]], Content | None]:
+def joined_values(
+    state: Siblings, now_ms: int, seen: Seen | None = None
+) -> tuple[list[tuple[Dot, Value]], Content | None]:
     """The siblings of a key, with those of a data type as one; and the content of that one.
 
     That value is the newest of them, with the expiry of the join; its body means nothing until it
     is `rendered`. If nothing is left of the data type, it is expired or a tombstone.
+    `seen` has the join of a large collection.
 
     Raises:
         CodecError: a value is malformed.
@@ -30,7 +37,10 @@ def joined_values(state: Siblings, now_ms: int) -> tuple[list[tuple[Dot, Value]]
     typed = [entry for entry in values if entry[1].datatype_state]
     if all(value.deleted for _, value in typed):
         return values, None
-    content = join([to_version(value) for _, value in typed], now_ms)
+    if seen is None:
+        content = join([to_version(value) for _, value in typed], now_ms)
+    elif (content := seen.found) and (content.kind is Kind.OBJECT or content.end_ms <= now_ms):
+        content = None
     if len(typed) == 1 and (content is None or content.expires_at_ms == typed[0][1].expires_at_ms):
         return values, content
     _, value = max(typed, key=lambda entry: (not entry[1].deleted, entry[1].modified_at_ms))
@@ -45,7 +55,13 @@ def joined_values(state: Siblings, now_ms: int) -> tuple[list[tuple[Dot, Value]]
 
 
 def rendered(value: Value, content: Content) -> Value:
-    """A value of a data type with a body for clients: a string as it is, any other as JSON."""
+    """A value of a data type with a body for clients: a string as it is, any other as JSON.
+
+    Of a large collection whose members were not read, it has the kind and their number.
+    """
+    if is_chunked(content.root):
+        body = to_json({"type": content.kind, "count": len(content.root.children)})
+        return replace(value, body=body, content_type=SUMMARY_TYPE)
     if content.kind is Kind.STRING:
         return replace(value, body=content.root.text, content_type="application/octet-stream")
     body = to_json(as_texts(content.value))

@@ -52,6 +52,7 @@ from dynamo.core.datatypes.operations import (
     Touch,
     Trim,
     ordered_feature,
+    pack_selected,
 )
 from dynamo.core.datatypes.versions import copy_of, pack, pack_content, unpack_content
 from dynamo.core.expiry import NEVER_MS
@@ -158,7 +159,7 @@ class Draft(ListEditor):
         if (content := self.content) is None:
             return b""
         if query is not None and is_chunked(content.root) and query.kind in (None, content.kind):
-            return pack(select(content.root, content.kind, query))
+            return pack_selected(content, select(content.root, content.kind, query))
         return pack_content(content)
 
     def _packed_string(self) -> bytes:

@@ -16,7 +16,7 @@ from dynamo.core.datatypes.hyperloglog import PRECISION_MAX, PRECISION_MIN
 from dynamo.core.datatypes.members.queries import MemberQuery, Selected
 from dynamo.core.datatypes.members.queries import Ranks as Ranks
 from dynamo.core.datatypes.members.queries import Scores as Scores
-from dynamo.core.datatypes.versions import DEPTH_MAX, unpack_content, unpacker
+from dynamo.core.datatypes.versions import DEPTH_MAX, pack, pack_content, unpack_content, unpacker
 from dynamo.core.ids import Actor
 
 Path = Annotated[tuple[bytes, ...], Meta(max_length=DEPTH_MAX)]
@@ -25,8 +25,8 @@ NEEDS_ORDER: Final = (
     "needs a database that has strict majority quorums and is not shared with another region"
 )
 
-_SELECTED_START: Final = b"\x94"  # no packed content is an array of four
-_unpack_selected = unpacker(Selected, "members of a collection")
+_SELECTED_START: Final = b"\x91"  # no packed content is an array of one
+_unpack_selected = unpacker(tuple[tuple[bytes, Selected]], "members of a collection")
 
 
 class _Operation(Struct, frozen=True, array_like=True, tag=True):
@@ -36,8 +36,8 @@ class _Operation(Struct, frozen=True, array_like=True, tag=True):
 class Look(_Operation, frozen=True):
     """Changes nothing. Result: `found` as the operations before have left it, and the time.
 
-    Of a large collection, `found` is only the outline; or the result has the answer to `query`
-    instead. Nodes below level 4 have no such keys, and ignore that field.
+    Of a large collection, `found` is only the outline, and the result has the answer to `query`.
+    Nodes below level 4 have no such keys, and ignore that field.
     """
 
     query: MemberQuery | None = None
@@ -378,11 +378,13 @@ class Result(Struct, frozen=True, array_like=True):
     @property
     def found(self) -> Content | None:
         """What the key held, for operations that tell it; None if it was missing."""
+        if self.packed[:1] == _SELECTED_START:
+            return unpack_content(_unpack_selected(self.packed)[0][0])
         return unpack_content(self.packed) if self.packed else None
 
     def answer_to(self, _query: MemberQuery) -> Selected | None:
-        """What a large collection has answered to its `Look`; None if there is `found`."""
-        return _unpack_selected(self.packed) if self.packed[:1] == _SELECTED_START else None
+        """What a large collection has answered to its `Look`; None if `found` has to tell."""
+        return _unpack_selected(self.packed)[0][1] if self.packed[:1] == _SELECTED_START else None
 
 
 class Seen(Struct, frozen=True):
@@ -399,6 +401,11 @@ class Seen(Struct, frozen=True):
 
 
 Outcome: TypeAlias = Result | Seen
+
+
+def pack_selected(outline: Content, selected: Selected) -> bytes:
+    """`Result.packed` for a query that a large collection has answered."""
+    return pack([(pack_content(outline), selected)])
 
 
 def touch_from_now(expires_at_ms: int | None, now_ms: int) -> Touch:
@@ -421,6 +428,11 @@ def only_overwrites(operation: Operation) -> bool:
     return type(operation) is SetText and not (
         operation.only_if or operation.keeps_expiry or operation.returns_old
     )
+
+
+def makes_no_members(operation: Operation) -> bool:
+    """Whether this is one of the usual operations on strings and counters."""
+    return type(operation) is SetText or (type(operation) is Increment and not operation.path)
 
 
 def has_one_winner(operation: Operation) -> bool:

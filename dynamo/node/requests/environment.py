@@ -11,12 +11,14 @@ from dynamo.core.datatypes.updates import RunScript
 from dynamo.core.ids import NodeId
 from dynamo.errors import DeadlineExceeded
 from dynamo.node.calls import Send
+from dynamo.node.chunks.copier import ChunkCopier
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.ordering.modes import UpdateModes
 from dynamo.node.ordering.terms import Terms
 from dynamo.node.peers.epochs import Epochs
 from dynamo.node.replica.replica import Replica
+from dynamo.node.requests.collections.forests import KeyForests
 from dynamo.node.stats import Counters
 
 CATCH_UP_S = 0.5
@@ -90,6 +92,8 @@ class Environment:
     modes: UpdateModes
     terms: Terms
     send: Send
+    chunks: ChunkCopier
+    forests: KeyForests
     counters: Counters
     stopwatch_s: Callable[[], float]
     cluster_ms: Callable[[], int]

@@ -6,13 +6,14 @@ Otherwise the page declines it, and it goes on alone from where the page has lef
 
 import asyncio
 import enum
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable, Generator, Sequence
 from typing import Any, Final, Generic, TypeVar
 
 from msgspec import Struct
 
 from dynamo.core.cluster.ring import Route
-from dynamo.core.datatypes.operations import Result, Update
+from dynamo.core.datatypes.members.queries import MemberQuery
+from dynamo.core.datatypes.operations import Result, Seen, Update
 from dynamo.core.datatypes.updates import Updated
 from dynamo.core.ids import Actor, Key, NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
@@ -44,6 +45,7 @@ class Reason(enum.Enum):
     CLAIM = "an operation with one winner had to be confirmed"
     TERM = "this node had to become their coordinator, or to store a promise"
     LARGE = "the value is large, or a replica could not show it with others"
+    CHUNKS = "a read of a large collection was long, or its chunks were not at hand"
     DISK = "the own copy was not at hand, or the disk is nearly full"
     PLACEMENT = "a primary is down, the partition moves, or machines are counted"
     DIFFER = "the replicas differ"
@@ -69,6 +71,7 @@ class Job(Struct, Generic[_T], eq=False):
         is_timed: it is a sample of the latency. Few keys of a request for many are.
         turns: limits how many jobs of one request read alone, as their values may be large.
         shown_in_steps: takes the place of `shown` for one who awaits it.
+        queries: of a read, in case it finds a large collection; None if its heads are enough.
 
         on_done: None once it has ended or was cancelled.
         owner: the task that awaits it.
@@ -91,6 +94,7 @@ class Job(Struct, Generic[_T], eq=False):
         primaries: that have answered the read from a complete copy.
         holders: those of them that surely hold all of `state`.
         acks: nodes that had stored the write when its quorum was met.
+        seen: the join of a large collection, with the answers to `queries`.
         clock: encoded; that of the key after an update.
     """
 
@@ -114,6 +118,7 @@ class Job(Struct, Generic[_T], eq=False):
     is_timed: bool = True
     turns: asyncio.Semaphore | None = None
     shown_in_steps: Callable[["Job[Any]"], Awaitable[_T]] | None = None
+    queries: Sequence[MemberQuery] | None = None
 
     on_done: Callable[["Job[Any]"], None] | None = None
     owner: object = None
@@ -143,6 +148,7 @@ class Job(Struct, Generic[_T], eq=False):
     primaries: int = 0
     holders: int = 0
     acks: int = 0
+    seen: Seen | None = None
     results: list[Result] = []
     clock: bytes = b""
 

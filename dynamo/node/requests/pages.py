@@ -22,6 +22,7 @@ from dynamo.core.quorum import WriteQuorum
 from dynamo.core.siblings import Heads
 from dynamo.errors import CodecError, DynamoError, OutcomeUnknown, QuorumError
 from dynamo.node.part import Part
+from dynamo.node.requests.collections.member_reads import MemberReads
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.flushed import retry_flushed
 from dynamo.node.requests.job import AnyJob, Reason
@@ -67,6 +68,7 @@ class Pages(Part):
         self._writes = WritePages(env, versions, self._accept, self._decline)
         self._forwarding = Forwarding(env, self._accept, self._decline)
         self._reader = Reader(env, searching)
+        self.members = MemberReads(env)
         self.writer = Writer(env, self._reader, self._writes, self._forwarding, contexts)
         self._open: list[AnyJob] = []
         self._tasks: set[asyncio.Task[None]] = set()
@@ -164,7 +166,10 @@ class Pages(Part):
             if job.known or (job.session if change is None else change.context):
                 self._decline(job, Reason.CONTEXT)
             elif change is None:
-                reads.append(job)
+                if self.members.answer_now(job):
+                    reads.append(job)
+                else:
+                    self._decline(job, Reason.CHUNKS)
             elif self._may_settle(job):
                 self._decline(job, Reason.EXPIRY)
             else:
@@ -197,6 +202,7 @@ class Pages(Part):
     async def _alone(self, job: AnyJob) -> None:
         try:
             await (self._reader.get(job) if job.change is None else self.writer.write(job))
+            await self.members.answer(job)
         except DynamoError as error:
             job.error = error.with_traceback(None)  # whose frames hold the value
         except Exception as error:  # whatever it is, the request must hear of it

@@ -81,6 +81,7 @@ class Replicas:
             "read_repair": True,
             "state_bytes_max": 2**20,
             **dict.fromkeys(("view", "time", "replica", "epochs", "modes", "terms")),
+            **dict.fromkeys(("chunks", "forests")),
         }
         return Environment(me=me, send=self.send, cluster_ms=lambda: 0, **usual | others)
 

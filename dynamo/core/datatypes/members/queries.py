@@ -6,8 +6,9 @@
 from typing import Annotated, Final, TypeAlias
 
 from msgspec import Meta, Struct
+from msgspec.structs import replace
 
-from dynamo.core.datatypes.content import Kind, Node
+from dynamo.core.datatypes.content import Content, Kind, Node
 
 SELECTED_MAX: Final = 10_000
 """The members of a large collection in one answer."""
@@ -118,6 +119,8 @@ class EqualTo(_MemberQuery, frozen=True):
 
 MemberQuery: TypeAlias = ByName | InRange | RankOf | FromCursor | AtRandom | EqualTo
 
+EVERY_MEMBER: Final = InRange(None)
+
 
 class Selected(Struct, array_like=True, gc=False):
     """The answer to a query.
@@ -140,3 +143,9 @@ class Selected(Struct, array_like=True, gc=False):
     def names(self) -> list[bytes]:
         """Those of the members."""
         return [name for name, _ in self.members]
+
+    def as_part_of(self, content: Content) -> Content:
+        """A small key that has only these members. If they were too many, the key as it is."""
+        if self.is_too_large:
+            return content
+        return replace(content, root=Node(content.root.entries, dict(self.members)))

@@ -30,6 +30,9 @@ from functools import lru_cache
 from operator import attrgetter
 from typing import Final
 
+from dynamo.core.buckets.property_settings import SCRIPTS_BUCKET
+from dynamo.core.chunks.forest import Forest
+from dynamo.core.chunks.heads import roots_in
 from dynamo.core.datatypes import updates
 from dynamo.core.datatypes.moment import Moment
 from dynamo.core.datatypes.operations import (
@@ -37,6 +40,7 @@ from dynamo.core.datatypes.operations import (
     Remove,
     Update,
     has_one_winner,
+    makes_no_members,
     names_an_instant,
 )
 from dynamo.core.expiry import NEVER_MS
@@ -147,6 +151,7 @@ def apply(env: Environment, job: AnyJob, held: Siblings, actor: Actor, floor: in
     since_read_s = env.loop.time() - (job.sends_until_s - env.stragglers_s_max)
     regions, level = env.view.regions, env.view.level
     share = regions.book.share_of(job.encoded) if regions.book.prefixes else None
+    forest = _forest_for(env, job, update, before)
     stamping = ordered.stamping(env, job, before) if job.ballot else None
     if stamping is not None or not keeps_resets(env, job.encoded, job.read, job.write):
         level = min(level, 3)
@@ -160,16 +165,33 @@ def apply(env: Environment, job: AnyJob, held: Siblings, actor: Actor, floor: in
         env.replica.space.is_near and env.replica.space.is_short,
         stamping is not None,
         stamping,
+        forest=forest,
     )
     updated = updates.state_after_update(
         before, actor, floor, update, moment, env.state_bytes_max, env.run_script
     )
     if updated.has_won and share is not None:
         regions.check_claims(job.encoded)
+    if forest is not None and (forest.made or forest.has_resumed):
+        env.forests.succeeded(job.encoded, forest, roots_in(updated.state))
     job.updated = updated
     job.minted_by = actor if updated.is_changed else None
     job.is_final = updated.state is before and stamping is not None and stamping.is_agreed
     return updated.state
+
+
+def _forest_for(env: Environment, job: AnyJob, update: Update, before: Siblings) -> Forest | None:
+    """None for the usual updates of strings, which need none."""
+    if all(map(makes_no_members, update.operations)) and not roots_in(before):
+        return None
+    refusal = ""
+    if env.view.level < 4:
+        refusal = "larger keys need level 4 (run `dynamo cluster upgrade`)"
+    elif job.write.sloppy:
+        refusal = "a stand-in cannot hold a larger key (set the bucket's sloppy_quorum to false)"
+    elif job.key[:2] == SCRIPTS_BUCKET:
+        refusal = "stored scripts keep the order in which they were added"
+    return env.forests.for_update(job.encoded, refusal)
 
 
 async def confirm(

@@ -8,6 +8,8 @@ coordinates it under a new actor (`version_generator.py`). A page may have taken
 import math
 from itertools import count
 
+from dynamo.core.chunks.forest import Unfinished
+from dynamo.core.chunks.heads import roots_in
 from dynamo.core.codec import clock_of, decode_clock, decode_siblings, decode_value
 from dynamo.core.datatypes.versions import pack
 from dynamo.core.ids import Key, encode_key
@@ -15,6 +17,7 @@ from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.siblings import Context, Heads
 from dynamo.errors import (
     BadRequest,
+    ChunksMissing,
     CodecError,
     DeadlineExceeded,
     DynamoError,
@@ -120,6 +123,8 @@ class Writer:
 
     async def _read_and_store(self, job: AnyJob) -> None:
         try:
+            if isinstance(job.error, ChunksMissing | Unfinished):  # `_store` meets it again
+                job.error = None
             if job.error is not None:  # of a page that had only this job
                 job.result()
             if job.writing is None:
@@ -151,7 +156,7 @@ class Writer:
     async def _store(self, job: AnyJob) -> None:
         """Begin a write unless a page has, and wait for its quorum."""
         env, fetcher = self._env, self._env.replica.fetcher
-        if job.writing is None:
+        while job.writing is None:
             until_s = min(job.deadline_s, job.sends_until_s)
             if env.replica.space.is_near:
                 await env.replica.space.waited(stored_bytes(job), until_s)
@@ -161,7 +166,12 @@ class Writer:
             ):
                 raise DeadlineExceeded(definite=True)
             job.sends_until_s = min(job.sends_until_s, env.loop.time() + env.stragglers_s_max)
-            self._pages.begin_alone(job)
+            try:
+                self._pages.begin_alone(job)
+                break
+            except (ChunksMissing, Unfinished) as obstacle:
+                job.updated = job.minted_by = None
+                await env.forests.overcome(job.encoded, roots_in(job.state), obstacle, until_s)
         await self._pages.until_met(job)
 
     def conclude(self, job: AnyJob) -> None:

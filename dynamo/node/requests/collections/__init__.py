@@ -1,0 +1,1 @@
+"""Requests on large collections: their chunks, their reads, and work that takes many turns."""

@@ -1,0 +1,179 @@
+"""Gives a request the chunks of its key, and finishes the work that is too long for one turn.
+
+That work belongs to the key and not to a request. It goes on when the client has given up. Its
+chunks go to the disk as they are made, pinned, and the next request finds the result. Updates of
+the key wait meanwhile, so that the result is still of use.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from dynamo.core.chunks.chunk import ChunkId
+from dynamo.core.chunks.forest import Forest, Unfinished
+from dynamo.core.figures import Count, Figure
+from dynamo.errors import ChunksMissing, DynamoError, NotReady
+from dynamo.node.calls import checked
+from dynamo.node.chunks.answers import PIN_S_MAX, PIN_S_MIN
+from dynamo.node.chunks.copier import ChunkCopier
+from dynamo.node.part import Part
+from dynamo.node.tasks import Tasks, woken
+
+MADE_MAX: Final = 1000
+"""New chunks of long work in memory."""
+
+_RETRY_S: Final = 0.005
+_KEPT_FACTOR: Final = 10  # a result is kept so many times as long as it took
+
+
+@dataclass(slots=True)
+class _LongWork:
+    """`roots` are pinned for `kept_s` after each use. `timer` forgets it a second sooner."""
+
+    forest: Forest
+    kept_s: float = PIN_S_MIN
+    roots: Sequence[ChunkId] = ()
+    ended: asyncio.Event = field(default_factory=asyncio.Event)
+    error: DynamoError | None = None
+    timer: asyncio.TimerHandle | None = None
+
+
+class KeyForests(Part):
+    """The forests of encoded keys. Each attempt of a request gets its own."""
+
+    def __init__(self, copier: ChunkCopier, tasks: Tasks) -> None:
+        self._copier = copier
+        self._store = copier.store
+        self._tasks = tasks
+        self._loop = asyncio.get_running_loop()
+        self._work: dict[bytes, _LongWork] = {}
+        self._turn = asyncio.Lock()
+        self._slices = 0
+
+    def figures(self) -> Sequence[Figure]:
+        meaning = "slices of long reads, merges and removals in large collections"
+        return [Count("collection_slices", meaning, lambda: self._slices)]
+
+    def for_read(self, key: bytes, refusal: str = "") -> Forest:
+        """One that knows the results of long work on the key."""
+        chunks = self._store.of(key)
+        forest = Forest(chunks, refusal=refusal)
+        if (
+            (work := self._work.get(key))
+            and work.ended.is_set()
+            and tuple(work.roots) in chunks.pins
+        ):
+            forest.progress, forest.has_paused = dict(work.forest.progress), True
+            forest.searched = work.forest.searched
+        return forest
+
+    def for_update(self, key: bytes, refusal: str) -> Forest:
+        """As `for_read`. Raises `Unfinished` during long work on the key."""
+        forest = self.for_read(key, refusal)
+        if (work := self._work.get(key)) and not work.ended.is_set():
+            raise Unfinished(forest, iter(()))
+        return forest
+
+    def succeeded(self, key: bytes, forest: Forest, roots: Sequence[ChunkId] = ()) -> None:
+        """End an attempt. `roots` are those of the head that it is about to store."""
+        if roots:
+            self._hand_over(key, forest, roots)
+        if forest.has_resumed and (work := self._work.get(key)) and work.ended.is_set():
+            for progress in work.forest.progress.values():
+                progress.pauses = 0
+            self._keep(key, work)
+
+    def begin(self, key: bytes, unfinished: Unfinished) -> None:
+        """Go on with long work, unless some is running on the key. Raises `Overloaded`."""
+        earlier, work = self._work.get(key), _LongWork(unfinished.forest)
+        if not work.forest.progress or (earlier is not None and not earlier.ended.is_set()):
+            return
+        self._tasks.spawn(self._run(key, work, unfinished), "work on a large collection")
+        self._work[key] = work
+        if earlier is not None and earlier.timer is not None:
+            earlier.timer.cancel()
+            work.kept_s, work.roots = earlier.kept_s, earlier.roots
+
+    async def finish(self, key: bytes, unfinished: Unfinished, until_s: float) -> None:
+        """Wait until a request is worth repeating.
+
+        Raises:
+            NotReady: the time is up; the work goes on.
+            DynamoError: the work has failed.
+        """
+        self.begin(key, unfinished)
+        if (work := self._work.get(key)) is None:
+            return
+        await woken(work.ended, until_s - self._loop.time())
+        if not work.ended.is_set() or self._loop.time() >= until_s:
+            raise NotReady(Unfinished.REASON)
+        checked(work.error)
+
+    async def overcome(
+        self,
+        key: bytes,
+        roots: Sequence[ChunkId],
+        obstacle: ChunksMissing | Unfinished,
+        until_s: float,
+    ) -> None:
+        """Prepare the next attempt of an update that has read these roots. Raises as `finish`."""
+        if isinstance(obstacle, Unfinished):
+            await self.finish(key, obstacle, until_s)
+            return
+        chunks = self._store.of(key)
+        if (pin := chunks.pins.get(tuple(roots))) is None or not pin.is_complete:
+            await self._copier.fetch(key, roots, until_s)
+        else:  # the own copy is damaged, or another update has just fetched them
+            await asyncio.sleep(_RETRY_S)
+        for chunk_id in obstacle.ids[:1]:
+            await self._copier.read(key, roots, partial(chunks.load, chunk_id), until_s)
+
+    async def next_slice(self) -> None:
+        """Wait for a turn of the loop in which no other slice runs."""
+        self._slices += 1
+        async with self._turn:
+            await asyncio.sleep(0)
+
+    async def _run(self, key: bytes, work: _LongWork, unfinished: Unfinished) -> None:
+        forest, began_s = unfinished.forest, self._loop.time()
+        try:
+            await self._spill(key, work, forest)
+            for _ in unfinished.slices:
+                took_s = self._loop.time() - began_s
+                work.kept_s = min(max(work.kept_s, _KEPT_FACTOR * took_s), PIN_S_MAX)
+                self._store.of(key).pin(work.roots, work.kept_s, awaits_head=False)
+                await self.next_slice()
+                if len(forest.made) > MADE_MAX:
+                    await self._spill(key, work, forest)
+            await self._spill(key, work, forest)
+            self._keep(key, work)
+        except DynamoError as error:
+            work.error = NotReady(f"the work on this large collection has failed: {error}")
+        finally:
+            if work.timer is None:
+                del self._work[key]
+            work.ended.set()
+
+    async def _spill(self, key: bytes, work: _LongWork, forest: Forest) -> None:
+        """Have on this disk all that the work needs and has made."""
+        chunks, before, roots = self._store.of(key), work.roots, forest.roots_in_progress()
+        self._hand_over(key, forest, roots)
+        forest.made.clear()
+        chunks.pin(roots, work.kept_s, awaits_head=False)
+        await self._copier.fetch(key, roots)
+        work.roots = roots
+        if before != roots and tuple(before) in chunks.pins:
+            chunks.unpin(tuple(before))
+
+    def _hand_over(self, key: bytes, forest: Forest, roots: Sequence[ChunkId]) -> None:
+        chunks = self._store.of(key)
+        for chunk_id in forest.made_under(roots):
+            chunks.add(chunk_id, *forest.made[chunk_id])
+
+    def _keep(self, key: bytes, work: _LongWork) -> None:
+        self._store.of(key).pin(work.roots, work.kept_s, awaits_head=False)
+        if work.timer is not None:
+            work.timer.cancel()
+        work.timer = self._loop.call_later(work.kept_s - 1, self._work.pop, key)

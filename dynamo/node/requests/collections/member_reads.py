@@ -1,0 +1,193 @@
+"""The second half of a read of a large collection. The first has found its heads, as for any key.
+
+Heads name their chunks by hashes, so any node that has those gives the same answer, and all slices
+of a long answer show one moment. A primary answers from its own disk, and fetches what it lacks.
+Another node sends the heads and its queries to a primary.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from dynamo.core.chunks.forest import Forest, Unfinished
+from dynamo.core.chunks.heads import roots_in
+from dynamo.core.codec import decode_siblings, encode_siblings
+from dynamo.core.datatypes.content import Content
+from dynamo.core.datatypes.join import content_now, time_for, values_of
+from dynamo.core.datatypes.members.chunked import is_chunked
+from dynamo.core.datatypes.members.queries import (
+    SELECTED_BYTES_MAX,
+    MemberQuery,
+    Selected,
+)
+from dynamo.core.datatypes.members.selecting import Selector
+from dynamo.core.datatypes.operations import Seen
+from dynamo.core.datatypes.versions import pack, pack_content, unpack_content, unpacker
+from dynamo.core.ids import check_encoded_key
+from dynamo.core.siblings import Siblings
+from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, NotReady
+from dynamo.node.calls import call
+from dynamo.node.part import Asked, Handlers, Part
+from dynamo.node.requests.environment import Environment
+from dynamo.node.requests.job import AnyJob
+from dynamo.rpc.messages.members import MembersSelected, SelectMembers
+
+_MEMBER_BYTES: Final = 256  # of a decoded member, besides its name and text
+_HELD_BYTES_MAX: Final = 2 * SELECTED_BYTES_MAX
+_BUSY_S: Final = 0.05
+
+_unpack_queries = unpacker(list[MemberQuery], "queries")
+_unpack_answers = unpacker(list[Selected | None], "answers to queries")
+
+
+class _Answering:
+    """The queries of one read. `advance` may be repeated after any error but `Unfinished`."""
+
+    def __init__(
+        self,
+        forest: Forest,
+        state: Siblings,
+        queries: Sequence[MemberQuery],
+        now_ms: Callable[[], int],
+    ) -> None:
+        self.forest = forest
+        self._join: Callable[[], Content | None] | None
+        self._join = partial(content_now, values_of(state), now_ms, forest)
+        self._content: Content | None = None
+        self._waiting = list(dict.fromkeys(queries))
+        self._selector: Selector | None = None
+        self._answers: dict[MemberQuery, Selected] = {}
+        self._size_bytes = 0
+
+    def advance(self) -> Seen | None:
+        """Work for the rest of a slice. Returns the result once it is whole."""
+        if self._join is not None:
+            self.forest.begin_attempt()
+            self._content, self._join = self._join(), None
+        content = self._content
+        while content is not None and is_chunked(content.root) and self._waiting:
+            if (query := self._waiting[-1]).kind in (None, content.kind):
+                one = self._selector = self._selector or Selector(content.root, content.kind, query)
+                if self.forest.is_slice_over or not one.advance(pauses=True):
+                    return None
+                self._answers[query], self._selector = one.selected, None
+                self._size_bytes += one.size_bytes + _MEMBER_BYTES * len(one.selected.members)
+                if self._size_bytes > _HELD_BYTES_MAX:
+                    raise BadRequest("too many large reads of one key at once; send fewer")
+            del self._waiting[-1]
+        return Seen(content, answers=self._answers)
+
+
+class MemberReads(Part):
+    """Gives the jobs that have `queries` and find a head what they have `seen`."""
+
+    def __init__(self, env: Environment) -> None:
+        self._env = env
+        self._forests = env.forests
+        self._turn_steps = 0
+
+    def handlers(self) -> Handlers:
+        return {SelectMembers: self._select}
+
+    def answer_now(self, job: AnyJob) -> bool:
+        """Returns False if `answer` has to follow."""
+        if job.queries is not None and roots_in(job.state):
+            with suppress(DynamoError):  # `answer` meets it again
+                job.seen = self._at_once(
+                    job.encoded, job.state, job.queries, self._env.time.sure_ms
+                )
+            return job.seen is not None
+        return True
+
+    async def answer(self, job: AnyJob) -> None:
+        """Raises a `DynamoError` if the chunks cannot be read in time."""
+        env = self._env
+        if job.queries is None or not roots_in(job.state):
+            return
+        now_ms = time_for(values_of(job.state), env.time.sure_ms)
+        if env.me not in env.view.primaries(job.encoded):
+            job.seen = await self._at_a_primary(job, job.queries, now_ms)
+        if job.seen is None:
+            job.seen = await self._in_slices(job, job.queries, now_ms)
+
+    def _at_once(
+        self, key: bytes, state: Siblings, queries: Sequence[MemberQuery], now_ms: Callable[[], int]
+    ) -> Seen | None:
+        """All reads of a turn share one slice."""
+        forest = self._forests.for_read(key)
+        forest.steps = self._turn_steps
+        if forest.is_slice_over:
+            return None
+        if not self._turn_steps:
+            self._env.loop.call_soon(self._begin_turn)
+        try:
+            seen = _Answering(forest, state, queries, now_ms).advance()
+        finally:
+            self._turn_steps = forest.steps + 1
+        self._forests.succeeded(key, forest)
+        return seen
+
+    def _begin_turn(self) -> None:
+        self._turn_steps = 0
+
+    async def _in_slices(self, job: AnyJob, queries: Sequence[MemberQuery], now_ms: int) -> Seen:
+        env, key, roots, work = self._env, job.encoded, roots_in(job.state), None
+        while env.loop.time() < job.deadline_s:
+            work = work or _Answering(
+                self._forests.for_read(key), job.state, queries, lambda: now_ms
+            )
+            await self._forests.next_slice()
+            work.forest.steps = 0
+            try:
+                if seen := await env.chunks.read(key, roots, work.advance, job.deadline_s):
+                    self._forests.succeeded(key, work.forest)
+                    return seen
+            except Unfinished as unfinished:
+                await self._forests.finish(key, unfinished, job.deadline_s)
+                work = None
+        raise DeadlineExceeded(definite=True)
+
+    async def _at_a_primary(
+        self, job: AnyJob, queries: Sequence[MemberQuery], now_ms: int
+    ) -> Seen | None:
+        """None if no primary has the answer at once. This node then fetches the chunks."""
+        env = self._env
+        request = SelectMembers(job.encoded, encode_siblings(job.state), pack(queries), now_ms)
+        nodes = [node for node in env.chunks.sources(job.encoded) if node != env.me]
+        while nodes and (left_s := job.deadline_s - env.loop.time()) > 0:
+            try:
+                reply = await call(env.send, nodes[0], request, min(left_s, env.replica_timeout_s))
+            except DynamoError:
+                del nodes[0]
+                continue
+            if not reply.is_merging:
+                return _seen_in(reply, queries)
+            if left_s < 2 * _BUSY_S:
+                raise NotReady(Unfinished.REASON)
+            await asyncio.sleep(_BUSY_S)
+        return None
+
+    def _select(self, request: SelectMembers, asked: Asked) -> None:
+        check_encoded_key(key := request.key)
+        state, queries = decode_siblings(request.state), _unpack_queries(request.queries)
+        try:
+            seen = self._at_once(key, state, queries, lambda: request.now_ms)
+        except Unfinished as unfinished:
+            self._forests.begin(key, unfinished)
+            asked.respond(MembersSelected(b"", b"", is_merging=True))
+            return
+        answers = pack([seen.answer_to(query) for query in queries]) if seen else b""
+        if seen is None or len(answers) > self._env.chunks.page_bytes_max:
+            asked.respond(MembersSelected(b"", b""))
+        else:
+            asked.respond(MembersSelected(pack_content(seen.found) if seen.found else b"", answers))
+
+
+def _seen_in(reply: MembersSelected, queries: Sequence[MemberQuery]) -> Seen | None:
+    if not reply.answers:
+        return None
+    pairs = zip(queries, _unpack_answers(reply.answers), strict=False)
+    content = unpack_content(reply.content) if reply.content else None
+    return Seen(content, answers={query: answer for query, answer in pairs if answer is not None})

@@ -1,0 +1,28 @@
+"""Reads of large collections by nodes that hold no copy of them."""
+
+from dynamo.rpc.messages.base import Awaits, Fence, Reply, Request, reply, request
+
+
+@reply(206)
+class MembersSelected(Reply):
+    """The answer to `SelectMembers`.
+
+    Attributes:
+        content: the packed outline of the key; empty if nothing is left of it.
+        answers: packed, one for each query; empty if they take more than a slice or a page.
+        is_merging: the peer has begun a long join, and should be asked again.
+    """
+
+    content: bytes
+    answers: bytes
+    is_merging: bool = False
+
+
+@request(205, fence=Fence.NONE, is_write=False, awaits=Awaits.STATES, level=4)
+class SelectMembers(Request[MembersSelected]):
+    """Answers packed queries on an encoded state, at this cluster time. The state is not stored."""
+
+    key: bytes
+    state: bytes
+    queries: bytes
+    now_ms: int
