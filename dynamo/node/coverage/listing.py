@@ -13,13 +13,14 @@ A range of keys or of terms is found by asking each node once (`queries.py`).
 
 import logging
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
 from contextlib import aclosing, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from itertools import filterfalse
 from typing import Protocol
 
+from dynamo.core.chunks.heads import roots_in
 from dynamo.core.figures import Figure, Gauge
 from dynamo.core.ids import (
     TAG_START,
@@ -40,6 +41,7 @@ from dynamo.node.coverage.queries import Search
 from dynamo.node.coverage.scans import Coverage, Scan
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part
+from dynamo.node.requests.job import Job
 from dynamo.rpc.messages.coverage import FindRows
 
 log = logging.getLogger(__name__)
@@ -60,7 +62,7 @@ _Pages = AsyncGenerator[list[bytes], None]
 class Get(Protocol):
     """Reads a key through a quorum."""
 
-    def __call__(self, key: Key, quorum: ReadQuorum, *, timeout_s: float) -> Awaitable[Siblings]:
+    def __call__(self, key: Key, quorum: ReadQuorum, *, timeout_s: float) -> Job[Siblings]:
         """The merged state of the replicas that answer."""
         ...
 
@@ -318,8 +320,14 @@ class Listing(Part):
         key, timeout_s = bucket + name, coverage.remaining_s
         if timeout_s <= 0:
             raise DeadlineExceeded(definite=True)
+        read = partial(self._get, decode_key(key), coverage.read_quorum(), timeout_s=timeout_s)
         try:
-            state = await self._get(decode_key(key), coverage.read_quorum(), timeout_s=timeout_s)
+            if roots_in(state := await read()) and len(state) > 1:
+                # Only its chunks tell whether the siblings have removed all of each other.
+                (job := read()).queries = ()
+                state = await job
+                if job.seen is not None and job.seen.found is None:
+                    return set()
         except QuorumError:
             # The log names the key, so that an operator need not look for it among a million.
             log.warning("a listing ends at a key that cannot be read", extra={"key": repr(key)})

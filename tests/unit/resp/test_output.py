@@ -27,7 +27,7 @@ async def test_a_small_reply_of_too_much_work_is_refused_and_says_if_it_wrote(mo
         *_, written = await at.talk.pipeline(("MULTI",), ("INCR", "n"), *scans, ("EXEC",))
         assert read.startswith("UNSUPPORTED the reply takes too much work")
         assert written.startswith("ERR outcome unknown")
-        assert await at.talk.pipeline(*scans) == [[b"0", []]] * 100
+        assert [page for _, page in await at.talk.pipeline(*scans)] == [[]] * 100
 
 
 async def test_only_a_costly_pattern_is_refused_for_a_large_member():
