@@ -319,7 +319,8 @@ class NodeConfig:
         foreground_p99_ms_min: background work does not slow down while the 99th percentile of
             client requests is below this, in milliseconds. Raise it for faster moves and repair.
         foreground_p99_ms_max: background work slows down while the 99th percentile of client
-            requests is above this, in milliseconds, or above 1.5 times its value without such work.
+            requests is above this, in milliseconds, or above 1.5 times its value without such work
+            (2.5 times while partitions move).
         refill_bytes_per_s_min: the rate at which this node sends or receives lost replicas however
             slow requests get: in a refill, and when a dead node is replaced. 0: requests go first.
         wave_bytes_max: how much a node copies in one wave of a move; at least four partitions. The

@@ -96,6 +96,7 @@ class Stores(Part):
         )
         self.refill = Refill(engine, view, has_anti_entropy=config.anti_entropy)
         self.inflow = Inflow(clock_s)
+        self.refill.on_begin = self.inflow.note
 
     def figures(self) -> Sequence[Figure]:
         hints, objects, engine = self.hints, self.objects, self.engine

@@ -10,9 +10,10 @@ from dynamo.core.ids import Bucket, encode_key
 from dynamo.errors import PeerLost
 from dynamo.node import pacing
 from dynamo.node.calls import committed
+from dynamo.node.part import Asked as Sender
 from dynamo.node.peers.dispatch import Dispatch
 from dynamo.node.sync import orphans, streaming
-from dynamo.rpc.messages.sync import ReadDigests, ReadRange, ReadStates
+from dynamo.rpc.messages.sync import ReadDigests, ReadRange, ReadRoot, ReadStates
 from dynamo.storage.engine import Table
 from dynamo.storage.records import partition_prefix
 from tests.simulation.support.asking import key_of
@@ -89,7 +90,7 @@ def test_a_new_replica_gets_each_key_once_and_asks_for_none_by_name(asked):
         assert 0 < asked[ReadRange] < copied(world) / 50
         await all_in_place(world)
         assert not asked[ReadStates]
-        assert asked[ReadDigests] < copied(world) / 50
+        assert not asked[ReadDigests]
 
     in_world(1, TWO_PARTITIONS, scenario)
 
@@ -207,5 +208,48 @@ def test_a_stream_skips_a_bucket_of_which_the_node_is_no_replica():
         fetched, rest = await world.call(other, lambda _: part.fetch_page(owner, rest))
         assert (fetched, rest) == (len(held_by(world, other)), None)
         assert fetched
+
+    in_world(1, TWO_PARTITIONS, scenario)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pages_before", [0, 1])
+def test_a_write_that_reaches_an_old_copy_while_it_is_dropped_by_range_is_kept(
+    monkeypatch, pages_before
+):
+    step, written = ("_is_confirmed", "_dropped")[pages_before], []
+    right = getattr(orphans.Orphans, step)
+
+    async def with_a_late_hint(it, partition, *others):
+        result = await right(it, partition, *others)
+        if not written:
+            written.append(key := it._objects.key_of(it._objects.places(partition, b"", 999)[-1]))
+            await committed(lambda on_commit: it._objects.merge(key, state(B, b"late"), on_commit))
+        return result
+
+    async def scenario(world):
+        await filled(world)
+        await grown(world)
+        await all_in_place(world)
+        assert b"late" in world.node("n4").stores.objects.get(written[0])
+
+    monkeypatch.setattr(orphans.Orphans, step, with_a_late_hint)
+    in_world(1, TWO_PARTITIONS, scenario)
+
+
+@pytest.mark.slow
+def test_a_root_does_not_confirm_a_write_whose_commit_fails():
+    async def write_and_ask(node):
+        node.stores.objects.merge(key := encode_key(KEYS[0]), V, lambda _error: None)
+        answer = asyncio.get_running_loop().create_future()
+        request = ReadRoot(node.ring.partition_of(key))
+        node.maintenance.orphans.handlers()[ReadRoot](request, Sender("n2", 0, answer.set_result))
+        return (await answer).digests
+
+    async def scenario(world):
+        await world.start_all()
+        for name, is_full in ("n1", False), ("n2", True):
+            world.machines[name].disk.full = is_full
+            assert bool(await world.call(name, write_and_ask)) != is_full
 
     in_world(1, TWO_PARTITIONS, scenario)

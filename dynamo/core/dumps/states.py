@@ -32,7 +32,7 @@ from dynamo.core.datatypes.versions import level_of, to_version, without_stamp
 from dynamo.core.dumps.counts import check_entries, check_items, check_join
 from dynamo.core.ids import ACTOR_BYTES, TAG_START, Actor, check_encoded_key
 from dynamo.core.quorum import Conflicts
-from dynamo.core.siblings import Siblings
+from dynamo.core.siblings import Encoded, Siblings
 from dynamo.core.stamps import is_plausible
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, CodecError
@@ -60,13 +60,15 @@ class Dumped(NamedTuple):
     ) -> tuple[Outcome, bytes]:
         """The function `restored` for encoded states, with b"" for None.
 
-        Most keys are plain, and new or restored already. Their bytes are passed on as they came.
+        Most keys are plain, and new or restored already. Their values are not decoded.
         """
         if 0 <= now_ms < self.plain_until_ms:
             if not (held or is_own):
                 return "restored", self.encoded
             if held == self.encoded:
                 return "kept", held
+            if is_own and held in (b"", reissued := _reissued_plain(self.encoded)):
+                return "kept" if held else "restored", reissued
         dumped = decode_siblings(self.encoded)
         outcome, state = restored(
             dumped, decode_siblings(held), conflicts, now_ms, is_own=is_own, undelete=undelete
@@ -199,9 +201,19 @@ def _shows_value(state: Siblings, conflicts: Conflicts, now_ms: int) -> bool:
 
 def _reissued(dumped: Siblings, replaced: Siblings) -> Siblings:
     """`replaced` with the dumped values under new dots; the instants of touches go into them."""
-    digest = hashlib.blake2b(encode_siblings(replaced), digest_size=ACTOR_BYTES)
-    digest.update(encode_siblings(dumped))
     # Of values with the same time, readers get the one with the highest dot.
     by_dot = sorted(expiry.values_of(dumped), key=lambda entry: entry[0], reverse=True)
     values = tuple(encode_value(without_stamp(value)) for _, value in by_dot)
+    return _under_new_actor(values, encode_siblings(dumped), replaced)
+
+
+def _reissued_plain(encoded: bytes) -> bytes:
+    """`_reissued` for one plain object, of whose key nothing is held."""
+    [(actor, (counter, values))] = decode_siblings(encoded).entries.items()
+    return encode_siblings(_under_new_actor(values, encoded, Siblings({actor: (counter, ())})))
+
+
+def _under_new_actor(values: tuple[Encoded, ...], dumped: bytes, replaced: Siblings) -> Siblings:
+    digest = hashlib.blake2b(encode_siblings(replaced), digest_size=ACTOR_BYTES)
+    digest.update(dumped)
     return Siblings({**replaced.entries, Actor(digest.digest()): (len(values), values)})

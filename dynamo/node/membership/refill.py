@@ -12,7 +12,7 @@ placement says that it held something with another disk.
 import asyncio
 import contextlib
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from dynamo.core.ids import Bucket, NodeId, decode_key
@@ -33,7 +33,11 @@ _ANYWHERE: Final = "*"
 
 
 class Refill:
-    """The nodes that this one must still be compared with since it lost its disk."""
+    """The nodes that this one must still be compared with since it lost its disk.
+
+    Attributes:
+        on_begin: called when a refill is about to begin, or to go on after a restart.
+    """
 
     def __init__(self, engine: Engine, view: ClusterView, *, has_anti_entropy: bool) -> None:
         """Load the state from the disk.
@@ -47,6 +51,7 @@ class Refill:
         Raises:
             StorageError: the disk cannot be read.
         """
+        self.on_begin: Callable[[], None] = lambda: None
         self._engine = engine
         self._view = view
         self._has_anti_entropy = has_anti_entropy
@@ -81,6 +86,7 @@ class Refill:
         if not self._has_anti_entropy:
             return
         self._uncompared = {_ALL_OTHERS}
+        self.on_begin()
         if self._has_joined:
             self._list_others()
         with contextlib.suppress(Overloaded):  # `joined` and `compared` save it again
@@ -99,6 +105,7 @@ class Refill:
         """
         self._has_joined = True
         if self._uncompared:
+            self.on_begin()
             self._list_others()
             self._save()
 

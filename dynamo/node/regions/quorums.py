@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence, Set
 from typing import NamedTuple
 
 from dynamo.core.cluster.ring import PreferenceList
-from dynamo.core.ids import Bucket, NodeId, decode_key
+from dynamo.core.ids import Bucket, NodeId, check_encoded_key, decode_key
 from dynamo.core.needs import share_of
 from dynamo.core.regions.book import Share
 from dynamo.core.regions.changes import prefix_of
@@ -67,6 +67,15 @@ def quorum_of(view: ClusterView, key: bytes) -> Quorum:
     return _quorum(view.preference_list(key, n), properties.write_quorum().w, n)
 
 
+def quorums_of(view: ClusterView, keys: Sequence[bytes]) -> list[Quorum]:
+    """`quorum_of` for each key. Those of one bucket in one partition have the same."""
+    partition_of = view.ring.partition_of
+    groups = [(key[: check_encoded_key(key)[1]], partition_of(key)) for key in keys]
+    samples = dict(zip(groups, keys, strict=True))
+    known = {group: quorum_of(view, key) for group, key in samples.items()}
+    return [known[group] for group in groups]
+
+
 def quorums_by_partition(view: ClusterView, share: Share) -> list[list[NodeId]]:
     """For each partition, reachable nodes that are a quorum of every key of a share, or []."""
     whole = Bucket(*map(str.encode, share.names))
@@ -86,7 +95,7 @@ def quorums_by_partition(view: ClusterView, share: Share) -> list[list[NodeId]]:
 async def quorum_digests(around: Surroundings, origin: bytes, keys: Sequence[bytes]) -> list[int]:
     """For each key, the digest of the state that its quorum holds; 0 if there is none."""
     view = around.view
-    quorums = {key: quorum_of(view, key) for key in keys}
+    quorums = dict(zip(keys, quorums_of(view, keys), strict=True))
     asked: dict[NodeId, RegionDigests] = {}
     for key, quorum in quorums.items():
         for node in filter(view.reachable.__contains__, quorum.primaries):

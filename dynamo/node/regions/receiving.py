@@ -12,7 +12,7 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, DynamoError
 from dynamo.node.calls import DONE
 from dynamo.node.part import Asked
-from dynamo.node.regions.quorums import Quorum, quorum_of, too_few
+from dynamo.node.regions.quorums import Quorum, quorums_of, too_few
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.regions import RegionPut, Stored
@@ -32,7 +32,7 @@ def receive(around: Surroundings, page: RegionPut, asked: Asked) -> None:
     view = around.view
     if not 0 < len(page.keys) == len(page.states) <= KEYS_MAX:
         raise BadRequest(f"a page has 1 to {KEYS_MAX} keys, and a state for each")
-    quorums = [quorum_of(view, key) for key in page.keys]
+    quorums = quorums_of(view, page.keys)
     positions = defaultdict[NodeId, list[int]](list)
     for position, quorum in enumerate(quorums):
         for node in filter(view.reachable.__contains__, quorum.primaries):

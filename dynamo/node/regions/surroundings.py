@@ -179,7 +179,12 @@ class Surroundings:
 
     async def pause_after(self, states: Sequence[bytes]) -> None:
         """Wait after sending what a comparison has found, for the clients and for the link."""
-        now_s, pause_s = self.clock_s(), self.pacer.charge_ms(state_units(states)) / 1000
+        units = state_units(states)
+        # Full pages fill a region, or let it catch up, and are paced as those of a move are.
+        pause_ms = (
+            self.pacer.charge_copy_ms(units, 0) if units >= 2 else self.pacer.charge_ms(units)
+        )
+        now_s, pause_s = self.clock_s(), pause_ms / 1000
         if self.bytes_per_s_max:
             took_s = sum(map(len, states)) / self.bytes_per_s_max
             self._free_at_s = max(self._free_at_s, now_s) + took_s

@@ -23,7 +23,7 @@ class Inflow:
         self._until_s = self._hints_since_s = -math.inf
 
     def note(self) -> None:
-        """A page has arrived."""
+        """A page has arrived, or the first is about to."""
         self._until_s = self._clock_s() + QUIET_S
 
     def note_hints(self) -> None:

@@ -2,7 +2,7 @@
 
 A copy that restores a lost replica has a least rate, because a further failure would cost more than
 slow requests do. Both sides can tell such a copy by the placement: its partition does not move, so
-a node is being refilled, or it moves away from a dead node.
+a node is being refilled, or it has too few live replicas.
 """
 
 import asyncio
@@ -50,8 +50,12 @@ class CopyBudget:
             await asyncio.sleep(min(pause_ms / 1000, PAUSE_S_MAX))
 
     def _rate_min(self, partition: int) -> float:
-        view = self._view
-        is_rebalancing = view.ring.is_moving(partition) and view.placement.gone.isdisjoint(
-            view.placement.replicas[partition]
-        )
-        return 0.0 if is_rebalancing else self._refill_rate_min
+        return self._refill_rate_min if self._lacks_replica(partition) else 0.0
+
+    def _lacks_replica(self, partition: int) -> bool:
+        if not self._view.ring.is_moving(partition):
+            return True
+        placement = self._view.placement
+        live = {*placement.replicas[partition]} - placement.gone
+        is_resized = partition in placement.resizing
+        return len(live) < len((placement.replicas if is_resized else placement.targets)[partition])

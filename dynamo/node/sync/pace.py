@@ -93,8 +93,7 @@ class RefillMeter:
                 return int((self._last_bytes - size_bytes) / (now_s - at_s))
         return 0
 
-    def left_s(self, filled: int, left: int) -> int:
-        """The time for the partitions that are left, if they are like those filled; 0: unknown."""
-        if not (filled and (rate := self.bytes_per_s())):
-            return 0
-        return math.ceil((self._last_bytes - self._first_bytes) / filled * left / rate)
+    def left_s(self, keys_done: int, keys_left: int) -> int:
+        """The time for the keys that are left; 0 if it is unknown."""
+        left_bytes = (self._last_bytes - self._first_bytes) / keys_done * max(keys_left, 0)
+        return math.ceil(left_bytes / rate) if (rate := self.bytes_per_s()) else 0

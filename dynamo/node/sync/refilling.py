@@ -70,9 +70,13 @@ class Refilling(Part):
         ]
 
     def _left_s(self) -> int:
-        left = sum(not one.copied for one in self._partitions.values())
-        filled = sum(bool(one.copied and one.keys) for one in self._partitions.values())
-        return self._meter.left_s(filled, left)
+        """The partitions that are left are taken to be as large as those that were filled."""
+        left = [one.keys for one in self._partitions.values() if not one.copied]
+        filled = [one.keys for one in self._partitions.values() if one.copied and one.keys]
+        if not filled:
+            return 0
+        keys = sum(filled) + sum(left)
+        return self._meter.left_s(keys, sum(filled) * len(left) // len(filled) - sum(left))
 
     async def step(self) -> None:
         """Try each partition once, with each of its sources that is left."""

@@ -1,9 +1,11 @@
 """The features that bring their own clients and rules to the swarm (`clients.py`), by name."""
 
+from tests.simulation.features.copies import CopyClients
 from tests.simulation.features.flushes import FlushClients
 from tests.simulation.features.pubsub import PubSubClients
 
 FEATURES = {
+    "copies": CopyClients,
     "flushes": FlushClients,
     "pubsub": PubSubClients,
 }

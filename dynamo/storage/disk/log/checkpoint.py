@@ -12,6 +12,7 @@ waiting for the checkpoint.
 import threading
 import time
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
 from typing import Final
 
 from dynamo.errors import NoRoom
@@ -21,6 +22,12 @@ from dynamo.storage.engine import Table
 
 _STEP_KEYS_MAX: Final = 256
 _STEP_BYTES_MAX: Final = 2**19
+
+_DENSE_KEYS_MAX: Final = 2048
+_DENSE_BYTES_MAX: Final = 2**21
+"""Of a step whose rows share their pages, as when a range is copied or dropped."""
+
+_OTHERS_MAX: Final = 32
 
 _PAUSE_STEPS: Final = 8.0
 _PAUSE_S_MAX: Final = 0.05
@@ -67,7 +74,7 @@ class Checkpoint:
         keys = 0
         try:
             for table in Table:
-                for rows in _steps(memtable.rows(table)):
+                for rows in _steps_in(store, table, memtable.rows(table)):
                     began_s = time.monotonic()
                     store.write({table: rows})
                     pause_s = min(_PAUSE_STEPS * (time.monotonic() - began_s), _PAUSE_S_MAX)
@@ -123,13 +130,28 @@ def _write_in_halves(store: LmdbStore, table: Table, rows: list[Row]) -> None:
         _write_in_halves(store, table, rows[len(rows) // 2 :])
 
 
-def _steps(rows: Iterable[Row]) -> Iterator[list[Row]]:
+def _steps_in(store: LmdbStore, table: Table, rows: Iterable[Row]) -> Iterator[list[Row]]:
+    for many in _steps(rows, _DENSE_KEYS_MAX, _DENSE_BYTES_MAX):
+        yield from [many] if _are_neighbours(store, table, many) else _steps(many)
+
+
+def _are_neighbours(store: LmdbStore, table: Table, rows: list[Row]) -> bool:
+    """Whether the store has few keys between sorted rows, apart from those that they delete."""
+    deleted = {key for key, value in rows if value is None}
+    with store.rows(table, rows[0][0], rows[-1][0], values=False) as stored:
+        others = (key for key, _ in stored if key not in deleted)
+        return next(islice(others, _OTHERS_MAX, None), None) is None
+
+
+def _steps(
+    rows: Iterable[Row], keys_max: int = _STEP_KEYS_MAX, bytes_max: int = _STEP_BYTES_MAX
+) -> Iterator[list[Row]]:
     step: list[Row] = []
     size_bytes = 0
     for row in rows:
         step.append(row)
         size_bytes += len(row[1] or b"")
-        if len(step) == _STEP_KEYS_MAX or size_bytes >= _STEP_BYTES_MAX:
+        if len(step) == keys_max or size_bytes >= bytes_max:
             yield step
             step, size_bytes = [], 0
     if step:

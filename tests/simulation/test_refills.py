@@ -1,0 +1,152 @@
+"""Missing data comes back in bulk: at a least rate, once, and with a report of how far it is."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from dynamo.core.ids import encode_key
+from dynamo.node import pacing
+from dynamo.node.calls import committed
+from dynamo.rpc.messages.replicas import ReplicaPut, ReplicaPuts
+from dynamo.storage.engine import Table
+from tests.simulation.support.copies import unsettled
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, until
+from tests.simulation.test_streams import KEYS, V, asked, filled, held_by, hold  # noqa: F401
+from tests.unit.storage.samples import A, state
+
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+
+LARGE = state(A, bytes(30_000))
+ALL_BYTES = len(KEYS) * len(LARGE)
+RATE = 2_000_000
+
+
+def options(**settings):
+    return Options(partitions=32, settings=replace(Options().settings, **settings))
+
+
+@pytest.fixture
+def overloaded(monkeypatch):
+    """The pacers allow no more than beside clients whose requests are all too slow."""
+    monkeypatch.setattr(pacing, "RATE_START", pacing.RATE_MIN)
+    monkeypatch.setattr(pacing, "RATE_MAX", pacing.RATE_MIN)
+
+
+async def refill_begun(world):
+    world.crash("n3")
+    world.wipe("n3")
+    await world.start("n3")
+    await until(lambda: held_by(world, "n3"), within_s=30, every_s=0.01)
+
+
+async def refill_s(world):
+    began_s = world.loop.time()
+    await until(lambda: world.node("n3").stores.refill.is_over, within_s=200, every_s=0.1)
+    return world.loop.time() - began_s
+
+
+@pytest.mark.usefixtures("overloaded")
+@pytest.mark.parametrize("rate", [0, RATE])
+def test_a_refill_has_its_least_rate_and_gets_each_key_about_once(rate):
+    async def scenario(world):
+        await world.start_all()
+        await hold(world, world.names, KEYS, LARGE)
+        await refill_begun(world)
+        assert 0.95 * rate < ALL_BYTES / await refill_s(world) < rate + RATE / 4
+        assert not unsettled(world, KEYS)
+        counted = world.counted()
+        assert counted["exchange_keys_pulled"] + counted["exchange_keys_pushed"] < 1.1 * len(KEYS)
+
+    in_world(1, options(refill_bytes_per_s_min=rate), scenario)
+
+
+@pytest.mark.usefixtures("overloaded")
+@pytest.mark.parametrize("is_dead", [False, True])
+def test_a_move_has_the_least_rate_only_if_it_replaces_a_dead_node(is_dead):
+    async def scenario(world):
+        await world.start_all()
+        await hold(world, world.names, KEYS, LARGE)
+        if is_dead:
+            world.crash("n3")
+            await asyncio.sleep(10)
+            await world.call("n1", lambda node: node.removal.remove("n3", even_if_up=False))
+        await world.start(world.add_machine())
+        await asyncio.sleep(10)
+        assert (len(held_by(world, "n4")) > len(KEYS) / 2) == is_dead
+
+    in_world(1, options(), scenario)
+
+
+@pytest.mark.usefixtures("overloaded")
+def test_the_health_report_tells_the_rate_and_the_time_left():
+    async def report(world):
+        health = await world.call("n1", lambda node: node.reports.health())
+        [vitals] = [one.vitals for one in health.nodes if one.node == "n3"]
+        return vitals, any("MB/s" in finding.sentence for finding in health.verdict.also)
+
+    async def scenario(world):
+        await world.start_all()
+        await hold(world, world.names, KEYS, LARGE)
+        await refill_begun(world)
+        await asyncio.sleep(4)
+        vitals, is_said = await report(world)
+        assert is_said
+        assert vitals.refill_bytes_per_s == pytest.approx(RATE, rel=0.3)
+        assert vitals.refill_left_s == pytest.approx(await refill_s(world), rel=0.5)
+        await asyncio.sleep(5)
+        vitals, is_said = await report(world)
+        assert (vitals.refill_bytes_per_s, vitals.refill_left_s, is_said) == (0, None, False)
+
+    in_world(1, options(refill_bytes_per_s_min=RATE), scenario)
+
+
+def test_a_record_that_is_damaged_at_one_source_comes_from_the_other():
+    async def scenario(world):
+        await filled(world)
+        for first, name in enumerate(["n1", "n2"]):
+            for place, _ in held_by(world, name)[first::10]:
+                world.machines[name].disk.corrupt(Table.OBJECTS, place, world.rng("rot"))
+        await refill_begun(world)
+        await refill_s(world)
+        objects = world.node("n3").stores.objects
+        assert {objects.get(encode_key(key)) for key in KEYS} == {V}
+        assert not objects.corrupted
+
+    in_world(1, options(), scenario)
+
+
+def test_a_refill_that_waits_for_a_node_holds_up_no_repair():
+    async def scenario(world):
+        await filled(world, KEYS[1:50])
+        await refill_begun(world)
+        world.crash("n2")
+        await until(lambda: world.node("n3").stores.refill.nodes_left == 1, within_s=60)
+        await hold(world, ["n1"], KEYS[:1])
+        await until(lambda: len(held_by(world, "n3")) == 50, within_s=30)
+
+    in_world(1, options(), scenario)
+
+
+def test_many_hints_travel_in_batches_and_anti_entropy_does_not_repeat_them(asked):  # noqa: F811
+    async def keep_hints(node):
+        def keep(key):
+            return committed(
+                lambda on_done: node.stores.hints.merge("n3", key, V, node.wall_ms(), on_done)
+            )
+
+        await asyncio.gather(*map(keep, map(encode_key, KEYS)))
+
+    async def scenario(world):
+        await world.start_all()
+        world.crash("n3")
+        await asyncio.sleep(10)
+        await hold(world, ["n1", "n2"], KEYS)
+        await world.call("n1", keep_hints)
+        await world.start("n3")
+        await until(lambda: not world.node("n1").stores.hints.hints_held, within_s=30)
+        assert not unsettled(world, KEYS)
+        assert asked[ReplicaPut] + asked[ReplicaPuts] < len(KEYS) / 10
+
+    in_world(1, options(), scenario)
