@@ -32,6 +32,7 @@ async def test_all_databases_types_and_expiries_move_and_a_second_run_changes_no
         ("GET", b"\xff"),
         ("GET", "empty"),
         ("HMGET", "hash", b"\xff", "\\xff"),
+        ("LRANGE", "list", 0, -1),
         ("SMISMEMBER", "set", 1, 2, 3),
         ("SELECT", 15),
         ("ZRANGE", "ranks", 0, -1, "WITHSCORES"),
@@ -43,6 +44,7 @@ async def test_all_databases_types_and_expiries_move_and_a_second_run_changes_no
             ("SET", "empty", ""),
             ("HSET", "hash", b"\xff", 1, "\\xff", 2),
             ("SADD", "set", 1, 2),
+            ("RPUSH", "list", 2, b"\xff", 2, 1),
             ("SELECT", 15),
             ("ZADD", "ranks", 0.1, "a", "-inf", "b", 1e300, "c"),
             ("EXPIRE", "ranks", 600),
@@ -51,7 +53,7 @@ async def test_all_databases_types_and_expiries_move_and_a_second_run_changes_no
         )
         assert (await at.imports("--dry-run")).exit_code == 0
         assert await at.new.ask("DBSIZE") == 0
-        for told in ("imported 65 keys", "skipped 65 keys with the same value"):
+        for told in ("imported 66 keys", "skipped 66 keys with the same value"):
             done = await at.imports()
             assert (done.exit_code, told in done.stdout) == (0, True), done.output
         assert await at.new.pipeline(*reads) == await at.old.pipeline(*reads)

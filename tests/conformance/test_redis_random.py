@@ -32,6 +32,12 @@ WORDS = {
     "small": "0 1 2 -1 -3",
     "none": "0 x",
     "valued": "WITHVALUES withvalues x",
+    "element": "x x y z " + "long" * 400,
+    "side": "LEFT RIGHT left RIGHT MIN",
+    "extreme": "MIN MAX max LEFT",
+    "beside": "BEFORE AFTER after ON",
+    "finding": "RANK RANK COUNT count MAXLEN",
+    "wait": "0.01 0.01 0.01 .002 1e-2 -1 x inf",
     "text": "hello 12 -4611686018427387904",
 }
 
@@ -94,6 +100,34 @@ FORMS = {
         "SADD c member",
         "DEL key",
     ],
+    "lists": [
+        *["LPUSH key element element? element?", "RPUSH key element element element?"] * 4,
+        "LPUSHX key element element?",
+        "RPUSHX key element",
+        "LPOP key index? index?",
+        "RPOP key index?",
+        "LLEN key",
+        "LINDEX key index",
+        *["LRANGE key 0 -1", "LINSERT key beside element element"] * 3,
+        "LRANGE key index index",
+        "LPOS key element finding? index?",
+        *["LPOS key element finding index finding index"] * 2,
+        "LSET key index element",
+        "LREM key index element",
+        "LTRIM key index index",
+        "LMOVE a a side side",
+        "RPOPLPUSH b b",
+        "BLMOVE b b side side wait",
+        "BRPOPLPUSH c c wait",
+        "BLPOP key wait",
+        "LMPOP 1 key side COUNT? index?",
+        "TYPE key",
+        "EXPIREAT key 9000000000",
+        "EXPIRETIME key",
+        "RENAME key key",
+        "SADD c member",
+        "DEL key",
+    ],
     "sets": [
         *["SADD key digit digit digit digit", "SREM key digit digit?"] * 2,
         "SMEMBERS key",
@@ -116,6 +150,17 @@ FORMS = {
         "ZRANDMEMBER z small? showing?",
         "DEL h s z",
     ],
+    "pops from several keys": [
+        *["RPUSH key element element element", "ZADD key score member score member"] * 2,
+        "BLPOP key key? key? wait",
+        "BRPOP d key key? wait",
+        "BZPOPMIN key key? wait",
+        "BZPOPMAX d key key wait",
+        "LMPOP index key key? side",
+        "BLMPOP wait 2 key key side COUNT index",
+        "ZMPOP 3 d key key extreme COUNT? index?",
+        "BZMPOP wait 2 key key extreme COUNT index",
+    ],
     "strings": [
         "SET key text",
         "MSETNX key text text?",
@@ -128,6 +173,7 @@ FORMS = {
     ],
 }
 
+IN_SCRIPTS = ("Z", "H", "LP", "RP", "LR", "LI", "LL", "LS", "LT", "LMOVE")
 CALL = "return redis.pcall(ARGV[1], KEYS[1], unpack(ARGV, 2))"
 
 
@@ -139,7 +185,9 @@ def drawn(rng, form):
 def commands(rng, forms):
     """One command, or a MULTI of a few. The first may be called by a script."""
     some = [drawn(rng, form) for form in rng.choices(forms, k=rng.choice((1, 1, 1, 4)))]
-    if (words := some[0])[0].startswith(("Z", "H")) and rng.random() < 0.25:
+    if forms is FORMS["pops from several keys"]:
+        return some
+    if (words := some[0])[0].startswith(IN_SCRIPTS) and rng.random() < 0.25:
         some[0] = ["EVAL", CALL, 1, words[1], words[0], *words[2:]]
     if len(some) == 1 or any(words[0] in ("RENAME", "INCRBY", "DECRBY") for words in some):
         return some

@@ -17,21 +17,20 @@ from tests.simulation.test_promises import KEY, THREE, say, story
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 FOUR = replace(THREE, nodes=4)
-POP, PUSH = "BZPOPMIN", "ZADD {} 1 {}"
 
 
 async def waiting(world, node, keys="k", wait_s=0):
     """The task of a pop whose tickets have arrived."""
     waiters = world.node(node).waiters
-    before, task = len(waiters), asyncio.create_task(say(world, node, f"{POP} {keys} {wait_s}"))
+    before, task = len(waiters), asyncio.create_task(say(world, node, f"BLPOP {keys} {wait_s}"))
     await until(lambda: len(waiters) > before, within_s=5)
     await asyncio.sleep(0.2)
     return task
 
 
 async def is_served(world, task, through, element="job", within_s=0.2):
-    assert await say(world, through, PUSH.format("k", element)) == 1
-    return (await asyncio.wait_for(task, within_s))[:2] == ["k", element]
+    assert await say(world, through, f"RPUSH k {element}") == 1
+    return (await asyncio.wait_for(task, within_s)) == ["k", element]
 
 
 def without_copy(world, nodes):
@@ -59,7 +58,7 @@ def test_a_waiter_that_takes_from_one_key_passes_on_its_turn_at_the_other():
         for number in range(4):
             both = await waiting(world, first, f"a{number} b{number}")
             others = [await waiting(world, second, f"{key}{number}", 2) for key in "ab"]
-            pushes = [PUSH.format(f"{key}{number}", key) for key in "ab"]
+            pushes = [f"RPUSH {key}{number} {key}" for key in "ab"]
             await asyncio.gather(*[say(world, third, push) for push in pushes])
             replies = await asyncio.gather(both, *others)
             assert sorted(reply[1] for reply in replies if reply) == ["a", "b"]
@@ -138,14 +137,15 @@ def test_idle_waiters_cost_no_messages_of_their_own():
             return messages(world) - before
 
         without = await in_ten_seconds()
-        pops = asyncio.gather(*[say(world, first, f"{POP} k{at} 14") for at in range(300)])
+        pops = asyncio.gather(*[say(world, first, f"BLPOP k{at} 14") for at in range(300)])
         await asyncio.sleep(3)
         assert len(world.node(first).waiters) == 300
         assert await in_ten_seconds() < without + 100
         assert await pops == [None] * 300
 
 
-def test_below_level_4_no_pop_blocks():
+def test_below_level_4_there_are_no_lists_and_no_pop_blocks():
     @story(level=3)
     async def _(world, first, *_):
-        assert "needs level 4" in await say(world, first, "BZPOPMIN k 1")
+        for command in "BZPOPMIN k 1", "RPUSH k 1":
+            assert "needs level 4" in await say(world, first, command)

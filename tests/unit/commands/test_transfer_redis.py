@@ -30,6 +30,8 @@ async def test_each_kind_comes_back_with_its_bytes_and_its_expiry(at, tmp_path, 
     await at.ask("HSET", "hash", b"\xff", "\\xff", "n", "1")
     await at.ask("SADD", "set", "a", "ä")
     await at.ask("ZADD", "ranks", "0.1", b"\xff", "-inf", "\\xff", "1e300", "z")
+    await at.ask("RPUSH", "list", "b", "a", "b")
+    await at.ask("RPUSH", "binary list", b"\xff", "", b"\xff")
     await at.ask("EXPIRE", "set", "3600")
     async with Client([at.url]) as client:
         plain = Value(body=b"x", content_type="text/plain")
@@ -45,12 +47,14 @@ async def test_each_kind_comes_back_with_its_bytes_and_its_expiry(at, tmp_path, 
         assert await at.ask("HGETALL", "hash") == [b"n", b"1", b"\xff", b"\\xff"]
         assert await at.ask("SMEMBERS", "set") == [b"a", "ä".encode()]
         assert await at.ask("ZRANGE", "ranks", 0, -1, "WITHSCORES") == ranks
+        assert await at.ask("LRANGE", "list", 0, -1) == [b"b", b"a", b"b"]
+        assert await at.ask("LRANGE", "binary list", 0, -1) == [b"\xff", b"", b"\xff"]
         assert await at.ask("TYPE", "plain") == "object"
         ttls_s = [await at.ask("TTL", key) for key in ("text", "set", "far", "count", "hash")]
         assert ttls_s[3:] == [-1, -1]
         assert ttls_s[:3] == pytest.approx([3600, 3600, 1800000000000], abs=100, rel=0)
     again = await run(at, "import", "--type", "redis", "1", path)
-    assert "7 keys with the same value" in again.stdout
+    assert "9 keys with the same value" in again.stdout
     assert await at.ask("INCR", "count") == 6
 
 
@@ -107,12 +111,16 @@ async def test_the_console_changes_one_part_of_a_key_and_keeps_its_expiry():
             ("ranks", b'{"member":"b","score":2.5}', 204),
             ("ranks", b'{"member":"a"}', 204),
             ("ranks", b'{"score":1}', 400),
+            *[("list", b'{"append":"%c"}' % text, 204) for text in b"aba"],
+            ("list", b'{"element":"a"}', 204),
+            ("list", b'{"element":"c"}', 412),
             ("gone", b'{"set":"x"}', 412),
             ("text", b'{"add":"x"}', 400),
             ("set", b'{"add":"x","set":"y"}', 400),
             ("set", b'{"add":"\xff"}', 400),
         ]:
             assert await edit(key, body) == status, body
+        assert await ask("LRANGE", "list", 0, -1) == [b"b", b"a"]
         assert await ask("ZRANGE", "ranks", "0", "-1", "WITHSCORES") == [b"b", b"2.5"]
         assert (await ask("GET", "text"), await ask("TTL", "text") > 0) == (b"new", True)
         assert (await ask("HGETALL", "hash"), await ask("SMEMBERS", "set")) == ([b"a", b""], [b"b"])

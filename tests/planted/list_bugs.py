@@ -1,0 +1,61 @@
+"""Rules for queues that look right. They are planted as the bugs of `bugs.py` are."""
+
+from dynamo.api import operations, pops
+from dynamo.core.datatypes.lists import ListEditor
+from dynamo.core.datatypes.operations import Pop
+from dynamo.node.waiting.wait_queues import WaitQueues
+from tests.planted.replacing import replaced
+
+
+def pushes_run_beside_earlier_commands():
+    """A push is one more write of its pipeline."""
+    return replaced(operations, "announces", lambda _: lambda _operation: False)
+
+
+def only_new_tickets_are_woken():
+    """A primary looks at its copy when a ticket comes or goes, and not when the copy changes."""
+    return replaced(WaitQueues, "along", lambda _: lambda *_arguments: lambda: None)
+
+
+def pops_go_on_for_clients_that_have_gone():
+    """A pop ends only with its timeout."""
+    return replaced(pops, "_require_present", lambda _: lambda _waiter: None)
+
+
+def failed_pops_had_no_effect():
+    """A blocking pop is repeated after any failure, as a read is."""
+
+    def wrong(right):
+        async def attempt(*arguments):
+            try:
+                return await right(*arguments)
+            except pops.DynamoError as error:
+                error.definite = True
+                raise
+
+        return attempt
+
+    return replaced(pops.Pops, "_from", wrong)
+
+
+def the_last_pop_stores_nothing():
+    """A pop that leaves its key missing is taken for one that found it missing."""
+
+    def wrong(right):
+        def change(editor, operation):
+            result = right(editor, operation)
+            editor.is_changed &= not (type(operation) is Pop and editor.content is None)
+            return result
+
+        return change
+
+    return replaced(ListEditor, "_change_list", wrong)
+
+
+def all_pushes_go_to_the_end():
+    """LPUSH is RPUSH."""
+
+    def wrong(right):
+        return lambda editor, texts, **_: right(editor, texts, at_end=True)
+
+    return replaced(ListEditor, "_push", wrong)

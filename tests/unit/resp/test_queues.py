@@ -1,0 +1,144 @@
+"""Queues at the socket: clients that go, the order of commands, refusals."""
+
+import asyncio
+
+import pytest
+
+from dynamo.api.databases import DATABASES
+from dynamo.core.users.changes import UserChange
+from dynamo.core.users.permissions import Grant
+from dynamo.node.waiting import waiters
+from tests.simulation.support.world import until
+from tests.unit.http.nodes import HeldJobs
+from tests.unit.resp.talk import CLOSED, door
+from tests.unit.resp.test_logins import GET, PUT, user
+
+pytestmark = pytest.mark.slow
+
+PUSH = "return redis.call('rpush', KEYS[1], 7)"
+DATA = ("HSET", "data", "f", 1)
+
+
+async def blocked(at, count):
+    await until(lambda: at.api.pops.waiting == count, within_s=10)
+
+
+@pytest.mark.parametrize("behind", [0, 2**19], ids=["alone", "before a long pipeline"])
+async def test_a_client_that_has_gone_takes_nothing(behind):
+    async with door() as at, at.another() as worker:
+        worker.send(("BLPOP", "q", 0), *[("SET", "later", "v" * 1024)] * (behind // 1024))
+        await blocked(at, 1)
+        worker.writer.close()
+        await blocked(at, 0)
+        replies = await at.talk.pipeline(("RPUSH", "q", 1), ("LPOP", "q"), ("GET", "later"))
+        assert replies == [1, b"1", None]
+
+
+async def test_replies_before_a_blocking_pop_come_at_once_and_commands_after_it_wait():
+    async with door() as at, at.another() as worker:
+        worker.send(("PING",), ("BRPOP", "a", "b", 0), ("LLEN", "b"))
+        assert await worker.read() == "PONG"
+        await blocked(at, 1)
+        assert b"blocked_clients:1" in await at.talk.ask("INFO", "clients")
+        assert b"flags=b" in await at.talk.ask("CLIENT", "LIST")
+        assert await at.talk.pipeline(("SADD", "a", 1), ("RPUSH", "b", 1, 2)) == [1, 2]
+        assert [await worker.read(), await worker.read()] == [[b"b", b"2"], 1]
+
+
+async def test_a_wait_is_no_request_in_flight_and_no_slow_command():
+    async with door() as at:
+        at.talk.send(("BLPOP", "q", 0.5))
+        await blocked(at, 1)
+        assert at.api.admission.in_flight == 0
+        assert [await at.talk.read(), await at.talk.ask("SLOWLOG", "LEN")] == [None, 0]
+
+
+async def test_a_node_that_stops_sends_its_waiters_away():
+    async with door() as at:
+        at.talk.send(("BLPOP", "q", 0))
+        await blocked(at, 1)
+        await asyncio.wait_for(at.clients.drain(), 5)
+        assert [(await at.talk.read()).code, await at.talk.read()] == ["TRYAGAIN", CLOSED]
+
+
+async def test_a_waiter_whose_grant_is_revoked_takes_nothing():
+    async with door(logins="required") as at, at.another() as worker:
+        await at.talk.ask("AUTH", *await user(at, "shop", [GET, PUT]))
+        await worker.ask("AUTH", *await user(at, "worker", [GET, PUT]))
+        worker.send(("BLPOP", "q", 0))
+        await blocked(at, 1)
+        await at.api.users.change("worker", UserChange(revoke=[Grant(GET, "redis", "0")]))
+        await at.talk.ask("RPUSH", "q", 1)
+        assert [(await worker.read()).code, await at.talk.ask("LLEN", "q")] == ["NOPERM", 1]
+
+
+async def test_waits_have_limits(monkeypatch):
+    monkeypatch.setattr(waiters, "TICKETS_BYTES_MAX", 8000)
+    async with door() as at:
+        assert (await at.talk.ask("BLPOP", *range(1025), 0)).code == "UNSUPPORTED"
+        assert (await at.talk.ask("BLPOP", *range(20), 0)).code == "TRYAGAIN"
+        assert await at.talk.pipeline(*[("BLPOP", *range(5), 0.01)] * 3) == [None] * 3
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        [DATA, ("RPUSH", "q", 7)],
+        [("RPUSH", "data", 1), ("LPUSH", "q", 7)],
+        [DATA, ("EVAL", PUSH, 1, "q")],
+        [("MULTI",), ("DEL", "q"), DATA, ("RPUSH", "q", 7), ("EXEC",)],
+    ],
+    ids=["pipeline", "two lists", "script", "multi"],
+)
+async def test_a_push_waits_for_earlier_commands_and_other_writes_do_not(commands):
+    async with door() as at, at.another() as worker:
+        held = HeldJobs(at.node, lambda job: job.key.key == b"data")
+        at.talk.send(*commands, ("ZADD", "other", 1, "m"))
+        assert await worker.ask("BZPOPMIN", "other", 0) == [b"other", b"m", b"1"]
+        assert await worker.ask("LLEN", "q") == 0
+        held.let_go.set()
+        assert await worker.ask("BLPOP", "q", 0) == [b"q", b"7"]
+
+
+async def test_nothing_is_announced_after_a_write_that_failed():
+    async with door() as at:
+        too_many = ("SADD", "data", *range(10_001))
+        _, *replies = await at.talk.pipeline(too_many, ("RPUSH", "q", 7), ("PUBLISH", "news", 7))
+        assert [reply.code for reply in replies] == ["TRYAGAIN"] * 2
+        await at.talk.pipeline(("MULTI",), too_many, ("RPUSH", "q", 7), ("EXEC",))
+        assert await at.talk.ask("LLEN", "q") == 0
+
+
+async def test_nothing_takes_from_one_key_for_another():
+    async with door() as at:
+        await at.talk.ask("RPUSH", "a", 1)
+        assert (await at.talk.ask("BLMOVE", "a", "b", "LEFT", "LEFT", 0)).code == "UNSUPPORTED"
+        *_, (refusal,) = await at.talk.pipeline(("MULTI",), ("BLPOP", "a", "b", 0), ("EXEC",))
+        assert [refusal.code, await at.talk.ask("LLEN", "a")] == ["UNSUPPORTED", 1]
+
+
+@pytest.mark.parametrize("length", [3, 3000])
+async def test_in_a_loosened_database_a_list_is_read_and_deleted_but_not_changed(length):
+    async with door() as at:
+        await at.talk.ask("RPUSH", "q", *range(length))
+        await at.node.bucket_properties.change(DATABASES[0], {"sloppy_quorum": True})
+        changes = [("LPUSH", "new", 1), ("RPOP", "q"), ("BLPOP", "new", 0), ("LTRIM", "q", 0, 0)]
+        for change in (*changes, ("EVAL", PUSH, 1, "q"), ("RENAME", "q", "new")):
+            assert (await at.talk.ask(*change)).code == "UNSUPPORTED", change
+        others = [("EXPIRE", "q", 99), ("LRANGE", "q", 0, 1), ("DEL", "q"), ("EXISTS", "q", "new")]
+        assert await at.talk.pipeline(*others) == [1, [b"0", b"1"], 1, 0]
+
+
+async def test_a_long_list_is_searched_and_trimmed():
+    async with door() as at:
+        for start in range(0, 30_000, 10_000):
+            await at.talk.ask("RPUSH", "q", *range(start, start + 10_000))
+        expected = {
+            ("LINSERT", "q", "AFTER", 29_000, 5): 30_001,
+            ("LPOS", "q", 5, "RANK", -1, "COUNT", 0): [29_001, 5],
+            ("EVAL", "return redis.call('lrem', KEYS[1], 0, 5)", 1, "q"): 2,
+            ("LTRIM", "q", 1000, -1001): "OK",
+            ("RPOP", "q", 2): [b"28999", b"28998"],
+            ("LINDEX", "q", 0): b"1001",
+        }
+        assert {words: await at.talk.ask(*words) for words in expected} == expected
