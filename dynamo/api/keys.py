@@ -9,7 +9,7 @@ only when all earlier ones have ended, and not at all if a write among them has 
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Container, Coroutine, Hashable, Sequence
+from collections.abc import Callable, Collection, Coroutine, Hashable, Sequence
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from dynamo.api.admission import Admission
@@ -48,7 +48,7 @@ class Keys:
         timeout_s: float,
         *,
         is_read: Callable[[int], bool] = lambda _at: False,
-        announcing: Container[int] = (),
+        announcing: Collection[int] = (),
         at_once: int = AT_ONCE_MAX,
         admitted: int = 0,
     ) -> list[_T | DynamoError]:
@@ -93,7 +93,7 @@ class _Run(Generic[_T]):
         keys: Sequence[Hashable],
         work: Callable[[int, float], Work[_T]],
         is_read: Callable[[int], bool],
-        announcing: Container[int],
+        announcing: Collection[int],
         timeout_s: float,
     ) -> None:
         self._loop = asyncio.get_running_loop()

@@ -102,7 +102,7 @@ def lpos(caller: Caller, words: Words) -> Plan:
 
 
 def _lpos_options(words: Words) -> dict[bytes, int]:
-    said = {}
+    said: dict[bytes, int] = {}
     for at in range(0, len(words), 2):
         match [words[at].upper(), *words[at + 1 : at + 2]]:
             case [b"RANK" as option, word]:

@@ -19,6 +19,8 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.figures import Figure, Gauge
 from dynamo.core.ids import Bucket, Key, NodeId, encode_key
@@ -27,6 +29,7 @@ from dynamo.node.calls import DONE
 from dynamo.node.host import Host
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Job, Part, answered_by
+from dynamo.node.tasks import woken
 from dynamo.node.waiting.wait_queues import RENEWAL_S, TICKETS_BYTES_MAX, ticket_bytes
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.waiting import ChangeTickets, Ticket, WakeTickets
@@ -103,7 +106,7 @@ class Waiters(Part):
         self._size_bytes = 0
         self._waiting = 0
         self._reachable: set[NodeId] = set()
-        self._is_view_changed = False
+        self._view_changed = asyncio.Event()
         self._has_tickets = asyncio.Event()
         view.on_change.append(self._on_view_change)
         view.on_return.append(self._on_view_change)
@@ -155,9 +158,9 @@ class Waiters(Part):
     # -- where the tickets are -------------------------------------------------------------------
 
     def _route(self, issued: _Issued) -> None:
-        """Give a ticket to the primaries that should have it now."""
-        ticket = issued.ticket
-        routed = issued._replace(holders=self._holders(issued.key, ticket.key))
+        """Give a ticket to the primaries that should have it now. A flush changes its key."""
+        ticket = replace(issued.ticket, key=self._view.generations.encode(issued.key))
+        routed = issued._replace(ticket=ticket, holders=self._holders(issued.key, ticket.key))
         self._issued[ticket.number] = routed
         if routed != issued:
             self._withdraw(issued)
@@ -178,11 +181,11 @@ class Waiters(Part):
             del self._changing(node, issued.ticket.number).tickets[issued.ticket.number]
 
     def _on_view_change(self, *_: object) -> None:
-        self._is_view_changed = True
+        self._view_changed.set()
 
     async def _renew(self) -> None:
         await self._has_tickets.wait()
-        await asyncio.sleep(RENEWAL_S)
+        await woken(self._view_changed, RENEWAL_S)
         for node, feed in [*self._feeds.items()]:
             feed.has_failed = False
             if feed.tickets:
@@ -191,8 +194,9 @@ class Waiters(Part):
                 del self._feeds[node]
         if not (self._feeds or self._issued):
             self._has_tickets.clear()
-        if self._is_view_changed or self._reachable != self._view.reachable:
-            self._is_view_changed, self._reachable = False, set(self._view.reachable)
+        if self._view_changed.is_set() or self._reachable != self._view.reachable:
+            self._view_changed.clear()
+            self._reachable = set(self._view.reachable)
             for done, number in enumerate([*self._issued], 1):
                 if number in self._issued:
                     self._route(self._issued[number])

@@ -125,7 +125,7 @@ def test_a_waiter_survives_a_flush():
     async def _(world, first, second, third):
         task = await waiting(world, third)
         assert await redis(world, first, "SET other 1", "FLUSHDB") == ["OK", "OK"]
-        assert await is_served(world, task, second, within_s=2)
+        assert await is_served(world, task, second)
 
 
 def test_idle_waiters_cost_no_messages_of_their_own():
