@@ -124,9 +124,9 @@ class WaitQueues(Part):
         if (lease := self._leases.get(node)) is None:
             raise NotReady(f"the tickets of {node} are lost")
         lease.until_s = self._host.clock_s() + LEASE_S
-        for number in request.removed:
+        for number in request.withdrawn:
             self._remove(node, lease, number)
-        for ticket in request.added:
+        for ticket in request.issued:
             self._remove(node, lease, ticket.number)
             self._add(node, lease, ticket)
         asked.respond(DONE)

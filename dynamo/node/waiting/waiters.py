@@ -85,9 +85,9 @@ class _TicketFeed:
         message, size_bytes = ChangeTickets(self.is_first, [], []), 0
         while self.unsent and size_bytes < _MESSAGE_BYTES_MAX:
             if (ticket := self.tickets.get(number := self.unsent.pop())) is None:
-                message.removed.append(number)
+                message.withdrawn.append(number)
             else:
-                message.added.append(ticket)
+                message.issued.append(ticket)
             size_bytes += ticket_bytes(ticket.key if ticket else b"")
         self.is_first = False
         return message

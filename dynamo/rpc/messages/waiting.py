@@ -30,8 +30,8 @@ class ChangeTickets(Request[Done]):
     """
 
     is_first: bool
-    added: Items[Ticket]
-    removed: Items[int]
+    issued: Items[Ticket]
+    withdrawn: Items[int]
 
 
 @request(141, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
