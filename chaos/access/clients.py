@@ -284,9 +284,22 @@ class LabClient:
         return await self._shown(asked, work)
 
     async def add(
-        self, mode: Mode, workload: str, bucket: str, key: str, node: str, *, intended_s: float
+        self,
+        mode: Mode,
+        workload: str,
+        bucket: str,
+        key: str,
+        node: str,
+        *,
+        intended_s: float | None = None,
+        by: int = 1,
+        ttl_s: float | None = None,
+        note: str = "",
     ) -> Reply:
-        """Add 1 to a counter, or a new member to a set; the history has it as a PUT."""
+        """Add to a counter, or a new member to a set; the history has it as a PUT.
+
+        An increment with `ttl_s` needs a primary, and shows the sum.
+        """
         name = f"{self.name}:{self.history.next_number(self.name)}"
         asked = self.history.invoke(
             self,
@@ -298,12 +311,21 @@ class LabClient:
             node=node,
             intended_s=intended_s,
             written=name,
+            note=note,
         )
         door = self._bucket(node, mode, bucket)
         how = UpdateOptions(w=mode.w, dw=mode.w, sloppy_quorum=mode.sloppy)
-        if mode.conflicts is Conflicts.COUNTER:
-            return await self._done(asked, door.counter(key).increment(**how))
-        return await self._done(asked, door.set(key).add(name, **how))
+        if mode.conflicts is Conflicts.SET:
+            return await self._done(asked, door.set(key).add(name, **how))
+        if ttl_s is None:
+            return await self._done(asked, door.counter(key).increment(by, **how))
+        how |= UpdateOptions(ttl_s=ttl_s, r=mode.r, pw=1)
+        try:
+            shown = (str(await door.counter(key).increment(by, **how)),)
+        except DynamoError as error:
+            return self._failed(asked, error)
+        self.history.end(asked, Outcome.OK, status=200, shown=shown)
+        return Reply(index=asked.index, outcome=Outcome.OK, shown=shown)
 
     async def put(
         self,

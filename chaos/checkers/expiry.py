@@ -10,12 +10,25 @@ from typing import Final
 from chaos.checkers.support.messages import Breach, at, counted, ruled, told
 from chaos.checkers.support.objects import Place, by_object
 from chaos.checkers.support.spans import before_loss
-from chaos.model.expiry import EARLY, LATE, LEASE_S, SLACK_S, TOUCH, TOUCHED_S, TTL_S, WRITTEN
+from chaos.model.expiry import (
+    EARLY,
+    LATE,
+    LEASE_S,
+    LONG,
+    LONG_ADDS,
+    SHORT,
+    SLACK_S,
+    TOUCH,
+    TOUCHED_S,
+    TTL_S,
+    WRITTEN,
+)
 from chaos.model.findings import RuleOutcome
 from chaos.model.recording import Operation, Outcome, Trial
 
 ON_TIME: Final = "a value lives as long as its TTL says, through every node"
 ONE_HOLDER: Final = "a lease has one holder until it ends"
+LONGEST: Final = "of concurrent TTLs the longest counts"
 
 _LEASE_S_MIN: Final = LEASE_S - 0.02  # nodes round to milliseconds; no clock is wrong
 
@@ -43,6 +56,36 @@ def on_time(trial: Trial) -> RuleOutcome:
         f" {sum(op.note == TOUCH for op in early)} touched it, and {len(late)} afterwards",
         breaches=[Breach(f"{told(op)}, {op.note}, got {op.status}", (op.index,)) for op in wrong],
     )
+
+
+def longest_counts(trial: Trial) -> RuleOutcome:
+    """A short TTL that has not seen a long one ends nothing that the long one has seen."""
+    done = [op for op in before_loss(trial, trial.operations) if op.outcome is Outcome.OK]
+    unseen = {op.place for op in done if op.note == SHORT and _sum(op) < LONG_ADDS}
+    extended = {op.place: op for op in done if op.note == LONG and op.place in unseen}
+    reads = [op for op in trial.last_reads if op.place in extended and op.outcome is Outcome.OK]
+    unread = sorted(extended.keys() - {read.place for read in reads})
+    return ruled(
+        LONGEST,
+        trial,
+        is_safety=True,
+        kept=f"{counted(len(extended), 'counter')} outlived the shorter of two concurrent TTLs",
+        breaches=[
+            Breach(
+                f"{at(read.place)} is {_sum(read)} at {read.node}, though {told(long)} made it"
+                f" {_sum(long)} {LONG}",
+                (long.index,),
+                read=read,
+            )
+            for read in reads
+            if _sum(read) < _sum(long := extended[read.place])
+        ],
+        unknown=[f"{at(place)} was not read in the end" for place in unread],
+    )
+
+
+def _sum(operation: Operation) -> int:
+    return sum(map(int, operation.shown or ()))
 
 
 def one_holder(trial: Trial) -> RuleOutcome:

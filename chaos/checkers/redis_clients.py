@@ -8,13 +8,22 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from chaos.checkers.jobs import QUEUE
 from chaos.checkers.support.messages import Breach, at, counted, ruled, told
-from chaos.checkers.support.objects import Place
+from chaos.checkers.support.objects import Place, part, without
 from chaos.checkers.support.spans import before_loss
+from chaos.model.commands import VERBS
 from chaos.model.findings import RuleOutcome
+from chaos.model.modes import Conflicts
 from chaos.model.recording import Operation, Outcome, Trial
 
 RULE: Final = "Redis clients read every acknowledged write, and a lock has one winner"
+
+
+def keys_of(trial: Trial) -> Trial:
+    """The part of a trial that this rule is about: `commands.py` and `jobs.py` judge the rest."""
+    others = {op.bucket for op in trial.operations if op.note in VERBS or op.workload == QUEUE}
+    return without(part(trial, Conflicts.REDIS), others)
 
 
 def check(trial: Trial) -> RuleOutcome:

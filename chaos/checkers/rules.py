@@ -1,6 +1,7 @@
 """The rules that hold for every trial, whatever was broken in it."""
 
 from chaos.checkers import (
+    commands,
     convergence,
     copies,
     datatypes,
@@ -20,8 +21,8 @@ from chaos.checkers import (
     sibling_sets,
     witness,
 )
-from chaos.checkers.support.objects import part
-from chaos.model.expiry import WRITTEN
+from chaos.checkers.support.objects import part, without
+from chaos.model.expiry import RIVAL_TTLS, WRITTEN
 from chaos.model.findings import RuleOutcome
 from chaos.model.modes import Conflicts
 from chaos.model.recording import Trial
@@ -36,8 +37,9 @@ def standard(trial: Trial, *, hints_may_expire: bool = False) -> tuple[RuleOutco
     asked = {operation.mode for operation in trial.operations}
     modes = [mode for mode in trial.head.modes if mode.name in asked]
     conflicts = {mode.conflicts for mode in modes}
-    plain, redis = part(trial, Conflicts.SIBLINGS, Conflicts.LWW), part(trial, Conflicts.REDIS)
-    computed = part(trial, Conflicts.COUNTER, Conflicts.SET)
+    plain, redis = part(trial, Conflicts.SIBLINGS, Conflicts.LWW), redis_clients.keys_of(trial)
+    timed = {op.bucket for op in trial.operations if op.workload == RIVAL_TTLS}
+    computed = without(part(trial, Conflicts.COUNTER, Conflicts.SET), timed)
     rules = (
         (witness.probes_passed, trial, True),
         (witness.check, trial, True),
@@ -50,9 +52,11 @@ def standard(trial: Trial, *, hints_may_expire: bool = False) -> tuple[RuleOutco
         (sibling_sets.check, plain, Conflicts.SIBLINGS in conflicts),
         (resurrection.check, plain, Conflicts.SIBLINGS in conflicts),
         (last_write_wins.check, plain, Conflicts.LWW in conflicts),
-        (redis_clients.check, redis, Conflicts.REDIS in conflicts),
+        (redis_clients.check, redis, redis.operations),
+        (commands.check, trial, any(mode.linearizable for mode in modes)),
         (expiry.one_holder, redis, any(op.workload == "leases" for op in redis.operations)),
-        (datatypes.check, computed, any(kind.is_datatype for kind in conflicts)),
+        (datatypes.check, computed, computed.operations),
+        (expiry.longest_counts, trial, timed),
         (overlap.check, plain, overlap.overlapping(plain) & {op.mode for op in plain.operations}),
         (sessions.check, plain, any(mode.token for mode in modes)),
         (expiry.on_time, plain, any(op.note == WRITTEN for op in plain.operations)),

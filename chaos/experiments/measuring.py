@@ -1,6 +1,7 @@
 """Measurements that several experiments share. Pure."""
 
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import pairwise
 from typing import Final
 
 from chaos.checkers.support.messages import Breach, counted, listed, ruled
@@ -36,6 +37,12 @@ def percent_ok(operations: Iterable[Operation]) -> float | None:
     """Percent of requests that were answered; None if there were none."""
     answered = [operation.is_answered for operation in operations]
     return 100 * sum(answered) / len(answered) if answered else None
+
+
+def outage_s(answered: Iterable[Operation], window: Window) -> float:
+    """The longest time in which none of these requests returned, from the start of a window."""
+    instants_s = sorted([*window, *(one.returned_s for one in answered)])
+    return max(later - earlier for earlier, later in pairwise(instants_s))
 
 
 def quantile_ms(operations: Iterable[Operation], share: float) -> float | None:

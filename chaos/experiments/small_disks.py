@@ -8,7 +8,6 @@ from typing import Final
 from chaos.access.redis import CommandError
 from chaos.checkers import convergence, health, lost_writes, resurrection, witness
 from chaos.checkers.support.messages import stated
-from chaos.errors import ClusterError
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.regions import REGION_NODES, SIDES
 from chaos.host.waiting import until
@@ -22,8 +21,6 @@ from chaos.trial.playing import traffics_of
 from chaos.trial.stage import Stage
 from chaos.workloads.redis_clients import REDIS
 from chaos.workloads.registers import Registers
-from dynamo.client.client import Client
-from dynamo.errors import DynamoError
 
 DISK_BYTES: Final = 8 * 2**20
 LARGE_BYTES: Final = 30_000
@@ -124,7 +121,7 @@ class SmallDisks(Experiment):
         stage.expected_errors.add("no room on the disk")
         writers = [_Writer(stage, side[:2]) for side in stage.plan.sides.values() or [NODES]]
         if evicts:
-            await _let_evict(stage)
+            await stage.set_database(str(DATABASE), {"eviction": "volatile-ttl"})
         async with stage.load(*traffics_of(stage.plan)):
             await stage.last(stage.plan.calm_s, "all is well")
             async with stage.broken(stage.plan.faults[0].fault):
@@ -201,15 +198,6 @@ class _Writer:
                 await self.write(SMALL_BYTES)
 
         await asyncio.gather(*(in_turn(self.refused) for _ in range(FILLERS)))
-
-
-async def _let_evict(stage: Stage) -> None:
-    try:
-        async with Client([stage.lab.nodes[NODES[0]].url], **stage.lab.login) as client:
-            database = client.bucket(str(DATABASE), bucket_type="redis")
-            await database.set_properties({"eviction": "volatile-ttl"})
-    except DynamoError as error:
-        raise ClusterError(f"the database does not take a policy of eviction: {error}") from error
 
 
 async def _recover(stage: Stage, writers: Sequence[_Writer]) -> None:

@@ -68,7 +68,8 @@ class Soak(Experiment):
     )
     must_hold = (
         "Nothing acknowledged is lost, nothing refused is seen, siblings are exact, nothing comes"
-        " back or crashes. Leases have one holder, and tokens and TTLs keep their promises. In"
+        " back or crashes. Locks and leases have one holder, also in a loose database. Tokens and"
+        " TTLs keep their promises, and no query finds an expired value. In"
         " the end everything is answered again, and replicas converge without a read."
     )
     meets = (SIBLINGS, HINT, REPAIR, UNMET)

@@ -53,10 +53,10 @@ from chaos.workloads.blind import Blind
 from chaos.workloads.cart import Cart
 from chaos.workloads.claims import Claims
 from chaos.workloads.deletes import Deletes
-from chaos.workloads.expiring import Expiring
+from chaos.workloads.expiring import Expiring, RivalTtls
 from chaos.workloads.many import LISTED, Batches, Lists
 from chaos.workloads.once import Once
-from chaos.workloads.redis_clients import REDIS, RedisClients
+from chaos.workloads.redis_clients import LOOSE, REDIS, RedisClients
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
 from chaos.workloads.tallies import Tallies
@@ -106,10 +106,14 @@ FEATURES: Final[Mapping[str, tuple[Flow, ...]]] = {
     "locks": in_each([REDIS], RedisClients, 10, name="locks", keys=240),
     "leases": in_each([REDIS], RedisClients, 24, name="leases", keys=2),
     "expiry": in_each([LISTED], Expiring, 3, keys=180),
+    "loose locks": in_each([LOOSE], RedisClients, 10, name="locks", keys=240),
+    "rival TTLs": in_each(
+        [Mode(r=1, w=1, sloppy=True, conflicts=Conflicts.COUNTER)], RivalTtls, 3, keys=180
+    ),
 }
 """Loads with modes of their own. They have few keys, so that requests meet."""
 
-_NEED_RIGHT_CLOCKS: Final = ("leases", "expiry")
+_NEED_RIGHT_CLOCKS: Final = ("leases", "expiry", "rival TTLs")
 """A node that is cut off from most clocks goes by its own, so TTLs are then not exact."""
 
 _CUTS: Final = (
@@ -254,7 +258,7 @@ def _load(rng: Random, lasts_s: float, features: Sequence[str], *, w_min: int) -
 def _fitted(flow: Flow, lasts_s: float, w_min: int) -> Flow:
     """With a W that the round's faults allow, and without values that expire after the load."""
     mode = structs.replace(flow.mode, w=max(flow.mode.w, w_min))
-    ends = {"lasts_s": lasts_s - 2 * TOUCHED_S} if flow.workload is Expiring else {}
+    ends = {"lasts_s": lasts_s - 2 * TOUCHED_S} if flow.workload in (Expiring, RivalTtls) else {}
     return replace(flow, mode=mode, options={**flow.options, **ends})
 
 

@@ -14,3 +14,11 @@ EARLY: Final = "before the expiry"
 LATE: Final = "after the expiry"
 TOUCH: Final = "touch"
 """A touch writes no value, so the history has it as a GET that shows nothing."""
+
+RIVAL_TTLS: Final = "rival-ttls"
+"""The workload in which a counter gets a long TTL, and then a short one."""
+
+LONG: Final = "with a long TTL"
+SHORT: Final = "with a short TTL"
+LONG_ADDS: Final = 10
+"""All other increments add less together, so a sum shows whether it includes this one."""

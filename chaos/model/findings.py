@@ -194,6 +194,24 @@ class CapDot(msgspec.Struct, frozen=True, kw_only=True):
     requests: int = 0
 
 
+class JobCounts(msgspec.Struct, frozen=True, kw_only=True):
+    """What became of the jobs of a queue.
+
+    Attributes:
+        pushed: jobs whose push was acknowledged.
+        lost: those of them that no worker got.
+        run_twice: jobs that several workers got.
+        unknown_pops: pops with an unknown outcome. Each may have taken a job.
+        is_drained: the last pop found the queue empty.
+    """
+
+    pushed: int
+    lost: int
+    run_twice: int
+    unknown_pops: int
+    is_drained: bool
+
+
 class Cost(msgspec.Struct, frozen=True, kw_only=True):
     """What one fault cost the clients of one store.
 
@@ -204,6 +222,8 @@ class Cost(msgspec.Struct, frozen=True, kw_only=True):
         stale: of the answered `reads`, those that missed an acknowledged write.
         locks_shared: of the `locks` that were taken, those that several clients got.
         set_ms: the median latency of a write before the fault.
+        jobs: None if the store has no lists.
+        setup: what the name of the store stands for.
     """
 
     store: str
@@ -217,6 +237,8 @@ class Cost(msgspec.Struct, frozen=True, kw_only=True):
     locks_shared: int
     locks: int
     set_ms: float
+    jobs: JobCounts | None = None
+    setup: str = ""
 
 
 class Table(msgspec.Struct, frozen=True, kw_only=True):

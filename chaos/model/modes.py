@@ -43,6 +43,8 @@ BUCKET_TYPES: Final[dict[str, dict[str, object]]] = {
 
 N: Final = 3
 
+LINEARIZABLE_NAME: Final = "linearizable"
+
 
 class Mode(msgspec.Struct, frozen=True, kw_only=True):
     """One choice.
@@ -54,6 +56,7 @@ class Mode(msgspec.Struct, frozen=True, kw_only=True):
         conflicts: what becomes of concurrent writes.
         n: replicas of a key; fewer than three only with siblings.
         token: a client sends the session token of its last answer; only with siblings.
+        linearizable: the database has `linearizable_reads`; only for strict Redis databases.
     """
 
     r: int
@@ -62,10 +65,13 @@ class Mode(msgspec.Struct, frozen=True, kw_only=True):
     conflicts: Conflicts = Conflicts.SIBLINGS
     n: int = N
     token: bool = False
+    linearizable: bool = False
 
     @property
     def name(self) -> str:
         """As tables and charts show it, e.g. `strict 2/2` (R/W), `sloppy 1/1 lww`."""
+        if self.linearizable:
+            return LINEARIZABLE_NAME
         quorum = f"{'sloppy' if self.sloppy else 'strict'} {self.r}/{self.w}"
         quorum += "" if self.n == N else f" N={self.n}"
         quorum += " token" if self.token else ""
@@ -75,6 +81,13 @@ class Mode(msgspec.Struct, frozen=True, kw_only=True):
     def bucket_type(self) -> str:
         """The type of its buckets."""
         return str(self.conflicts) if self.n == N else f"{self.conflicts}-{self.n}"
+
+    @property
+    def database_properties(self) -> dict[str, bool | int]:
+        """What a Redis database needs for this mode, since its commands name no quorum."""
+        if self.conflicts is Conflicts.REDIS and self.sloppy:
+            return {"sloppy_quorum": True, "r": self.r, "w": self.w, "dw": self.w}
+        return {"linearizable_reads": True} if self.linearizable else {}
 
     @property
     def overlaps(self) -> bool:

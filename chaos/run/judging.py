@@ -144,7 +144,7 @@ def _notes(trial: Trial) -> Notes:
     overwritten = (one for ones in lost_updates(trial).by_place.values() for one in ones)
     values = part(trial, Conflicts.SIBLINGS, Conflicts.LWW).operations
     stale = {one.operation for one in read_checks(values, trial.head.modes) if one.missed}
-    of_redis = msgspec.structs.replace(part(trial, Conflicts.REDIS), last_reads=())
+    of_redis = msgspec.structs.replace(redis_clients.keys_of(trial), last_reads=())
     stale |= {one.read.index for one in redis_clients.check(of_redis).breaches if one.read}
     lost = lost_writes.lost(trial).union(overwritten, (one.index for one in logins.lost(trial)))
     return Notes(stale=frozenset(stale), lost=lost)

@@ -14,6 +14,7 @@ import asyncio
 import dataclasses
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from random import Random
 from typing import Final
 
@@ -21,7 +22,7 @@ from chaos.access.clients import History, LabClient
 from chaos.access.observer import Place
 from chaos.errors import ClusterError
 from chaos.host.waiting import until
-from chaos.model.modes import Mode
+from chaos.model.modes import Conflicts, Mode
 from chaos.model.recording import LATE, Copies, Operation, Placement, ReplicaState
 from chaos.trial.breaking import Breaker
 from chaos.trial.cluster import Lab
@@ -29,6 +30,8 @@ from chaos.trial.load import Load, Stream
 from chaos.trial.plan import TrialPlan
 from chaos.trial.sampling import WATCHED_MAX, Sampler
 from chaos.workloads.workload import Workload
+from dynamo.client.buckets import BucketClient
+from dynamo.client.client import Client
 from dynamo.errors import DynamoError
 
 NOTICED_S_MAX: Final = 15.0
@@ -99,12 +102,35 @@ class Stage(Breaker):
         """Let workloads write their initial data, and look up the primaries of their objects."""
         self.say("preparing")
         for workload in workloads:
+            if properties := workload.mode.database_properties:
+                await self.set_database(workload.bucket, properties)
             await workload.prepare(self.clients)
         modes = {place: each.mode for each in workloads for place in each.objects()}
         await self._locate(list(modes))
         self._modes |= modes
         known = list(self.placements)
         self._watch(self.rng.sample(known, min(WATCHED_MAX, len(known))))
+
+    async def set_database(self, database: str, properties: Mapping[str, str | int]) -> None:
+        """Give a Redis database these properties, and wait until every member knows them.
+
+        Raises:
+            ClusterError: they are refused, or do not arrive.
+        """
+
+        async def are_known(bucket: BucketClient) -> bool:
+            return (await bucket.properties()).items() >= properties.items()
+
+        for node in self.plan.nodes[: len(self.plan.nodes) - self.plan.newcomers]:
+            try:
+                async with Client([self.lab.nodes[node].url], **self.lab.login) as client:
+                    bucket = client.bucket(database, bucket_type=Conflicts.REDIS.value)
+                    if node == self.plan.nodes[0]:
+                        await bucket.set_properties(dict(properties))
+                    if not await until(partial(are_known, bucket), within_s=NOTICED_S_MAX):
+                        raise ClusterError(f"{node} lacks the properties of database {database}")
+            except DynamoError as error:
+                raise ClusterError(f"database {database} refuses {properties}: {error}") from error
 
     async def moved(self) -> None:
         """After a change of the members: wait until nothing moves, and locate all objects anew."""

@@ -5,9 +5,9 @@ from random import Random
 from typing import Final
 
 from chaos.access.clients import LabClient
-from chaos.access.redis import CommandError
 from chaos.model.modes import Mode
 from chaos.model.recording import CONDITION_FAILED, Action, Outcome
+from chaos.workloads.redis_clients import replied
 from chaos.workloads.workload import Workload
 
 _ACTIONS: Final = {"GET": Action.GET, "SET": Action.PUT, "DEL": Action.DELETE}
@@ -51,15 +51,10 @@ async def command(
         intended_s=intended_s,
         written=words[-1] if is_write else None,
     )
-    try:
-        reply = await client.redis.ask(node, int(bucket), *words, is_write=is_write)
-    except CommandError as error:
-        outcome = Outcome.INFO if is_write and not error.definite else Outcome.FAIL
-        client.history.end(asked, outcome, error=str(error))
+    if (reply := await replied(client, asked, *words)) is None:
         return False
-    if reply == 0:
+    if action is Action.DELETE and reply == ("0",):
         client.history.end(asked, Outcome.FAIL, status=CONDITION_FAILED, error="it is not there")
         return False
-    shown = None if is_write else () if reply is None else (str(reply),)
-    client.history.end(asked, Outcome.OK, shown=shown)
+    client.history.end(asked, Outcome.OK, shown=None if is_write else reply)
     return True

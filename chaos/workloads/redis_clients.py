@@ -8,13 +8,17 @@ from chaos.access.clients import LabClient
 from chaos.access.redis import CommandError, Word
 from chaos.model.expiry import LEASE_S
 from chaos.model.modes import Conflicts, Mode
-from chaos.model.recording import CONDITION_FAILED, Action, Outcome
+from chaos.model.recording import CONDITION_FAILED, Action, Operation, Outcome
 from chaos.workloads.workload import Workload
 
 REDIS: Final = Mode(r=2, w=2, sloppy=False, conflicts=Conflicts.REDIS)
 """The quorums of a database that nobody has loosened."""
 
-_DATABASES: Final = {"sessions": "0", "counters": "1", "locks": "2", "leases": "3"}
+LOOSE: Final = Mode(r=1, w=1, sloppy=True, conflicts=Conflicts.REDIS)
+LINEARIZABLE: Final = Mode(r=2, w=2, sloppy=False, conflicts=Conflicts.REDIS, linearizable=True)
+
+_DATABASES: Final = {"sessions": 0, "counters": 1, "locks": 2, "leases": 3}
+"""The loose ones follow these."""
 
 _POLL_S: Final = 0.1
 """Clients ask for a lease at the same instants, so that their claims race."""
@@ -40,7 +44,7 @@ class RedisClients(Workload):
     def __init__(self, mode: Mode, *, name: str, keys: int, by_sentinel: bool = False) -> None:
         """`by_sentinel`: a client asks the node that the Sentinels name, not any of its side."""
         super().__init__(name, mode, keys=keys)
-        self.bucket = _DATABASES[name]
+        self.bucket = str(_DATABASES[name] + len(_DATABASES) * mode.sloppy)
         self._by_sentinel = by_sentinel
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
@@ -75,15 +79,26 @@ class RedisClients(Workload):
             intended_s=intended_s,
             written=None if is_read else value,
         )
-        try:
-            reply = await client.redis.ask(node, int(self.bucket), *command, is_write=not is_read)
-        except CommandError as error:
-            outcome = Outcome.FAIL if error.definite or is_read else Outcome.INFO
-            client.history.end(asked, outcome, error=str(error))
+        if (shown := await replied(client, asked, *command)) is None:
             return
         if is_read or self.name == "counters":
-            client.history.end(asked, Outcome.OK, shown=() if reply is None else (str(reply),))
-        elif reply is None:
+            client.history.end(asked, Outcome.OK, shown=shown)
+        elif not shown:
             client.history.end(asked, Outcome.FAIL, status=CONDITION_FAILED, error="it is taken")
         else:
             client.history.end(asked, Outcome.OK)
+
+
+async def replied(client: LabClient, asked: Operation, *words: Word) -> tuple[str, ...] | None:
+    """Send the command of an operation, and return the texts of its reply.
+
+    If it fails, this records the end of the operation and returns None.
+    """
+    is_write = asked.is_write
+    try:
+        reply = await client.redis.ask(asked.node, int(asked.bucket), *words, is_write=is_write)
+    except CommandError as error:
+        outcome = Outcome.INFO if is_write and not error.definite else Outcome.FAIL
+        client.history.end(asked, outcome, error=str(error))
+        return None
+    return () if reply is None else tuple(map(str, reply if isinstance(reply, list) else [reply]))

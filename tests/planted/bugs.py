@@ -49,7 +49,8 @@ from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from tests.planted.cluster_bugs import CLUSTER_BUGS
 from tests.planted.data_bugs import DATA_BUGS
-from tests.planted.expiry_bugs import drops_by_time, trusts_its_own_clock
+from tests.planted.expiry_bugs import drops_by_time, shortest_ttl_counts, trusts_its_own_clock
+from tests.planted.query_bugs import queries_find_expired_values
 from tests.planted.replacing import Bug, Wrong, replaced
 from tests.planted.request_bugs import REQUEST_BUGS
 
@@ -388,6 +389,8 @@ BUGS: Final[Mapping[str, Bug]] = {
         sends_large_states_whole,
         drops_by_time,
         trusts_its_own_clock,
+        shortest_ttl_counts,
+        queries_find_expired_values,
         *CLUSTER_BUGS,
         *DATA_BUGS,
         *REQUEST_BUGS,

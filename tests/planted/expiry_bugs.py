@@ -7,6 +7,7 @@ from dataclasses import replace
 from dynamo.api import views
 from dynamo.core import conflicts, touches
 from dynamo.core.codec import decode_value, encode_value
+from dynamo.core.datatypes.merging import lives
 from dynamo.core.expiry import NEVER_MS, expired_dots
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.tombstones.answers import TombstoneAnswers
@@ -91,3 +92,8 @@ def touch_is_a_write() -> Iterator[None]:
 
     with replaced(touches, "state_after_touch", lambda _: touch):
         yield
+
+
+def shortest_ttl_counts():
+    """Of the concurrent TTLs of a data type, the shortest counts."""
+    return replaced(lives, "_order", lambda right: lambda life: (-life.end_ms, *right(life)[1:]))

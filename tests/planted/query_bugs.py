@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from dynamo.node.coverage import queries
+from dynamo.node.coverage.value_rows import RowsCache
 from tests.planted.replacing import replaced
 
 
@@ -23,3 +24,8 @@ def asks_one_replica() -> Iterator[None]:
 
     with replaced(queries.Search, "_quorum_of", wrong):
         yield
+
+
+def queries_find_expired_values():
+    """A replica answers a query with all that it has not collected."""
+    return replaced(RowsCache, "_expired", lambda _: lambda it, instants: [False] * len(instants))

@@ -6,6 +6,7 @@ from dynamo.errors import DynamoError, QuorumError
 from dynamo.node.requests.job import Reason
 from dynamo.node.requests.reads.read_pages import ReadPages
 from dynamo.node.requests.reads.searching import Searching
+from dynamo.node.requests.updates import updater
 from dynamo.node.requests.writes.version_generator import Store
 from dynamo.node.requests.writes.writer import Writer
 from tests.planted.datatype_bugs import updates_skip_the_read, winner_is_not_confirmed
@@ -75,7 +76,13 @@ def tokens_are_ignored():
     return replaced(Searching, "_search", wrong)
 
 
+def loose_locks_need_no_majority():
+    """A conditional write is content with the quorums of its database."""
+    return replaced(updater, "_with_majorities", lambda _: lambda read, write: (read, write))
+
+
 REQUEST_BUGS = (
+    loose_locks_need_no_majority,
     pages_ignore_witnesses,
     counters_merge_to_the_older,
     bulk_writes_hide_failures,

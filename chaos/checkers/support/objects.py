@@ -129,6 +129,11 @@ def part(trial: Trial, *kinds: Conflicts) -> Trial:
     """A trial without the buckets that handle conflicts in other ways."""
     others = {mode.name for mode in trial.head.modes if mode.conflicts not in kinds}
     left_out = {op.bucket for op in (*trial.operations, *trial.last_reads) if op.mode in others}
+    return without(trial, left_out)
+
+
+def without(trial: Trial, left_out: set[str]) -> Trial:
+    """A trial without these buckets."""
     if not left_out:
         return trial
     return replace(

@@ -3,9 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.checkers.expiry import ON_TIME, ONE_HOLDER
+from chaos.checkers.expiry import ON_TIME, ONE_HOLDER, longest_counts
 from chaos.checkers.rules import standard
-from chaos.model.expiry import EARLY, LATE, LEASE_S, TOUCH, WRITTEN
+from chaos.model.expiry import EARLY, LATE, LEASE_S, LONG, SHORT, TOUCH, WRITTEN
 from chaos.model.findings import Verdict
 from chaos.model.recording import Action
 from chaos.workloads.redis_clients import REDIS
@@ -75,3 +75,22 @@ def test_a_value_lives_as_its_write_or_its_touch_says(touch, note, at_s, is_show
     read = told.read(*[value] * is_shown, at=(at_s, at_s + 0.01))
     told.operations[-1] = replace(read, note=note, status=200 if is_shown else 404)
     assert holds(told, ON_TIME) is is_right
+
+
+@pytest.mark.parametrize(
+    ("short", "last", "is_right"),
+    [
+        ("2", "12", True),
+        ("1", "11", True),
+        ("2", "0", False),
+        ("2", "10", False),
+        ("12", "0", True),
+    ],
+)
+def test_a_short_ttl_ends_a_counter_only_if_it_has_seen_the_long_one(short, last, is_right):
+    told = Told()
+    for note, shown in (LONG, "11"), (SHORT, short):
+        told.operations[-1] = replace(told.add(Action.PUT), note=note, shown=(shown,))
+    read = replace(told.operations[0], action=Action.GET, note="", shown=(last,))
+    verdict = longest_counts(replace(told.trial(), last_reads=(read,))).verdict
+    assert (verdict is Verdict.PASS) is is_right

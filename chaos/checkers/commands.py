@@ -1,0 +1,161 @@
+"""The Redis commands on each key are linearizable (`model/commands.py`).
+
+The search is Wing and Gong's, as in `linearizability.py`, whose shortcuts do not hold for commands
+that read and write at once. It has another instead. A command with an unknown outcome may take
+effect at any later time, so it is placed only right before a reply that needs it. The number in
+that reply says which are needed, so they add no branch to the search.
+"""
+
+import math
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from chaos.checkers.linearizability import STEPS_MAX, Unknown
+from chaos.checkers.support.messages import Breach, at, counted, ruled
+from chaos.checkers.support.objects import Place, by_object
+from chaos.model.commands import INCREMENTS, STRIDE, VERBS, Verb
+from chaos.model.findings import RuleOutcome
+from chaos.model.recording import Operation, Outcome, Trial
+
+RULE: Final = "the Redis commands on each key are linearizable"
+
+_NOTHING: Final = 0
+_NO_NUMBER: Final = -1
+
+
+class Unexplained(NamedTuple):
+    """The first reply that no order explains, and the number after the longest order before it."""
+
+    operation: Operation
+    held: int
+
+    @property
+    def said(self) -> str:
+        one = self.operation
+        return (
+            f"{one.note} of {at(one.place)} through {one.node} at {one.invoked_s:.3f} s answered"
+            f" {' '.join(one.shown or ('nothing',))}, but the commands before it leave"
+            f" {self.held or 'nothing'}"
+        )
+
+
+class _Position(NamedTuple):
+    """Of the search. The first two have a bit for each command that is placed."""
+
+    answered: int
+    unknown: int
+    held: int
+
+
+def check(trial: Trial, modes: Sequence[str] = ()) -> RuleOutcome:
+    """Search an order for each key of these modes; by default, of the linearizable ones."""
+    keys = histories(trial, modes or [mode.name for mode in trial.head.modes if mode.linearizable])
+    results = {place: search(own) for place, own in keys.items()}
+    sent = [one for own in keys.values() for one in own]
+    return ruled(
+        RULE,
+        trial,
+        is_safety=True,
+        kept=f"one order explains {counted(sum(one.is_answered for one in sent), 'answer')} on"
+        f" {counted(len(keys), 'key')}, beside"
+        f" {counted(sum(one.outcome is Outcome.INFO for one in sent), 'unknown outcome')}",
+        breaches=[
+            Breach(one.said, place=place, at_s=one.operation.invoked_s)
+            for place, one in results.items()
+            if isinstance(one, Unexplained)
+        ],
+        unknown=[
+            f"the search for {at(place)} was given up"
+            for place, one in results.items()
+            if isinstance(one, Unknown)
+        ],
+    )
+
+
+def histories(trial: Trial, modes: Sequence[str]) -> dict[Place, list[Operation]]:
+    """The commands on each key of these modes, followed by its last reads."""
+    keys = by_object(one for one in trial.operations if one.mode in modes and one.note in VERBS)
+    for read in trial.last_reads:
+        if read.place in keys:
+            keys[read.place].append(replace(read, note=Verb.GET))
+    return keys
+
+
+def search(history: Sequence[Operation]) -> Unexplained | Unknown | None:
+    """None if the commands on one key, which is missing at first, have an order."""
+    history = sorted(history, key=attrgetter("invoked_s"))
+    answered = [one for one in history if one.is_answered]
+    unknown = [one for one in history if one.outcome is Outcome.INFO and one.is_write]
+    left = [_Position(0, 0, _NOTHING)]
+    tried, furthest = set(left), None
+    while left:
+        if len(tried) > STEPS_MAX:
+            return Unknown(steps=STEPS_MAX)
+        here = left.pop()
+        if not (options := dict(_may_be_next(answered, here.answered))):
+            return None
+        due = min(options.values(), key=attrgetter("returned_s"))
+        if furthest is None or due.returned_s > furthest.operation.returned_s:
+            furthest = Unexplained(due, here.held)
+        begun = {
+            1 << number: one
+            for number, one in enumerate(unknown)
+            if one.invoked_s <= due.returned_s and not here.unknown >> number & 1
+        }
+        for bit, one in reversed(options.items()):
+            found, leaves = _effect(one, here.held)
+            if (needed := _bridge(here.held, found, begun)) is not None:
+                there = _Position(here.answered | bit, here.unknown | needed, leaves)
+                if there not in tried:
+                    tried.add(there)
+                    left.append(there)
+    return furthest
+
+
+def _may_be_next(answered: Sequence[Operation], placed: int) -> Iterator[tuple[int, Operation]]:
+    """Of those that are not placed, all that began before one of them returned, with their bits."""
+    until_s, first = math.inf, (~placed & (placed + 1)).bit_length() - 1
+    for number, one in enumerate(islice(answered, first, None), first):
+        if one.invoked_s > until_s:
+            return
+        if not placed >> number & 1:
+            until_s = min(until_s, one.returned_s)
+            yield 1 << number, one
+
+
+def _effect(one: Operation, held: int) -> tuple[int, int]:
+    """The number that an answered command has found, and the one that it has left."""
+    text = " ".join(one.shown or ())
+    shown = int(text) if text.isdecimal() else _NO_NUMBER if text else _NOTHING
+    if one.note in INCREMENTS:
+        return shown - 1, shown
+    if one.note == Verb.GET or (one.note == Verb.SET_NX and shown):
+        return shown, shown
+    return held if one.note == Verb.SET else shown, _assigned(one)
+
+
+def _assigned(one: Operation) -> int:
+    return _NOTHING if one.note == Verb.GETDEL else int(one.written or "")
+
+
+def _bridge(held: int, wanted: int, unknown: dict[int, Operation]) -> int | None:
+    """The bits of the fewest commands that turn `held` into `wanted`; None if there are none."""
+    if held == wanted:
+        return 0
+    increments = [bit for bit, one in unknown.items() if one.note in INCREMENTS]
+    writers = {_assigned(one): bit for bit, one in unknown.items() if one.note not in INCREMENTS}
+    base, bits = wanted - wanted % STRIDE, 0
+    if not base <= held < wanted:
+        if base not in writers:
+            return None
+        bits = writers[base]
+        if held != _NOTHING and unknown[bits].note == Verb.SET_NX:
+            if _NOTHING not in writers:
+                return None
+            bits |= writers[_NOTHING]
+        held = base
+    return bits | sum(increments[: wanted - held]) if wanted - held <= len(increments) else None

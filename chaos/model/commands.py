@@ -1,0 +1,28 @@
+"""Redis commands on numbers, as the history has them. An operation's note names its command.
+
+Each assignment writes its own multiple of `STRIDE`, so a number tells which assignment and how many
+increments have made it. `shown` is the reply: the new number after an increment, and otherwise the
+one that the command has found.
+"""
+
+import enum
+from typing import Final
+
+STRIDE: Final = 1_000_000
+
+
+class Verb(enum.StrEnum):
+    """What a command does."""
+
+    GET = "GET"
+    SET = "SET"
+    SET_NX = "SET NX GET"
+    GETDEL = "GETDEL"
+    INCR = "INCR"
+    SWAP = "a script that swaps"
+    TAKE = "a script that takes a token"
+    """It reads a number and assigns the next."""
+
+
+VERBS: Final = frozenset(Verb)
+INCREMENTS: Final = (Verb.INCR, Verb.TAKE)

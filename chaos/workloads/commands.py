@@ -1,0 +1,69 @@
+"""Redis commands whose replies show their order (`model/commands.py`)."""
+
+from collections.abc import Mapping, Sequence
+from itertools import count
+from random import Random
+from typing import Final
+
+from chaos.access.clients import LabClient
+from chaos.access.redis import Word
+from chaos.model.commands import STRIDE, Verb
+from chaos.model.modes import Mode
+from chaos.model.recording import CONDITION_FAILED, Action, Outcome
+from chaos.workloads.redis_clients import replied
+from chaos.workloads.workload import Workload
+
+_SWAP: Final = (
+    "local old = redis.call('GET', KEYS[1]) redis.call('SET', KEYS[1], ARGV[1]) return old"
+)
+_TAKE: Final = (
+    "local taken = (tonumber(redis.call('GET', KEYS[1])) or 0) + 1"
+    " redis.call('SET', KEYS[1], taken) return taken"
+)
+
+_ACTIONS: Final = {Verb.GET: Action.GET, Verb.GETDEL: Action.DELETE}
+_MIX: Final = (*Verb, Verb.GET, Verb.GET)
+
+
+class NumberCommands(Workload):
+    """A step sends one of `verbs` for any key, through any node of the client's side."""
+
+    def __init__(
+        self,
+        mode: Mode,
+        *,
+        keys: int,
+        database: int,
+        verbs: Sequence[Verb] = _MIX,
+        name: str = "commands",
+    ) -> None:
+        super().__init__(name, mode, keys=keys)
+        self.bucket = str(database)
+        self._verbs = verbs
+        self._numbers = count(STRIDE, STRIDE)
+
+    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+        verb, key, number = rng.choice(self._verbs), rng.choice(self.keys), next(self._numbers)
+        words: Mapping[Verb, Sequence[Word]] = {
+            Verb.SET: ("SET", key, number),
+            Verb.SET_NX: ("SET", key, number, "NX", "GET"),
+            Verb.SWAP: ("EVAL", _SWAP, 1, key, number),
+            Verb.TAKE: ("EVAL", _TAKE, 1, key),
+        }
+        asked = client.history.invoke(
+            client,
+            _ACTIONS.get(verb, Action.PUT),
+            self.mode,
+            workload=self.name,
+            bucket=self.bucket,
+            key=key,
+            node=client.draw_node(rng),
+            intended_s=intended_s,
+            written=None if verb is Verb.GET else str(number),
+            note=verb.value,
+        )
+        shown = await replied(client, asked, *words.get(verb, (verb.value, key)))
+        if shown and verb is Verb.SET_NX:
+            client.history.end(asked, Outcome.FAIL, status=CONDITION_FAILED, shown=shown)
+        elif shown is not None:
+            client.history.end(asked, Outcome.OK, shown=None if verb is Verb.SET else shown)

@@ -1,0 +1,67 @@
+"""A job queue: RPUSH and BLPOP of one list, through the node that the Sentinels name.
+
+In the history a push is a PUT, and a pop is a DELETE that shows its job.
+"""
+
+from collections.abc import Mapping
+from random import Random
+from typing import Final
+
+from chaos.access.clients import LabClient
+from chaos.checkers.jobs import QUEUE
+from chaos.model.modes import Mode
+from chaos.model.recording import Action, Outcome
+from chaos.workloads.redis_clients import replied
+from chaos.workloads.workload import Workload
+
+BACKLOG: Final = 30
+"""Jobs that wait from the start, so that both sides of a cut have some to hand out."""
+
+_BLOCKS_S: Final = "0.2"
+_FAILURES_MAX: Final = 10
+
+
+class JobQueue(Workload):
+    """A step pushes a new job, or pops one. Neither is ever sent again."""
+
+    def __init__(self, mode: Mode) -> None:
+        super().__init__(QUEUE, mode, keys=1)
+        self.bucket = "14"
+        self._sent = 0
+
+    async def prepare(self, clients: Mapping[str, LabClient]) -> None:
+        for _ in range(BACKLOG):
+            await self._send(next(iter(clients.values())), Action.PUT)
+
+    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+        await self._send(client, rng.choice((Action.PUT, Action.DELETE)), intended_s)
+
+    async def drain(self, client: LabClient) -> None:
+        """Pop until the queue is empty. Gives up if pops keep failing, or find too many jobs."""
+        failures = 0
+        for _ in range(self._sent + _FAILURES_MAX):
+            popped = await self._send(client, Action.DELETE)
+            failures += popped is None
+            if popped == () or failures == _FAILURES_MAX:
+                return
+
+    async def _send(
+        self, client: LabClient, action: Action, intended_s: float | None = None
+    ) -> tuple[str, ...] | None:
+        self._sent += 1
+        key, job, is_push = self.keys[0], f"job {self._sent}", action is Action.PUT
+        asked = client.history.invoke(
+            client,
+            action,
+            self.mode,
+            workload=self.name,
+            bucket=self.bucket,
+            key=key,
+            node=await client.redis.master(),
+            intended_s=intended_s,
+            written=job if is_push else f"no {job}",
+        )
+        words = ("RPUSH", key, job) if is_push else ("BLPOP", key, _BLOCKS_S)
+        if (reply := await replied(client, asked, *words)) is not None:
+            client.history.end(asked, Outcome.OK, shown=None if is_push else reply[1:])
+        return reply

@@ -1,0 +1,72 @@
+"""The search for an order of Redis commands, against one that tries every order."""
+
+from collections import Counter
+from random import Random
+
+from msgspec.structs import replace
+
+from chaos.checkers import commands
+from chaos.checkers.rules import standard
+from chaos.model.commands import INCREMENTS, STRIDE, Verb
+from chaos.model.findings import Verdict
+from chaos.model.recording import Action, Outcome
+from chaos.workloads.redis_clients import LINEARIZABLE
+from tests.unit.chaos.checkers.histories import Told
+
+
+def applied(one, held):
+    """What Redis answers, and holds afterwards."""
+    if one.note in INCREMENTS:
+        return (str(held + 1),), held + 1
+    written = int(one.written)
+    after = {Verb.GET: held, Verb.GETDEL: 0, Verb.SET_NX: held or written}.get(one.note, written)
+    return None if one.note == Verb.SET else (str(held),) if held else (), after
+
+
+def has_order(left, held=0):
+    due_s = [one.returned_s for one in left if one.outcome is Outcome.OK]
+    return not due_s or any(
+        has_order([other for other in left if other is not one], after)
+        for one in left
+        if one.invoked_s <= min(due_s)
+        for shown, after in [applied(one, held)]
+        if one.outcome is Outcome.INFO or shown == one.shown
+    )
+
+
+def drawn(rng, length, *, forgets=0.0, verbs=tuple(Verb), unknown=0.35):
+    """The history of a server that forgets this share of the acknowledged commands."""
+    told, held = Told(mode=LINEARIZABLE, head={"modes": (LINEARIZABLE,)}), 0
+    for now_s in range(1, length + 1):
+        verb = rng.choice(verbs)
+        action = Action.GET if verb is Verb.GET else Action.PUT
+        one = told.add(action, at=(now_s - 2 * rng.random(), now_s + 2 * rng.random()))
+        one = replace(one, note=verb.value, written=str(now_s * STRIDE))
+        shown, after = applied(one, held)
+        is_unknown = rng.random() < unknown
+        held = held if rng.random() < (0.3 if is_unknown else forgets) else after
+        told.operations[-1] = replace(
+            one, **{"outcome": Outcome.INFO} if is_unknown else {"shown": shown}
+        )
+    return told
+
+
+def test_it_agrees_with_trying_every_order():
+    verdicts = Counter()
+    for seed in range(2000):
+        history = drawn(Random(seed), 8, forgets=0.4).operations
+        verdicts[expected := has_order(history)] += 1
+        assert (commands.search(history) is None) is expected, seed
+    assert min(verdicts[True], verdicts[False]) > 400
+
+
+def test_hundreds_of_unknown_outcomes_do_not_exhaust_it():
+    assert commands.search(drawn(Random(1), 600).operations) is None
+
+
+def test_an_increment_that_is_missing_in_the_end_breaks_the_rule():
+    trial = drawn(Random(1), 5, verbs=[Verb.INCR], unknown=0).trial()
+    read = replace(trial.operations[0], action=Action.GET, note="", invoked_s=9, returned_s=10)
+    for last, verdict in ("5", Verdict.PASS), ("4", Verdict.FAIL), ("x", Verdict.FAIL):
+        rules = standard(replace(trial, last_reads=(replace(read, shown=(last,)),)))
+        assert {one.rule: one.verdict for one in rules}[commands.RULE] is verdict

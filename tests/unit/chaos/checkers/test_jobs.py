@@ -1,0 +1,36 @@
+"""What counts as a lost job, and which losses the rule for queues allows."""
+
+import pytest
+from msgspec.structs import replace
+
+from chaos.checkers import jobs
+from chaos.model.findings import Verdict
+from chaos.model.recording import Action
+from tests.unit.chaos.checkers.histories import FAIL, INFO, OK, Told
+
+
+@pytest.mark.parametrize(
+    ("pops", "lost", "run_twice", "verdict"),
+    [
+        (["a", "b", ""], 0, 0, Verdict.PASS),
+        (["a", "b", "c", ""], 0, 0, Verdict.PASS),
+        (["a", "b", "a", ""], 0, 1, Verdict.FAIL),
+        (["a", INFO, ""], 1, 0, Verdict.PASS),
+        (["a", FAIL, ""], 1, 0, Verdict.FAIL),
+        ([INFO, ""], 2, 0, Verdict.FAIL),
+        (["a"], 1, 0, Verdict.INVALID),
+    ],
+)
+def test_each_pop_without_an_answer_excuses_one_lost_job(pops, lost, run_twice, verdict):
+    told = Told()
+    sent = [
+        replace(told.add(Action.PUT, outcome=outcome), written=job)
+        for job, outcome in (("a", OK), ("b", OK), ("c", INFO))
+    ]
+    for pop in pops:
+        ended = {"outcome": pop} if pop in (INFO, FAIL) else {"shown": tuple(pop)}
+        sent.append(replace(told.add(Action.DELETE), **ended))
+    told.operations = [replace(one, workload=jobs.QUEUE) for one in sent]
+    counts = jobs.count(told.trial())
+    assert (counts.pushed, counts.lost, counts.run_twice) == (2, lost, run_twice)
+    assert jobs.check(told.trial(), counts, is_promised=True).verdict is verdict
