@@ -123,18 +123,20 @@ class Datatypes:
         not get the same result. An update that only overwrites has no such result, so any primary
         takes it if the next update is sure to read it. The bucket's TTL is not applied.
         """
-        self._node.view.require_level(2, "a data type")
+        view = self._node.view
         if len(update.operations) > 1:
             require_few_scripts(update.operations)
-        for operation in update.operations if self._node.view.level < 4 else ():
+        for operation in update.operations if view.level < 4 else ():
+            view.require_level(2, "a data type")
             if feature := ordered_feature(operation):
-                self._node.view.require_level(4, feature)
-        for operation in update.operations if self._node.view.level < 3 else ():
+                view.require_level(4, feature)
             if feature := feature_of_level_3(operation):
-                self._node.view.require_level(3, feature)
+                view.require_level(3, feature)
         read, write = _quorums(self._properties(key.bucket_type, key.bucket), asked)
-        overwrites = all(map(_only_overwrites, update.operations, repeat(self._node.view.level)))
-        is_ordered = not (overwrites and reads_all_writes(read, write))
+        is_ordered = False  # in a strict database, the update's mode decides
+        if key[:2] not in self._node.modes.strict:
+            overwrites = all(map(_only_overwrites, update.operations, repeat(view.level)))
+            is_ordered = not (overwrites and reads_all_writes(read, write))
         return self._node.coordinator.update(
             key, update, read, write, timeout_s=timeout_s, is_ordered=is_ordered
         ).showing(_RESULTS)

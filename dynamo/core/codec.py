@@ -21,6 +21,7 @@ Decoders accept any input and raise only CodecError. They use at most a small mu
 size, plus a fixed amount, of memory.
 """
 
+import re
 import struct
 import zlib
 from collections.abc import Callable
@@ -115,6 +116,12 @@ class _Indexed(msgspec.Struct, array_like=True, gc=False):
 
 
 _decode_indexed = msgspec.msgpack.Decoder(_Indexed).decode
+_STAMPED_HEAD = re.compile(
+    rb"\x99\xa0\xa0\x90\x90\x90"  # no content type, encoding or entries
+    rb"\xcf\0\0.{6}(?:\xc0|\xcf\0\0(.{6}))"  # the time, and that of the expiry if there is one
+    rb"(?:[\x01-\x7f]|\xcc[\x80-\xff])\xc2\xc4",  # the length of a state; not deleted; `STAMPED`
+    re.DOTALL,
+).fullmatch
 _UNDERSCORE = ord("_")
 _TRUE = 0xC3  # True in msgpack
 _length_at = _U32.unpack_from
@@ -273,6 +280,8 @@ def written_death_ms(encoded: bytes) -> int | None:
     0 if all are tombstones. None if one never expires or is malformed, or if there is none. Every
     stored state comes by here, so only heads of level 2 are decoded. Never raises.
     """
+    if usual := _lone_stamped(encoded):
+        return None if usual[1] is None else max(int.from_bytes(usual[1]), 1)
     end = len(encoded)
     latest_ms, is_lasting, is_typed, count, may_end = 0, False, False, 0, False
     try:
@@ -304,6 +313,22 @@ def written_death_ms(encoded: bytes) -> int | None:
     if may_end and count > 1 and (is_lasting or latest_ms):  # one may have ended the others
         return UNDECIDED
     return (UNDECIDED if is_typed else None) if is_lasting else latest_ms
+
+
+def _lone_stamped(encoded: bytes) -> re.Match[bytes] | None:
+    """The head of the usual Redis key: one live value with a stamp. It spares decoding that."""
+    try:
+        at = _U32_BYTES + _length_at(encoded)[0]
+        size, head = _lengths_at(encoded, at)
+    except struct.error:
+        return None
+    is_lone = at + _U32_BYTES + size == len(encoded) and head < size - _U32_BYTES
+    return _STAMPED_HEAD(encoded, at + 8, at + 9 + head) if is_lone else None
+
+
+def are_all_stamped(encoded: bytes) -> bool:
+    """Whether there are siblings, and each has a stamp. Never raises."""
+    return _lone_stamped(encoded) is not None or all(stamps_in(encoded) or [b""])
 
 
 def stamps_in(encoded: bytes) -> list[bytes]:

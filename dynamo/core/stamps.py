@@ -49,11 +49,13 @@ class Stamping(Struct, gc=False):
         stamp: for its result.
         base: the highest stamp that it has found; b"" if any sibling has none of this cluster.
         is_agreed: a majority holds exactly the state that it has found.
+        is_blind: it is a plain SET over stamped values, which it need not decode.
     """
 
     stamp: bytes
     base: bytes
     is_agreed: bool
+    is_blind: bool = False
 
     def can_keep_base(self, *, deletes: bool) -> bool:
         """Whether an update that changes nothing may answer without a new stamp.

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from dynamo.core.codec import stamps_in
+from dynamo.core.codec import are_all_stamped, stamps_in
 from dynamo.core.stamps import INSTANT_US_MAX, instant_of
 from dynamo.errors import StorageError
 from dynamo.storage.companions import Change
@@ -81,11 +81,10 @@ class PromiseStore:
         """Store the floor with the changes that drop a stamp."""
         lost_us = 0
         for change in changes:
-            if change.before and change.key.startswith(self._stamped_prefix):
-                kept = stamps_in(change.after)
-                if not kept or b"" in kept:
-                    lost = {*stamps_in(change.before)}.difference(kept)
-                    lost_us = max([lost_us, *map(instant_of, lost)])
+            may_lose = change.before and change.key.startswith(self._stamped_prefix)
+            if may_lose and not are_all_stamped(change.after):
+                lost = {*stamps_in(change.before)}.difference(stamps_in(change.after))
+                lost_us = max([lost_us, *map(instant_of, lost)])
         if lost_us <= self._durable_floor_us:
             return _nothing
         floor_us = min(max(lost_us, self.floor_us), INSTANT_US_MAX)

@@ -105,8 +105,8 @@ def join(versions: Sequence[Version], now_ms: int) -> Content | None:
 
 def lives_of(versions: Sequence[Version], now_ms: int) -> list[Content]:
     """The lives of concurrent versions, expired or not, by their ends. Level 2 needs the time."""
-    if len(versions) < 2 and all(len(version.lives) < 2 for version in versions):
-        return [life for version in versions for life in version.lives]
+    if not versions or (len(versions) == 1 and len(versions[0].lives) < 2):
+        return [*versions[0].lives] if versions else []
     if all(version.level < 3 for version in versions):
         return [life] if (life := Lives(versions).as_at_level_2(now_ms)) else []
     return Lives(without_ended(versions)).joined()

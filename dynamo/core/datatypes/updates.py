@@ -125,7 +125,8 @@ def state_after_update(
         BadRequest: the key would grow beyond a limit, or the results would be too large.
         CodecError: a stored value is malformed.
     """
-    values, replaced, context = values_of(state), state.seen(), update.context
+    values = [] if moment.stamping and moment.stamping.is_blind else values_of(state)
+    replaced, context = state.seen(), update.context
     found = _Found(values, update, moment)
     if context and moment.deletes_win and update.operations == (Delete(),):
         # It spares nothing, and also replaces what the context names and has yet to arrive.
@@ -256,8 +257,8 @@ class _Found:
             needed, spent = self._resetting.after(left, whole.lives, draft.dot.actor, moment)
             whole = self._with_origins(whole, draft)._replace(resets=needed + spent)
             least = whole._replace(lives=shown, resets=needed)
-        for life in whole.lives:
-            if moment.forest is not None and level >= 3:
+        if moment.forest is not None and level >= 3:
+            for life in whole.lives:
                 forms.choose_form(life, moment.forest)
         value = to_value(whole, moment.now_ms)
         is_too_large = whole is not least and _size_bytes(value) > bytes_max

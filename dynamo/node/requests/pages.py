@@ -170,7 +170,7 @@ class Pages(Part):
                     reads.append(job)
                 else:
                     self._decline(job, Reason.CHUNKS)
-            elif self._may_settle(job):
+            elif not job.mode.is_stamped and self._may_settle(job):
                 self._decline(job, Reason.EXPIRY)
             else:
                 updates.append(job)

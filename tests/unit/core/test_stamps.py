@@ -4,8 +4,18 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core import stamps
-from dynamo.core.codec import STAMPED, encode_value, stamp_of, stamps_in
+from dynamo.core.codec import (
+    STAMPED,
+    are_all_stamped,
+    encode_siblings,
+    encode_value,
+    stamp_of,
+    stamps_in,
+)
+from dynamo.core.datatypes.content import Content, Kind, Node
 from dynamo.core.datatypes.versions import Version, to_value, to_version, without_stamp
+from dynamo.core.deaths import death_ms
+from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
 
 OWN, OTHER = stamps.cluster_tag("eu", 1), stamps.cluster_tag("us", 1)
@@ -52,3 +62,14 @@ def test_the_body_of_a_plain_object_is_never_taken_for_a_stamp():
 @given(st.binary(max_size=60))
 def test_any_bytes_can_be_searched_for_stamps(data):
     assert all(stamp in data for stamp in stamps_in(data))
+
+
+@given(st.none() | st.integers(0, 2**53), st.sampled_from([5, 1_800_000_000_000]), st.booleans())
+def test_a_stamp_does_not_change_when_a_lone_value_dies(until_ms, now_ms, is_deleted):
+    lives = [] if is_deleted else [Content(Kind.STRING, Node(), now_ms, until_ms)]
+    values = [to_value(Version({}, lives, 3, stamp=stamp), now_ms) for stamp in (of_set(7), b"")]
+    stamped, plain = (
+        encode_siblings(EMPTY.write(b"a" * 8, encode_value(v), {}, 0)) for v in values
+    )
+    assert death_ms(stamped) == death_ms(plain)
+    assert [*map(are_all_stamped, (stamped, plain, b""))] == [True, False, False]

@@ -66,6 +66,8 @@ def stamping(env: Environment, job: AnyJob, found: Siblings) -> Stamping | None:
         raise Outranked
     if not job.mode.is_stamped:
         return None
+    if job.term is None and not unstamped:
+        return Stamping(job.stamp, base, is_agreed=False, is_blind=True)
     is_agreed = _is_agreed(job, found)
     if unstamped and not (is_agreed or _is_replicated(job, unstamped)):
         job.state = found
