@@ -512,6 +512,28 @@ def decode_value(data: Encoded) -> Value:
     )
 
 
+def lone_death_ms(encoded: bytes) -> int | None:
+    """`written_death_ms` of the usual dead state: one value, which has ended no other.
+
+    None for all other bytes. Never raises.
+    """
+    try:
+        if (lone := lone_head(encoded)) is None:
+            return None
+        kind, _, _, _, _, _, at_ms, state_bytes, deleted = lone[1]
+        if state_bytes:
+            at = _LONE_BYTES + _U32_BYTES + _length_at(encoded, _LONE_BYTES)[0]
+            if encoded[at] == STAMPED:
+                at += 2 + encoded[at + 1]
+            if encoded[at] == _STATE_OF_LEVEL_4:
+                return None
+    except (IndexError, CodecError):
+        return None
+    if deleted:
+        return None if kind == TOUCH_TYPE else 0
+    return None if at_ms is None else max(at_ms, 1)
+
+
 def lone_head(encoded: bytes) -> tuple[int, _Head] | None:
     """Counter and head of a state with one actor and one value; None for any other bytes.
 

@@ -1,6 +1,13 @@
 """From when a stored state shows nothing, whatever the bucket, and what has to remain of it."""
 
-from dynamo.core.codec import UNDECIDED, decode_siblings, encode_value, stamps_in, written_death_ms
+from dynamo.core.codec import (
+    UNDECIDED,
+    decode_siblings,
+    encode_value,
+    lone_death_ms,
+    stamps_in,
+    written_death_ms,
+)
 from dynamo.core.datatypes.join import lives_of, values_of, versions_of
 from dynamo.core.datatypes.merging import deletes
 from dynamo.core.datatypes.versions import Version, ended_by, level_of, to_value
@@ -42,6 +49,8 @@ def is_dead(encoded: bytes, now_ms: int) -> bool:
 
 def is_collectable(encoded: bytes, now_ms: int) -> bool:
     """Whether a key is dead, and no key that is made now would be ended by what is left of it."""
+    if (at_ms := lone_death_ms(encoded)) is not None:
+        return at_ms <= max(now_ms, 0)
     return is_dead(encoded, now_ms) and ends_until_ms(encoded) < max(now_ms, 0)
 
 

@@ -10,10 +10,9 @@ collected again.
 """
 
 from collections import OrderedDict
-from hashlib import blake2b
 from typing import Final
 
-from dynamo.core.codec import clock_of
+from dynamo.storage.tree_index import state_digest
 
 KEPT_S: Final = 10.0
 """Longer than a collection with all its tries at the default time limits. If a replica has missed
@@ -28,19 +27,15 @@ class RecentlyCollected:
 
     def __init__(self) -> None:
         self.is_empty = True
-        self._until_s: OrderedDict[bytes, float] = OrderedDict()
+        self._until_s: OrderedDict[int, float] = OrderedDict()
 
     def add(self, key: bytes, tombstone: bytes, now_s: float) -> None:
         """A tombstone was collected."""
         self.is_empty = False
-        self._until_s[_digest(key, tombstone)] = now_s + KEPT_S
+        self._until_s[state_digest(key, tombstone)] = now_s + KEPT_S
         if len(self._until_s) > KEPT_MAX:
             self._until_s.popitem(last=False)
 
     def has(self, key: bytes, tombstone: bytes, now_s: float) -> bool:
         """Whether exactly this tombstone was collected within `KEPT_S`."""
-        return now_s < self._until_s.get(_digest(key, tombstone), now_s)
-
-
-def _digest(key: bytes, state: bytes) -> bytes:
-    return blake2b(b"%d %b%b" % (len(key), key, clock_of(state)), digest_size=16).digest()
+        return now_s < self._until_s.get(state_digest(key, tombstone), now_s)

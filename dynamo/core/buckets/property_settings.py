@@ -78,7 +78,3 @@ def _type(name: str, given: Mapping[str, object]) -> dict[str, object]:
 def _check(where: str, values: Mapping[str, object], reasons: Mapping[str, str]) -> None:
     for name, reason in reasons.items():
         raise ConfigError(f"[cluster] {where}: {name} is {values[name]!r:.80}: {reason}")
-
-
-DATABASES: Final = tuple(Bucket(REDIS_TYPE, b"%d" % number) for number in range(16))
-"""The buckets that Redis clients know by their numbers."""
