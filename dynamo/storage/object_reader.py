@@ -107,14 +107,18 @@ class ObjectReader:
         """`get` for each key, with b"" for nothing. None if the keys have to be read one by one."""
         if self._lost or self.large.exist:
             return None
-        get, states = self._engine.get, []
+        return self._states_at([*map(self._place, keys)])
+
+    def _states_at(self, places: Sequence[bytes]) -> list[bytes] | None:
+        """The durable states of small objects, with b"" for nothing; None if one is unreadable."""
         try:
-            for place in map(self._place, keys):
-                record = get(_TABLE, place)
-                states.append(b"" if record is None else unseal(place, PARTITION_BYTES, record)[1])
+            rows = zip(places, self._engine.get_all(_TABLE, places), strict=True)
+            return [
+                b"" if record is None else unseal(place, PARTITION_BYTES, record)[1]
+                for place, record in rows
+            ]
         except StorageError:
             return None
-        return states
 
     def _committed(self, place: bytes) -> bytes | None:
         if self._fetched and place in self._fetched:

@@ -28,7 +28,7 @@ from dynamo.core.codec import (
 from dynamo.core.conflicts import is_live
 from dynamo.core.deaths import death_ms
 from dynamo.core.ids import ACTOR_BYTES, Actor, check_encoded_key
-from dynamo.core.siblings import Siblings
+from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.errors import NoRoom, StorageError
 from dynamo.storage.chunks.store import ChunkStore
 from dynamo.storage.collected import RecentlyCollected
@@ -37,11 +37,14 @@ from dynamo.storage.dropped import DroppedBuckets
 from dynamo.storage.engine import Delete, Engine, OnCommit, Operation, Put, Table
 from dynamo.storage.free_space import FreeSpace
 from dynamo.storage.object_reader import ObjectReader
-from dynamo.storage.records import seal
+from dynamo.storage.records import next_place, seal
 
 _TABLE = Table.OBJECTS
 
 _ROOM_BYTES_MIN = 16 * 2**20
+
+_RANGE_KEYS_MIN = 24
+"""Fewer keys are looked up faster than a range is."""
 
 _PAGE_BYTES_MAX = 4 * 2**20
 """Of the states that a page holds in memory while it is made."""
@@ -161,6 +164,10 @@ class ObjectStore(ObjectReader):
             Overloaded: too much waits for the disk; likewise.
             StorageError: the disk cannot be read; likewise.
         """
+        states = [*states]
+        if len(states) >= _RANGE_KEYS_MIN and (new := self._new_range(states)):
+            self._commit(new, on_done, {})
+            return
         page: dict[bytes, Change] = {}
         awaited: _Awaited = {}
         held_bytes = 0
@@ -175,23 +182,48 @@ class ObjectStore(ObjectReader):
             held_bytes += len(held)
         self._commit(page.values(), on_done, awaited)
 
-    def _merged(self, key: bytes, held: bytes, incoming: bytes) -> bytes:
-        if held and clock_of(held) == clock_of(incoming):
-            return held
-        # Decoded even if it is stored as it came: a state or key that does not decode now never
+    def _new_range(self, states: Sequence[tuple[bytes, bytes]]) -> list[Change] | None:
+        """The changes for a range of which nothing is here, as in a copy. One seek shows that."""
+        if self._partition_of(states[0][0]) != self._partition_of(states[-1][0]):
+            return None
+        by_place = {self._place(row[0]): row for row in states}
+        if (
+            len(by_place) < len(states)
+            or not self._pending.keys().isdisjoint(by_place.keys())
+            or self._engine.keys(_TABLE, min(by_place), next_place(max(by_place)), 1)
+        ):
+            return None
+        return [
+            Change(place, key, b"", self._first(key, state))
+            for place, (key, state) in by_place.items()
+        ]
+
+    def _first(self, key: bytes, incoming: bytes) -> bytes:
+        """What to store of a key that is not here."""
+        # Decoded although it is stored as it came: a state or key that does not decode now never
         # will, and would break reads and listings.
-        theirs, ours = decode_siblings(incoming), decode_siblings(held)
+        if self.minter.actor in (theirs := decode_siblings(incoming)).entries:
+            self._check_own_dots(theirs, EMPTY)
+        check_encoded_key(key)
+        if self._is_collected(key, incoming) or self.is_flushed(key):
+            return b""
+        if self.space.is_full(len(incoming)) and death_ms(incoming) is not None:
+            # A failed commit would count as a removed value, and delay the key's collection.
+            raise NoRoom("no room on the disk")
+        return incoming
+
+    def _check_own_dots(self, theirs: Siblings, ours: Siblings) -> None:
         counter, live = theirs.entries.get(actor := self.minter.actor, (0, ()))
         if live and counter > ours.seen().get(actor, 0):
             self.minter.renew()  # only a restore brings an own dot back; the next ones may be used
+
+    def _merged(self, key: bytes, held: bytes, incoming: bytes) -> bytes:
         if not held:
-            check_encoded_key(key)
-            if self._is_collected(key, incoming) or self.is_flushed(key):
-                return held
-            if self.space.is_full(len(incoming)) and death_ms(incoming) is not None:
-                # A failed commit would count as a removed value, and delay the key's collection.
-                raise NoRoom("no room on the disk")
-            return incoming
+            return self._first(key, incoming)
+        if clock_of(held) == clock_of(incoming):
+            return held
+        theirs, ours = decode_siblings(incoming), decode_siblings(held)
+        self._check_own_dots(theirs, ours)
         if theirs.merge(ours) is theirs:
             return incoming
         merged = ours.merge(theirs)

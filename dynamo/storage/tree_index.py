@@ -198,4 +198,4 @@ def _entry(place: bytes, record: bytes) -> Entry:
         key, digest = unseal(place, _PREFIX_BYTES, record)
     except Corrupted:
         return Entry(place, place[_PREFIX_BYTES:] if len(place) < KEY_BYTES_MAX else None, None)
-    return Entry(place, key, int.from_bytes(digest, "big"))
+    return tuple.__new__(Entry, (place, key, int.from_bytes(digest)))  # twice as fast as `Entry`

@@ -27,9 +27,10 @@ from dynamo.core.codec import (
     stamps_in,
 )
 from dynamo.core.conflicts import visible_values
+from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
 from dynamo.core.datatypes.versions import level_of, to_version, without_stamp
-from dynamo.core.dumps.counts import check_entries, check_items, check_join
+from dynamo.core.dumps.counts import KEY_ITEMS_MAX, check_entries, check_items, check_join
 from dynamo.core.ids import ACTOR_BYTES, TAG_START, Actor, check_encoded_key
 from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Encoded, Siblings
@@ -49,7 +50,7 @@ class Dumped(NamedTuple):
 
     Attributes:
         encoded: as in the dump.
-        plain_until_ms: if it is one plain object, when that expires; otherwise 0.
+        plain_until_ms: if it is one plain object or Redis string, when that expires; otherwise 0.
     """
 
     encoded: bytes
@@ -60,7 +61,7 @@ class Dumped(NamedTuple):
     ) -> tuple[Outcome, bytes]:
         """The function `restored` for encoded states, with b"" for None.
 
-        Most keys are plain, and new or restored already. Their values are not decoded.
+        Most keys are plain, and new or restored already. Their values are passed on as they came.
         """
         if 0 <= now_ms < self.plain_until_ms:
             if not (held or is_own):
@@ -103,14 +104,30 @@ def each_checked(keys: Sequence[bytes], states: Sequence[bytes], level: int) -> 
 
 
 def _plain_until_ms(encoded: bytes, level: int) -> int:
-    """When a state of one valid plain object expires; 0 for others. Only its head is decoded."""
+    """When a state of one valid plain object or Redis string expires; 0 for others."""
     if level < 2 or (lone := lone_head(encoded)) is None:
         return 0
     counter, (content_type, encoding, meta, _, indexes, _, at_ms, state_bytes, deleted) = lone
-    if counter > _COUNTER_MAX or state_bytes or deleted:
+    if counter > _COUNTER_MAX or deleted:
+        return 0
+    if state_bytes and (content_type or not _is_string(encoded, level)):
         return 0
     _check_headers(content_type + encoding, (*meta, *indexes))
     return expiry.NEVER_MS if at_ms is None else at_ms
+
+
+def _is_string(encoded: bytes, level: int) -> bool:
+    """Whether the one value of a state is a valid Redis string, with one life and no stamp."""
+    if len(encoded) > KEY_ITEMS_MAX or any(stamps_in(encoded)):
+        return False
+    version = to_version(values_of(decode_siblings(encoded))[0])
+    life, *others = version.lives
+    return (
+        life.kind is Kind.STRING
+        and not others
+        and version.level <= level
+        and life.value is not None
+    )
 
 
 def _check_state(encoded: bytes, level: int) -> None:
@@ -208,7 +225,7 @@ def _reissued(dumped: Siblings, replaced: Siblings) -> Siblings:
 
 
 def _reissued_plain(encoded: bytes) -> bytes:
-    """`_reissued` for one plain object, of whose key nothing is held."""
+    """`_reissued` for one plain value, of whose key nothing is held."""
     [(actor, (counter, values))] = decode_siblings(encoded).entries.items()
     return encode_siblings(_under_new_actor(values, encoded, Siblings({actor: (counter, ())})))
 

@@ -94,7 +94,7 @@ class ChunkStore:
         """
         planned: _Planned = []
         for change in changes:
-            if not ((after := roots_of(change.after)) or self.exist):
+            if not ((after := roots_of(change.after) if change.after else []) or self.exist):
                 continue
             before = roots_of(change.before)
             is_unknown = change.before is UNREAD and self._has_rows(change.place)

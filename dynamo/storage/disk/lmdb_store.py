@@ -136,8 +136,11 @@ class LmdbStore:
 
     def get_all(self, table: Table, keys: Iterable[bytes]) -> list[bytes | None]:
         """`get` for each key."""
-        with self._cursor(table, buffers=False) as cursor:
-            return [*map(cursor.get, keys)]
+        try:
+            with self._env.begin(self._tables[table]) as reading:
+                return [*map(reading.get, keys)]
+        except lmdb.Error as error:
+            raise _unreadable(table, error) from error
 
     def count_held(self, table: Table, keys: Iterable[bytes]) -> int:
         """How many of some keys have a value, which is not read."""

@@ -340,6 +340,10 @@ class EngineModel(RuleBasedStateMachine):
         if stop and wanted:
             assert self.engine.may_hold(table, [(start, stop), (stop, stop)]) == [True, False]
 
+    @rule(table=tables, some=st.lists(keys, max_size=4))
+    def get_all(self, table, some):
+        assert self.engine.get_all(table, some) == [*map(self.model[table].get, some)]
+
     @rule(table=tables)
     def count(self, table):
         assert self.engine.count(table) == len(self.model[table])

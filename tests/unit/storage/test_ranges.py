@@ -53,3 +53,20 @@ async def test_a_key_with_a_damaged_index_entry_stays_until_that_is_repaired():
     opened.disk.corrupt(Table.TREES, opened.trees.index.place(INSIDE[0]), random.Random(1))
     assert drop_page(opened.store, opened.trees, BUCKET, Told()).kept == 1
     assert opened.trees.take_doubts() == {PARTITION: [INSIDE[0]]}
+
+
+@pytest.mark.parametrize(
+    "name", [min(INSIDE), INSIDE[5], max(INSIDE)], ids=["first", "any", "last"]
+)
+@pytest.mark.parametrize("where", ["on the disk", "on its way", "in the page"])
+async def test_a_copied_range_is_merged_with_a_write_that_came_first(name, where):
+    opened, page = Opened(), [(one, state(A, b"copied")) for one in INSIDE]
+    if where == "in the page":
+        page.insert(0, (name, state(B, b"written")))
+    else:
+        opened.store.merge(name, state(B, b"written"), Told())
+    if where == "on the disk":
+        await opened.barrier()
+    opened.store.merge_page(page, told := Told())
+    assert await told.error() is None
+    assert all(text in opened.store.get(name) for text in (b"copied", b"written"))

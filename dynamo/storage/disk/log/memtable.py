@@ -52,8 +52,7 @@ class _Order:
             if len(keys) < len(run):
                 # A new list, because a checkpoint and a scan may be here at the same time.
                 keys = self._sorted[prefixes[index]] = sorted(keys + run[len(keys) :])
-            for at in range(bisect_left(keys, start), len(keys)):
-                yield keys[at]
+            yield from map(keys.__getitem__, range(bisect_left(keys, start), len(keys)))
 
 
 class Memtable:
