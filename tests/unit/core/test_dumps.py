@@ -13,6 +13,8 @@ from hypothesis import strategies as st
 from dynamo.core.buckets.property_book import PropertyBook
 from dynamo.core.codec import decode_siblings, encode_siblings, encode_value
 from dynamo.core.conflicts import visible_values
+from dynamo.core.datatypes.content import Content, Kind, Node, Text
+from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.dumps import frames
 from dynamo.core.dumps.buckets import entries_of, plan
 from dynamo.core.dumps.contents import BucketEntry, Cursor, Header, Origin, Page, Selection
@@ -131,6 +133,22 @@ def test_only_a_valid_state_passes_as_plain():
             if until_ms := checked_states([KEY], [state], 2)[0].plain_until_ms:
                 [(_, value)] = values_of(decode_siblings(state))
                 assert (value.expires_at_ms, value.deleted) == (until_ms, False)
+
+
+@pytest.mark.parametrize("level", [2, 3, 4])
+def test_a_redis_string_is_passed_on_as_bytes_with_the_same_result(level):
+    life = Content(Kind.STRING, Node((Text(A, 1, 0, b"v"),)), 0, 5)
+    state = EMPTY.write(A, encode_value(to_value(Version({A: 1}, [life], level), 0)), {}, 0)
+    [dumped] = checked_states([KEY], [encode_siblings(state)], level)
+    assert dumped.plain_until_ms == 5
+    _, reissued = restored(state, EMPTY, Conflicts.LATEST, 0, is_own=True, undelete=False)
+    for held, now_ms, is_own in product([EMPTY, state, reissued], (4, 5), (False, True)):
+        how = {"conflicts": Conflicts.LATEST, "now_ms": now_ms, "is_own": is_own, "undelete": True}
+        outcome, after = restored(state, held, **how)
+        expected = outcome, b"" if after is None else encode_siblings(after)
+        assert dumped.restored(encode_siblings(held), **how) == expected
+    with pytest.raises(BadRequest):
+        checked_states([KEY], [dumped.encoded], level - 1)
 
 
 def test_a_state_that_is_passed_on_as_bytes_is_restored_as_if_it_were_decoded():

@@ -131,7 +131,7 @@ def _write_in_halves(store: LmdbStore, table: Table, rows: list[Row]) -> None:
 
 
 def _steps_in(store: LmdbStore, table: Table, rows: Iterable[Row]) -> Iterator[list[Row]]:
-    for many in _steps(rows, _DENSE_KEYS_MAX, _DENSE_BYTES_MAX):
+    for many in _steps(rows, is_dense=True):
         yield from [many] if _are_neighbours(store, table, many) else _steps(many)
 
 
@@ -143,9 +143,9 @@ def _are_neighbours(store: LmdbStore, table: Table, rows: list[Row]) -> bool:
         return next(islice(others, _OTHERS_MAX, None), None) is None
 
 
-def _steps(
-    rows: Iterable[Row], keys_max: int = _STEP_KEYS_MAX, bytes_max: int = _STEP_BYTES_MAX
-) -> Iterator[list[Row]]:
+def _steps(rows: Iterable[Row], *, is_dense: bool = False) -> Iterator[list[Row]]:
+    keys_max = _DENSE_KEYS_MAX if is_dense else _STEP_KEYS_MAX
+    bytes_max = _DENSE_BYTES_MAX if is_dense else _STEP_BYTES_MAX
     step: list[Row] = []
     size_bytes = 0
     for row in rows:

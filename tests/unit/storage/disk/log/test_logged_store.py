@@ -44,6 +44,7 @@ def steps(monkeypatch):
 
     monkeypatch.setattr(LmdbStore, "write", held_back)
     monkeypatch.setattr(checkpoint, "_STEP_KEYS_MAX", 1024)
+    monkeypatch.setattr(checkpoint, "_DENSE_KEYS_MAX", 1024)
     return allowed
 
 
