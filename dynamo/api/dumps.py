@@ -131,6 +131,9 @@ class Dumps:
             for key in keys if self._view.regions.book.prefixes else ():
                 self._view.regions.check_serves(key)
                 self._node.regions.channels.note_detached(key)
+            if given.pieces:
+                self._view.require_level(4, "a large collection")
+                await self._node.dumping.chunks.restore(given.pieces)
             outcomes = await self._node.restoring.page(
                 dict(zip(keys, states, strict=True)),
                 is_own=given.origin == self._origin,

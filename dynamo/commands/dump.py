@@ -25,7 +25,7 @@ from dynamo.commands.dump_requests import (
 from dynamo.commands.key_options import examples
 from dynamo.commands.output_files import is_stream, partial_of, stream, whole_file
 from dynamo.core.dumps.contents import Beginning, Cursor, Header, Page, PageWanted, Selection
-from dynamo.core.dumps.frames import FIRST_LINE, FrameReader, FrameWriter
+from dynamo.core.dumps.frames import FIRST_LINES, FrameReader, FrameWriter
 from dynamo.core.reports.wording import many
 from dynamo.errors import BadRequest, CodecError, DynamoError
 from dynamo.terminal.options import STANDARD_OUTPUT, OutputPath, asks_nodes
@@ -161,6 +161,7 @@ async def _dump(
             behind=behind,
             cursor=written.cursor,
             best_effort=best_effort,
+            format=header.format,
         )
         return await client.post("/admin/dump/pages", wanted, Page)
 
@@ -175,8 +176,8 @@ async def _dump(
         if written.has_stale_end:
             out.truncate()
         if written.header is None:
-            written.header = header
-            out.write(FIRST_LINE + written.frames.frame(header))
+            written.header, written.frames = header, FrameWriter(FIRST_LINES[header.format])
+            out.write(FIRST_LINES[header.format] + written.frames.frame(header))
         progress = Progress("dumping", header.partitions)
         while written.cursor.partition < header.partitions:
             page = await retried(next_page, retry_s)

@@ -26,6 +26,7 @@ from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.dumps.contents import PageGiven, Preparation, Prepared, Selection
 from dynamo.core.dumps.frames import FrameReader
 from dynamo.core.dumps.states import Outcome, checked_states
+from dynamo.core.dumps.tries import TriesCheck
 from dynamo.core.reports.wording import many
 from dynamo.errors import BadRequest, CodecError, DynamoError
 from dynamo.terminal.options import asks_nodes
@@ -138,8 +139,9 @@ def _checked(reader: FrameReader, selection: Selection) -> str:
         CodecError: it is torn or altered, or has a state that a node would refuse.
     """
     header, keys, prefix, may_lack = reader.header, 0, selection.encoded(), False
-    progress = Progress("checking", header.partitions)
+    progress, tries = Progress("checking", header.partitions), TriesCheck()
     for page in reader.pages():
+        tries.add(page)
         try:
             checked_states(page.keys, page.states, LEVEL_MAX)
         except BadRequest as error:
@@ -173,7 +175,7 @@ async def _restore(
     """
 
     async def send(_has_failed: bool) -> dict[Outcome, int]:
-        given = PageGiven(header.origin, list(left), list(left.values()), undelete)
+        given = PageGiven(header.origin, list(left), list(left.values()), undelete, pieces)
         return await client.post("/admin/restore/pages", given, dict[Outcome, int])
 
     header, prefix, may_lack = reader.header, selection.encoded(), False
@@ -186,10 +188,11 @@ async def _restore(
         for page in reader.pages():
             pairs = zip(page.keys, page.states, strict=True)
             left = {key: state for key, state in pairs if key.startswith(prefix)}
-            while left:
+            pieces = [piece for piece in page.pieces if piece.key.startswith(prefix)]
+            while left or pieces:
                 done = Counter(await retried(send, retry_s))
                 outcomes.update(done)
-                left = dict(list(left.items())[done.total() :])
+                left, pieces = dict(list(left.items())[done.total() :]), []
             may_lack |= page.may_lack
             progress.at(page.cursor.partition, outcomes.total())
     if prefix and not outcomes:

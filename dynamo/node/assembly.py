@@ -25,6 +25,7 @@ from dynamo.core.reports.holdings import Hints
 from dynamo.node.calls import Send
 from dynamo.node.chunks.answers import ChunkAnswers
 from dynamo.node.chunks.copier import ChunkCopier
+from dynamo.node.chunks.dumps import DumpedChunks
 from dynamo.node.coverage.counting import KeyCounter
 from dynamo.node.coverage.dumping import Dumping
 from dynamo.node.coverage.gathering import Gathering
@@ -593,7 +594,11 @@ class Assembly(ABC):
         view, config = self.view, self.config
         gathering = Gathering(view.me, self._send, replica_timeout_s=config.replica_timeout_s)
         dumping = Dumping(
-            view, gathering, lambda: self.reports.inquiry.ask("hints", Hints), self.time.passed_ms
+            view,
+            gathering,
+            DumpedChunks(view, self.chunks),
+            lambda: self.reports.inquiry.ask("hints", Hints),
+            self.time.passed_ms,
         )
         return dumping, Restoring(
             view,
@@ -640,6 +645,7 @@ class Assembly(ABC):
             link=link,
             flusher=self.flusher,
             send=self._send,
+            chunks=self.chunks,
             publisher=publisher,
             pacer=self.maintenance.pacer,
             clock_s=self._loop.time,

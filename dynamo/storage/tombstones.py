@@ -21,6 +21,7 @@ from itertools import compress, starmap
 from operator import itemgetter
 from typing import NamedTuple
 
+from dynamo.core.chunks.heads import whole_bytes
 from dynamo.core.deaths import death_ms
 from dynamo.storage.companions import UNREAD, Change
 from dynamo.storage.engine import KEY_BYTES_MAX, Delete, Engine, OnCommit, Operation, Put, Table
@@ -240,7 +241,8 @@ class TombstoneStore(KeyList):
             if at_ms is not None:
                 if at_ms:
                     self.expiring.earliest_ms = min(at_ms, self.expiring.earliest_ms)
-                    entered, facts = self.expiring, _time(at_ms) + len(after).to_bytes(_SIZE_BYTES)
+                    size_bytes = min(whole_bytes(after), 256**_SIZE_BYTES - 1)
+                    entered, facts = self.expiring, _time(at_ms) + size_bytes.to_bytes(_SIZE_BYTES)
                 else:
                     entered, facts = self, _time(self._wall_ms())
                 # Even if there was an entry before: its commit may have failed.

@@ -92,6 +92,11 @@ def chunked_bytes(state: Siblings) -> int:
     return max((sum(ref.size_bytes for ref in _refs_of(head)) for head in heads), default=0)
 
 
+def whole_bytes(encoded: bytes) -> int:
+    """About the size of encoded siblings together with their chunks."""
+    return len(encoded) + (chunked_bytes(decode_siblings(encoded)) if roots_of(encoded) else 0)
+
+
 def _refs_of(encoded: Encoded) -> list[Ref]:
     try:
         tries = split_head(value.body)[0] if is_head(value := decode_value(encoded)) else []

@@ -3,8 +3,9 @@
 from typing import Annotated, Final, TypeVar
 
 import msgspec
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, field
 
+from dynamo.core.chunks.chunk import ChunkId
 from dynamo.core.cluster.ring import PARTITIONS_MAX
 from dynamo.core.ids import BUCKET_TYPE_BYTES_MAX, Bucket, NodeId, encode_bucket, type_prefix
 from dynamo.errors import BadRequest
@@ -20,6 +21,10 @@ ENCODED_BYTES_MAX: Final = 256 * 2**20
 """The most that a header or a page takes. A page is some MiB and one key, whose siblings may exceed
 `siblings_bytes_max` after concurrent writes."""
 
+AWAITED_MAX: Final = 2**15
+"""Chunks of a large collection that were referred to and are still to come (`tries.py`)."""
+
+_ChunkIds = Annotated[list[ChunkId], Meta(min_length=1, max_length=2 * AWAITED_MAX)]
 _Column = Annotated[list[bytes], Meta(max_length=PAGE_KEYS_MAX)]
 
 
@@ -91,12 +96,55 @@ class Header(Struct, frozen=True, kw_only=True):
     selection: Selection
     buckets: Annotated[list[BucketEntry], Meta(max_length=BUCKETS_MAX)]
 
+    @property
+    def format(self) -> int:
+        """Of the dump. Below level 4 it has no chunks, and earlier releases can read it."""
+        return 2 if self.level >= 4 else 1
+
+
+class TriePiece(Struct, frozen=True):
+    """Some encoded chunks of the large collection with this encoded key and these roots."""
+
+    key: bytes
+    roots: _ChunkIds
+    chunks: _Column
+    is_first: bool
+
+    @property
+    def size_bytes(self) -> int:
+        """Of the chunks."""
+        return sum(map(len, self.chunks))
+
+
+_Pieces = Annotated[list[TriePiece], Meta(max_length=PAGE_KEYS_MAX)]
+
+
+class OpenKey(Struct, frozen=True):
+    """An encoded key with its head, and its chunks that the next pages begin with."""
+
+    key: bytes
+    state: bytes
+    awaited: _ChunkIds
+
 
 class Cursor(Struct, frozen=True):
-    """How far a dump is: all partitions before this one, and this one up to an encoded key."""
+    """How far a dump is: all partitions before this one, and this one up to an encoded key.
+
+    Attributes:
+        open: the next key, if it is a large collection of which a part is dumped.
+        restarts: how often the next key was begun again.
+    """
 
     partition: Annotated[int, Meta(ge=0, le=PARTITIONS_MAX)] = 0
     after: bytes = b""
+    open: OpenKey | None = None
+    restarts: Annotated[int, Meta(ge=0, le=255)] = 0
+
+    def reopened(self) -> "Page | None":
+        """A page with only the head of the open key; None if there is none."""
+        if self.open is None:
+            return None
+        return Page([self.open.key], [self.open.state], Cursor(self.partition, self.open.key))
 
 
 class Page(Struct, frozen=True):
@@ -105,16 +153,23 @@ class Page(Struct, frozen=True):
     Attributes:
         cursor: where the next page begins; behind the last partition if this is the last.
         may_lack: too few nodes answered to be sure that it has every acknowledged write.
+        pieces: the chunks of its large collections, and of the one that it leaves open.
     """
 
     keys: _Column
     states: _Column
     cursor: Cursor
     may_lack: bool = False
+    pieces: _Pieces = field(default_factory=list)
 
     def __post_init__(self) -> None:
         if len(self.keys) != len(self.states):
             raise ValueError("a page has a state for each key")
+
+    def followed_by(self, more: "Page") -> "Page":
+        """This page and the next as one."""
+        may_lack, pieces = self.may_lack or more.may_lack, self.pieces + more.pieces
+        return Page(self.keys + more.keys, self.states + more.states, more.cursor, may_lack, pieces)
 
 
 class Beginning(Struct, frozen=True):
@@ -135,6 +190,7 @@ class PageWanted(Struct, frozen=True, kw_only=True):
         bucket_types: those of the header. Keys of others could not be restored.
         behind: from `Beginning`.
         best_effort: take what can be reached, if that is not enough to be sure.
+        format: of the dump.
     """
 
     origin: Origin
@@ -143,6 +199,7 @@ class PageWanted(Struct, frozen=True, kw_only=True):
     behind: list[NodeId]
     cursor: Cursor
     best_effort: bool = False
+    format: int = 1
 
 
 class Preparation(Struct, frozen=True):
@@ -168,12 +225,14 @@ class PageGiven(Struct, frozen=True):
 
     Attributes:
         undelete: also those that the cluster knows as deleted.
+        pieces: as in `Page`.
     """
 
     origin: Origin
     keys: _Column
     states: _Column
     undelete: bool = False
+    pieces: _Pieces = field(default_factory=list)
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -11,6 +11,7 @@ from dynamo.core.codec import entries_in, split_value
 from dynamo.core.datatypes import hyperloglog
 from dynamo.core.datatypes.content import Kind, Node, Sketch
 from dynamo.core.datatypes.join import versions_of
+from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.packed_items import items_in
 from dynamo.core.siblings import Siblings
 from dynamo.core.values import Value
@@ -76,6 +77,6 @@ def check_join(values: Sequence[Value]) -> None:
             raise CodecError(f"its {len(versions)} siblings have too many members to be merged")
         children: dict[bytes, list[Node]] = {}
         for node in nodes:
-            for name, child in node.children.items():
+            for name, child in () if is_chunked(node) else node.children.items():
                 children.setdefault(name, []).append(child)
         places += children.values()

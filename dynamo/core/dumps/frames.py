@@ -19,6 +19,8 @@ _T = TypeVar("_T")
 
 _NAME: Final = b"dynamo dump "
 FIRST_LINE: Final = _NAME + b"1\n"
+FIRST_LINES: Final = {1: FIRST_LINE, 2: _NAME + b"2\n"}
+"""By format. The pages of format 2 also have chunks (`tries.py`)."""
 
 _LENGTH_BYTES: Final = 4
 _CHECKSUM_BYTES: Final = 32
@@ -66,7 +68,7 @@ class FrameReader:
             raise CodecError("it is empty")
         if not line.startswith(_NAME):
             raise CodecError("it was not made by `dynamo dump`")
-        if line != FIRST_LINE:
+        if line not in FIRST_LINES.values():
             raise CodecError(f"its format, {line[len(_NAME) :]!r}, is not known to this version")
         self.offset, self.checksum = len(line), line
         self.header = self._next(Header)

@@ -18,6 +18,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, Literal, NamedTuple
 
 from dynamo.core import expiry
+from dynamo.core.chunks.heads import is_head
 from dynamo.core.codec import (
     decode_siblings,
     encode_siblings,
@@ -29,6 +30,7 @@ from dynamo.core.codec import (
 from dynamo.core.conflicts import visible_values
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
+from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.datatypes.versions import level_of, to_version, without_stamp
 from dynamo.core.dumps.counts import KEY_ITEMS_MAX, check_entries, check_items, check_join
 from dynamo.core.ids import ACTOR_BYTES, TAG_START, Actor, check_encoded_key
@@ -144,10 +146,8 @@ def _check_state(encoded: bytes, level: int) -> None:
         raise CodecError("it has no value")
     check_join(values)
     for value in values:
-        if level_of(value) > max(level, 2):
-            raise CodecError(
-                f"its data type needs level {level_of(value)} (`dynamo cluster upgrade`)"
-            )
+        if (needed := 4 if is_head(value) else level_of(value)) > max(level, 2):
+            raise CodecError(f"its data type needs level {needed} (`dynamo cluster upgrade`)")
         _check_value(value)
 
 
@@ -161,6 +161,8 @@ def _check_headers(headers: str, entries: Sequence[tuple[str, str]]) -> None:
 def _check_value(value: Value) -> None:
     _check_headers(value.content_type + value.content_encoding, (*value.meta, *value.indexes))
     for life in to_version(value).lives if value.datatype_state else ():
+        if is_chunked(life.root):
+            continue
         try:
             life.value  # noqa: B018  as a read would compute it
         except RecursionError as error:

@@ -35,8 +35,6 @@ SHORT_PAGES: Final = 8
 
 PAUSE_S_MAX: Final = 0.01
 
-Fill = Callable[[FillTries], Awaitable[ChunksWanted]]
-
 
 @dataclass(slots=True)
 class _RunningCopy:
@@ -78,7 +76,7 @@ class ChunkCopier(Part):
         primaries = filter(view.reachable.__contains__, view.primaries(key))
         return [*dict.fromkeys((*first, view.me, *primaries))]
 
-    async def read_page(self, request: ReadChunks, sources: list[NodeId]) -> list[bytes]:
+    async def read_page(self, sources: list[NodeId], request: ReadChunks) -> list[bytes]:
         """The answer of the first source that has any of the chunks. It moves to the front.
 
         Raises:
@@ -108,27 +106,26 @@ class ChunkCopier(Part):
         self,
         key: bytes,
         roots: Roots,
-        sources: list[NodeId],
-        fill: Fill,
-        page_bytes: Callable[[], int] | None = None,
+        read: Callable[[ReadChunks], Awaitable[list[bytes]]],
+        fill: Callable[[FillTries], Awaitable[ChunksWanted]],
     ) -> None:
-        """Hand pages to `fill` until it has the tries. Raises as that and as `read_page`."""
+        """Hand pages from `read` to `fill` until that has the tries. Raises what they raise."""
         chunks: list[bytes] = []
         for pages in count():
             began_s, is_long = self._clock_s(), pages >= SHORT_PAGES
-            pin_s = PIN_S_MAX if is_long or page_bytes else PIN_S_MIN
+            pin_s = PIN_S_MAX if is_long else PIN_S_MIN
             wanted = await fill(FillTries(key, [*roots], chunks, pin_s))
             self._copied += len(chunks)
             if wanted.is_complete:
                 return
             if is_long:
                 await asyncio.sleep(min(self._clock_s() - began_s, PAUSE_S_MAX))
-            bytes_max = page_bytes() if page_bytes else self.page_bytes_max
             # Most keys fit one page, and need no pin at their source.
+            pin_s = pin_s if pages else 0
             asked = ReadChunks(
-                key, [*roots], wanted.ids, wanted.has_nothing, bytes_max, pin_s if pages else 0
+                key, [*roots], wanted.ids, wanted.has_nothing, self.page_bytes_max, pin_s
             )
-            chunks = await self.read_page(asked, sources) if wanted.ids else []
+            chunks = await read(asked) if wanted.ids else []
 
     def copying_s(self, node: NodeId, key: bytes) -> float:
         """For how long the running `supply` of a key to a node has lasted; 0 without one."""
@@ -174,8 +171,8 @@ class ChunkCopier(Part):
         self, node: NodeId, key: bytes, running: _RunningCopy, first: Sequence[NodeId]
     ) -> None:
         try:
-            sources = sorted(self.sources(key, first), key=node.__eq__)
-            await self.copy(key, running.roots, sources, partial(self.fill_at, node))
+            read = partial(self.read_page, sorted(self.sources(key, first), key=node.__eq__))
+            await self.copy(key, running.roots, read, partial(self.fill_at, node))
             running.error = None
         except DynamoError as error:
             running.error = error.with_traceback(None)
@@ -218,4 +215,4 @@ class ChunkCopier(Part):
         request = ReadChunks(
             key, [*roots], [*ids], is_long, self.page_bytes_max, PIN_S_MIN if is_long else 0
         )
-        self.store.cache.receive(await self.read_page(request, sources))
+        self.store.cache.receive(await self.read_page(sources, request))

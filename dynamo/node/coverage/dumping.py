@@ -27,6 +27,7 @@ from dynamo.core.quorum import Conflicts
 from dynamo.core.reports.holdings import Hints
 from dynamo.core.reports.wording import many, subject
 from dynamo.errors import NotReady, QuorumTooLarge, RequestError
+from dynamo.node.chunks.dumps import DumpedChunks, fill_a_page
 from dynamo.node.coverage import scans
 from dynamo.node.coverage.gathering import PAGE_BYTES, Gathering
 from dynamo.node.coverage.replica_scans import ReplicaScan, order
@@ -48,10 +49,12 @@ class Dumping:
         self,
         view: ClusterView,
         gathering: Gathering,
+        chunks: DumpedChunks,
         hints: Callable[[], Awaitable[Mapping[NodeId, Hints | None]]],
         cluster_ms: Callable[[], int],
     ) -> None:
         """`hints` asks all members for theirs."""
+        self.chunks = chunks
         self._view = view
         self._gathering = gathering
         self._hints = hints
@@ -82,16 +85,16 @@ class Dumping:
         page, size_bytes = Page([], [], wanted.cursor), 0
         while page.cursor.partition < self._view.ring.partitions:
             try:
-                more = await self._part(wanted, page.cursor, needed)
+                more = page.cursor.reopened() or await self._part(wanted, page.cursor, needed)
+                more = await self.chunks.with_chunks(more, page.cursor, wanted)
             except RequestError:
                 if page.cursor == wanted.cursor:
                     raise
                 break
-            may_lack = page.may_lack or more.may_lack
-            page = Page(page.keys + more.keys, page.states + more.states, more.cursor, may_lack)
+            page = page.followed_by(more)
             size_bytes += sum(map(len, more.states))
             is_full = len(page.keys) >= scans.PAGE_KEYS or size_bytes >= PAGE_BYTES
-            if is_full or self._clock_s() >= until_s:
+            if is_full or fill_a_page(page.pieces) or self._clock_s() >= until_s:
                 break
         # A dump has no generations, so it can be restored into any.
         current = [*map(self._view.generations.is_current, page.keys)]

@@ -14,6 +14,7 @@ from dynamo.errors import DeadlineExceeded, DynamoError
 from dynamo.node.part import Asked, Handler
 from dynamo.node.peers.large_states import BYTES_PER_S_MIN, LARGE_BYTES
 from dynamo.rpc.messages.base import Awaits, Request
+from dynamo.rpc.messages.chunks import FillTries
 from dynamo.rpc.messages.replicas import (
     HeldLarge,
     ReplicaGet,
@@ -69,6 +70,8 @@ def waits_for_space(space: FreeSpace, request: Request[Any], asked: Asked, handl
 
 def _stored_bytes(request: Request[Any]) -> int:
     """The size of the states in a write. Tombstones free space, so they do not count."""
+    if type(request) is FillTries:
+        return sum(map(len, request.chunks))
     if type(request) is ReplicaPutPart:
         return 0 if request.offset else max(request.size_bytes, 0)
     states = request.states if type(request) is ReplicaPuts else []

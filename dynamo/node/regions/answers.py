@@ -16,6 +16,7 @@ from dynamo.core.regions.book import RegionId
 from dynamo.core.session_tokens import Mark
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
 from dynamo.node.part import Asked, Handler, Handlers, Part, answered_by
+from dynamo.node.regions.chunks import answer_fill, answer_read
 from dynamo.node.regions.quorums import quorum_digests, quorums_by_partition
 from dynamo.node.regions.receiving import receive
 from dynamo.node.regions.relay import Relay
@@ -28,6 +29,7 @@ from dynamo.node.sync.comparison import NODES_MAX, partitions_of
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages import regions as messages
 from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.chunks import RegionChunks, RegionFill
 from dynamo.rpc.messages.generations import RegionGeneration
 from dynamo.rpc.messages.replicas import Held
 from dynamo.rpc.messages.sync import DigestsHeld
@@ -86,6 +88,8 @@ class RegionAnswers(Part):
             ),
             messages.RegionPut: crossing(lambda page, asked: receive(self._around, page, asked)),
             messages.RegionPiece: crossing(self._assembling.pass_on),
+            RegionFill: crossing(later(lambda request, _: answer_fill(self._around, request))),
+            RegionChunks: crossing(later(lambda request, _: answer_read(self._around, request))),
             messages.RegionTrees: crossing(later(self._trees_of_nodes)),
             messages.RegionDigests: crossing(later(self._digests_of_nodes)),
             messages.RegionSearch: crossing(later(self._search)),

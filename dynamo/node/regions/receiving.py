@@ -6,17 +6,18 @@ are kept and nothing is queued again: comparisons bring a state to a replica tha
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from dynamo.core.ids import NodeId
-from dynamo.errors import BadRequest, DynamoError
+from dynamo.errors import BadRequest, ChunksMissing, DynamoError
 from dynamo.node.calls import DONE
 from dynamo.node.part import Asked
+from dynamo.node.peers.put_batches import each_reply
 from dynamo.node.regions.quorums import Quorum, quorums_of, too_few
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.regions import RegionPut, Stored
-from dynamo.rpc.messages.replicas import KEYS_MAX, PutsFailed, ReplicaPut, ReplicaPuts
+from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaPut, ReplicaPuts
 
 
 def receive(around: Surroundings, page: RegionPut, asked: Asked) -> None:
@@ -42,11 +43,15 @@ def receive(around: Surroundings, page: RegionPut, asked: Asked) -> None:
     around.counts.received[page.origin] += len(page.keys)
     began_s, is_timed = around.clock_s(), page.is_timed
 
-    def on_end(is_stored: bool) -> None:
-        done = Stored(around.ms_since(began_s)) if is_timed else DONE
-        asked.respond(done if is_stored else too_few(around.book.name))
+    def on_end(unstored: list[int]) -> None:
+        if is_timed and lack_chunks.issuperset(unstored):
+            asked.respond(Stored(around.ms_since(began_s), unstored))
+        else:
+            asked.respond(too_few(around.book.name) if unstored else DONE)
 
     storing = _Storing(dict(positions), quorums, on_end)
+    lack_chunks = storing.lack_chunks
+    around.objects.chunks.cache.receive(page.chunks, passes_on_from=asked.node)
     timeout_s, epoch = asked.deadline_s - began_s, view.ring.epoch
     for node, those in positions.items():
         keys, states = [page.keys[at] for at in those], [page.states[at] for at in those]
@@ -65,21 +70,23 @@ class _Storing:
         self,
         positions: dict[NodeId, list[int]],
         quorums: list[Quorum],
-        on_end: Callable[[bool], None],
+        on_end: Callable[[list[int]], None],
     ) -> None:
+        self.lack_chunks: set[int] = set()
         self._positions = positions
         self._open = {at: (quorum, set[NodeId]()) for at, quorum in enumerate(quorums)}
-        self._on_end: Callable[[bool], None] | None = on_end
+        self._on_end: Callable[[list[int]], None] | None = on_end
 
     def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
         those = self._positions.pop(node)
-        failed: Sequence[int] = reply.positions if isinstance(reply, PutsFailed) else ()
-        for place, position in () if isinstance(reply, DynamoError) else enumerate(those):
-            if place not in failed and position in self._open:
+        for position, own in zip(those, each_reply(reply, len(those)), strict=True):
+            if type(own) is ChunksMissing:
+                self.lack_chunks.add(position)
+            elif own is DONE and position in self._open:
                 quorum, holders = self._open[position]
                 holders.add(node)
                 if quorum.is_met_by(holders):
                     del self._open[position]
         if self._on_end is not None and not (self._open and self._positions):
             on_end, self._on_end = self._on_end, None
-            on_end(not self._open)
+            on_end([*self._open])

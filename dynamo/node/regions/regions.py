@@ -11,6 +11,7 @@ from functools import partial
 from typing import Final
 
 from dynamo.config import ClusterConfig, NodeConfig
+from dynamo.core.chunks.heads import roots_in
 from dynamo.core.cluster.facts import MEMBER, Fact
 from dynamo.core.cluster.membership import decode_member
 from dynamo.core.codec import decode_siblings, encode_context
@@ -26,6 +27,7 @@ from dynamo.node.pubsub.broker import Broker
 from dynamo.node.regions.admin.operating import Operating
 from dynamo.node.regions.admin.reporting import Reporting
 from dynamo.node.regions.answers import RegionAnswers
+from dynamo.node.regions.chunks import fetch_from
 from dynamo.node.regions.joining import Joining
 from dynamo.node.regions.marks import Marking
 from dynamo.node.regions.pauses import Pauses
@@ -204,4 +206,7 @@ class Regions:
     async def _search(self, region: RegionId, request: RegionSearch) -> Siblings:
         if not self._around.is_open(request.origin, region, [request.key]):
             raise NotReady("the link is closed")
-        return decode_siblings((await self._around.link.call(region, request)).data)
+        state = decode_siblings((await self._around.link.call(region, request)).data)
+        if roots := roots_in(state):
+            await fetch_from(self._around, region, request.origin, request.key, roots)
+        return state

@@ -9,11 +9,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from dynamo.core.chunks.heads import roots_of
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.ids import NodeId
 from dynamo.core.regions.book import LEVEL, Book, RegionId, Share
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
 from dynamo.node.calls import Send, call_all
+from dynamo.node.chunks.copier import ChunkCopier
 from dynamo.node.generations.flusher import Flusher
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.publishing import Publisher
@@ -24,7 +26,7 @@ from dynamo.node.stores import Stores
 from dynamo.node.sync.pulling import state_units
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.base import R, Request
-from dynamo.rpc.messages.regions import RegionPut
+from dynamo.rpc.messages.regions import RegionPut, Stored
 from dynamo.storage.objects import ObjectStore
 
 BOOK_BYTES_MAX: Final = 200_000
@@ -57,6 +59,7 @@ class Surroundings:
     link: Link
     flusher: Flusher
     send: Send
+    chunks: ChunkCopier
     publisher: Publisher
     pacer: Pacer
     clock_s: Callable[[], float]
@@ -120,23 +123,35 @@ class Surroundings:
         size_bytes = min(self.link.contact(region).window.size_bytes // 2, self.page_bytes_max)
         return min(size_bytes, (self.bytes_per_s_max if is_paced else 0) or size_bytes)
 
-    async def put(self, region: RegionId, page: RegionPut, lane: Lane, *, is_paced: bool) -> None:
+    async def put(
+        self, region: RegionId, page: RegionPut, lane: Lane, *, is_paced: bool
+    ) -> list[bytes]:
         """Send states that were read in this turn of the loop, until their quorums have them.
+
+        Returns:
+            The keys that were not stored, because the region lacks some of their chunks.
 
         Raises:
             DynamoError: the region has not confirmed that.
         """
         if not self.is_open(page.origin, region, page.keys):
             raise NotReady("the link is closed")
-        size_bytes = sum(map(len, (*page.keys, *page.states)))
+        page, cache = replace(page, is_timed=True), self.objects.chunks.cache
+        if cache.receivers and lane is Lane.QUEUE:
+            roots = [root for state in page.states for root in roots_of(state)]
+            page.chunks = cache.take_unsent(roots, region, self.page_bytes(region))
+        size_bytes = sum(map(len, (*page.keys, *page.states, *page.chunks)))
         try:
-            await self.link.carry(region, replace(page, is_timed=True), lane, size_bytes)
+            stored = await self.link.carry(region, page, lane, size_bytes)
         except DynamoError:
             self.counts.pages_failed += 1
             raise
-        self.counts.keys_sent += len(page.keys)
+        lacking = stored.lack_chunks if isinstance(stored, Stored) else ()
+        refused = [key for at, key in enumerate(page.keys) if at in lacking] if lacking else []
+        self.counts.keys_sent += len(page.keys) - len(refused)
         if is_paced:
             await self.pause_after(page.states)
+        return refused
 
     async def ask_all(self, request: Request[R]) -> dict[NodeId, R]:
         """Ask all nodes of this region the same; see `ask_each`."""

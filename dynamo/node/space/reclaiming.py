@@ -17,6 +17,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from dynamo.core.chunks.heads import whole_bytes
 from dynamo.errors import DynamoError
 from dynamo.node.host import Host
 from dynamo.node.part import Job, Part
@@ -37,6 +38,9 @@ that has freed nothing."""
 
 MARGIN: Final = 1 / 8
 """Of the wanted space. So much more is freed, so that one choice serves many writes."""
+
+FREED_S_MAX: Final = 5.0
+"""The wait for the chunks of large collections to be freed, before more keys are evicted."""
 
 KEYS_AT_ONCE: Final = 64
 BYTES_AT_ONCE: Final = 4 * 2**20
@@ -130,6 +134,7 @@ class Reclaiming(Part):
             batch = self._next_batch()
             if await self._replacing.replace(batch, evicts_small=self._evicts_small()):
                 is_freed = True
+                await self._stores.objects.chunks.freed(FREED_S_MAX)
                 self._space.refresh()
             await asyncio.sleep(0)
         return is_freed
@@ -143,6 +148,8 @@ class Reclaiming(Part):
             victim = self._chosen.popleft()
             if missing_bytes or victim.until_ms <= by_ms:
                 batch.append(victim)
-                size_bytes = victim.size_bytes or len(self._stores.objects.get(victim.key) or b"")
+                size_bytes = victim.size_bytes or whole_bytes(
+                    self._stores.objects.get(victim.key) or b""
+                )
                 left_bytes -= max(size_bytes, SMALL_BYTES)
         return batch

@@ -23,6 +23,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 from dynamo.core.buckets.eviction import Eviction
+from dynamo.core.chunks.heads import whole_bytes
 from dynamo.core.codec import decode_siblings, encode_siblings
 from dynamo.core.conflicts import is_live
 from dynamo.core.deaths import death_ms, is_dead, tombstone_for
@@ -140,7 +141,7 @@ class Replacing:
         return (
             (at_ms or math.inf) <= victim.until_ms
             and self._victims.policy_of(victim.key) is not Eviction.NONE
-            and (evicts_small or len(state) > SMALL_BYTES)
+            and (evicts_small or whole_bytes(state) > SMALL_BYTES)
         )
 
     def _store(self, key: bytes, merged: Siblings, state: bytes, commits: _Commits) -> None:

@@ -61,3 +61,25 @@ class ReadChunks(Request[ChunksHeld]):
     is_deep: bool
     bytes_max: int
     pin_s: int
+
+
+@request(215, fence=Fence.NONE, is_write=True, awaits=Awaits.NOTHING, level=4)
+class RegionFill(Request[ChunksWanted]):
+    """`FillTries` for a key of the share `origin`, at one primary in another region."""
+
+    origin: bytes
+    key: bytes
+    roots: Items[bytes]
+    chunks: Items[bytes]
+
+
+@request(216, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+class RegionChunks(Request[ChunksHeld]):
+    """`ReadChunks` for a key of the share `origin`, at any primary in another region."""
+
+    origin: bytes
+    key: bytes
+    roots: Items[bytes]
+    ids: Items[bytes]
+    is_deep: bool
+    bytes_max: int

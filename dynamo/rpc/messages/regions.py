@@ -6,6 +6,8 @@ other region, its *contact*, which alone needs to know the placement there. `ori
 Release 0.3.0 skips the fields that have a default here, and does not send them.
 """
 
+from msgspec import field
+
 from dynamo.rpc.messages.base import (
     ANY_EPOCH,
     Awaits,
@@ -72,19 +74,27 @@ class RegionShares(Request[SharesHeld]):
 
 @reply(200)
 class Stored(Reply):
-    """A write quorum has each key. The region took so long for that, apart from the link."""
+    """A write quorum has each key, except the heads at the positions in `lack_chunks`.
+
+    The region took so long for that, apart from the link.
+    """
 
     took_ms: int
+    lack_chunks: Items[int] = field(default_factory=list)
 
 
 @request(162, fence=Fence.NONE, is_write=True, awaits=Awaits.NOTHING, level=3)
 class RegionPut(Request[Done | Stored]):
-    """Merges states into their primaries. The answer may be `Stored` only if `is_timed`."""
+    """Merges states into their primaries. The answer may be `Stored` only if `is_timed`.
+
+    `chunks` are the new ones of the heads among the states.
+    """
 
     origin: bytes
     keys: Items[bytes]
     states: Items[bytes]
     is_timed: bool = False
+    chunks: Items[bytes] = field(default_factory=list)
 
 
 @reply(201)

@@ -107,6 +107,12 @@ class KeyChunks:
         """Whether the disk says all that there is to know."""
         return not (self._pending or self.pins or self.garbage.waiting)
 
+    @property
+    def is_freeing(self) -> bool:
+        """Whether garbage is left that did not go with its head."""
+        is_deleting = any(batch.deletes and batch.roots is None for batch in self._pending)
+        return is_deleting or bool(self.garbage.waiting)
+
     # -- reading ---------------------------------------------------------------------------------
 
     def stored(self, chunk_id: ChunkId) -> bytes | None:

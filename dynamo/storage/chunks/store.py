@@ -18,6 +18,8 @@ from dynamo.storage.records import PARTITION_BYTES, after_prefix, unseal
 SWEEPS_MAX: Final = 10_000
 """Ranges that wait for a sweep. Further ones are widened to their partitions."""
 
+_POLL_S: Final = 0.01
+
 _Planned = list[tuple[KeyChunks, ChunkBatch, bool]]
 """Each key with its batch, and whether its old head is unknown."""
 
@@ -65,6 +67,14 @@ class ChunkStore:
                 None
             )
             self.has_work.set()
+
+    async def freed(self, timeout_s: float) -> None:
+        """Wait until the garbage that is known now is gone, or the time is up."""
+        keys = [chunks for chunks in self.busy.values() if chunks.is_freeing]
+        for _ in range(int(timeout_s / _POLL_S)):
+            if not (keys := [chunks for chunks in keys if chunks.is_freeing]):
+                return
+            await asyncio.sleep(_POLL_S)
 
     def _roots_at(self, place: bytes) -> Roots:
         record = self.engine.get(Table.OBJECTS, place)

@@ -54,6 +54,7 @@ async def dumped(world, at="n1", selection=EVERYTHING, *, best_effort=False, bet
             behind=begun.behind,
             cursor=cursor,
             best_effort=best_effort,
+            format=header.format,
         )
         try:
             pages.append(await world.ask(at, lambda api, wanted=wanted: api.dumps.page(wanted)))
@@ -76,6 +77,6 @@ async def restored(world, dump, at="n1", *, undelete=False):
     assert not (await prepared(world, dump)).conflicts
     outcomes = Counter()
     for page in dump[1]:
-        given = PageGiven(dump[0].origin, page.keys, page.states, undelete)
+        given = PageGiven(dump[0].origin, page.keys, page.states, undelete, page.pieces)
         outcomes.update(await world.ask(at, lambda api, given=given: api.dumps.restore(given)))
     return outcomes

@@ -13,10 +13,12 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
+from dynamo.core.chunks.heads import roots_of, whole_bytes
 from dynamo.core.ids import decode_key
 from dynamo.core.regions.book import RegionId
 from dynamo.core.reports.regions import SlowKey
 from dynamo.errors import DynamoError, PeerLost
+from dynamo.node.regions.chunks import CollectionTransfer
 from dynamo.node.regions.sending import pieces
 from dynamo.node.regions.sending.window import Lane
 from dynamo.node.regions.surroundings import Surroundings
@@ -57,7 +59,7 @@ class _Waiting:
     failures: int = 0
     problem: str = ""
     arrived_bytes: int = 0
-    transfer: pieces.Transfer | None = None
+    transfer: pieces.Transfer | CollectionTransfer | None = None
 
 
 class LargeKeys:
@@ -199,8 +201,12 @@ class LargeKeys:
             if not (state := self._read(key, waiting)):
                 self._lose(key)
                 return
-            if len(state) <= window.size_bytes or around.view.level < pieces.LEVEL:
-                page = RegionPut(self._origin, [key], [state])
+            page = RegionPut(self._origin, [key], [state])
+            if roots_of(state):
+                sent = CollectionTransfer(around, self._region, page, waiting.arrived_bytes)
+                waiting.transfer = sent
+                await sent.run(is_paced=waiting.is_paced)
+            elif len(state) <= window.size_bytes or around.view.level < pieces.LEVEL:
                 await around.put(self._region, page, Lane.LARGE, is_paced=waiting.is_paced)
             else:
                 first = pieces.first_piece(self._origin, key, state, self._sender)
@@ -217,7 +223,7 @@ class LargeKeys:
     def _read(self, key: bytes, waiting: _Waiting) -> bytes:
         """The state of a key; b"" if only other replicas have it."""
         state = self._around.state_of(key)
-        waiting.size_bytes, waiting.again_s = len(state), math.inf
+        waiting.size_bytes, waiting.again_s = whole_bytes(state), math.inf
         return state
 
     async def _has_it(self, key: bytes, waiting: _Waiting) -> bool:

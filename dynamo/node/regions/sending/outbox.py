@@ -3,7 +3,8 @@
 The queue is for speed, and has only names. A state is read in the turn in which it is sent, since
 no old state may be kept in memory (`node/tombstones/collector.py`). Whatever the queue loses puts
 the outbox in *doubt*, until a comparison has shown that the region has it (`flushing.py`).
-A key that exceeds the window of the link is handed to `large_keys.py`.
+A key that exceeds the window of the link, or whose chunks the region lacks, is handed to
+`large_keys.py`.
 """
 
 import asyncio
@@ -13,6 +14,7 @@ from collections import OrderedDict
 from collections.abc import Sequence
 from typing import Final
 
+from dynamo.core.chunks.heads import roots_of, whole_bytes
 from dynamo.core.regions.book import RegionId
 from dynamo.errors import DynamoError
 from dynamo.node.regions.sending.large_keys import LargeKeys
@@ -158,12 +160,13 @@ class Outbox:
                 if len(state) > self._window.size_bytes:
                     is_whole &= self._hand_over(key, len(state), since_s, is_paced)
                 elif state:
-                    self.large.shrunk(key)
+                    if key in self.large and not roots_of(state):
+                        self.large.shrunk(key)
                     page.keys.append(key)
                     page.states.append(state)
             is_whole &= all(states.values())
             del states
-            is_whole &= await self._put(page, lane)
+            is_whole &= await self._put(page, lane, since_s)
         return is_whole
 
     def _read(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
@@ -187,13 +190,17 @@ class Outbox:
             self.problem = "many large keys are still on their way"
         return key in self.large
 
-    async def _put(self, page: RegionPut, lane: Lane) -> bool:
+    async def _put(self, page: RegionPut, lane: Lane, since_s: float) -> bool:
         if not page.keys:
             await asyncio.sleep(0)  # a large state was read
             return True
+        is_paced, is_whole = lane is Lane.COMPARISON, True
         try:
-            await self._around.put(self._region, page, lane, is_paced=lane is Lane.COMPARISON)
+            refused = await self._around.put(self._region, page, lane, is_paced=is_paced)
         except DynamoError as error:
             self.problem = str(error)
             return False
-        return True
+        for key in refused:
+            size_bytes = whole_bytes(page.states[page.keys.index(key)])
+            is_whole &= self._hand_over(key, size_bytes, since_s, is_paced)
+        return is_whole

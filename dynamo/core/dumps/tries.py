@@ -1,0 +1,55 @@
+"""The order of the chunks in a dump: each follows its parent, and the head follows them all.
+
+So a dump is written and restored as a stream. All that has to be remembered is the chunks that were
+referred to and have not come yet, which are at most 16 for each level of a trie.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from dynamo.core.chunks.chunk import ChunkId, InnerChunk, decode_chunk, id_of
+from dynamo.core.chunks.heads import roots_of
+from dynamo.core.dumps.contents import AWAITED_MAX, Page
+from dynamo.errors import CodecError
+
+_OUT_OF_ORDER: Final = "the chunks of a large collection do not belong together"
+
+
+def awaited_after(awaited: Sequence[ChunkId], chunks: Iterable[bytes]) -> list[ChunkId]:
+    """The chunks that are still to come after these encoded ones, the next one last.
+
+    Raises:
+        CodecError: one is malformed, or nothing has referred to it.
+    """
+    left, seen = dict.fromkeys(awaited), set()
+    for data in chunks:
+        if (chunk_id := id_of(data)) not in left or len(left) > AWAITED_MAX:
+            raise CodecError(_OUT_OF_ORDER)
+        del left[chunk_id]
+        seen.add(chunk_id)
+        if isinstance(chunk := decode_chunk(data), InnerChunk):  # siblings share chunks
+            left |= {child.id: None for child in chunk.slots.values() if child.id not in seen}
+    return [*left]
+
+
+class TriesCheck:
+    """Checks that each head in the pages of a dump has all its chunks before it."""
+
+    def __init__(self) -> None:
+        self._name: tuple[bytes, ...] = ()
+        self._awaited: list[ChunkId] = []
+
+    def add(self, page: Page) -> None:
+        """Check the next page. Raises `CodecError`."""
+        whole = set()
+        for piece in page.pieces:
+            if piece.is_first:
+                self._name, self._awaited = (piece.key, *piece.roots), piece.roots
+            if self._name != (piece.key, *piece.roots):
+                raise CodecError(_OUT_OF_ORDER)
+            self._awaited = awaited_after(self._awaited, piece.chunks)
+            if not self._awaited:
+                whole.add(self._name)
+        for key, state in zip(page.keys, page.states, strict=True):
+            if (roots := roots_of(state)) and (key, *roots) not in whole:
+                raise CodecError(f"the large collection {key!r:.100} lacks some of its members")

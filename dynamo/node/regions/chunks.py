@@ -1,0 +1,125 @@
+"""Copies the chunks of large collections between regions (`node/chunks/copier.py`).
+
+The chunks of a write go with its head. If the region lacks others, its contact passes the pages of
+a copy on to one primary, from which the other primaries get them when the head arrives. So each
+chunk crosses the link once.
+
+On a thin link a copy may take longer than a head may wait. So its sender records the key like a
+removed value before each page, and the argument of `sending/pieces.py` holds for the head.
+"""
+
+from functools import partial
+
+from msgspec.structs import replace
+
+from dynamo.core.chunks.heads import roots_of
+from dynamo.core.regions.book import RegionId
+from dynamo.errors import ChunksMissing, DynamoError, NotReady
+from dynamo.node.chunks.answers import PIN_S_MAX, keep
+from dynamo.node.regions.proof import settle_s
+from dynamo.node.regions.quorums import quorum_of, too_few
+from dynamo.node.regions.sending.window import Lane
+from dynamo.node.regions.surroundings import Surroundings
+from dynamo.rpc.messages.chunks import (
+    ChunksHeld,
+    ChunksWanted,
+    FillTries,
+    ReadChunks,
+    RegionChunks,
+    RegionFill,
+)
+from dynamo.rpc.messages.regions import RegionPut
+from dynamo.storage.chunks.key_chunks import Roots
+
+
+class CollectionTransfer:
+    """One attempt to send a head that was read in this turn of the loop, after its chunks.
+
+    Attributes:
+        arrived_bytes: of the chunks that the other region has taken, with earlier attempts.
+        is_wanted: cleared to end the attempt.
+    """
+
+    def __init__(
+        self, around: Surroundings, region: RegionId, head: RegionPut, arrived_bytes: int
+    ) -> None:
+        self.arrived_bytes = arrived_bytes
+        self.is_wanted = True
+        self._around = around
+        self._region = region
+        self._head = head
+        self._recorded_s = around.clock_s()
+        around.stores.watch.removed_key(head.keys[0])
+
+    async def run(self, *, is_paced: bool) -> None:
+        """Send what the region lacks, until a quorum has the head. Raises `DynamoError`."""
+        around, [key], roots = self._around, self._head.keys, roots_of(self._head.states[0])
+        sources = around.chunks.sources(key)
+
+        async def read(request: ReadChunks) -> list[bytes]:
+            bytes_max = around.page_bytes(self._region, is_paced=is_paced)
+            request = replace(request, bytes_max=bytes_max, pin_s=PIN_S_MAX)
+            return await around.chunks.read_page(sources, request)
+
+        keep(around.objects.chunks.of(key), roots, PIN_S_MAX)
+        await around.chunks.copy(key, roots, read, partial(self._fill, is_paced))
+        await self._admit()
+        if await around.put(self._region, self._head, Lane.LARGE, is_paced=is_paced):
+            raise ChunksMissing("it has crossed, and is being copied within that region")
+
+    async def _admit(self) -> None:
+        around, head = self._around, self._head
+        await around.link.contact(self._region).window.admit(Lane.LARGE)
+        now_s = around.clock_s()
+        if not self.is_wanted or now_s > self._recorded_s + settle_s(around.stragglers_s_max):
+            raise NotReady("the state must be read again")
+        if not around.is_open(head.origin, self._region, head.keys):
+            raise NotReady("the link is closed")
+        self._recorded_s = now_s
+        around.stores.watch.removed_key(head.keys[0])
+
+    async def _fill(self, is_paced: bool, page: FillTries) -> ChunksWanted:
+        await self._admit()
+        request = RegionFill(self._head.origin, page.key, page.roots, page.chunks)
+        size_bytes = sum(map(len, page.chunks))
+        wanted = await self._around.link.carry(self._region, request, Lane.LARGE, size_bytes)
+        self.arrived_bytes += size_bytes
+        if is_paced:
+            await self._around.pause_after(page.chunks)
+        return wanted
+
+
+async def answer_fill(around: Surroundings, request: RegionFill) -> ChunksWanted:
+    """As the contact, pass a page on."""
+    began_s, page = around.clock_s(), FillTries(request.key, request.roots, request.chunks, 0)
+    return replace(await _fill_here(around, page), took_ms=around.ms_since(began_s))
+
+
+async def _fill_here(around: Surroundings, page: FillTries) -> ChunksWanted:
+    """Hand a page to the first primary that takes it."""
+    problem, primaries = str(too_few(around.book.name)), quorum_of(around.view, page.key).primaries
+    for node in filter(around.view.reachable.__contains__, primaries):
+        try:
+            return await around.chunks.fill_at(node, replace(page, pin_s=PIN_S_MAX))
+        except DynamoError as error:
+            problem = f"{node} of {around.book.name}: {error}"
+    raise NotReady(problem)
+
+
+async def answer_read(around: Surroundings, asked: RegionChunks) -> ChunksHeld:
+    """As the contact, read a page."""
+    request = ReadChunks(asked.key, asked.roots, asked.ids, asked.is_deep, asked.bytes_max, 0)
+    return ChunksHeld(await around.chunks.read_page(around.chunks.sources(asked.key), request))
+
+
+async def fetch_from(
+    around: Surroundings, region: RegionId, origin: bytes, key: bytes, roots: Roots
+) -> None:
+    """Bring tries into this region, whose head a session's search has found in another one."""
+
+    async def read(page: ReadChunks) -> list[bytes]:
+        bytes_max = around.page_bytes(region)
+        request = RegionChunks(origin, key, page.roots, page.ids, page.is_deep, bytes_max)
+        return (await around.link.call(region, request)).chunks
+
+    await around.chunks.copy(key, roots, read, partial(_fill_here, around))
