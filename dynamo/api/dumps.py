@@ -4,6 +4,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final, cast
 
+from msgspec.structs import replace
+
 from dynamo.api.pace import Pace
 from dynamo.core.buckets.property_rules import complete_type
 from dynamo.core.dumps.buckets import entries_of, plan
@@ -133,7 +135,9 @@ class Dumps:
                 self._node.regions.channels.note_detached(key)
             if given.pieces:
                 self._view.require_level(4, "a large collection")
-                await self._node.dumping.chunks.restore(given.pieces)
+                await self._node.dumping.chunks.restore(
+                    [replace(piece, key=generations.tagged(piece.key)) for piece in given.pieces]
+                )
             outcomes = await self._node.restoring.page(
                 dict(zip(keys, states, strict=True)),
                 is_own=given.origin == self._origin,

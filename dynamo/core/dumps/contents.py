@@ -7,8 +7,15 @@ from msgspec import Meta, Struct, field
 
 from dynamo.core.chunks.chunk import ChunkId
 from dynamo.core.cluster.ring import PARTITIONS_MAX
-from dynamo.core.ids import BUCKET_TYPE_BYTES_MAX, Bucket, NodeId, encode_bucket, type_prefix
-from dynamo.errors import BadRequest
+from dynamo.core.ids import (
+    BUCKET_TYPE_BYTES_MAX,
+    Bucket,
+    NodeId,
+    check_encoded_key,
+    encode_bucket,
+    type_prefix,
+)
+from dynamo.errors import BadRequest, CodecError
 
 _T = TypeVar("_T")
 
@@ -110,6 +117,9 @@ class TriePiece(Struct, frozen=True):
     chunks: _Column
     is_first: bool
 
+    def __post_init__(self) -> None:
+        check_encoded_key(self.key)
+
     @property
     def size_bytes(self) -> int:
         """Of the chunks."""
@@ -125,6 +135,9 @@ class OpenKey(Struct, frozen=True):
     key: bytes
     state: bytes
     awaited: _ChunkIds
+
+    def __post_init__(self) -> None:
+        check_encoded_key(self.key)
 
 
 class Cursor(Struct, frozen=True):
@@ -246,5 +259,5 @@ def decode(data: bytes, shape: type[_T]) -> _T:
     """
     try:
         return msgspec.msgpack.decode(data, type=shape)
-    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+    except (msgspec.DecodeError, CodecError, UnicodeError, RecursionError) as error:
         raise BadRequest(f"not a {shape.__name__} in MessagePack: {error!s:.160}") from error

@@ -61,6 +61,8 @@ class DumpedChunks:
                 if not (awaited := await self._read(key, roots, before.open, pieces)):
                     continue
                 cursor = replace(before, open=OpenKey(key, state, awaited))
+            except CodecError as error:
+                raise BadRequest(f"a large collection cannot be dumped: {error}") from error
             except ChunksMissing as error:
                 cursor = replace(before, open=None, restarts=before.restarts + 1)
                 if cursor.restarts > RESTARTS_MAX and wanted.best_effort:
@@ -98,15 +100,11 @@ class DumpedChunks:
             DynamoError: less than half of the primaries in reach have stored one.
         """
         errors: list[DynamoError] = []
-        try:
-            primaries = {piece.key: self._view.primaries(piece.key) for piece in pieces}
-        except CodecError as error:
-            errors.append(error)
 
         async def work(left: Iterator[list[TriePiece]]) -> None:
             while not errors and (own := next(left, None)):
                 key = own[0].key
-                nodes = [one for one in primaries[key] if one in self._view.reachable]
+                nodes = [one for one in self._view.primaries(key) if one in self._view.reachable]
                 failed = [*filter(None, await asyncio.gather(*(self._give(n, own) for n in nodes)))]
                 if not nodes or 2 * len(failed) > len(nodes):
                     errors.extend(failed or [NotReady("no primary of a key can be reached")])

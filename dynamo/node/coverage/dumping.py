@@ -17,6 +17,8 @@ from collections.abc import Awaitable, Callable, Mapping, Set
 from itertools import compress
 from typing import Final
 
+from msgspec.structs import replace
+
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.cluster.ring import Slot
 from dynamo.core.deaths import is_dead
@@ -99,7 +101,8 @@ class Dumping:
         # A dump has no generations, so it can be restored into any.
         current = [*map(self._view.generations.is_current, page.keys)]
         keys, states = map(untagged, compress(page.keys, current)), compress(page.states, current)
-        return Page([*keys], [*states], page.cursor, page.may_lack)
+        pieces = [replace(piece, key=untagged(piece.key)) for piece in page.pieces]
+        return Page([*keys], [*states], page.cursor, page.may_lack, pieces)
 
     def _keepers(self) -> frozenset[NodeId]:
         """The nodes that may have one of the W copies: also leavers and new gateways, as hints."""
