@@ -12,7 +12,6 @@ from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.commands.scripts import require_few_scripts
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import object_in
-from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery, Selected
 from dynamo.core.datatypes.members.selecting import select
 from dynamo.core.datatypes.operations import (
@@ -63,7 +62,8 @@ class Found(NamedTuple):
         """With it, a removal spares what was added since. A long one names only what matters."""
         if self.content is None or len(self.seen) <= WHOLE_CONTEXT_ACTORS_MAX:
             return self.seen
-        if is_chunked(root := self.content.root):
+        root = self.content.root
+        if self.selected is not None and len(self.selected.members) < self.selected.size:
             return self.seen
         actors = {entry.actor for node in (root, *root.below()) for entry in node.entries}
         return {actor: counter for actor, counter in self.seen.items() if actor in actors}

@@ -73,6 +73,9 @@ class SyncSetKey(_Wrapper[SetKey]):
     """A set; see `SetKey`."""
 
     get = _blocking(SetKey.get)
+    contains = _blocking(SetKey.contains)
+    count = _blocking(SetKey.count)
+    page = _blocking(SetKey.page)
     add = _blocking(SetKey.add)
     remove = _blocking(SetKey.remove)
 
@@ -81,6 +84,9 @@ class SyncMapKey(_Wrapper[MapKey]):
     """A map; see `MapKey`."""
 
     get = _blocking(MapKey.get)
+    fields = _blocking(MapKey.fields)
+    count = _blocking(MapKey.count)
+    page = _blocking(MapKey.page)
     update = _blocking(MapKey.update)
 
 

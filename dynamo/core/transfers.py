@@ -45,6 +45,8 @@ class Limits(Struct, frozen=True):
     Attributes:
         level: of the cluster. Values expire from level 2 on.
         is_redis_database: Redis clients use the bucket.
+        members_max: of one collection.
+        time_ms: the cluster's time; 0 from nodes before level 4.
     """
 
     object_bytes_max: int
@@ -52,6 +54,14 @@ class Limits(Struct, frozen=True):
     siblings_bytes_max: int
     level: int
     is_redis_database: bool
+    members_max: int = MEMBERS_MAX
+    time_ms: int = 0
+
+    @property
+    def too_many(self) -> str:
+        """Why a collection with more than `members_max` members is refused."""
+        needs = " (more need level 4, and sloppy_quorum false)" * (self.members_max == MEMBERS_MAX)
+        return f"more than {self.members_max} members{needs}"
 
 
 class RedisKey(Struct, frozen=True):
@@ -59,11 +69,13 @@ class RedisKey(Struct, frozen=True):
 
     Attributes:
         left_ms: until it expires; None if never.
+        continuation: asks for the next page, if this is one and not the last.
     """
 
     value: RedisValue
     left_ms: int | None
     is_list: bool = False
+    continuation: str | None = None
 
     @property
     def typed_value(self) -> RedisValue:

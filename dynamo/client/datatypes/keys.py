@@ -9,9 +9,9 @@ context of that read, or the client reads first.
 
 import json
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sized
 from dataclasses import dataclass
-from typing import Any, ClassVar, Generic, TypeVar, Unpack
+from typing import Any, ClassVar, Generic, TypeVar, Unpack, cast
 
 from dynamo.client.answers import (
     Answer,
@@ -38,9 +38,10 @@ from dynamo.client.datatypes.operations import (
 from dynamo.client.errors import BadAnswer, Refused
 from dynamo.client.headers import read_ttl_s
 from dynamo.client.options import KeyOptions, ReadOptions, UpdateOptions, check_options, only
-from dynamo.client.paths import Name, key_path
+from dynamo.client.paths import Name, Option, key_path
 from dynamo.client.requests import Request
 from dynamo.client.values import Context
+from dynamo.core.datatypes.content import FIELD_KINDS
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.errors import BadRequest, DynamoError
 
@@ -60,6 +61,8 @@ class Fetched(Generic[_V]):
         context: of a set or map; pass it to a removal that follows from this read.
         ttl_s: the seconds until the key expires; None if it does not.
         reached_primary: see `Found`.
+        count: all members or fields of the key, if `value` has only some.
+        continuation: pass it to `page` for the next one; None after the last.
     """
 
     value: _V
@@ -67,6 +70,8 @@ class Fetched(Generic[_V]):
     context: Context | None = None
     ttl_s: float | None = None
     reached_primary: bool = True
+    count: int | None = None
+    continuation: str | None = None
 
     def __bool__(self) -> bool:
         return self.exists
@@ -90,7 +95,10 @@ class DataTypeKey(Generic[_V]):
 
     async def get(self, **options: Unpack[ReadOptions]) -> Fetched[_V]:
         """Read the key. A missing key is no error, and its result is false."""
-        request = Request(method="GET", path=self._path)
+        return await self._get([], options)
+
+    async def _get(self, query: list[Option], options: KeyOptions) -> Fetched[_V]:
+        request = Request(method="GET", path=self._path, options=query)
         return self._fetched(await self._ask(request, options, ReadOptions), read=True)
 
     async def _update(self, operation: Json, options: KeyOptions, *, returns: bool) -> Answer:
@@ -122,7 +130,7 @@ class DataTypeKey(Generic[_V]):
 
     async def _read_before_removal(self, options: KeyOptions) -> Fetched[_V]:
         check_options(options, UpdateOptions)
-        seen = await self.get(**only(options, ReadOptions))
+        seen = await self._get([("max_results", 1)], only(options, ReadOptions))
         if not seen.exists and not seen.reached_primary:
             raise only_stand_ins()
         return seen
@@ -157,6 +165,8 @@ class DataTypeKey(Generic[_V]):
                     context=Context.parse(said["context"]) if said.get("context") else None,
                     ttl_s=read_ttl_s(answer.headers),
                     reached_primary=reached_primary(answer),
+                    count=said.get("count"),
+                    continuation=said.get("continuation"),
                 )
         except (ValueError, LookupError, TypeError, RecursionError, DynamoError) as error:
             raise BadAnswer(f"not the value of a data type: {error!r}", definite=read) from error
@@ -187,12 +197,41 @@ class CounterKey(DataTypeKey[int]):
         return self._fetched(answer, read=False).value
 
 
-class SetKey(DataTypeKey[frozenset[str]]):
+class CollectionKey(DataTypeKey[_V]):
+    """A set or map. `get` is refused for one with more than 10,000 members or fields."""
+
+    async def count(self, **options: Unpack[ReadOptions]) -> int:
+        """The number of members or fields."""
+        page = await self.page(max_results=1, **options)
+        return len(cast("Sized", page.value)) if page.count is None else page.count
+
+    async def page(
+        self,
+        continuation: str | None = None,
+        *,
+        max_results: int = 1000,
+        **options: Unpack[ReadOptions],
+    ) -> Fetched[_V]:
+        """Some members or fields, in no order. A small key comes whole.
+
+        Each that exists from the first page to the last is in one of them.
+        """
+        return await self._get(
+            [("max_results", max_results), ("continuation", continuation)], options
+        )
+
+
+class SetKey(CollectionKey[frozenset[str]]):
     """A set of texts. In a bucket type with the datatype `gset`, it can only grow."""
 
     _kinds = ("set", "gset")
     _empty: ClassVar[Json] = []
     _read = staticmethod(read_members)
+
+    async def contains(self, member: str, **options: Unpack[ReadOptions]) -> bool:
+        """Whether the set has a member. Only that one is read."""
+        _singly("contains", (member,))
+        return member in (await self._get([("member", member)], options)).value
 
     async def add(self, *members: str, **options: Unpack[UpdateOptions]) -> None:
         """Add members. Safe to repeat."""
@@ -226,7 +265,7 @@ class HllKey(DataTypeKey[int]):
         await self._apply(set_operation(Members(add=_singly("add", members))), None, options)
 
 
-class MapKey(DataTypeKey[dict[str, Any]]):
+class MapKey(CollectionKey[dict[str, Any]]):
     """Named fields: registers (text), flags, counters, sets and nested maps.
 
     If fields of different types share a name, `get` shows them as `name_counter`, `name_set`, ...
@@ -235,6 +274,14 @@ class MapKey(DataTypeKey[dict[str, Any]]):
     _kinds = ("map",)
     _empty: ClassVar[Json] = {}
     _read = staticmethod(read_fields)
+
+    async def fields(
+        self, name: str, *more: str, **options: Unpack[ReadOptions]
+    ) -> Fetched[dict[str, Any]]:
+        """As `get`, with only the fields that have these names."""
+        names = _singly("fields", (name, *more))
+        typed = [f"{one}_{kind}" for one in names for kind in FIELD_KINDS.values()]
+        return await self._get([("member", one) for one in typed], options)
 
     async def update(
         self, changes: Changes, *, context: Context | None = None, **options: Unpack[UpdateOptions]

@@ -24,8 +24,9 @@ from dynamo.commands.transfer.exporting import list_into, may_have_ttl, read_lis
 from dynamo.commands.transfer.files import created, errors_of, opened, read_entries
 from dynamo.commands.transfer.importing import Done, Importer
 from dynamo.commands.transfer.json_lines import line_of
+from dynamo.commands.transfer.large_keys import LargeKeys, is_large
 from dynamo.commands.transfer.lines import BadLine
-from dynamo.commands.transfer.records import Entry, Layout, Record, records_of
+from dynamo.commands.transfer.records import Entry, Layout, Record, in_parts, records_of
 from dynamo.commands.transfer.requests import Requests
 from dynamo.commands.transfer.summary import Summary
 from dynamo.commands.transfer.tables import header_row, row_of
@@ -287,11 +288,15 @@ def export(
     ):
         bucket = client.bucket(name, bucket_type=bucket_type)
         progress = Progress("exporting", list_into(spool, bucket, prefix))
-        database = _database(urls, Bucket(name_bytes(bucket_type), name_bytes(name)))
+        database = _database(urls, named := Bucket(name_bytes(bucket_type), name_bytes(name)))
         records = partial(records_of, says_never=may_have_ttl(bucket), is_redis=bool(database))
         file.write(head)
         for key, found in read_listed(spool, bucket, database, retry_s):
-            file.writelines(map(render, records(key, found, time.time())))
+            its = records(key, found, time.time())
+            if is_large(found):
+                large = LargeKeys(database or Requests(urls, named), retry_s)
+                its = in_parts(its, large.parts(key, is_redis=bool(database)))
+            file.writelines(map(render, its))
             keys += bool(found.siblings)
             conflicts += len(found.siblings) > 1
             progress.at(keys, keys)

@@ -14,6 +14,7 @@ from dynamo.commands.transfer.lines import BadLine
 from dynamo.commands.transfer.records import Entry, Sibling
 from dynamo.commands.transfer.requests import Requests
 from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.datatypes.updates import MEMBERS_MAX
 from dynamo.core.lifetimes import TTL_S_MAX, lifetime_of
 from dynamo.core.transfers import Elements, is_sorted_set
 from dynamo.core.values import value_bytes
@@ -103,6 +104,10 @@ class Destination:
             if limits and limits.level < 4 and isinstance(held, Elements):
                 raise BadRequest("a list needs level 4: run `dynamo cluster upgrade` first")
             sibling, size_bytes = replace(sibling, redis=held), redis_values.stored_bytes(held)
+            if limits and sibling.large is not None:
+                size_bytes = sibling.large.member_bytes_max
+                if limits.members_max == MEMBERS_MAX or sibling.large.count > limits.members_max:
+                    raise BadRequest(f"it is in parts, and no key here has {limits.too_many}")
         else:
             size_bytes = value_bytes(value)
             if at_s is not None and at_s - time.time() > TTL_S_MAX:

@@ -4,6 +4,7 @@ So an import replaces only what it has seen, and a write at the same time become
 overlap in time unless they share a key, which makes the lines of one key take effect in order.
 
 Keys of Redis clients have no contexts. Each is one update, which replaces the key or only fills it.
+A large collection is stored by `large_keys.py`.
 """
 
 import enum
@@ -19,6 +20,7 @@ from dynamo.client.options import PutOptions
 from dynamo.client.paths import name_bytes
 from dynamo.client.sync_client import SyncBucketClient
 from dynamo.client.values import Context, Found
+from dynamo.commands.transfer.large_keys import LargeKeys
 from dynamo.commands.transfer.records import Entry, Sibling
 from dynamo.commands.transfer.redis_values import as_shown
 from dynamo.commands.transfer.requests import Requests
@@ -73,6 +75,7 @@ class Importer:
         self._delete = each_of(
             partial(bucket.delete_many, w=options.get("w"), dw=options.get("dw"))
         )
+        self.large = LargeKeys(requests, retry_s)
         self._replaces = replaces
         self._retry_s = retry_s
 
@@ -107,6 +110,9 @@ class Importer:
                 continue
             now_s = time.time()
             siblings = [one for one in page[key].siblings if not _has_expired(one, now_s)]
+            if siblings and siblings[0].large is not None:
+                outcomes[key] = self._store_large(key, siblings[0], found)
+                continue
             outcomes[key] = self._outcome(siblings, found)
             if outcomes[key] not in (Outcome.NEW, Outcome.REPLACED, Outcome.RESOLVED):
                 continue
@@ -138,10 +144,23 @@ class Importer:
                 outcomes[key] = error
         return [(entry, outcomes[key]) for key, entry in page.items()]
 
+    def _store_large(self, key: bytes, sibling: Sibling, found: Found) -> Outcome | DynamoError:
+        assert sibling.large is not None
+        try:
+            if found.siblings and not self._replaces:
+                return Outcome.EQUAL if self.large.holds(key, sibling.large) else Outcome.KEPT
+            self.large.store(key, sibling.large, found, self._left_s(sibling))
+        except DynamoError as error:
+            return error
+        return self._outcome([sibling], found)
+
+    def _left_s(self, sibling: Sibling) -> float | None:
+        ttl_s = _ttl_s(sibling, time.time())
+        return self._options.get("ttl_s") if ttl_s is None else ttl_s
+
     def _write_of(self, sibling: Sibling) -> RedisWrite:
         assert sibling.redis is not None
-        ttl_s = _ttl_s(sibling, time.time())
-        ttl_s = self._options.get("ttl_s") if ttl_s is None else ttl_s
+        ttl_s = self._left_s(sibling)
         left_ms = min(round(ttl_s * 1000), NEVER_MS) if ttl_s else None
         return RedisWrite(
             sibling.redis, left_ms, self._replaces, isinstance(sibling.redis, Elements)
@@ -169,6 +188,7 @@ def pages_of(entries: Iterable[Entry]) -> Iterator[dict[bytes, Entry]]:
                 page, size_bytes = {}, 0
             page[entry.key] = entry
             size_bytes += sum([value_bytes(sibling.value) for sibling in entry.siblings])
+            size_bytes += PAGE_BYTES * any(sibling.large for sibling in entry.siblings)
     except DynamoError:
         yield page
         raise

@@ -2,15 +2,19 @@
 
 import math
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import Annotated, Final, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from dynamo.client.values import Found
 from dynamo.commands.transfer.instants import instant_s, instant_text
 from dynamo.commands.transfer.lines import BadLine
-from dynamo.commands.transfer.redis_values import is_of_redis
+from dynamo.commands.transfer.redis_values import as_redis_value, is_of_redis
+from dynamo.commands.transfer.spooled import SpooledCollection
 from dynamo.core.bulk import ValueItem, check_metadata, fields_of, text_or_binary, value_of
+from dynamo.core.datatypes.as_objects import SUMMARY_TYPE
 from dynamo.core.ids import check_key
 from dynamo.core.lifetimes import lifetime_errors
 from dynamo.core.transfers import RedisValue
@@ -35,12 +39,15 @@ class Record(ValueItem):
         siblings: if the key has several, their number. Their records follow each other.
         deleted: this sibling is a tombstone.
         object: in a Redis database too, it is a plain object, which only HTTP clients read.
+        parts: if its collection is too large for one record, the number of its records. They
+            follow each other, and the expiry of the first counts.
     """
 
     expires_at: str | int | float | None = None
     siblings: Annotated[int, msgspec.Meta(ge=1, le=SIBLINGS_MAX)] = 1
     deleted: bool = False
     object: bool = False
+    parts: Annotated[int, msgspec.Meta(ge=1)] = 1
 
 
 class Layout(NamedTuple):
@@ -60,6 +67,7 @@ class Sibling(msgspec.Struct, frozen=True):
     Attributes:
         ttl_s: 0 if it never expires.
         redis: what it is stored as, if it is for Redis clients. `Destination` decides that.
+        large: all members, if `value` has only the first part of them.
     """
 
     value: Value
@@ -67,6 +75,7 @@ class Sibling(msgspec.Struct, frozen=True):
     ttl_s: float | None = None
     is_object: bool = False
     redis: RedisValue | None = None
+    large: SpooledCollection | None = None
 
 
 class Entry(msgspec.Struct, frozen=True):
@@ -84,11 +93,14 @@ def entries_of(records: Iterable[tuple[int, Record]]) -> Iterator[Entry]:
         BadLine: one cannot be stored, or siblings are missing.
     """
     entry, count, size_bytes = Entry(0, b"", []), 0, 0
-    for line, record in records:
+    rest = iter(records)
+    for line, record in rest:
         try:
             key, sibling = check_key(record.name()), _sibling_of(record)
         except (BadRequest, ValueError) as error:
             raise BadLine(line, error) from None
+        if record.parts > 1:
+            sibling = replace(sibling, large=_all_parts(line, record, rest))
         if len(entry.siblings) == count:
             entry, count, size_bytes = Entry(line, key, []), record.siblings, 0
         elif (key, record.siblings) != (entry.key, count):
@@ -104,6 +116,29 @@ def entries_of(records: Iterable[tuple[int, Record]]) -> Iterator[Entry]:
             f"its key has {count} siblings, but only {len(entry.siblings)} in a row. If you removed"
             " the others on purpose, correct `siblings`",
         )
+
+
+def _all_parts(line: int, first: Record, rest: Iterator[tuple[int, Record]]) -> SpooledCollection:
+    """The members of a record and of its further parts. Raises `BadLine`."""
+    collection: SpooledCollection | None = None
+    for count, (at, record) in enumerate(chain([(line, first)], rest), 1):
+        try:
+            if (record.name(), record.parts) != (first.name(), first.parts):
+                break
+            page = as_redis_value(value_of(record))
+            if collection is None:
+                collection = SpooledCollection(page)
+            else:
+                collection.add(page)
+        except (BadRequest, ValueError) as error:
+            raise BadLine(at, error) from None
+        if count == first.parts:
+            return collection
+    raise BadLine(
+        line,
+        f"its key has {first.parts} parts, but fewer in a row. If you removed the others on"
+        " purpose, correct `parts`",
+    )
 
 
 def _sibling_of(record: Record) -> Sibling:
@@ -149,3 +184,14 @@ def records_of(
         elif says_never and (record.object or not is_redis):
             record.ttl_s = 0
         yield record
+
+
+def in_parts(records: Iterable[Record], parts: Iterable[tuple[int, Value]]) -> Iterator[Record]:
+    """The records of a key, with the parts of a large collection in the place of its summary."""
+    for record in records:
+        if record.content_type != SUMMARY_TYPE:
+            yield record
+            continue
+        for count, value in parts:
+            part = Record(*text_or_binary(record.name()), *fields_of(value))
+            yield replace(part, expires_at=record.expires_at, siblings=record.siblings, parts=count)

@@ -41,11 +41,21 @@ class Requests:
         self._login = credentials()  # other threads do not see the command's options
         self._urls = asyncio.run(without_older_nodes(urls, self._limits_path))
 
+    def client(self) -> DumpClient:
+        """A new one, for the event loop of any thread."""
+        return DumpClient(self._urls, self._login)
+
+    def cluster_ms(self) -> int:
+        """The cluster's time."""
+        if (limits := self.limits()) is None or not limits.time_ms:
+            raise Unsupported("these nodes take no large collections", definite=True)
+        return limits.time_ms
+
     def limits(self) -> Limits | None:
         """What the bucket takes; None if the nodes are too old to tell."""
 
         async def ask() -> Limits:
-            async with DumpClient(self._urls, self._login) as client:
+            async with self.client() as client:
                 answer = await client.ask(Request(method="GET", path=self._limits_path), "")
             expect(answer, 200, read=True)
             return msgspec.json.decode(answer.body, type=Limits)
@@ -81,7 +91,7 @@ class Requests:
         done: list[tuple[bytes, bool | DynamoError]] = []
 
         async def run() -> None:
-            async with DumpClient(self._urls, self._login) as client:
+            async with self.client() as client:
                 for page in _pages((key, encode(given(key))) for key in keys):
                     try:
                         done.extend(await self._store(client, page, w))
@@ -132,7 +142,7 @@ class Requests:
                     done.append((key, error))
 
         async def run() -> None:
-            async with DumpClient(self._urls, self._login) as client:
+            async with self.client() as client:
                 await asyncio.gather(*(work(client) for _ in range(KEYS_AT_ONCE)))
 
         asyncio.run(run())

@@ -150,7 +150,7 @@ def scan(kind: Kind) -> Planner:
                 page = [word for name in page for word in (name, float_text(found[name].score))]
             elif kind is Kind.HASH:
                 page = [word for name in page for word in (name, found[name].text)]
-            return [b"%d" % selected.number, page]
+            return [b"%d" % selected.cursor, page]
 
         return selecting(caller, words[1], FromCursor(kind, cursor, options.count_min), render)
 

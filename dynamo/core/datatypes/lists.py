@@ -33,7 +33,7 @@ from dynamo.errors import BadRequest
 NAME_BYTES_MAX: Final = 1024
 
 _POSITIONS: Final = range(256**POSITION_BYTES)
-_FIRST_POSITION: Final = 0x8888_8888_8888_8888  # its neighbours on both sides share their chunks
+FIRST_POSITION: Final = 0x8888_8888_8888_8888  # its neighbours on both sides share their chunks
 _HALF: Final = b"\x80\0\0"
 _STRIDE: Final = 256
 
@@ -70,7 +70,7 @@ class ListEditor(Editor):
         return Result()
 
     def _push(self, texts: Sequence[bytes], *, at_end: bool) -> int:
-        order, step, first = self._list_order(), 1 if at_end else -1, _FIRST_POSITION
+        order, step, first = self._list_order(), 1 if at_end else -1, FIRST_POSITION
         if order:
             first = int.from_bytes(_name_at(order, -1 if at_end else 0)[:POSITION_BYTES]) + step
         if first + step * len(texts) not in _POSITIONS:

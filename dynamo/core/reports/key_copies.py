@@ -5,16 +5,21 @@ the merge is the one that a read would make, and the report stays small whatever
 """
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import reduce
 from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
 
+from dynamo.core.chunks.forest import ChunkSource, Forest
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import clock_of, decode_siblings, decode_value, encode_context, stamp_of
 from dynamo.core.datatypes.as_objects import rendered
+from dynamo.core.datatypes.content import Content, Node
+from dynamo.core.datatypes.members.chunked import is_chunked
+from dynamo.core.datatypes.members.order import order_of
 from dynamo.core.datatypes.merging.overlay import as_one, shown_of
-from dynamo.core.datatypes.versions import to_version
+from dynamo.core.datatypes.versions import pack, to_version
 from dynamo.core.expiry import values_of
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot, NodeId
 from dynamo.core.quorum import Conflicts
@@ -23,10 +28,12 @@ from dynamo.core.reports.fields import Whole
 from dynamo.core.siblings import EMPTY, Encoded, Siblings
 from dynamo.core.stamps import counting
 from dynamo.core.values import TOUCH_TYPE, Value
+from dynamo.errors import NotReady
 
 EXCERPT_BYTES_MAX: Final = 256 * 1024
 """The siblings of one copy share this equally."""
 
+_MEMBER_BYTES: Final = 256  # so that an excerpt has at most a thousand
 _BEGINNING_BYTES: Final = 2048
 _TYPE_CHARS_MAX: Final = 200
 
@@ -42,6 +49,7 @@ class Sibling(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"})
         links: bucket, key and tag of each.
         datatype: its kind, and then the body is this version's value; empty for a plain object.
         stamp: in hex, if it is of a strict Redis database. Only a key's highest stamp counts.
+        members: how many a large collection has, if the body was made of only its first ones.
     """
 
     deleted: bool
@@ -57,6 +65,7 @@ class Sibling(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"})
     links: Sequence[Sequence[str]]
     datatype: str = ""
     stamp: Annotated[str, Meta(pattern="^([0-9a-f]{2})*$")] = ""
+    members: Whole | None = None
 
 
 class _Entry(Struct, frozen=True, array_like=True):
@@ -136,7 +145,9 @@ class KeyCopies(Struct, frozen=True, kw_only=True):
     context: bytes | None
 
 
-def excerpt_of(encoded: bytes, now_ms: int, hint_for: NodeId | None = None) -> Excerpt:
+def excerpt_of(
+    encoded: bytes, now_ms: int, hint_for: NodeId | None = None, chunks: ChunkSource | None = None
+) -> Excerpt:
     """The excerpt of a stored state at a cluster time.
 
     Raises:
@@ -148,18 +159,41 @@ def excerpt_of(encoded: bytes, now_ms: int, hint_for: NodeId | None = None) -> E
     siblings: dict[Actor, list[Sibling]] = {actor: [] for actor in state.entries}
     for dot, data in state.dots():
         value = touched.get(dot) or decode_value(data)
-        siblings[dot.actor].append(_sibling(value, data, bytes_max, now_ms))
+        siblings[dot.actor].append(_sibling(value, data, bytes_max, now_ms, chunks))
     entries = [_Entry(actor, seen, siblings[actor]) for actor, seen in state.seen().items()]
     return Excerpt(hint_for, version_tag(clock_of(encoded)), entries)
 
 
-def _sibling(value: Value, data: Encoded, bytes_max: int, now_ms: int) -> Sibling:
+def _first_members(
+    value: Value, now_ms: int, bytes_max: int, chunks: ChunkSource | None
+) -> Content | None:
+    """A large collection with only those; None if they cannot be read at once."""
+    with suppress(NotReady):
+        lives = to_version(value, None if chunks is None else Forest(chunks)).lives
+        content, first = as_one(shown_of(lives, now_ms, now_ms)) or lives[-1], {}
+        for name, member in order_of(content.root, content.kind).members_from(0):
+            first[name] = member
+            if (bytes_max := bytes_max - len(name) - len(pack(member)) - _MEMBER_BYTES) < 0:
+                break
+        return Content(content.kind, Node((), first))
+    return None
+
+
+def _sibling(
+    value: Value, data: Encoded, bytes_max: int, now_ms: int, chunks: ChunkSource | None
+) -> Sibling:
+    members = None
     size_bytes, datatype = len(data), ""
     if value.datatype_state and (lives := to_version(value).lives):
         content = as_one(shown_of(lives, now_ms, now_ms)) or lives[-1]
+        if is_chunked(content.root):
+            members = len(content.root.children)
+            content = _first_members(value, now_ms, bytes_max, chunks) or content
         value = rendered(value, content)
+        if not is_chunked(content.root) and members == len(content.root.children):
+            members = None
         size_bytes, datatype = len(value.body), content.kind.value
-    is_whole = size_bytes <= bytes_max
+    is_whole = size_bytes <= bytes_max and members is None
     chars_max = None if is_whole else _TYPE_CHARS_MAX
     links = value.links if is_whole else ()
     return Sibling(
@@ -175,6 +209,7 @@ def _sibling(value: Value, data: Encoded, bytes_max: int, now_ms: int) -> Siblin
         indexes=value.indexes if is_whole else (),
         links=[[name.decode("utf-8", "surrogateescape") for name in link] for link in links],
         datatype=datatype,
+        members=members,
         stamp=stamp_of(data).hex(),
     )
 

@@ -112,6 +112,7 @@ _QUERY: Final = (
     ),
     _query("returnvalue", "Whether to answer with the counter's value.", _TRUE_OR_FALSE),
     _query("include_context", "Whether a set or map comes with its context.", _TRUE_OR_FALSE),
+    _query("member", "Read only this member of a set, or field of a map; may be repeated.", TEXT),
     _query("ttl_s", "Seconds until the value expires; 0 for never. Else the bucket's.", TTL_S),
     _query("ttl_jitter", "The share by which `ttl_s` is drawn shorter or longer.", TTL_JITTER),
     _query("prefix", "List only the keys that begin with this.", TEXT),

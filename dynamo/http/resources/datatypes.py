@@ -2,6 +2,7 @@
 
 from binascii import b2a_base64
 from collections.abc import Awaitable
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -13,6 +14,7 @@ from dynamo.core.buckets.property_rules import DATATYPES, HLL_PRECISION
 from dynamo.core.codec import encode_context
 from dynamo.core.datatypes.as_objects import as_texts, to_json
 from dynamo.core.datatypes.content import NUMBERS, Kind, Node, Shown
+from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery
 from dynamo.core.datatypes.operations import Increment, Update
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key
 from dynamo.http.datatype_json import parse_update
@@ -22,6 +24,7 @@ from dynamo.http.paths import Target
 from dynamo.http.render import DRAWN_BITS, drawn, location, quote, ttl_line
 from dynamo.http.reply import CHANGED, JSON, NOT_FOUND, PLAIN, VARY, Reply, by_stand_ins, text
 from dynamo.http.request import Headers, Request
+from dynamo.http.resources.members import continuation_of, members_in, require_members
 from dynamo.http.resources.objects import Objects
 
 OPERATIONS_BYTES_MAX: Final = 4 * 2**20
@@ -45,7 +48,7 @@ class Datatypes:
 
     def read(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
         """GET or HEAD of a data type."""
-        return self._handled(self._read, request, target, query, takes_ttl=False)
+        return self._handled(partial(self._read, query), request, target, query, takes_ttl=False)
 
     def update(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
         """POST of operations. If the path has no key, a random one is made."""
@@ -60,14 +63,15 @@ class Datatypes:
         return self._handled(self._increment_counter, request, target, query)
 
     async def _read(
-        self, _request: Request, target: Target, wanted: Parameters, trace: Trace | None
+        self, query: str, _request: Request, target: Target, wanted: Parameters, trace: Trace | None
     ) -> Reply:
         kind = _kind_in(target, self._property(target, "datatype"))
         if isinstance(kind, Reply):
             # Riak says 403. Programs for earlier releases expect 404 of any type without datatype.
             return kind._replace(status=404) if kind.status == 403 else kind
-        found = await self._found(target, wanted, trace)
-        reply = _shown(kind, found, wanted)
+        members = members_in(query) if kind in (Kind.SET, Kind.GSET, Kind.MAP) else EVERY_MEMBER
+        require_members(found := await self._found(target, wanted, trace, members))
+        reply = _shown(kind, found, wanted, is_part=members is not EVERY_MEMBER)
         return by_stand_ins(reply) if found.is_from_stand_ins else reply
 
     async def _update(
@@ -122,9 +126,17 @@ class Datatypes:
     def _property(self, target: Target, name: str) -> object:
         return self._api.buckets.properties(target.bucket_type, target.bucket).everything.get(name)
 
-    def _found(self, target: Target, wanted: Parameters, trace: Trace | None) -> Awaitable[Found]:
+    def _found(
+        self,
+        target: Target,
+        wanted: Parameters,
+        trace: Trace | None,
+        members: MemberQuery = EVERY_MEMBER,
+    ) -> Awaitable[Found]:
         key, timeout_s = Key(target.bucket_type, target.bucket, target.key), self._within_s(wanted)
-        return self._api.datatypes.read(key, wanted.asked, timeout_s, trace, wanted.session)
+        return self._api.datatypes.read(
+            key, wanted.asked, timeout_s, trace, wanted.session, members
+        )
 
     def _change(
         self,
@@ -167,10 +179,17 @@ def _value_as(kind: Kind, found: Found) -> Shown:
     return (content.root if content and content.kind is kind else Node()).shown(kind)
 
 
-def _shown(kind: Kind, found: Found, wanted: Parameters) -> Reply:
+def _shown(kind: Kind, found: Found, wanted: Parameters, *, is_part: bool = False) -> Reply:
     if found.content is None:
         return Reply(404, JSON + VARY, to_json({"type": kind, "error": "notfound"}))
-    said = {"type": kind, "value": as_texts(_value_as(kind, found))}
+    said: dict[str, object] = {"type": kind}
+    selected = found.selected if found.content.kind is kind else None
+    if selected is None or not selected.is_too_large:  # an update has succeeded either way
+        said["value"] = as_texts(_value_as(kind, found))
+    if is_part or "value" not in said:
+        said["count"] = selected.size if selected else 0
+    if selected and (continuation := continuation_of(found)):
+        said["continuation"] = continuation
     if wanted.include_context and kind in (Kind.SET, Kind.MAP):
         said["context"] = b2a_base64(encode_context(found.context), newline=False).decode()
     return Reply(200, JSON + VARY + ttl_line(found.left_ms), to_json(said))

@@ -8,7 +8,10 @@ from dynamo.api.api import Api
 from dynamo.api.databases import DATABASES
 from dynamo.api.keys import Work
 from dynamo.core import bulk
+from dynamo.core.buckets.properties import NO_OPTIONS
+from dynamo.core.datatypes.members.forms import CHUNKED_MEMBERS_MAX
 from dynamo.core.datatypes.operations import Remove, RemoveElements, Result, SetText, Update
+from dynamo.core.datatypes.updates import MEMBERS_MAX
 from dynamo.core.dumps.contents import decode, encode
 from dynamo.core.ids import Bucket, Key, check_key
 from dynamo.core.transfers import (
@@ -30,6 +33,7 @@ from dynamo.http.reply import CHANGED, JSON, NOT_FOUND, VARY, Reply
 from dynamo.http.request import Request
 from dynamo.http.resources.bulk import show_failure
 from dynamo.http.resources.dumps import MEDIA_TYPE
+from dynamo.http.resources.members import continuation_of, members_in, require_members
 
 _HEAD: Final = f"Content-Type: {MEDIA_TYPE}\r\n{VARY}Cache-Control: no-store\r\n"
 
@@ -44,7 +48,11 @@ class TransferRequests:
     async def limits(self, request: Request, target: Target, query: str) -> Reply:
         """GET of what the bucket takes."""
         api, config = self._api, self._api.config
-        api.buckets.properties(target.bucket_type, target.bucket)
+        is_sloppy = (
+            api.buckets.properties(target.bucket_type, target.bucket)
+            .write_quorum(NO_OPTIONS)
+            .sloppy
+        )
         is_database = self._is_database(target)
         limits = Limits(
             config.object_bytes_max,
@@ -52,6 +60,8 @@ class TransferRequests:
             config.siblings_bytes_max,
             api.level,
             is_database,
+            MEMBERS_MAX if is_sloppy or api.level < 4 else CHUNKED_MEMBERS_MAX,
+            api.cluster_ms(),
         )
         return Reply(200, JSON + VARY, msgspec.json.encode(limits))
 
@@ -59,12 +69,19 @@ class TransferRequests:
         """GET of a key of Redis clients, with all its bytes."""
         wanted, timeout_s = self._parsed(target, query)
         key = Key(target.bucket_type, target.bucket, target.key)
-        found = await self._api.datatypes.read(key, wanted.asked, timeout_s)
+        found = await self._api.datatypes.read(
+            key, wanted.asked, timeout_s, query=members_in(query)
+        )
+        require_members(found)
         value = None if found.content is None else redis_value_of(found.content)
         if value is None:
             return NOT_FOUND
         return Reply(
-            200, _HEAD, encode(RedisKey(value, found.left_ms, isinstance(value, Elements)))
+            200,
+            _HEAD,
+            encode(
+                RedisKey(value, found.left_ms, isinstance(value, Elements), continuation_of(found))
+            ),
         )
 
     async def store(self, request: Request, target: Target, query: str) -> Reply:

@@ -70,7 +70,7 @@ def routes() -> Iterator[Route]:
         "readDatatype",
         "Read a counter, set, map, gset or hll: the bucket type's `datatype` says which.",
         {**_WHEN_READING, **_ANY_DATATYPE, "200": _VALUE, "404": _NO_KEY},
-        (*_READING, "include_context"),
+        (*_READING, "include_context", "member", "max_results", "continuation"),
         needs=(Permission.GET,),
         tag=DATATYPES,
     )

@@ -30,6 +30,8 @@ _LIMITS: Final = record(
         "siblings_bytes_max": of("The node's setting.", WHOLE),
         "level": of("The cluster's level.", WHOLE),
         "is_redis_database": of("Whether Redis clients use the bucket.", FLAG),
+        "members_max": of("Of one hash, set, sorted set, list or map.", WHOLE),
+        "time_ms": of("The cluster's time.", WHOLE),
     },
 )
 
@@ -78,7 +80,7 @@ def routes() -> Iterator[Route]:
             "400": shared("BadRead"),
             "404": answer("The key holds no value of Redis clients.", TEXT_BODY, ("Vary",)),
         },
-        (*READING, *_ANY),
+        (*READING, *_ANY, "max_results", "continuation"),
         needs=(Permission.GET,),
         tag=DATATYPES,
     )

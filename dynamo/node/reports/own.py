@@ -126,4 +126,5 @@ class OwnReports:
         decode_key(key)  # a peer may send anything
         own, hints = self._stores.of(key)
         states = [(None, own), *hints.items()]
-        return [excerpt_of(state, self._cluster_ms(), target) for target, state in states if state]
+        chunks, now_ms = self._stores.objects.chunks.of(key), self._cluster_ms()
+        return [excerpt_of(state, now_ms, target, chunks) for target, state in states if state]

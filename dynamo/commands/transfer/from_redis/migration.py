@@ -28,6 +28,7 @@ from dynamo.commands.transfer.from_redis.url import parse_url
 from dynamo.commands.transfer.importing import Importer, pages_of
 from dynamo.commands.transfer.records import Entry, Sibling
 from dynamo.commands.transfer.requests import Requests
+from dynamo.commands.transfer.spooled import SpooledCollection
 from dynamo.commands.transfer.summary import Summary, key_text
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.datatypes.updates import MEMBERS_MAX
@@ -133,7 +134,10 @@ class Migration:
                 read = partial(self._targets[database].bucket.get_each, sloppy_quorum=False)
                 began_s = time.time()
                 for key, found in all_of(read, [*page], self._retry_s):
-                    if why := _difference(page[key].siblings[0], found, began_s, time.time()):
+                    holds = partial(self._targets[database].importer.large.holds, key)
+                    if why := _difference(
+                        page[key].siblings[0], found, holds, began_s, time.time()
+                    ):
                         differing.add(database, key, why)
                     else:
                         equal += 1
@@ -163,7 +167,7 @@ class Migration:
         progress = Progress(doing, total)
 
         def entries(database: int) -> Iterator[Entry]:
-            for held in self._source.keys(database, self._limits.object_bytes_max):
+            for held in self._source.keys(database, self._limits):
                 count = next(counted)
                 progress.at(min(count, total), count)
                 if isinstance(held, Unfit):
@@ -174,7 +178,8 @@ class Migration:
                     if held.has_expiring_fields:
                         partly.add(database, held.key, _EXPIRING_FIELDS)
                     value = redis_values.as_value(held.value)
-                    yield Entry(0, held.key, [Sibling(value, held.expires_at_s, redis=held.value)])
+                    sibling = Sibling(value, held.expires_at_s, redis=held.value, large=held.large)
+                    yield Entry(0, held.key, [sibling])
 
         return ((database, entries(database)) for database in self._sizes)
 
@@ -183,6 +188,10 @@ class Migration:
             return "the last database here is 15"
         if not 0 < len(held.key) <= KEY_BYTES_MAX:
             return f"a name that is empty or longer than {KEY_BYTES_MAX} bytes"
+        if held.large is not None:
+            return (
+                TOO_LARGE if held.large.member_bytes_max > self._limits.object_bytes_max else None
+            )
         if not isinstance(held.value, bytes) and len(held.value) > MEMBERS_MAX:
             return f"more than {MEMBERS_MAX} members"
         if redis_values.stored_bytes(held.value) > self._limits.object_bytes_max:
@@ -194,14 +203,21 @@ class Migration:
         return None
 
 
-def _difference(theirs: Sibling, found: Found, began_s: float, ended_s: float) -> str | None:
+def _difference(
+    theirs: Sibling,
+    found: Found,
+    holds: Callable[[SpooledCollection], bool],
+    began_s: float,
+    ended_s: float,
+) -> str | None:
     """How a key here differs from the server's, by a read between these two instants."""
     at_s = theirs.expires_at_s
     if not found.exists:
         return None if at_s is not None and at_s < ended_s + EXPIRY_SLACK_S else "missing here"
     assert theirs.redis is not None
     value, shown = found.siblings[0], redis_values.as_shown(theirs.redis)
-    if len(found.siblings) > 1 or (value.content_type, value.body) != shown:
+    is_equal = holds(theirs.large) if theirs.large else (value.content_type, value.body) == shown
+    if len(found.siblings) > 1 or not is_equal:
         return "another value here"
     ttl_s = found.ttls_s[0]
     if at_s is None or ttl_s is None:

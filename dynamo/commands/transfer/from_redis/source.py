@@ -1,6 +1,7 @@
 """Reads the keys of a source's shards, a few at a time. It only reads, and takes no snapshot.
 
-Sizes are asked for before values, so a key that is too large to move is never loaded.
+Sizes are asked for before values, so a key that is too large to move is never loaded. One with
+many members is scanned into a temporary file.
 """
 
 import itertools
@@ -14,8 +15,10 @@ from redis.crc import key_slot
 
 from dynamo.commands.transfer.from_redis.discovery import SLOTS, Shard, info_of
 from dynamo.commands.transfer.from_redis.server import Command, CommandRefused, Server
+from dynamo.commands.transfer.spooled import SpooledCollection
+from dynamo.core.datatypes.members.forms import CHUNKED_MEMBERS_MAX
 from dynamo.core.datatypes.updates import MEMBERS_MAX
-from dynamo.core.transfers import Elements, RedisValue
+from dynamo.core.transfers import Elements, Limits, RedisValue
 
 TOO_LARGE: Final = "larger than the nodes' object_bytes_max"
 
@@ -29,6 +32,7 @@ _NO_DATABASE: Final = 2**31 - 1
 """No server has it, so one that selects it ignores SELECT, as Kvrocks does."""
 
 _PAGE: Final = tuple[bytes, list[bytes]]
+_SCANS: Final = {b"hash": "HSCAN", b"set": "SSCAN", b"zset": "ZSCAN"}
 _SCAN_KEYS: Final = 500
 _READ_BYTES: Final = 2**20
 _MEMBER_BYTES: Final = 256
@@ -53,12 +57,16 @@ _TYPES: Final = {
 
 
 class Held(NamedTuple):
-    """A key with its value. `expires_at_s` is by this machine's clock, whatever the server's is."""
+    """A key with its value. `expires_at_s` is by this machine's clock, whatever the server's is.
+
+    If it is `large`, that has its members, and `value` has only the first of them.
+    """
 
     key: bytes
     value: RedisValue
     expires_at_s: float | None
     has_expiring_fields: bool = False
+    large: SpooledCollection | None = None
 
 
 class Unfit(NamedTuple):
@@ -90,16 +98,19 @@ class Source:
                     sizes[database] = sizes.get(database, 0) + max(size, 1)
         return dict(sorted(sizes.items()))
 
-    def keys(self, database: int, bytes_max: int) -> Iterator[Held | Unfit]:
+    def keys(self, database: int, limits: Limits) -> Iterator[Held | Unfit]:
         """All keys that exist throughout, a few perhaps twice."""
         for shard in self._shards:
             for keys in _scan(shard.server, database):
                 some: list[tuple[bytes, bytes]] = []
                 some_bytes = 0
                 own = _of_shard(shard, keys)
-                for key, kind, size in _measured(shard.server, database, own, bytes_max):
+                for key, kind, size in _measured(shard.server, database, own, limits):
                     if isinstance(size, str):
                         yield Unfit(key, size)
+                        continue
+                    if size is None:
+                        yield from self._read_large(shard.server, database, key, kind)
                         continue
                     some.append((key, kind))
                     if (some_bytes := some_bytes + size) >= _READ_BYTES:
@@ -159,6 +170,26 @@ class Source:
         for held in found:
             yield held._replace(has_expiring_fields=True) if held.key in expiring else held
 
+    def _read_large(self, server: Server, database: int, key: bytes, kind: bytes) -> Iterator[Held]:
+        """A key that has gone is left out."""
+        held, expires = None, False
+        for reply in filter(None, _pages(server, database, key, kind)):
+            try:
+                page = Held(key, _value_of(kind, reply), None)
+            except ValueError:
+                raise server.error("its reply with a value is not that of Redis") from None
+            expires |= kind == b"hash" and bool(
+                self._with_expiring_fields(server, database, [page])
+            )
+            if held is None or held.large is None:
+                held = page._replace(large=SpooledCollection(page.value))
+            else:
+                held.large.add(page.value)
+        now_s, left_ms = time.time(), server.ask(("PTTL", key), int, database)
+        if held is not None and left_ms != -2:
+            at_s = None if left_ms == -1 else now_s + left_ms / 1000
+            yield held._replace(expires_at_s=at_s, has_expiring_fields=expires)
+
     def _with_expiring_fields(
         self, server: Server, database: int, hashes: list[Held]
     ) -> set[bytes]:
@@ -187,11 +218,20 @@ def _of_shard(shard: Shard, keys: Sequence[bytes]) -> Sequence[bytes]:
     return [key for key in keys if key_slot(key) in shard.slots]
 
 
-def _scan(server: Server, database: int) -> Iterator[list[bytes]]:
+def _pages(server: Server, database: int, key: bytes, kind: bytes) -> Iterator[list[bytes]]:
+    """The members of a large collection."""
+    if kind != b"list":
+        return _scan(server, database, (_SCANS[kind], key))
+    spans = ((at, at + _SCAN_KEYS - 1) for at in range(0, CHUNKED_MEMBERS_MAX + 1, _SCAN_KEYS))
+    pages = (server.ask(("LRANGE", key, *span), list[bytes], database) for span in spans)
+    return itertools.takewhile(bool, pages)
+
+
+def _scan(server: Server, database: int, command: Command = ("SCAN",)) -> Iterator[list[bytes]]:
     """The pages of SCAN. It notices a cycle of cursors by Brent's method, in constant memory."""
     cursor, remembered, empty = b"0", b"0", 0
     for count in itertools.count(1):
-        cursor, keys = server.ask(("SCAN", cursor, "COUNT", _SCAN_KEYS), _PAGE, database)
+        cursor, keys = server.ask((*command, cursor, "COUNT", _SCAN_KEYS), _PAGE, database)
         yield keys
         if cursor == b"0":
             return
@@ -203,9 +243,10 @@ def _scan(server: Server, database: int) -> Iterator[list[bytes]]:
 
 
 def _measured(
-    server: Server, database: int, keys: Sequence[bytes], bytes_max: int
-) -> Iterator[tuple[bytes, bytes, int | str]]:
-    """Each key with its type, and with about its bytes or else why it cannot move."""
+    server: Server, database: int, keys: Sequence[bytes], limits: Limits
+) -> Iterator[tuple[bytes, bytes, int | str | None]]:
+    """Each key and type, with about its bytes or why it cannot move; None if it needs pages."""
+    bytes_max = limits.object_bytes_max
     types = server.ask_all([("TYPE", key) for key in keys], bytes, database)
     kinds = dict(zip(keys, types, strict=True))
     known = [key for key, kind in kinds.items() if kind in _TYPES]
@@ -222,7 +263,7 @@ def _measured(
         if kind == b"string":
             yield key, kind, TOO_LARGE if length > bytes_max else length
         elif length > MEMBERS_MAX:
-            yield key, kind, f"more than {MEMBERS_MAX} members"
+            yield key, kind, limits.too_many if length > limits.members_max else None
         elif kind in _TYPES:
             is_large = size_bytes > 2 * bytes_max + (length + 1) * _MEMBER_BYTES
             yield key, kind, TOO_LARGE if is_large else size_bytes

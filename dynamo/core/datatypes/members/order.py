@@ -12,7 +12,7 @@ from itertools import chain, islice
 from typing import Final
 
 from dynamo.core.chunks import trie
-from dynamo.core.datatypes.content import Children, Kind, Node, Score
+from dynamo.core.datatypes.content import POSITION_BYTES, Children, Kind, Node, Score
 from dynamo.core.datatypes.members.chunked import (
     HASH_BYTES,
     HASHED_KINDS,
@@ -86,7 +86,7 @@ class PlainOrder(MemberOrder):
 
     def __init__(self, root: Node, kind: Kind) -> None:
         super().__init__(len(root.children))
-        self._children = root.children
+        self._children, self._is_list = root.children, kind is Kind.LIST
         self._ranking = root.ranking if kind is Kind.ZSET else []
         self._names = [name for _, name in self._ranking] or sorted(root.children)
 
@@ -101,9 +101,10 @@ class PlainOrder(MemberOrder):
         return bisect_left(self._ranking, (score, b""))
 
     def page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, Node]]]:
-        """One page has everything, as for a small key of Redis."""
-        del cursor, count
-        return 0, list(self.members_from(0))
+        """One page has everything, as for a small key of Redis. A list repeats no element."""
+        del count
+        first = self.below_name(cursor.to_bytes(POSITION_BYTES)) if self._is_list else 0
+        return 0, list(self.members_from(first))
 
 
 class ChunkedOrder(MemberOrder):
@@ -130,19 +131,17 @@ class ChunkedOrder(MemberOrder):
         return trie.count_below(self._forest, self._trie, sortable(score))
 
     def page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, Node]]]:
-        """A cursor is the hash of the next name. That of a list is its rank."""
+        """A cursor is how the next key begins: the hash of a name, or a position in a list."""
         members, root = self._members, self._members.tries.members
-        if root is None or cursor >= 256**HASH_BYTES:
+        width = HASH_BYTES if members.kind in HASHED_KINDS else POSITION_BYTES
+        if root is None or cursor >= 256**width:
             return 0, []
         count = min(count, PAGE_MEMBERS_MAX, PAGE_BYTES * root.count // root.size_bytes + 1)
-        first, stop = cursor, cursor + count
-        following = stop
-        if members.kind in HASHED_KINDS:
-            first = trie.count_below(self._forest, root, cursor.to_bytes(HASH_BYTES))
-            last = next(members.trie_keys(first + count - 1), b"\xff" * HASH_BYTES)
-            following, stop = int.from_bytes(last[:HASH_BYTES]) + 1, len(self)
-            if following < 256**HASH_BYTES:
-                stop = trie.count_below(self._forest, root, following.to_bytes(HASH_BYTES))
+        first = trie.count_below(self._forest, root, cursor.to_bytes(width))
+        last = next(members.trie_keys(first + count - 1), b"\xff" * width)
+        following, stop = int.from_bytes(last[:width]) + 1, len(self)
+        if following < 256**width:
+            stop = trie.count_below(self._forest, root, following.to_bytes(width))
         found = list(islice(members.members_from(first), max(stop - first, 0)))
         return following if stop < len(self) else 0, found
 

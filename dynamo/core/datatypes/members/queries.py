@@ -86,7 +86,7 @@ class RankOf(_MemberQuery, frozen=True):
 
 
 class FromCursor(_MemberQuery, frozen=True):
-    """A page of about `count` members. Number: the next cursor; 0 after the last page.
+    """A page of about `count` members.
 
     A member that exists during a whole scan is in one of its pages, whichever nodes answer.
     """
@@ -131,6 +131,7 @@ class Selected(Struct, array_like=True, gc=False):
         members: with their names. Those of a sorted set may have nothing but their scores.
         is_too_large: it would pass `SELECTED_MAX` or `SELECTED_BYTES_MAX`, and has no members.
         ranks: see `EqualTo`.
+        cursor: of the page after that of a `FromCursor`; 0 if there is none.
     """
 
     size: int = 0
@@ -138,6 +139,7 @@ class Selected(Struct, array_like=True, gc=False):
     members: list[tuple[bytes, Node]] = []
     is_too_large: bool = False
     ranks: tuple[int, ...] = ()
+    cursor: int = 0
 
     @property
     def names(self) -> list[bytes]:

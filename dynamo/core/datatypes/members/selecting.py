@@ -93,7 +93,7 @@ class Selector:
                 is_member = name in root.children
                 selected.number = order_of(root, self._kind).rank(name) if is_member else -1
             case FromCursor(_, cursor, count):
-                selected.number, selected.members = order_of(root, self._kind).page(cursor, count)
+                selected.cursor, selected.members = order_of(root, self._kind).page(cursor, count)
                 if type(root.children) is ChunkedMembers:
                     self.size_bytes = len(pack(selected))
                     root.children.forest.steps += _MEMBER_STEPS * len(selected.members)

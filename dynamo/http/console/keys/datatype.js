@@ -36,7 +36,7 @@ export function datatypeView({ name, mayWrite }, key, reload) {
           "article.value",
           h("pre", { tabindex: 0 }, shownLines(value.lines)),
           timeLeft(value),
-          !value.is_whole && h("p.note", "Only its beginning is shown."),
+          !value.is_whole && h("p.note", partNote(value)),
         ),
       ),
     isMerged && caveat(entry),
@@ -50,6 +50,11 @@ export function datatypeView({ name, mayWrite }, key, reload) {
       ),
     ),
   );
+}
+
+function partNote({ members }) {
+  if (!members) return "Only its beginning is shown.";
+  return `It has ${many(members, "member")}. Only the first ones are shown.`;
 }
 
 async function readValue(path) {

@@ -41,7 +41,13 @@ SCHEMAS: Final[Mapping[str, Json]] = {
     ),
     "Datatype": record(
         "The value of a data type.",
-        {"type": _KIND, "value": {"anyOf": [_INTEGER, array(TEXT), named("MapValue")]}},
+        {"type": _KIND},
+        value=of(
+            "Is left out only after an update of a key that is too large for an answer.",
+            {"anyOf": [_INTEGER, array(TEXT), named("MapValue")]},
+        ),
+        count=of("All members or fields of the key, if `value` may have only some.", _INTEGER),
+        continuation=of("Asks for the next page; the last has none.", TEXT),
         context=of("Of a set or map: send it with removals.", BASE64),
     ),
     "MissingDatatype": record(

@@ -1,0 +1,160 @@
+"""Reads a large collection in pages, and stores one as a restore does: chunks, then the head."""
+
+import asyncio
+import secrets
+import tempfile
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Final, TypeVar
+
+import msgspec
+
+from dynamo.client.answers import expect, is_not_found
+from dynamo.client.errors import BadAnswer, Denied
+from dynamo.client.paths import key_path
+from dynamo.client.requests import Request
+from dynamo.client.values import Found
+from dynamo.commands.dump_requests import DumpClient, retried
+from dynamo.commands.transfer.redis_values import as_value
+from dynamo.commands.transfer.requests import Requests
+from dynamo.commands.transfer.spooled import SpooledCollection, spooled
+from dynamo.core.chunks.heads import roots_in
+from dynamo.core.codec import decode_context, encode_siblings, encode_value
+from dynamo.core.datatypes.as_objects import SUMMARY_TYPE
+from dynamo.core.datatypes.content import Content, Naming, Node
+from dynamo.core.datatypes.members.chunked import ChunkedMembers
+from dynamo.core.datatypes.versions import Version, to_value
+from dynamo.core.dumps.contents import PAGE_KEYS_MAX, Origin, PageGiven, TriePiece
+from dynamo.core.expiry import NEVER_MS
+from dynamo.core.ids import ACTOR_BYTES, Actor, Dot, Key, encode_key
+from dynamo.core.siblings import EMPTY
+from dynamo.core.transfers import RedisKey, RedisValue
+from dynamo.core.values import Value
+from dynamo.errors import BadRequest, NotPresent
+
+_PIECE_BYTES: Final = 2**20
+_NO_CLUSTER: Final = Origin("", 0)
+
+
+class _DatatypePage(msgspec.Struct):
+    type: str
+    value: msgspec.Raw
+    continuation: str | None = None
+
+
+_P = TypeVar("_P", RedisKey, _DatatypePage)
+
+
+def is_large(found: Found) -> bool:
+    """Whether a read has shown only the size of a collection."""
+    return any(value.content_type == SUMMARY_TYPE for value in found.siblings)
+
+
+class LargeKeys:
+    """Of one bucket. Each request is repeated for up to `retry_s`."""
+
+    def __init__(self, requests: Requests, retry_s: float) -> None:
+        self._requests = requests
+        self._retry_s = retry_s
+
+    def holds(self, key: bytes, collection: SpooledCollection) -> bool:
+        """Whether a key of Redis clients has exactly these members."""
+        try:
+            held = spooled(page for page in self._redis_pages(key) if not isinstance(page, bytes))
+        except NotPresent:
+            return False
+        return held is not None and held.equals(collection)
+
+    def parts(self, key: bytes, *, is_redis: bool) -> Iterator[tuple[int, Value]]:
+        """The pages of a key, each with the number of all; none if it is deleted meanwhile."""
+        pages = map(as_value, filter(None, self._redis_pages(key)))
+        written: list[tuple[str, int]] = []
+        with tempfile.TemporaryFile() as spool:
+            try:
+                for page in pages if is_redis else self._datatype_pages(key):
+                    if written and page.content_type != written[0][0]:  # it was replaced
+                        written.clear()
+                        spool.seek(0)
+                    written.append((page.content_type, spool.write(page.body)))
+            except NotPresent:
+                return
+            spool.seek(0)
+            for content_type, size_bytes in written:
+                yield len(written), Value(body=spool.read(size_bytes), content_type=content_type)
+
+    def store(
+        self, key: bytes, collection: SpooledCollection, found: Found, ttl_s: float | None
+    ) -> None:
+        """Replace what a read has found. It is one write of an actor that never writes again."""
+        dot, now_ms = Dot(Actor(secrets.token_bytes(ACTOR_BYTES)), 1), self._requests.cluster_ms()
+        members = ChunkedMembers(collection.kind, collection.build(dot, now_ms))
+        life = Content(collection.kind, Node((), members), now_ms)
+        if ttl_s:
+            life.expires_at_ms = min(now_ms + round(1000 * ttl_s), NEVER_MS)
+            life.named_by = Naming(*dot, now_ms)
+        replaced = dict(decode_context(found.context.token)) if found.context else {}
+        head = to_value(Version({**replaced, dot.actor: dot.counter}, [life], 3), now_ms)
+        state = EMPTY.write(dot.actor, encode_value(head), replaced, 0)
+        encoded, roots = encode_key(Key(*self._requests.bucket, key)), roots_in(state)
+
+        async def give(client: DumpClient, page: PageGiven, _has_failed: bool) -> None:
+            await client.post("/admin/restore/pages", page, dict[str, int])
+
+        async def run() -> None:
+            async with self._requests.client() as client:
+                for at, chunks in enumerate(_pieces(collection.chunks(roots))):
+                    piece = TriePiece(encoded, roots, chunks, is_first=not at)
+                    page = PageGiven(_NO_CLUSTER, [], [], pieces=[piece])
+                    await retried(partial(give, client, page), self._retry_s)
+                page = PageGiven(_NO_CLUSTER, [encoded], [encode_siblings(state)], undelete=True)
+                await retried(partial(give, client, page), self._retry_s)
+
+        try:
+            asyncio.run(run())
+        except Denied as error:
+            raise BadRequest(f"a large collection needs the grants of a restore: {error}") from None
+
+    def _redis_pages(self, key: bytes) -> Iterator[RedisValue]:
+        for page in self._pages(key, "redis", partial(msgspec.msgpack.decode, type=RedisKey)):
+            yield page.typed_value
+
+    def _datatype_pages(self, key: bytes) -> Iterator[Value]:
+        for page in self._pages(key, "datatypes", partial(msgspec.json.decode, type=_DatatypePage)):
+            yield Value(body=bytes(page.value), content_type=f"application/riak_{page.type}")
+
+    def _pages(self, key: bytes, resource: str, parse: Callable[[bytes], _P]) -> Iterator[_P]:
+        """Raises `NotPresent` if the key is gone."""
+        path = key_path(Key(*self._requests.bucket, key), resource)
+
+        async def ask(continuation: str, _has_failed: bool) -> _P:
+            options = [("sloppy_quorum", False), ("continuation", continuation)]
+            request = Request(method="GET", path=path, options=options)
+            if is_not_found(answer := await client.ask(request, "large collections")):
+                raise NotPresent("the key is gone")
+            expect(answer, 200, read=True)
+            try:
+                return parse(answer.body)
+            except msgspec.DecodeError as error:
+                raise BadAnswer(f"not a page of members: {error}", definite=True) from None
+
+        continuation: str | None = "0"
+        with asyncio.Runner() as runner:
+            client = self._requests.client()
+            try:
+                while continuation is not None:
+                    yield (page := runner.run(retried(partial(ask, continuation), self._retry_s)))
+                    continuation = page.continuation
+            finally:
+                runner.run(client.close())
+
+
+def _pieces(chunks: Iterator[bytes]) -> Iterator[list[bytes]]:
+    piece: list[bytes] = []
+    size_bytes = 0
+    for data in chunks:
+        if size_bytes >= _PIECE_BYTES or len(piece) == PAGE_KEYS_MAX:
+            yield piece
+            piece, size_bytes = [], 0
+        piece.append(data)
+        size_bytes += len(data)
+    yield piece

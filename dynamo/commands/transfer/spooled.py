@@ -1,0 +1,153 @@
+"""A large collection in a temporary database, and the chunks that a node would make of it.
+
+An import builds the tries itself. In sorted order that takes a few microseconds for each member,
+and the key appears at once with its head, as in a restore.
+"""
+
+import sqlite3
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from itertools import islice, zip_longest
+from typing import Final
+from weakref import finalize
+
+from dynamo.core.chunks.chunk import ChunkId, TrieChunk, children_of, decode_chunk
+from dynamo.core.chunks.edits import edited
+from dynamo.core.chunks.forest import Forest
+from dynamo.core.chunks.heads import Tries
+from dynamo.core.chunks.trie import Trie
+from dynamo.core.datatypes.content import POSITION_BYTES, Kind, Mark, Node, Score, Text
+from dynamo.core.datatypes.lists import FIRST_POSITION
+from dynamo.core.datatypes.members.chunked import HASH_BYTES, ChunkedMembers, score_in, sortable
+from dynamo.core.datatypes.versions import pack
+from dynamo.core.ids import Dot
+from dynamo.core.transfers import Elements, RedisValue, is_sorted_set
+from dynamo.errors import BadRequest, StorageError
+
+_BATCH_BYTES: Final = 2**18
+_BATCH_ITEMS: Final = 4096
+
+_TABLES: Final = """
+    PRAGMA journal_mode = OFF;
+    CREATE TABLE members (key BLOB PRIMARY KEY, value BLOB) WITHOUT ROWID;
+    CREATE TABLE chunks (id BLOB PRIMARY KEY, data BLOB);
+"""
+
+
+@contextmanager
+def _on_disk() -> Iterator[None]:
+    try:
+        yield
+    except sqlite3.Error as error:
+        raise StorageError(
+            f"a large collection needs a temporary file ({error}); set TMPDIR to a larger disk"
+        ) from error
+
+
+class SpooledCollection:
+    """One thread uses it at a time. Methods raise `StorageError` if the temporary disk is full.
+
+    Attributes:
+        kind: that of its first page.
+        member_bytes_max: the size of its largest member.
+    """
+
+    def __init__(self, first: RedisValue) -> None:
+        self.kind = _kind_of(first)
+        self.member_bytes_max = self._added = 0
+        self._key_of = ChunkedMembers(self.kind, Tries()).key_of
+        with _on_disk():
+            self._database = sqlite3.connect("", check_same_thread=False)
+            self._database.executescript(_TABLES)
+        finalize(self, self._database.close)
+        self.add(first)
+
+    @_on_disk()
+    def add(self, page: RedisValue) -> None:
+        """Add members; of two with one name the later counts. Raises `BadRequest`."""
+        if isinstance(page, bytes) or _kind_of(page) is not self.kind:
+            raise BadRequest("all parts of a key are hashes, or sets, or sorted sets, or lists")
+        if isinstance(page, Elements):
+            numbered = enumerate(page, FIRST_POSITION + self._added)
+            rows = [(position.to_bytes(POSITION_BYTES), text) for position, text in numbered]
+        else:
+            pairs = (page if isinstance(page, dict) else dict.fromkeys(page, b"")).items()
+            rows = [(self._key_of(n), v if isinstance(v, bytes) else sortable(v)) for n, v in pairs]
+        self._added += len(rows)
+        self.member_bytes_max = max([self.member_bytes_max, *(len(k) + len(v) for k, v in rows)])
+        self._database.executemany("REPLACE INTO members VALUES (?, ?)", rows)
+
+    @property
+    @_on_disk()
+    def count(self) -> int:
+        """Of its members."""
+        return int(self._database.execute("SELECT count(*) FROM members").fetchone()[0])
+
+    @_on_disk()
+    def equals(self, other: "SpooledCollection") -> bool:
+        """Whether another has the same kind and members."""
+        pairs = zip_longest(self._members(), other._members())
+        return self.kind is other.kind and all(ours == theirs for ours, theirs in pairs)
+
+    @_on_disk()
+    def build(self, dot: Dot, now_ms: int) -> Tries:
+        """Make the chunks of one update that adds all members."""
+
+        def node(value: bytes) -> Node:
+            if self.kind is Kind.ZSET:
+                return Node((Score(*dot, score_in(value)),))
+            return Node((Mark(*dot) if self.kind is Kind.SET else Text(*dot, now_ms, value),))
+
+        members, index = (
+            self._trie((key, pack(node(value))) for key, value in self._members()),
+            None,
+        )
+        if self.kind is Kind.ZSET:
+            ranked = "SELECT value, substr(key, ?) FROM members ORDER BY 1, 2"
+            rows = self._database.execute(ranked, [HASH_BYTES + 1])
+            index = self._trie((score + name, b"") for score, name in rows)
+        return Tries(members, index, dot)
+
+    def chunks(self, roots: Iterable[ChunkId]) -> Iterator[bytes]:
+        """The encoded chunks of tries that were built, parents first."""
+        waiting = list(roots)
+        with _on_disk():
+            while waiting:
+                yield (data := self._encoded(waiting.pop()))
+                waiting += children_of(data)
+
+    def load(self, chunk_id: ChunkId) -> TrieChunk:
+        """See `ChunkSource`."""
+        return decode_chunk(self._encoded(chunk_id))
+
+    def _encoded(self, chunk_id: ChunkId) -> bytes:
+        found = self._database.execute("SELECT data FROM chunks WHERE id = ?", [chunk_id])
+        return bytes(found.fetchone()[0])
+
+    def _members(self) -> Iterator[tuple[bytes, bytes]]:
+        return self._database.execute("SELECT key, value FROM members ORDER BY key")
+
+    def _trie(self, items: Iterator[tuple[bytes, bytes]]) -> Trie:
+        trie, count = None, min(_BATCH_BYTES // self.member_bytes_max + 1, _BATCH_ITEMS)
+        while batch := dict(islice(items, count)):
+            trie = edited(forest := Forest(self), trie, batch)
+            made = [(chunk_id, data) for chunk_id, (data, _) in forest.made.items()]
+            self._database.executemany("REPLACE INTO chunks VALUES (?, ?)", made)
+        return trie
+
+
+def spooled(pages: Iterable[RedisValue]) -> SpooledCollection | None:
+    """All members of some pages; None if they have none."""
+    rest = filter(None, pages)
+    if (first := next(rest, None)) is None:
+        return None
+    collection = SpooledCollection(first)
+    for page in rest:
+        collection.add(page)
+    return collection
+
+
+def _kind_of(page: RedisValue) -> Kind:
+    if isinstance(page, dict):
+        return Kind.ZSET if is_sorted_set(page) else Kind.HASH
+    return Kind.LIST if isinstance(page, Elements) else Kind.SET

@@ -1,0 +1,52 @@
+"""The parameters that read a part of a collection: some of its members, or a page."""
+
+import re
+from typing import Final
+
+from dynamo.api.datatypes import Found
+from dynamo.core.datatypes.members.order import PAGE_MEMBERS_MAX
+from dynamo.core.datatypes.members.queries import (
+    EVERY_MEMBER,
+    TOO_MANY,
+    ByName,
+    FromCursor,
+    MemberQuery,
+)
+from dynamo.errors import BadRequest
+from dynamo.http.parameters import parse_query
+from dynamo.http.paths import decode
+
+_WHOLE: Final = re.compile(r"[0-9]{1,20}")
+
+
+def members_in(query: str) -> MemberQuery:
+    """The members that the query of a read asks for. Raises `BadRequest`."""
+    given = parse_query(query) if query else {}
+    is_paged = "max_results" in given or "continuation" in given
+    if "member" in given:
+        if is_paged:
+            raise BadRequest("give either member, or max_results and continuation")
+        entries = (entry.partition("=") for entry in re.split(r"[&;]", query))
+        return ByName(None, tuple(decode(v) for name, _, v in entries if decode(name) == b"member"))
+    if not is_paged:
+        return EVERY_MEMBER
+    cursor, count = given.get("continuation", "0"), given.get("max_results", str(PAGE_MEMBERS_MAX))
+    if not _WHOLE.fullmatch(cursor) or int(cursor) >= 2**64:
+        raise BadRequest("continuation must be that of the page before")
+    if not _WHOLE.fullmatch(count) or not int(count):
+        raise BadRequest("max_results must be a whole number from 1")
+    return FromCursor(None, int(cursor), min(int(count), PAGE_MEMBERS_MAX))
+
+
+def require_members(found: Found) -> None:
+    """Raise `BadRequest` if a read has asked for more members than an answer has."""
+    if found.selected is not None and found.selected.is_too_large:
+        raise BadRequest(
+            f"the key has {found.selected.size} members, and {TOO_MANY}; read it in pages with"
+            " max_results and continuation, or name each member"
+        )
+
+
+def continuation_of(found: Found) -> str | None:
+    """What asks for the next page; None if there is none."""
+    return str(found.selected.cursor) if found.selected and found.selected.cursor else None

@@ -1,0 +1,62 @@
+"""Large collections whose replicas were apart: their join takes many slices, at any node."""
+
+import asyncio
+
+import pytest
+
+from dynamo.api.databases import DATABASES
+from dynamo.core.chunks import forest
+from dynamo.core.figures import named
+from dynamo.node.requests.collections import forests
+from tests.simulation.support.chunks import wrong_chunks
+from tests.simulation.support.redis_clients import redis
+from tests.simulation.support.world import Options, until
+from tests.simulation.test_promises import cut_off, say, story
+
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+
+
+def slices(world):
+    return sum(named(node.figures)["collection_slices_total"] for node in world.running())
+
+
+def adding(numbers):
+    return "ZADD k " + " ".join(f"{number} m{number}" for number in numbers)
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "left"),
+    [
+        ("DEL k", adding([7, 900]), [7, 900]),
+        ("DEL k", "ZREM k m7", []),
+        ("ZREMRANGEBYSCORE k 0 99", adding(range(300, 400)), range(100, 400)),
+    ],
+    ids=["delete and add", "delete and remove", "long split"],
+)
+def test_every_node_shows_the_join_and_no_chunk_of_it_is_left_over(monkeypatch, one, other, left):
+    monkeypatch.setattr(forest, "LEAF_BYTES", 128)
+    monkeypatch.setattr(forest, "SLICE_STEPS", 500)
+    monkeypatch.setattr(forests, "MADE_MAX", 20)
+
+    @story(Options(nodes=4), level=4)
+    async def _(world, first, second, _third):
+        loose = {"r": 1, "w": 1, "dw": 1, "pr": 0, "pw": 0}
+        await world.call(first, lambda node: node.bucket_properties.change(DATABASES[0], loose))
+        assert await say(world, first, adding(range(300))) == 300
+        await asyncio.sleep(1)
+        cut_off(world, [first])
+        await until(lambda: first not in world.node(second).view.reachable, within_s=10)
+        assert await say(world, first, one) > 0
+        assert await say(world, second, other) > 0
+        await world.calm()
+        await world.call(first, lambda node: node.bucket_properties.change(DATABASES[0], {"r": 3}))
+        before, names = slices(world), [f"m{number}" for number in left]
+        for node in world.names:
+            shown = await redis(world, node, "ZCARD k", "ZRANGE k 0 -1", "KEYS *")
+            assert shown == [len(names), names, ["k"] * bool(names)]
+        assert slices(world) > before + 10
+        await asyncio.sleep(10)  # the joins of the reads are forgotten
+        writes = [say(world, node, f"ZADD k 0 {node}") for node in world.names]
+        assert await asyncio.gather(*writes) == [1] * 4
+        assert await say(world, second, "ZCARD k") == len(names) + 4
+        await until(lambda: not wrong_chunks(world), within_s=90, every_s=1)

@@ -1,0 +1,128 @@
+"""Large collections at both doors of one node. Leaves and answers are made small."""
+
+import json
+from collections import Counter
+
+import pytest
+
+from dynamo import Client, Increment
+from dynamo.api.databases import DATABASES
+from dynamo.core.chunks import forest
+from dynamo.core.datatypes import updates
+from dynamo.core.datatypes.members import selecting
+from dynamo.errors import BadRequest
+from tests.unit.commands.running import run
+from tests.unit.http.talk import serving, talking
+from tests.unit.resp.talk import door
+
+NAMES = [f"m{at}" for at in range(100)]
+
+
+@pytest.fixture(autouse=True)
+def small(monkeypatch):
+    monkeypatch.setattr(forest, "LEAF_BYTES", 64)
+    monkeypatch.setattr(forest, "SLICE_STEPS", 300)
+    monkeypatch.setattr(selecting, "SELECTED_MAX", 80)
+    monkeypatch.setattr(updates, "MEMBERS_MAX", 100)
+
+
+async def test_a_scan_shows_each_lasting_member_once_while_others_come_and_go():
+    async with door() as at:
+        await at.talk.ask("SADD", "k", *NAMES)
+        cursor, shown, pages = 0, [], 0
+        while cursor != b"0":
+            cursor, page = await at.talk.ask("SSCAN", "k", cursor, "COUNT", 10, "MATCH", "m*")
+            shown, pages = shown + page, pages + 1
+            await at.talk.pipeline(("SADD", "k", pages, -pages), ("SREM", "k", pages - 1))
+        assert (sorted(map(bytes.decode, shown)), pages >= 10) == (sorted(NAMES), True)
+
+
+async def test_all_members_are_refused_past_the_limit_and_come_in_slices_below_it():
+    async with door() as at:
+        await at.talk.ask("SADD", "k", *NAMES)
+        for words in ("SMEMBERS", "k"), ("SUNION", "k"), ("SRANDMEMBER", "k", -81):
+            assert (await at.talk.ask(*words)).code == "UNSUPPORTED"
+        assert "RENAME" in await at.talk.ask("RENAME", "k", "new")
+        await at.talk.pipeline(("SREM", "k", *NAMES[80:]), ("RENAME", "k", "new"))
+        assert await at.talk.ask("SMEMBERS", "new") == sorted(map(str.encode, NAMES[:80]))
+
+
+async def test_each_read_of_a_pipeline_gets_its_own_answer():
+    async with door() as at:
+        await at.talk.ask("SADD", "k", *NAMES)
+        reads = [("SISMEMBER", "k", "m1"), ("SISMEMBER", "k", "new"), ("SCARD", "k")]
+        replies = await at.talk.pipeline(*reads, ("SADD", "k", "new"), *reads)
+        assert replies == [1, 0, 100, 1, 1, 1, 101]
+
+
+async def test_draws_are_distinct_or_even_and_pops_take_each_member_once():
+    async with door() as at:
+        await at.talk.ask("SADD", "k", *NAMES[:20])
+        drawn = await at.talk.pipeline(*[("SRANDMEMBER", "k", 10)] * 100)
+        assert {len(set(some)) for some in drawn} == {10}
+        times = Counter(name for some in drawn for name in some)
+        assert (len(times), min(times.values()) > 20) == (20, True)
+        await at.talk.ask("SADD", "k", *NAMES)
+        popped = await at.talk.pipeline(*[("SPOP", "k", count) for count in (1, 40, 3, 99)])
+        assert sorted(name.decode() for some in popped for name in some) == sorted(NAMES)
+
+
+async def test_a_long_trim_in_a_script_takes_effect_once():
+    script = (
+        "redis.call('ZINCRBY', KEYS[1], 1000, 'm0')"
+        " return redis.call('ZREMRANGEBYSCORE', KEYS[1], 0, 45)"
+    )
+    async with door() as at:
+        await at.talk.ask("ZADD", "k", *(word for pair in enumerate(NAMES) for word in pair))
+        assert await at.talk.ask("EVAL", script, 1, "k") == 45
+        assert await at.talk.pipeline(("ZSCORE", "k", "m0"), ("ZCARD", "k")) == [b"1000", 55]
+
+
+async def test_a_sloppy_database_keeps_its_large_keys_and_says_why_they_cannot_grow():
+    async with door() as at:
+        await at.talk.pipeline(("SADD", "k", *NAMES), ("SADD", "k", "a", "b"))
+        await at.node.bucket_properties.change(DATABASES[0], {"sloppy_quorum": True})
+        assert "sloppy_quorum" in await at.talk.ask("SADD", "k", "c")
+        assert await at.talk.pipeline(("SREM", "k", "a"), ("SCARD", "k")) == [1, 101]
+
+
+async def test_below_level_4_the_refusal_names_the_upgrade():
+    async with door() as at:
+        at.node.view.level = 3
+        assert "cluster upgrade" in await at.talk.ask("SADD", "k", *NAMES, "more")
+
+
+async def test_sets_and_maps_are_read_in_parts_over_http(tmp_path):
+    async with door() as at, serving(at.node) as server, talking(at.node) as talk:
+        at.url = f"http://127.0.0.1:{server.port}"
+        for kind in "set", "map":
+            properties = json.dumps({"datatype": kind, "sloppy_quorum": False})
+            assert (await run(at, "bucket-type", "create", kind, properties)).exit_code == 0
+            assert (await run(at, "bucket-type", "activate", kind)).exit_code == 0
+        async with Client([at.url], direct=False) as client:
+            users = client.bucket("b", bucket_type="set").set("k")
+            await users.add(*NAMES)
+            await users.add("a&b; c+", "gone")
+            await users.remove("gone")
+            assert [await users.contains(name) for name in ("a&b; c+", "gone")] == [True, False]
+            with pytest.raises(BadRequest, match="continuation"):
+                await users.get()
+            shown = set((page := await users.page(max_results=30)).value)
+            while page.continuation:
+                shown |= (page := await users.page(page.continuation, max_results=30)).value
+            assert (shown, await users.count()) == ({*NAMES, "a&b; c+"}, 101)
+
+            visits = client.bucket("b", bucket_type="map").map("k")
+            await visits.update(dict.fromkeys(NAMES, Increment(2)))
+            await visits.update({"m1": None, "m2": Increment(1)})
+            assert (await visits.fields("m1", "m2")).value == {"m2": 3}
+
+        path, as_json = "/types/set/buckets/b/datatypes/k", {"Content-Type": "application/json"}
+        told = await talk.ask("POST", f"{path}?returnbody=true", as_json, b'{"add":"new"}')
+        assert (told.status, json.loads(told.body)["count"]) == (200, 102)
+        for wrong in "max_results=0", "continuation=x", "member=a&max_results=1":
+            assert (await talk.get(f"{path}?{wrong}")).status == 400
+        await run(at, "export", "b", str(file := tmp_path / "k.jsonl"), "--type", "set")
+        assert all(name in file.read_text() for name in NAMES)
+        assert (await talk.ask("DELETE", "/types/set/buckets/b/keys/k", {})).status == 204
+        assert (await talk.get(path)).status == 404
