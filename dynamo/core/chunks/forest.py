@@ -107,7 +107,7 @@ class Forest:
         self.leaf_bytes = leaf_bytes or LEAF_BYTES
         self.refusal = refusal
         self.made: dict[ChunkId, tuple[bytes, TrieChunk]] = {}
-        self.steps = 0
+        self.steps = self._long_steps = 0
         self.progress: dict[Hashable, Progress] = {}
         self.searched: dict[bytes, dict[ChunkId, bool]] = {}
         self.has_paused = self.has_resumed = False
@@ -140,7 +140,7 @@ class Forest:
 
     def begin_attempt(self) -> None:
         """Start a request again."""
-        self._calls = None
+        self._calls, self._long_steps = None, 0
 
     def progress_key(self, work: Hashable) -> Hashable:
         """A key of `progress` that each attempt gets again for its nth call with this argument."""
@@ -162,12 +162,14 @@ class Forest:
     def run(self, work: Iterator[None], progress: Progress) -> None:
         """Exhaust `work`, which yields wherever it can pause, or else raise `Unfinished`."""
         # Inputs that change by more than a slice in every attempt must not keep it from ending.
-        steps_max = self.steps + (SLICE_STEPS << progress.pauses // 2)
+        start = self.steps - self._long_steps
+        steps_max = start + (SLICE_STEPS << progress.pauses // 2)
         for _ in work:
             if self.steps > steps_max:
                 progress.pauses += 1
                 self.has_paused = True
                 raise Unfinished(self, self._slices(work))
+        self._long_steps = self.steps - start
 
     def _slices(self, work: Iterator[None]) -> Iterator[None]:
         for _ in work:

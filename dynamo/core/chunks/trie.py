@@ -76,6 +76,12 @@ def differing_keys(forest: Forest, one: Trie, other: Trie) -> Iterator[bytes]:
         left, right = ours[-1] if ours else None, theirs[-1] if theirs else None
         if left == right:
             del ours[-1], theirs[-1]
+        elif (
+            isinstance(left, Ref)
+            and isinstance(right, Ref)
+            and (rest := _rest(forest, left, right))
+        ):
+            ours[-1:], theirs[-1:] = rest
         elif isinstance(left, Ref) and not (isinstance(right, Ref) and right.count > left.count):
             ours[-1:] = _parts(forest, left)
         elif isinstance(right, Ref):
@@ -106,6 +112,15 @@ def _leaf_for(forest: Forest, trie: Trie, key: bytes) -> dict[bytes, bytes]:
             return chunk.items
         trie = chunk.towards(path)
     return {}
+
+
+def _rest(forest: Forest, left: Ref, right: Ref) -> tuple[list[_Pair], list[_Pair]] | None:
+    """`_parts` of two leaves without the items that both have; None for any other chunks."""
+    one, other = forest.load(left.id), forest.load(right.id)
+    if not (isinstance(one, LeafChunk) and isinstance(other, LeafChunk)):
+        return None
+    ours, theirs = set(one.items.items()), set(other.items.items())
+    return sorted(ours - theirs, reverse=True), sorted(theirs - ours, reverse=True)
 
 
 def _parts(forest: Forest, ref: Ref) -> Iterator[Ref | _Pair]:

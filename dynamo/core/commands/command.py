@@ -171,9 +171,12 @@ def selected_in(caller: Caller, outcome: Outcome, query: MemberQuery) -> Selecte
         caller.pace.steps += _MEMBER_STEPS * selected.size
     else:
         caller.pace.steps += _MEMBER_STEPS * len(selected.members)
-    if selected.is_too_large:
-        return unsupported(f"{TOO_MANY}; ask for fewer, or use HSCAN, SSCAN or ZSCAN")
-    return selected
+    return too_many() if selected.is_too_large else selected
+
+
+def too_many() -> Failure:
+    """The error for a command that asks for more members than an answer has."""
+    return unsupported(f"{TOO_MANY}; ask for a range, or use HSCAN, SSCAN or ZSCAN")
 
 
 def if_present(kind: Kind, failure: Failure, otherwise: Reply) -> Planner:

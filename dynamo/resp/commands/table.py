@@ -18,6 +18,7 @@ from dynamo.resp.commands import (
     pops,
     scripts,
     sentinel,
+    sets,
     slowlog,
     subscriptions,
     watching,
@@ -106,7 +107,10 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command("punsubscribe", -1, _LOGIN, run=subscriptions.unsubscribe(is_pattern=True)),
     # keys
     Command("memory|usage", -3, _GET, memory_usage, keys=(2, 2, 1)),
-    *(replace(Command(*astuple(row)), run=pops.runner(row)) for row in ON_KEYS),
+    *(
+        replace(Command(*astuple(row)), run=sets.RUNNERS.get(row.name) or pops.runner(row))
+        for row in ON_KEYS
+    ),
     # scripts
     Command("eval", -3, _SCRIPT, scripts.evaluate),
     Command("eval_ro", -3, _SCRIPT, scripts.evaluate),

@@ -47,6 +47,14 @@ async def test_all_members_are_refused_past_the_limit_and_come_in_slices_below_i
         assert await at.talk.ask("SMEMBERS", "new") == sorted(map(str.encode, NAMES[:80]))
 
 
+async def test_a_small_set_is_compared_with_a_large_one():
+    async with door() as at:
+        await at.talk.pipeline(("SADD", "online", *NAMES), ("SADD", "friends", "m1", "away"))
+        assert await at.talk.ask("SINTER", "online", "friends") == [b"m1"]
+        assert await at.talk.ask("SDIFF", "friends", "online") == [b"away"]
+        assert (await at.talk.ask("SDIFF", "online", "friends")).code == "UNSUPPORTED"
+
+
 async def test_each_read_of_a_pipeline_gets_its_own_answer():
     async with door() as at:
         await at.talk.ask("SADD", "k", *NAMES)

@@ -1,0 +1,63 @@
+"""SINTER and SDIFF outside MULTI, where a second read can ask a large set for only some members."""
+
+from typing import Final
+
+from dynamo.core.commands.command import Words, selected_in, too_many
+from dynamo.core.commands.replies import Failure, Members, Reply
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.members.queries import ByName, InRange, MemberQuery
+from dynamo.core.datatypes.operations import Look
+from dynamo.errors import DynamoError
+from dynamo.resp.commands.command import TIMEOUT_S, Client, Runner
+
+
+async def sinter(client: Client, words: Words) -> Reply:
+    """SINTER key [key ...]. One of the sets must fit an answer."""
+    small, large = await _read(client, words[1:], InRange(Kind.SET))
+    if not small:
+        raise too_many()
+    common = set.intersection(*small.values())
+    return Members(sorted(common.intersection(*await _among(client, large, common))))
+
+
+async def sdiff(client: Client, words: Words) -> Reply:
+    """SDIFF key [key ...]. The first set must fit an answer."""
+    small, large = await _read(client, words[1:], InRange(Kind.SET))
+    if words[1] in large:
+        raise too_many()
+    rest = small[words[1]].difference(*(small[name] for name in small.keys() & words[2:]))
+    return Members(sorted(rest.difference(*await _among(client, large, rest))))
+
+
+RUNNERS: Final[dict[str, Runner]] = {"sinter": sinter, "sdiff": sdiff}
+
+
+async def _among(client: Client, names: Words, members: set[bytes]) -> list[set[bytes]]:
+    """Those of some members that each of these keys has."""
+    if not (names and members):
+        return []
+    found, refused = await _read(client, names, ByName(Kind.SET, tuple(sorted(members))))
+    if refused:
+        raise too_many()
+    return [*found.values()]
+
+
+async def _read(
+    client: Client, names: Words, query: MemberQuery
+) -> tuple[dict[bytes, set[bytes]], list[bytes]]:
+    """What each key answers, and the keys whose answer would be too large."""
+    names, small, large = [*dict.fromkeys(names)], {}, []
+    steps = [(client.key(name), [Look(query)]) for name in names]
+    done = await client.api.operations.run(steps, TIMEOUT_S, client.memory)
+    for name, outcomes in zip(names, done, strict=True):
+        if isinstance(outcomes, DynamoError):
+            outcomes.definite = True
+            raise outcomes
+        if (answer := outcomes[0].answer_to(query)) is not None and answer.is_too_large:
+            large.append(name)
+        elif isinstance(selected := selected_in(client, outcomes[0], query), Failure):
+            raise selected
+        else:
+            small[name] = set(selected.names)
+        await client.pace.pause()
+    return small, large

@@ -1,0 +1,152 @@
+"""Imports a large leaderboard from Redis into three nodes, uses it, loses a disk, restores a dump.
+
+    python -m tests.benchmarks.leaderboard [--players 1000000] [--rate 200] [--duration-s 5]
+
+32 clients together send `--rate` commands a second, to the leaderboard or to small sorted sets in
+turns. Meanwhile another one times GET. Each step ends with the most memory that a node has had.
+"""
+
+import argparse
+import asyncio
+import random
+import tempfile
+import time
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from pathlib import Path
+from statistics import quantiles
+
+import uvloop
+
+from dynamo.bench.cpu import cpu_s
+from dynamo.local.cluster import LocalCluster
+from tests.benchmarks.figures import memory_mb, tell
+from tests.benchmarks.long_joins import scores
+from tests.cluster.harness import dynamo, free_base_port, free_ports
+from tests.conformance.redis.real_server import redis_server
+from tests.unit.resp.talk import Error, connected
+
+CLIENTS = 32
+
+
+class Leaderboard:
+    def __init__(self, cluster, ports, source, options):
+        self._cluster, self._ports, self._source, self._options = cluster, ports, source, options
+
+    @asynccontextmanager
+    async def step(self, name):
+        pids, most_mb = [node.pid for node in self._cluster.nodes.values()], [0.0]
+
+        async def watch():
+            while True:
+                most_mb.extend(memory_mb(pid)["Anon"] for pid in pids)
+                await asyncio.sleep(0.5)
+
+        began_s, before_s, watching = time.monotonic(), cpu_s(pids), asyncio.create_task(watch())
+        try:
+            yield
+        finally:
+            watching.cancel()
+        took = f"{time.monotonic() - began_s:.1f} s, {cpu_s(pids) - before_s:.1f} s of nodes' CPU"
+        tell(f"{name}: {took}, at most {max(most_mb):.0f} MB")
+
+    async def command(self, *words):
+        async with dynamo(*words, "--node", ",".join(self._cluster.urls)) as command:
+            out, errors = await command.process.communicate()
+        assert command.process.returncode == 0, (out + errors).decode()
+
+    async def compare(self, port):
+        """Every member with its score and rank."""
+        async with connected(port) as ours, connected(self._source) as theirs:
+            for at in range(0, self._options.players + 1, 5000):
+                replies = []
+                for talk in ours, theirs:
+                    talk.send(("ZRANGE", "board", at, at + 4999, "WITHSCORES"), ("ECHO", "end"))
+                    reply = b""
+                    while not reply.endswith(b"end\r\n"):
+                        reply += await talk.reader.read(2**20) or b"closed, end\r\n"
+                    replies.append(reply)
+                assert replies[0] == replies[1], replies[0][:200]
+
+    async def times_of_get_ms(self, is_large):
+        options, taken_ms = self._options, []
+        until_s, every_s = time.monotonic() + options.duration_s, CLIENTS / options.rate
+
+        async def play(number):
+            key, size = ("board", options.players) if is_large else (f"small{number}", 10)
+            due_s = time.monotonic() + random.random() * every_s
+            async with (
+                connected(self._ports[number % 3]) as ours,
+                connected(self._source) as theirs,
+            ):
+                while (due_s := due_s + every_s) < until_s:
+                    await asyncio.sleep(due_s - time.monotonic())
+                    player = f"player:{random.randrange(size)}"
+                    reads = ("ZREVRANK", key, player), ("ZREVRANGE", key, 0, 9)
+                    words = random.choice([("ZINCRBY", key, 7, player), *reads])
+                    assert not isinstance(reply := await ours.ask(*words), Error), reply
+                    await theirs.ask(*words)
+
+        async def get():
+            async with connected(self._ports[0]) as talk:
+                while (began_s := time.monotonic()) < until_s:
+                    assert await talk.ask("GET", f"other{len(taken_ms)}") is None
+                    taken_ms.append(1000 * (time.monotonic() - began_s))
+                    await asyncio.sleep(0.003)
+
+        await asyncio.gather(get(), *map(play, range(CLIENTS)))
+        return taken_ms
+
+    async def run(self):
+        nodes, file = self._cluster.nodes, self._cluster.data_dir / "all.dump"
+        async with self.step("at rest"), connected(self._source) as talk:
+            for at in range(0, self._options.players, 1000):
+                pairs = scores(range(at, at + 1000)).items()
+                await talk.ask("ZADD", "board", *(word for pair in pairs for word in pair[::-1]))
+        async with self.step("checked, imported and compared"):
+            await self.command("import", "--from", f"redis://127.0.0.1:{self._source}")
+        taken_ms = {False: [], True: []}
+        async with self.step("used"):
+            for is_large in (False, True) * 3:
+                taken_ms[is_large] += await self.times_of_get_ms(is_large)
+        small, large = (quantiles(some, n=100)[-1] for some in taken_ms.values())
+        tell(f"p99 of GET: {small:.1f} ms beside small keys, {large:.1f} ms beside the large one")
+        await nodes["n3"].stop()
+        await nodes["n3"].restart(wiped=True)
+        async with self.step("refilled"):
+            await self._refilled(nodes["n3"])
+        async with self.step("compared at the refilled node"):
+            await self.compare(self._ports[2])
+        async with self.step("dumped"):
+            await self.command("dump", file)
+        async with self.step("deleted and restored"), connected(self._ports[0]) as talk:
+            assert await talk.ask("DEL", "board") == 1
+            await self.command("restore", file, "--undelete")
+        async with self.step("compared"):
+            await self.compare(self._ports[1])
+
+    async def _refilled(self, node):
+        async with node.client(60) as client:
+            while (await client.stats())["refill_nodes_left"]:  # noqa: ASYNC110  another process
+                await asyncio.sleep(0.5)
+
+
+async def main():
+    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser.add_argument("--players", type=int, default=1_000_000)
+    parser.add_argument("--rate", type=float, default=200)
+    parser.add_argument("--duration-s", type=float, default=5)
+    options = parser.parse_args()
+    ports = dict(zip(("n1", "n2", "n3"), free_ports(3), strict=True))
+    with tempfile.TemporaryDirectory() as name, redis_server(name) as source:
+        async with LocalCluster(
+            Path(name, "nodes"),
+            nodes=3,
+            base_port=free_base_port(3),
+            adjust=lambda config: replace(config, redis_port=ports[config.node_id]),
+        ) as cluster:
+            await Leaderboard(cluster, [*ports.values()], source, options).run()
+
+
+if __name__ == "__main__":
+    uvloop.run(main())
