@@ -5,7 +5,7 @@ import secrets
 import tempfile
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final, Literal, TypeVar
 
 import msgspec
 
@@ -122,8 +122,11 @@ class LargeKeys:
         for page in self._pages(key, "datatypes", partial(msgspec.json.decode, type=_DatatypePage)):
             yield Value(body=bytes(page.value), content_type=f"application/riak_{page.type}")
 
-    def _pages(self, key: bytes, resource: str, parse: Callable[[bytes], _P]) -> Iterator[_P]:
+    def _pages(
+        self, key: bytes, resource: Literal["redis", "datatypes"], parse: Callable[[bytes], _P]
+    ) -> Iterator[_P]:
         """Raises `NotPresent` if the key is gone."""
+        client = self._requests.client()
         path = key_path(Key(*self._requests.bucket, key), resource)
 
         async def ask(continuation: str, _has_failed: bool) -> _P:
@@ -139,7 +142,6 @@ class LargeKeys:
 
         continuation: str | None = "0"
         with asyncio.Runner() as runner:
-            client = self._requests.client()
             try:
                 while continuation is not None:
                     yield (page := runner.run(retried(partial(ask, continuation), self._retry_s)))

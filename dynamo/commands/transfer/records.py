@@ -193,5 +193,5 @@ def in_parts(records: Iterable[Record], parts: Iterable[tuple[int, Value]]) -> I
             yield record
             continue
         for count, value in parts:
-            part = Record(*text_or_binary(record.name()), *fields_of(value))
+            part = Record(record.key, record.key_base64, *fields_of(value))
             yield replace(part, expires_at=record.expires_at, siblings=record.siblings, parts=count)

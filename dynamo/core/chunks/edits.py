@@ -6,7 +6,6 @@ chunks, in whichever order they were written.
 """
 
 from collections.abc import Mapping
-from os.path import commonprefix
 from typing import Final, TypeAlias
 
 from dynamo.core.chunks.chunk import InnerChunk, LeafChunk, Ref, path_of
@@ -57,7 +56,10 @@ def _in_order(changes: Mapping[bytes, bytes | None]) -> list[_Edit]:
 
 
 def _common(one: str, other: str) -> str:
-    return commonprefix([one, other])  # noqa: RUF071  these are no paths of files
+    for at, (ours, theirs) in enumerate(zip(one, other, strict=False)):
+        if ours != theirs:
+            return one[:at]
+    return min(one, other)
 
 
 def _applied(old: dict[bytes, bytes], edits: list[_Edit]) -> dict[bytes, bytes]:
