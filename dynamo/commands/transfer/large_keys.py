@@ -4,6 +4,7 @@ import asyncio
 import secrets
 import tempfile
 from collections.abc import Callable, Iterator
+from contextlib import AsyncExitStack
 from functools import partial
 from typing import Final, Literal, TypeVar
 
@@ -142,12 +143,13 @@ class LargeKeys:
 
         continuation: str | None = "0"
         with asyncio.Runner() as runner:
+            runner.run((opened := AsyncExitStack()).enter_async_context(client))
             try:
                 while continuation is not None:
                     yield (page := runner.run(retried(partial(ask, continuation), self._retry_s)))
                     continuation = page.continuation
             finally:
-                runner.run(client.close())
+                runner.run(opened.aclose())
 
 
 def _pieces(chunks: Iterator[bytes]) -> Iterator[list[bytes]]:
