@@ -94,6 +94,9 @@ class PlainOrder(MemberOrder):
         names, children = self._names, self._children
         return ((names[at], children[names[at]]) for at in range(rank, len(names)))
 
+    def names(self, first: int, stop: int) -> list[bytes]:
+        return self._names[first:stop] if first < stop else []
+
     def rank(self, name: bytes) -> int:
         return self._names.index(name)
 

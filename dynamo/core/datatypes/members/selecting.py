@@ -8,7 +8,7 @@ import mmh3
 
 from dynamo.core.datatypes.content import Kind, Node
 from dynamo.core.datatypes.members.chunked import ChunkedMembers
-from dynamo.core.datatypes.members.order import order_of
+from dynamo.core.datatypes.members.order import MemberOrder, order_of
 from dynamo.core.datatypes.members.queries import (
     SELECTED_BYTES_MAX,
     SELECTED_MAX,
@@ -35,6 +35,10 @@ def select(root: Node, kind: Kind, query: MemberQuery) -> Selected:
     if type(children) is dict and type(query) is ByName:  # most reads
         found = [(name, children[name]) for name in query.names if name in children]
         return Selected(len(children), 0, found)
+    if type(children) is dict and type(query) is InRange:
+        number, ranks = _ranks_of(query, order := order_of(root, kind))
+        found = [(name, children[name]) for name in order.names(ranks.start, ranks.stop)]
+        return Selected(len(children), number, found[::-1] if query.is_reversed else found)
     selector = Selector(root, kind, query)
     selector.advance()
     return selector.selected
@@ -106,11 +110,7 @@ class Selector:
 
     def _in_range(self, query: InRange) -> Iterable[tuple[bytes, Node]]:
         order = order_of(self._root, self._kind)
-        ranks = order.ranks(query.span)
-        if query.is_reversed and type(query.span) is Ranks:
-            ranks = range(len(order) - ranks.stop, len(order) - ranks.start)
-        self.selected.number, step = len(ranks), -1 if query.is_reversed else 1
-        ranks = ranks[::step][query.offset :][: query.count][::step]
+        self.selected.number, ranks = _ranks_of(query, order)
         if len(ranks) > SELECTED_MAX and type(self._root.children) is ChunkedMembers:
             self.selected.is_too_large = True
             return ()
@@ -126,6 +126,16 @@ class Selector:
         self._drawn = self._drawn or list(islice(_draws(query, len(order)), count))
         for rank in self._drawn[self._taken :]:
             yield from islice(order.members_from(rank), 1)
+
+
+def _ranks_of(query: InRange, order: MemberOrder) -> tuple[int, range]:
+    """How many members the span has, and the ranks to select, the lowest first."""
+    ranks, step = order.ranks(query.span), -1 if query.is_reversed else 1
+    if query.is_reversed and type(query.span) is Ranks:
+        ranks = range(len(order) - ranks.stop, len(order) - ranks.start)
+    if not query.offset and query.count is None:
+        return len(ranks), ranks
+    return len(ranks), ranks[::step][query.offset :][: query.count][::step]
 
 
 def _draws(query: AtRandom, size: int) -> Iterator[int]:
