@@ -1,4 +1,4 @@
-"""Large collections whose replicas were apart: their join takes many slices, at any node."""
+"""Large collections whose join takes many slices, or whose write takes many messages."""
 
 import asyncio
 
@@ -7,6 +7,7 @@ import pytest
 from dynamo.api.databases import DATABASES
 from dynamo.core.chunks import forest
 from dynamo.core.figures import named
+from dynamo.node.chunks import copier
 from dynamo.node.requests.collections import forests
 from tests.simulation.support.chunks import wrong_chunks
 from tests.simulation.support.redis_clients import redis
@@ -60,3 +61,16 @@ def test_every_node_shows_the_join_and_no_chunk_of_it_is_left_over(monkeypatch, 
         assert await asyncio.gather(*writes) == [1] * 4
         assert await say(world, second, "ZCARD k") == len(names) + 4
         await until(lambda: not wrong_chunks(world), within_s=90, every_s=1)
+
+
+def test_a_write_waits_for_chunks_that_take_longer_than_one_message_may(monkeypatch):
+    monkeypatch.setattr(forest, "LEAF_BYTES", 128)
+    monkeypatch.setattr(copier, "PAGE_BYTES_MAX", 1024)
+
+    @story(Options(nodes=3, commit_s=(0.05, 0.05)), level=4)
+    async def _(world, first, *_):
+        loop = asyncio.get_running_loop()
+        assert await say(world, first, adding([0])) == 1
+        began_s = loop.time()
+        assert await say(world, first, adding(range(400))) == 399
+        assert loop.time() - began_s > world.node(first).config.replica_timeout_s

@@ -34,6 +34,8 @@ SHORT_PAGES: Final = 8
 """A copy of a few writes takes a page for each level of the trie. One with more pages is long."""
 
 PAUSE_S_MAX: Final = 0.01
+UNPAUSED_S: Final = 4.0
+"""A client's write may be waiting for a copy so long."""
 
 
 @dataclass(slots=True)
@@ -111,6 +113,7 @@ class ChunkCopier(Part):
     ) -> None:
         """Hand pages from `read` to `fill` until that has the tries. Raises what they raise."""
         chunks: list[bytes] = []
+        unpaused_until_s = self._clock_s() + UNPAUSED_S
         for pages in count():
             began_s, is_long = self._clock_s(), pages >= SHORT_PAGES
             pin_s = PIN_S_MAX if is_long else PIN_S_MIN
@@ -118,7 +121,7 @@ class ChunkCopier(Part):
             self._copied += len(chunks)
             if wanted.is_complete:
                 return
-            if is_long:
+            if is_long and began_s > unpaused_until_s:
                 await asyncio.sleep(min(self._clock_s() - began_s, PAUSE_S_MAX))
             # Most keys fit one page, and need no pin at their source.
             pin_s = pin_s if pages else 0

@@ -32,6 +32,7 @@ from dynamo.core.receipts import Account
 from dynamo.core.tally import Tally, Verdict
 from dynamo.errors import (
     BadRequest,
+    ChunksMissing,
     DeadlineExceeded,
     DynamoError,
     HintsFull,
@@ -56,6 +57,8 @@ CheckRoom = Callable[[NodeId, bytes, bytes], object]
 encoded state."""
 
 ASKED_AGAIN_MAX = 4
+
+_CHUNKS_POLL_S = 0.02
 
 _NO_SPACE: Mapping[type[StorageError], str] = {
     NoRoom: "no free space on {}: delete keys, or add disk space or nodes",
@@ -195,6 +198,8 @@ class Write:
             self._is_definite = False
             self._ask(node, stands_in_for or NodeId(""))
             return
+        if type(reply) is ChunksMissing and self._waits_for_chunks(node, reply):
+            return
         tally = self._tally
         if self._notes is not None:
             self._notes.acknowledged(node, reply)
@@ -224,6 +229,24 @@ class Write:
             # certain that none has stored it.
             elif verdict is Verdict.LOST and (tally.settled or self._bad_request is None):
                 self.done.set_exception(self._lost())
+
+    def _waits_for_chunks(self, node: NodeId, refusal: ChunksMissing) -> bool:
+        """A write of many members has more chunks than the time of one message allows."""
+        env = self._env
+
+        def is_wanted() -> bool:
+            return not self.done.done() and env.loop.time() <= self._replaces_until_s
+
+        def look() -> None:
+            if is_wanted() and not env.chunks.copying_s(node, self._key):
+                self._ask(node, NodeId(""))
+            else:
+                self.on_reply(node, refusal)
+
+        if self._waiting[node] or not (is_wanted() and env.chunks.copying_s(node, self._key)):
+            return False
+        env.loop.call_later(_CHUNKS_POLL_S, look)
+        return True
 
     def _may_ask_again(self) -> bool:
         env = self._env
