@@ -77,17 +77,19 @@ class ChunkCache:
         return chunk
 
     def take_unsent(self, roots: Iterable[ChunkId], to: str, bytes_max: int) -> list[bytes]:
-        """The new chunks of some tries that a node or region has not got, as far as they fit."""
+        """The new chunks of some tries that a node or region has not got, as far as they fit.
+
+        The rest is left to a copy, and is not offered again with later heads.
+        """
         receivers, waiting, found = self.receivers, [*roots], []
         while waiting:
             got = receivers.get(chunk_id := waiting.pop())
             if got is None or to in got:
                 continue
             data = self._encoded[chunk_id]
-            if (bytes_max := bytes_max - len(data)) < 0:
-                break
+            if (bytes_max := bytes_max - len(data)) >= 0:
+                found.append(data)
             receivers[chunk_id] = (*got, to)
-            found.append(data)
             if isinstance(chunk := self.decode(chunk_id, data), InnerChunk):
                 waiting += [one.id for one in chunk.slots.values() if one.id in receivers]
         return found
