@@ -21,10 +21,12 @@ from dynamo.core import expiry
 from dynamo.core.chunks.heads import is_head
 from dynamo.core.codec import (
     decode_siblings,
+    decode_value,
     encode_siblings,
     encode_value,
     is_of_level_2,
     lone_head,
+    stamp_of,
     stamps_in,
 )
 from dynamo.core.conflicts import visible_values
@@ -63,7 +65,7 @@ class Dumped(NamedTuple):
     ) -> tuple[Outcome, bytes]:
         """The function `restored` for encoded states, with b"" for None.
 
-        Most keys are plain, and new or restored already. Their values are passed on as they came.
+        Most keys are plain, and new or restored already. That needs no merge.
         """
         if 0 <= now_ms < self.plain_until_ms:
             if not (held or is_own):
@@ -119,17 +121,14 @@ def _plain_until_ms(encoded: bytes, level: int) -> int:
 
 
 def _is_string(encoded: bytes, level: int) -> bool:
-    """Whether the one value of a state is a valid Redis string, with one life and no stamp."""
-    if len(encoded) > KEY_ITEMS_MAX or any(stamps_in(encoded)):
+    """Whether the one value of a state is a valid Redis string, with one life."""
+    if len(encoded) > KEY_ITEMS_MAX:
         return False
-    version = to_version(values_of(decode_siblings(encoded))[0])
-    life, *others = version.lives
-    return (
-        life.kind is Kind.STRING
-        and not others
-        and version.level <= level
-        and life.value is not None
-    )
+    [value] = values_of(decode_siblings(encoded))
+    if level_of(value) > level or not all(map(is_plausible, filter(None, stamps_in(encoded)))):
+        return False
+    life, *others = to_version(value).lives
+    return life.kind is Kind.STRING and not others and life.value is not None
 
 
 def _check_state(encoded: bytes, level: int) -> None:
@@ -229,6 +228,8 @@ def _reissued(dumped: Siblings, replaced: Siblings) -> Siblings:
 def _reissued_plain(encoded: bytes) -> bytes:
     """`_reissued` for one plain value, of whose key nothing is held."""
     [(actor, (counter, values))] = decode_siblings(encoded).entries.items()
+    if stamp_of(values[0]):
+        values = (encode_value(without_stamp(decode_value(values[0]))),)
     return encode_siblings(_under_new_actor(values, encoded, Siblings({actor: (counter, ())})))
 
 

@@ -135,10 +135,15 @@ def test_only_a_valid_state_passes_as_plain():
                 assert (value.expires_at_ms, value.deleted) == (until_ms, False)
 
 
-@pytest.mark.parametrize("level", [2, 3, 4])
-def test_a_redis_string_is_passed_on_as_bytes_with_the_same_result(level):
+STAMP = bytes.fromhex("238b7d8e00060a241824375842d4210d3017")
+
+
+@pytest.mark.parametrize(("level", "stamp"), [(2, b""), (3, b""), (4, b""), (4, STAMP)])
+def test_a_redis_string_is_passed_on_as_bytes_with_the_same_result(level, stamp):
     life = Content(Kind.STRING, Node((Text(A, 1, 0, b"v"),)), 0, 5)
-    state = EMPTY.write(A, encode_value(to_value(Version({A: 1}, [life], level), 0)), {}, 0)
+    state = EMPTY.write(
+        A, encode_value(to_value(Version({A: 1}, [life], level, stamp=stamp), 0)), {}, 0
+    )
     [dumped] = checked_states([KEY], [encode_siblings(state)], level)
     assert dumped.plain_until_ms == 5
     _, reissued = restored(state, EMPTY, Conflicts.LATEST, 0, is_own=True, undelete=False)
