@@ -21,6 +21,7 @@ on_node status --wait-s 60
 add admin --admin
 add app
 on_node grant riak_kv.get,riak_kv.put,riak_kv.delete,riak_kv.list_keys,riak_kv.index,dynamo.script on any to app
+on_node grant dynamo.publish,dynamo.subscribe on redis to app
 add prometheus
 on_node grant dynamo.observe on any to prometheus
 add dump

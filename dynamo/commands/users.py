@@ -149,6 +149,7 @@ def show(urls: list[str], as_json: bool, name: str) -> None:
     epilog=examples(
         "dynamo grant riak_kv.get,riak_kv.put on default carts to shop",
         "dynamo grant riak_kv.get on sessions to shop",
+        "dynamo grant dynamo.publish,dynamo.subscribe on redis 'chat:*' to shop",
         "dynamo grant dynamo.observe on any to prometheus",
     )
     + _PERMISSIONS

@@ -70,13 +70,6 @@ class Socket(NamedTuple):
     connected_s: float = 0.0
 
 
-class Subscription(NamedTuple):
-    """A channel, or a pattern for channels."""
-
-    name: bytes
-    is_pattern: bool
-
-
 class WatchedKey(NamedTuple):
     """A key and its version at the WATCH; None if that has failed."""
 

@@ -129,18 +129,25 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command("flushall", -1, _LIST + _DELETE, run=keys.flush, is_for_all=True),
 )
 
+_APART: Final = "keys are on different nodes, and no command is atomic across two"
+
 _REFUSED: Final = {
     "function fcall fcall_ro": "this store has no functions; use EVAL",
-    "renamenx smove": ("this store has no transactions across keys; use a script on one key"),
-    "xadd xread xreadgroup xgroup xack xrange xrevrange xlen xdel xtrim xinfo xpending xclaim": (
-        "this store has no streams, since its replicas agree on no order; use a message broker"
+    "renamenx smove copy move swapdb": f"{_APART}; write the new key, and then remove the old",
+    "sunion sinter sdiff sintercard sunionstore sinterstore sdiffstore": (
+        f"{_APART}; read each set with SMEMBERS or SSCAN"
+    ),
+    "xadd xread xreadgroup xgroup xack xrange xrevrange xlen xdel xtrim xinfo xpending xclaim"
+    " xautoclaim xsetid": (
+        "this store has no streams, and keeps no record of what a consumer has read; use a list"
+        " with BLPOP for jobs, or PUBLISH for events"
     ),
     "ssubscribe sunsubscribe spublish": (
         "shard channels belong to Redis Cluster; use SUBSCRIBE and PUBLISH, whose messages go only"
         " to nodes with a subscriber"
     ),
-    "zunionstore zinterstore zdiffstore zrangestore zunion zinter zdiff": (
-        "this store has no transactions across keys; read each key with ZRANGE"
+    "zunionstore zinterstore zdiffstore zrangestore zunion zinter zintercard zdiff": (
+        f"{_APART}; read each key with ZRANGE"
     ),
     "wait waitaof save bgsave bgrewriteaof": (
         "a write is acknowledged only when a quorum of its replicas has stored it"

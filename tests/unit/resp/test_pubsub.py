@@ -70,6 +70,14 @@ async def test_what_is_refused_publishes_nothing(commands):
         assert await listener.ask("PING") == PONG
 
 
+async def test_an_exec_whose_watched_key_has_changed_publishes_nothing():
+    async with door() as at, at.another() as listener:
+        await listener.ask("SUBSCRIBE", "c")
+        await at.talk.pipeline(("WATCH", "k"), ("SET", "k", 1), ("MULTI",), ("PUBLISH", "c", "m"))
+        assert await at.talk.ask("EXEC") is None
+        assert await listener.ask("PING") == PONG
+
+
 async def test_an_exec_whose_reply_fails_does_not_deny_its_messages(monkeypatch):
     monkeypatch.setattr(output, "REPLY_STEPS_MAX", 100)
     async with door() as at:
