@@ -38,6 +38,7 @@ def pytest_addoption(parser):
         help="run all tests, with fresh seeds and at their large sizes",
     )
     group.addoption("--seed", type=int, help="replay this seed of the swarm or of a fuzzer")
+    group.addoption("--nodes", type=int, default=100, help="for tests/cluster/test_many_nodes.py")
 
 
 def pytest_configure(config):

@@ -144,7 +144,7 @@ class LocalCluster:
             self._prepare()
             await self._start(list(self.nodes.values()))
             if self._opened().is_new:
-                await self.settled()
+                await self.settled(SETTLED_S_MAX + _READY_S_EACH * len(self.nodes))
             if self.is_secure:
                 await locks.make_admin(self.data_dir, self._serving()[0])
         except BaseException:

@@ -155,11 +155,12 @@ class Peers(CallerOwner):
         return {node: why for node, why in self._refusals().items() if why.outdated}
 
     def _refusals(self) -> dict[NodeId, HandshakeRefused]:
-        return {
+        refusals = {
             node: link.failure
-            for node, link in sorted(self._links.items())
+            for node, link in self._links.items()
             if isinstance(link.failure, HandshakeRefused)
         }
+        return dict(sorted(refusals.items()))
 
     def reset(self, node: NodeId) -> None:
         """End the connection to a peer and its open calls, and dial again."""

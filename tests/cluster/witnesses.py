@@ -35,7 +35,8 @@ class Witnesses:
         answered: the number of the others.
     """
 
-    def __init__(self, bucket, *, keys):
+    def __init__(self, bucket, *, keys, pause_s=_PAUSE_S):
+        self._pause_s = pause_s
         self._bucket = bucket
         self.wrong = []
         self.failures = []
@@ -98,7 +99,7 @@ class Witnesses:
                         await self._write(bucket, key, context)
                 except DynamoError as error:
                     self.failures.append(Failure(sent_s, time.monotonic(), error))
-                await asyncio.sleep(_PAUSE_S)
+                await asyncio.sleep(self._pause_s)
 
     async def _read(self, bucket, key):
         found = await bucket.get(str(key), r=2, sloppy_quorum=False)

@@ -36,14 +36,14 @@ async def settled(world):
     )
 
 
-async def requests_per_s(world):
+async def requests_per_s(world, for_s=2):
     """What the median node sends at rest."""
     before = [node.links.peers.requests_out for node in world.running()]
-    await asyncio.sleep(2)
+    await asyncio.sleep(for_s)
     sent = [
         n.links.peers.requests_out - was for n, was in zip(world.running(), before, strict=True)
     ]
-    return sorted(sent)[len(sent) // 2] / 2
+    return sorted(sent)[len(sent) // 2] / for_s
 
 
 @pytest.mark.slow
@@ -87,3 +87,24 @@ def test_a_frozen_node_is_suspected_by_all_although_heartbeats_take_turns():
         await settled(world)
 
     in_world(1, Options(nodes=20), scenario)
+
+
+@pytest.mark.slow
+def test_sentinels_follow_a_restart_at_once_although_steady_peers_are_seldom_asked():
+    async def scenario(world):
+        def all_name(count):
+            return all(len(node.redis_addresses.ready()) == count for node in world.running())
+
+        for machine in world.machines.values():
+            machine.settings = {"redis_port": 6379}
+        await born(world)
+        await until(lambda: all_name(18), within_s=3, every_s=0.5)
+        await asyncio.sleep(3)
+        assert await requests_per_s(world, for_s=6) < 32  # 17 of them are heartbeats
+        world.crash("n7")
+        await asyncio.sleep(1.5)
+        assert all_name(17)
+        await world.start("n7")
+        await until(lambda: all_name(18), within_s=4, every_s=0.5)
+
+    in_world(1, Options(nodes=18), scenario)

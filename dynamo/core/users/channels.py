@@ -35,7 +35,7 @@ class ChannelGrants(NamedTuple):
 
     def show(self, channel: bytes) -> bool:
         """Whether the user may know who has subscribed to a channel."""
-        return self is ALL_CHANNELS or any(self.allow(one, channel) for one in OF_CHANNELS)
+        return self == ALL_CHANNELS or any(self.allow(one, channel) for one in OF_CHANNELS)
 
 
 ALL_CHANNELS: Final = ChannelGrants.among(map(Grant, OF_CHANNELS))

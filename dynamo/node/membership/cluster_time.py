@@ -178,14 +178,16 @@ class ClusterTime(Part):
         offset = Offset(clock.wall_ms - 1000 * came_s - 1, clock.wall_ms - 1000 * sent_s + 1)
         before = self._heard.get(node)
         has_moved = before is not None and offset.gap_ms(before.offset) > JUMP_MS
-        if self._has_jumped(self._own_ms) and (has_moved or before is None):
+        has_jumped = self._has_jumped(self._own_ms)
+        if has_jumped and (has_moved or before is None):
             self._heard.clear()
         elif has_moved:  # this machine may have been paused with both its clocks
             self._ask_again = self._heard.keys() - {node}
         elif before is not None:
             offset = offset.narrowed(before.offset, _DRIFT_MS_PER_S * (came_s - before.at_s))
         self._own_ms, self._heard[node] = own_ms, _Heard(offset, came_s)
-        self._count_votes()
+        if before is None or has_moved or has_jumped or self._doubt:  # or else once, in `compare`
+            self._count_votes()
 
     def _count_votes(self) -> None:
         view, voters, now_s = self._view, self._voters(), self._stopwatch_s()

@@ -82,9 +82,13 @@ class Heartbeats(Part):
             self.watch(node)
         for node in sorted(peers - self._resting):
             self._peers.send(node, Heartbeat(), self._interval_s * 4, self._answered)
-        for _ in range(CHECKS_PER_INTERVAL):
+        checks_left = CHECKS_PER_INTERVAL
+        while checks_left:
             self.check()
-            pause_s = self._interval_s / CHECKS_PER_INTERVAL
+            # If no peer owes an answer, none can become suspect within this interval.
+            checks = checks_left if self._resting >= peers else 1
+            checks_left -= checks
+            pause_s = checks * self._interval_s / CHECKS_PER_INTERVAL
             began_s = self._clock_s()
             await asyncio.sleep(pause_s)
             overslept_s = self._clock_s() - began_s - pause_s

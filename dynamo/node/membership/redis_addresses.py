@@ -9,6 +9,7 @@ import math
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from dynamo.core.cluster.placement import SeatState
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send, call_all
@@ -21,6 +22,10 @@ INTERVAL_S: Final = 1.0
 
 PEERS_AT_ONCE: Final = 16
 """In a larger cluster the peers take turns."""
+
+STEADY_AT_ONCE: Final = 2
+"""Of the peers in such a cluster that take clients and are not leaving. One that fails or stops is
+left out as soon as it cannot be reached, so its answer hardly ever changes."""
 
 
 class RedisAddresses(Part):
@@ -62,10 +67,18 @@ class RedisAddresses(Part):
             await self._ask_next()
         await asyncio.sleep(INTERVAL_S)
 
+    def _is_steady(self, node: NodeId) -> bool:
+        placement = self._view.ring.placement
+        seat = placement.members.get(node) if placement else None
+        return node in self._of_peers and seat is not None and seat.state is SeatState.STAYS
+
     async def _ask_next(self) -> None:
-        peers = sorted(self._view.reachable - {self._view.me})
+        peers = self._view.reachable - {self._view.me}
         self._of_peers = {node: at for node, at in self._of_peers.items() if node in peers}
-        due = sorted(peers, key=lambda node: self._asked_in.get(node, -math.inf))[:PEERS_AT_ONCE]
+        due = sorted(peers, key=lambda node: (self._asked_in.get(node, -math.inf), node))
+        if len(due) > PEERS_AT_ONCE:
+            later = {*[*filter(self._is_steady, due)][STEADY_AT_ONCE:]}
+            due = [node for node in due if node not in later][:PEERS_AT_ONCE]
         self._rounds += 1
         self._asked_in |= dict.fromkeys(due, self._rounds)
         replies = await call_all(self._send, dict.fromkeys(due, AskRedisAddress()), INTERVAL_S)

@@ -35,7 +35,7 @@ from dynamo.node.calls import checked
 from dynamo.node.regions.relay import Relay
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.tombstones.questions import Ripe
-from dynamo.node.tombstones.rounds import ROUNDS_PER_WAIT, Round, Rounds
+from dynamo.node.tombstones.rounds import Round, Rounds
 from dynamo.node.tombstones.watch import Since
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX
 from dynamo.rpc.messages.regions import Clocks, RegionAsk, RegionCollect, RegionInner, RegionRound
@@ -114,7 +114,7 @@ class SharedRounds(Rounds):
         self.obstacle, self.paused, self.seal, self.inner = "", paused, seal, inner
         self._relay.is_asked |= bool(linked)
         wait_s = settle_s(max(clocks.stragglers_ms for clocks in answers.values()) / 1000)
-        self._settle_ms, self._interval_s = 1000 * wait_s, wait_s / ROUNDS_PER_WAIT
+        self._settle_ms = 1000 * wait_s
         self._add(self._as_one(answers))
         await self._on_round(self)
 

@@ -143,7 +143,7 @@ class Orphans(Part):
         return [
             (partition, n)
             for partition in range(ring.partitions)
-            if partition not in served
+            if partition not in served and self._trees.trees_of(partition)
             for n in self._ns_in(partition)
             if self._others(partition, n)
         ]

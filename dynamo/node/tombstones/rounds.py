@@ -24,6 +24,9 @@ ROUNDS_PER_WAIT: Final = 10
 ROUNDS_MAX: Final = 100
 """Number of rounds that are kept: more than there are in both waits."""
 
+PEERS_PER_ROUND: Final = 32
+"""With more peers, rounds are as much further apart, so that they cost no more messages."""
+
 TURNS: Final = 2
 """A wait begins with the second round after the one that it follows (step 4 of the proof)."""
 
@@ -73,12 +76,16 @@ class Rounds(Part):
         self._send = send
         self._is_needed = is_needed
         self._settle_ms = settle_s * 1000
-        self._interval_s = settle_s / ROUNDS_PER_WAIT
         self._call_timeout_s = call_timeout_s
         self._past: deque[Round] = deque(maxlen=ROUNDS_MAX)
 
     def jobs(self) -> Mapping[str, Job]:
         return {"rounds for tombstones": self.step}
+
+    @property
+    def _interval_s(self) -> float:
+        stretch = 1 + len(self._view.peers()) // PEERS_PER_ROUND
+        return stretch * self._settle_ms / 1000 / ROUNDS_PER_WAIT
 
     @property
     def settling_s_max(self) -> float:
