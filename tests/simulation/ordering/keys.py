@@ -1,6 +1,7 @@
 """One key of a Redis database: sends commands, keeps their history, and has it judged."""
 
 import asyncio
+import math
 from collections import Counter
 
 from dynamo.api.databases import DATABASES
@@ -103,7 +104,9 @@ class JudgedKey:
         elif kind == "watch" and replies[-1] is None:
             one.outcome = Outcome.FAILED
         else:
-            one.outcome, one.ended_s = Outcome.ACKNOWLEDGED, world.true_s()
+            # What begins in the same instant of the virtual clock comes after it.
+            one.ended_s = math.nextafter(world.true_s(), one.began_s)
+            one.outcome = Outcome.ACKNOWLEDGED
             one.reply = as_numbers(replies[-1])
             self._last_seen = one.reply if one.is_read else one.bit or None
             self.counts[f"ordering {kind}"] += 1

@@ -1,0 +1,260 @@
+"""Rules for ordered updates that look right. They are planted as the bugs of `bugs.py` are."""
+
+from collections import Counter
+from contextlib import contextmanager
+
+from msgspec.structs import replace
+
+from dynamo.core import expiry
+from dynamo.core.datatypes import updates
+from dynamo.core.siblings import EMPTY
+from dynamo.core.stamps import Stamping, cluster_of, instant_of, term_ballot, term_of
+from dynamo.node.ordering.acceptor import Acceptor
+from dynamo.node.ordering.modes import UpdateModes
+from dynamo.node.ordering.terms import Terms
+from dynamo.node.requests.updates import ordered, updater
+from dynamo.storage.promises import PromiseStore
+from tests.planted.replacing import replaced
+
+
+def _instead(owner, name, wrong):
+    """`wrong` gets the right function before its arguments."""
+    return replaced(
+        owner, name, lambda right: lambda *given, **named: wrong(right, *given, **named)
+    )
+
+
+def _always(owner, name, result):
+    return _instead(owner, name, lambda *_, **__: result)
+
+
+def _lifted_to(floor_us):
+    """Ordered updates are stamped as if their ballot had the floor `floor_us(terms, base, own)`."""
+
+    def stamp(right, terms, base, ballot):
+        if term := term_of(ballot):
+            ballot = term_ballot(
+                cluster_of(ballot), floor_us(terms, base, instant_of(ballot)), term
+            )
+        return right(terms, base, ballot)
+
+    return _instead(Terms, "stamp", stamp)
+
+
+# -- stamps and terms ----------------------------------------------------------------------------
+
+
+def set_ignores_own_copy():
+    """A SET is stamped above what it has read, but not above what its node has stored since."""
+
+    def stamping(right, env, job, found):
+        return right(env, job, found if job.term else job.state)
+
+    return _instead(ordered, "stamping", stamping)
+
+
+def update_takes_a_new_root():
+    """An ordered update is stamped with the time, as a SET is."""
+    return _lifted_to(lambda terms, *_: instant_of(terms.set_ballot()))
+
+
+def read_skipped():
+    """A coordinator takes its own copy for the latest."""
+
+    def apply(right, env, job, held, *rest):
+        job.state = job.state if held.is_empty else EMPTY
+        return right(env, job, held, *rest)
+
+    return _instead(updater, "apply", apply)
+
+
+@contextmanager
+def own_copy_ignored():
+    """An update is built on its read alone, without the updates of its term since then."""
+
+    def apply(right, env, job, held, actor, floor):
+        return held.merge(right(env, job, EMPTY, actor, max(floor, held.seen().get(actor, 0))))
+
+    with _instead(updater, "apply", apply), _always(ordered, "note_written", None):
+        yield
+
+
+def no_write_back():
+    """An update that changes nothing answers from a state that only a minority may hold."""
+    return _always(ordered, "_is_agreed", True)
+
+
+def no_restamp():
+    """It writes back what an earlier term has left, with that term's stamp."""
+    return _always(Stamping, "can_keep_base", True)
+
+
+def puts_pass_the_promise():
+    """Replicas refuse the reads of a lower term, but not its writes."""
+
+    def check_write(right, acceptor, key, stamp):
+        return term_of(stamp) or right(acceptor, key, stamp)
+
+    return _instead(Acceptor, "check_write", check_write)
+
+
+def promise_not_durable():
+    """A node that starts has promised no term."""
+
+    def load(right, promises, *given):
+        right(promises, *given)
+        promises.terms = [b""] * len(promises.terms)
+
+    return _instead(PromiseStore, "__init__", load)
+
+
+def _copied_without(forget):
+    """A node that takes over keys stores only what `forget` leaves of a promise."""
+
+    async def fetch(right, acceptor, source, partitions):
+        promises = acceptor.promises
+        if acceptor._refill.is_over and not acceptor._view.placement.targets:
+            return await right(acceptor, source, partitions)
+        promises.promise = lambda *given: PromiseStore.promise(promises, *forget(*given))
+        fetching[acceptor] += 1
+        try:
+            return await right(acceptor, source, partitions)
+        finally:
+            fetching[acceptor] -= 1
+            if not fetching[acceptor]:
+                del promises.promise
+
+    fetching = Counter()
+    return _instead(Acceptor, "fetch", fetch)
+
+
+def terms_do_not_travel():
+    """A refill or a move copies the keys and the floor, but not the promised terms."""
+    return _copied_without(lambda _terms, floor_us, on_done: ({}, floor_us, on_done))
+
+
+# -- collection and expiry -----------------------------------------------------------------------
+
+
+def floor_does_not_travel():
+    """A refill or a move copies the keys and the terms, but not the floor."""
+    return _copied_without(lambda terms, _floor_us, on_done: (terms, 0, on_done))
+
+
+def no_floor():
+    """A replica forgets the stamp of a key that it collects."""
+    return _always(PromiseStore, "along", lambda: None)
+
+
+@contextmanager
+def floor_is_not_promised():
+    """Replicas refuse a ballot below their floor, but do not raise their floor to a higher one."""
+
+    def lowered(acceptor, ballot):
+        floor_us = min(instant_of(ballot), acceptor.promises.floor_us)
+        return (
+            term_ballot(cluster_of(ballot), floor_us, term) if (term := term_of(ballot)) else ballot
+        )
+
+    def admits(right, acceptor, key, ballot):
+        return right(acceptor, key, lowered(acceptor, ballot))
+
+    def holds_back(right, acceptor, request, *rest):
+        return right(acceptor, replace(request, ballot=lowered(acceptor, request.ballot)), *rest)
+
+    with _instead(Acceptor, "admits", admits), _instead(Acceptor, "holds_back", holds_back):
+        yield
+
+
+def floor_of_one_replica():
+    """An update is lifted to its node's floor, although no majority has promised that."""
+    return _lifted_to(lambda terms, *_: terms.acceptor.promises.floor_us)
+
+
+def sets_pass_the_floor():
+    """Replicas store a SET that is below their floor."""
+
+    def check_write(right, acceptor, key, stamp):
+        return term_of(stamp) and right(acceptor, key, stamp)
+
+    return _instead(Acceptor, "check_write", check_write)
+
+
+def only_a_miss_is_lifted():
+    """An update of a value keeps that value's root, even below the floor."""
+    return _lifted_to(lambda _terms, base, floor_us: 0 if base else floor_us)
+
+
+def delete_is_not_lifted():
+    """A delete of a deleted key keeps the old tombstone."""
+    return _instead(Stamping, "can_keep_base", lambda right, it, **_: right(it, deletes=False))
+
+
+def delete_of_a_miss_writes_nothing():
+    """A key of which a majority holds nothing needs no tombstone."""
+
+    def is_written(right, found, *given):
+        return bool(found._values) and right(found, *given)
+
+    return _instead(updates._Found, "is_written_anyway", is_written)
+
+
+def expiry_not_written():
+    """An update that finds its key expired leaves it as it is."""
+
+    def is_written(right, found, *given):
+        found._has_expired = False
+        return right(found, *given)
+
+    return _instead(updates._Found, "is_written_anyway", is_written)
+
+
+# -- merging -------------------------------------------------------------------------------------
+
+
+def stamps_outrank_merging_writes():
+    """No stamp is the lowest stamp."""
+    return _instead(expiry, "counting", lambda _, found: {max(found)})
+
+
+def absorbs_from_a_minority():
+    """A stamped write replaces a value without a stamp that only its own node holds."""
+    return _always(ordered, "_is_replicated", True)
+
+
+def claims_without_a_term():
+    """Where updates merge, a claim ignores the ordered updates that are still under way."""
+    return _always(UpdateModes, "claims_need_terms", False)
+
+
+# -- reads ---------------------------------------------------------------------------------------
+
+
+def linearizable_reads_are_plain():
+    """A read of a majority is taken for linearizable."""
+
+    def on_fact(right, modes, fact):
+        right(modes, fact)
+        modes.linearizable = set()
+
+    return _instead(UpdateModes, "_on_fact", on_fact)
+
+
+def trusts_equal_answers():
+    """What a majority holds is taken for final, although repair also spreads losers."""
+
+    def can_keep_base(right, stamping, *, deletes):
+        return stamping.is_agreed or right(stamping, deletes=deletes)
+
+    return _instead(Stamping, "can_keep_base", can_keep_base)
+
+
+def write_back_passes_the_promise():
+    """An update that changes nothing writes back as read repair does, without its stamp."""
+
+    def apply(right, env, job, *rest):
+        state = right(env, job, *rest)
+        job.stamp = job.stamp if job.updated.is_changed else b""
+        return state
+
+    return _instead(updater, "apply", apply)

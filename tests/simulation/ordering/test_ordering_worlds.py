@@ -1,0 +1,64 @@
+"""Commands are linearizable in small hostile worlds, which notice a store that merges."""
+
+from dataclasses import replace
+
+import pytest
+
+from dynamo.node.ordering.modes import UpdateMode, UpdateModes
+from tests.planted.replacing import replaced
+from tests.search import SEARCH
+from tests.simulation.ordering.keys import PLAIN_READS
+from tests.simulation.ordering.messages import MessageFaults
+from tests.simulation.ordering.plans import EVENTS, PASTS, OrderingPlan
+from tests.simulation.ordering.trial import follow
+from tests.simulation.swarm import ORDER, Campaign
+
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+
+BUSY = OrderingPlan(pause_s=0.005)
+HOSTILE = replace(BUSY, faults=MessageFaults(stranded=0.2, lost=0.1, slow=0.1, unforwarded=0.5))
+
+WORLDS = {
+    **{f"event {event}": replace(HOSTILE, events=[event] * 3) for event in EVENTS},
+    **{f"past {past}": replace(HOSTILE, past=past) for past in PASTS},
+    "tombstones_collected": replace(HOSTILE, mixes=["set nx getdel del"], collects=1.0),
+}
+"""By what must have happened in them."""
+
+BROKEN_BY_MERGING = {
+    "linearizable": replace(BUSY, mixes=["incr"], faults=MessageFaults(unforwarded=1.0)),
+    "certain": replace(BUSY, mixes=["set getdel"]),
+    "one link": replace(BUSY, mixes=["add"], has_cut_link=True),
+}
+
+SEEDS_MAX = 20
+
+
+@pytest.mark.parametrize("name", WORLDS)
+def test_commands_are_linearizable_beside(name):
+    result = follow(0, WORLDS[name])
+    assert not result.violations, "\n".join([result.trace, *map(str, result.violations)])
+    assert result.seen[name]
+    assert not result.seen["ordering histories without a verdict"]
+
+
+@pytest.mark.parametrize("rule", BROKEN_BY_MERGING)
+def test_a_rule_that_ordering_keeps_is_broken_if_updates_merge(rule):
+    plan = replace(BROKEN_BY_MERGING[rule], databases=[PLAIN_READS])
+    for seed in range(SEEDS_MAX):
+        assert not follow(seed, plan).violations
+        with (
+            replaced(UpdateModes, "of", lambda _: lambda *_: UpdateMode.MERGE),
+            replaced(UpdateModes, "claims_need_terms", lambda _: lambda *_: False),
+        ):
+            if any(one.rule == rule for one in follow(seed, plan).violations):
+                return
+    pytest.fail(f"no world of {SEEDS_MAX} breaks the rule {rule!r}")
+
+
+@pytest.mark.thorough
+@pytest.mark.timeout(1200)
+def test_the_rules_hold_for_fresh_seeds():
+    campaign = Campaign(first_seed=SEARCH.seed, only=ORDER)
+    campaign.run(120.0, trace=True)
+    assert not campaign.failures, "\n\n".join(campaign.failures)
