@@ -167,6 +167,19 @@ def test_neither_hints_nor_a_node_that_was_down_bring_a_key_back_and_all_space_i
     run(scenario)
 
 
+@pytest.mark.slow
+def test_a_large_collection_goes_with_its_chunks():
+    async def scenario(world):
+        fields = [word for number in range(300) for word in (f"f{number}", "x" * 300)]
+        for _ in range(2):
+            assert await redis(world, "n1", ("HSET", "h", *fields)) == [300]
+            assert world.node("n1").stores.engine.count(Table.CHUNKS)
+            assert await redis(world, "n2", "DBSIZE", "FLUSHDB", "HLEN h") == [1, "OK", 0]
+        await until(lambda: not rows_on_disks(world), within_s=300, every_s=1)
+
+    run(scenario)
+
+
 def test_full_disks_take_a_flush_and_then_writes_again():
     async def scenario(world):
         for machine in world.machines.values():
