@@ -16,6 +16,7 @@ hold it, and to remove its dots here would delete its value there.
 import asyncio
 import random
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 
 from dynamo.core.actors import Minter
@@ -353,6 +354,16 @@ class ObjectStore(ObjectReader):
                 # say that a value which lives on elsewhere was seen and replaced; and replicas that
                 # know higher dots of the actor would take the write for one that they have seen.
                 self.minter.renew()
+
+    def give_up(self, key: bytes, on_done: OnCommit) -> None:
+        """Make a record a lost one, since its chunks cannot be repaired. Raises `Overloaded`."""
+
+        def stored(error: StorageError | None) -> None:
+            with suppress(StorageError):
+                self.get(key)  # finds it lost
+            on_done(error)
+
+        self._engine.commit([Put(_TABLE, self._place(key), b"lost")], stored)
 
     def _is_collected(self, key: bytes, state: bytes) -> bool:
         if self._collected.is_empty or death_ms(state) is None:
