@@ -134,6 +134,8 @@ def request(
             raise TypeError(f"{cls.__name__} needs both an epoch and a fence, or neither")
         if awaits in (Awaits.CLOCKS, Awaits.STATES) and not {"key", "keys"} & fields:
             raise TypeError(f"{cls.__name__} awaits objects, but names no key")
+        if hidden := fields & Request.__annotations__.keys():
+            raise TypeError(f"{cls.__name__} has fields that its declaration would hide: {hidden}")
         [answer] = get_args(vars(cls)["__orig_bases__"][0])
         cls.replies = frozenset(filter(None, [*(get_args(answer) or [answer]), or_else]))
         cls.fence, cls.is_write, cls.awaits, cls.level = fence, is_write, awaits, level

@@ -2,10 +2,12 @@
 
 from tests.simulation.features.copies import CopyClients
 from tests.simulation.features.flushes import FlushClients
+from tests.simulation.features.lists import ListClients
 from tests.simulation.features.pubsub import PubSubClients
 
 FEATURES = {
     "copies": CopyClients,
     "flushes": FlushClients,
     "pubsub": PubSubClients,
+    "lists": ListClients,
 }
