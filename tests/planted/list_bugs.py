@@ -12,9 +12,9 @@ def pushes_run_beside_earlier_commands():
     return replaced(operations, "announces", lambda _: lambda _operation: False)
 
 
-def only_new_tickets_are_woken():
-    """A primary looks at its copy when a ticket comes or goes, and not when the copy changes."""
-    return replaced(WaitQueues, "along", lambda _: lambda *_arguments: lambda: None)
+def waiters_are_not_woken():
+    """A job that comes after a blocking pop waits for the next one."""
+    return replaced(WaitQueues, "_to_wake", lambda _: lambda *_arguments: [])
 
 
 def pops_go_on_for_clients_that_have_gone():

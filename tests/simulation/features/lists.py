@@ -111,6 +111,7 @@ class ListClients(FeatureClients):
             "script": [data, evaluate(CALL, queue.name, queue.push, *names)],
         }.get(way, [push])
         jobs = [QueuedJob(name, data in commands, self._now_s()) for name in names]
+        self.keys += [queue.key._replace(key=job.name.encode()) for job in jobs if job.has_data]
         queue.jobs.update(zip(names, jobs, strict=True))
         reply = await self._last_reply("push", *commands)
         for job in jobs:

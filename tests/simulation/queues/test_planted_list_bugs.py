@@ -1,0 +1,67 @@
+"""Each bug of `list_bugs.py` breaks its rule of the swarm's judge, in a small world."""
+
+import asyncio
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from tests.planted import list_bugs
+from tests.simulation.features.lists import ListClients
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.service import SETTLED_S
+from tests.simulation.test_promises import THREE, cut_off
+
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+
+SLOW_DISKS = replace(THREE, nodes=4, commit_s=(0.001, 0.09))
+SEEDS_MAX = 20
+
+
+def broken_rules(seed, has_cuts):
+    async def scenario(world):
+        await world.start_all()
+        await asyncio.sleep(SETTLED_S)
+        clients = ListClients(world, SimpleNamespace(options=SLOW_DISKS))
+        working = asyncio.create_task(clients.run(world.loop.time() + 15))
+        while has_cuts and not working.done():
+            cut_off(world, [clients.rng.choice(world.names)])
+            await asyncio.sleep(0.1)
+            await world.end_faults()
+            await asyncio.sleep(0.5)
+        await working
+        await world.all_well()
+        await clients.judge()
+        return {violation.rule for violation in clients.violations}
+
+    return in_world(seed, SLOW_DISKS, scenario)
+
+
+@pytest.mark.parametrize(
+    ("bug", "rule", "has_cuts"),
+    [
+        (list_bugs.the_last_pop_stores_nothing, "popped twice", False),
+        (list_bugs.all_pushes_go_to_the_end, "out of turn", False),
+        pytest.param(
+            list_bugs.pops_go_on_for_clients_that_have_gone,
+            "gone",
+            False,
+            marks=pytest.mark.thorough,
+        ),
+        (list_bugs.waiters_are_not_woken, "asleep", False),
+        pytest.param(
+            list_bugs.failed_pops_had_no_effect, "lost job", True, marks=pytest.mark.thorough
+        ),
+        pytest.param(
+            list_bugs.pushes_run_beside_earlier_commands,
+            "id before data",
+            True,
+            marks=pytest.mark.thorough,
+        ),
+    ],
+)
+def test_a_planted_bug_breaks_its_rule(bug, rule, has_cuts):
+    with bug():
+        seed = next((at for at in range(SEEDS_MAX) if rule in broken_rules(at, has_cuts)), None)
+    assert seed is not None
+    assert not broken_rules(seed, has_cuts)
