@@ -112,7 +112,7 @@ class RedisWrite(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=
             return (SetText(value, None if self.replaces else "missing", at_ms),)
         fill: Operation
         if self.is_list:
-            fill = PushElements(tuple(value), only_if_length=0)
+            fill = PushElements(tuple(value), only_if="missing")
         elif isinstance(value, list):
             fill = Add(Kind.SET, tuple(value))
         elif is_sorted_set(value):

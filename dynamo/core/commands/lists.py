@@ -45,7 +45,7 @@ def push(*, at_end: bool, only_if_present: bool = False) -> Planner:
     """LPUSH key element [element ...], and RPUSH, LPUSHX and RPUSHX."""
 
     def plan(caller: Caller, words: Words) -> Plan:
-        pushing = PushElements(tuple(words[2:]), at_end, only_if_present)
+        pushing = PushElements(tuple(words[2:]), at_end, "present" if only_if_present else None)
         return on_key(caller, words[1], pushing, number_of)
 
     return plan

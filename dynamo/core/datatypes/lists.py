@@ -46,9 +46,8 @@ class ListEditor(Editor):
     def _change_list(self, operation: ListOperation | Pop) -> Result:
         root = self._find(Kind.LIST)
         match operation:
-            case PushElements(texts, at_end, only_if_present, length):
-                size = len(root.children)
-                if (size or not only_if_present) and length in (None, size):
+            case PushElements(texts, at_end, only_if):
+                if only_if != ("missing" if root.children else "present"):
                     return Result(self._push(texts, at_end=at_end))
             case _ if not root.children:
                 pass

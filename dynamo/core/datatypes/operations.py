@@ -207,16 +207,11 @@ class ListOperation(_Operation, frozen=True):
 
 
 class PushElements(ListOperation, frozen=True):
-    """Puts elements at the start or the end, one by one. Result: the new length, or 0.
-
-    Attributes:
-        only_if_length: the list must have so many, so that a repetition has no effect.
-    """
+    """Puts elements at the start or the end, one by one. Result: the new length, or 0."""
 
     texts: tuple[bytes, ...]
     at_end: bool = True
-    only_if_present: bool = False
-    only_if_length: int | None = None
+    only_if: Literal["missing", "present"] | None = None
 
 
 class InsertElement(ListOperation, frozen=True):
