@@ -13,14 +13,16 @@ A range of keys or of terms is found by asking each node once (`queries.py`).
 
 import logging
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator, Sequence
 from contextlib import aclosing, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from itertools import filterfalse
-from typing import Protocol
+from typing import Any, Protocol
 
 from dynamo.core.chunks.heads import roots_in
+from dynamo.core.datatypes.members.queries import MemberQuery
+from dynamo.core.datatypes.operations import Seen
 from dynamo.core.figures import Figure, Gauge
 from dynamo.core.ids import (
     TAG_START,
@@ -41,7 +43,6 @@ from dynamo.node.coverage.queries import Search
 from dynamo.node.coverage.scans import Coverage, Scan
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part
-from dynamo.node.requests.job import Job
 from dynamo.rpc.messages.coverage import FindRows
 
 log = logging.getLogger(__name__)
@@ -59,10 +60,19 @@ stand-in it holds all keys of one partition, at most `HINTED_BYTES_MAX` bytes.""
 _Pages = AsyncGenerator[list[bytes], None]
 
 
+class KeyRead(Protocol):
+    """Begins when it is awaited. With `queries`, it has then `seen` a large collection's join."""
+
+    queries: Sequence[MemberQuery] | None
+    seen: Seen | None
+
+    def __await__(self) -> Generator[Any, None, Siblings]: ...
+
+
 class Get(Protocol):
     """Reads a key through a quorum."""
 
-    def __call__(self, key: Key, quorum: ReadQuorum, *, timeout_s: float) -> Job[Siblings]:
+    def __call__(self, key: Key, quorum: ReadQuorum, *, timeout_s: float) -> KeyRead:
         """The merged state of the replicas that answer."""
         ...
 
