@@ -12,8 +12,10 @@ import math
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import islice
 from typing import Final
 
+from dynamo.core.chunks.heads import roots_in
 from dynamo.core.cluster.ring import Route
 from dynamo.core.datatypes.operations import Update
 from dynamo.core.datatypes.versions import pack
@@ -48,6 +50,8 @@ PAGED_BYTES_MAX: Final = 16 * 2**10
 
 COLD_S_MAX: Final = 0.25
 """How long a page waits for a cold disk. Alone, a read can do without the own copy."""
+
+LARGE_UPDATES_MAX: Final = 6
 
 
 class Pages(Part):
@@ -177,7 +181,16 @@ class Pages(Part):
         if reads:
             self._accept(reads)
         if updates:
-            self._writes.begin(updates)
+            self._begin_updates(updates)
+
+    def _begin_updates(self, jobs: list[AnyJob]) -> None:
+        """Those of large collections take about a millisecond each, so a turn has only a few."""
+        if len(jobs) > LARGE_UPDATES_MAX:
+            large = (at for at, job in enumerate(jobs) if roots_in(job.state))
+            if stop := next(islice(large, LARGE_UPDATES_MAX, None), None):
+                self._env.loop.call_soon(self._begin_updates, jobs[stop:])
+                jobs = jobs[:stop]
+        self._writes.begin(jobs)
 
     def _may_settle(self, job: AnyJob) -> bool:
         try:

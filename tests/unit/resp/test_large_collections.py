@@ -1,15 +1,19 @@
 """Large collections at both doors of one node. Leaves and answers are made small."""
 
 import json
+from base64 import b64decode
 from collections import Counter
 
 import pytest
 
 from dynamo import Client, Increment
 from dynamo.api.databases import DATABASES
+from dynamo.client.paths import admin_path
 from dynamo.core.chunks import forest
 from dynamo.core.datatypes import updates
 from dynamo.core.datatypes.members import selecting
+from dynamo.core.ids import Key
+from dynamo.core.reports import key_copies
 from dynamo.errors import BadRequest
 from tests.unit.commands.running import run
 from tests.unit.http.talk import serving, talking
@@ -61,6 +65,23 @@ async def test_each_read_of_a_pipeline_gets_its_own_answer():
         reads = [("SISMEMBER", "k", "m1"), ("SISMEMBER", "k", "new"), ("SCARD", "k")]
         replies = await at.talk.pipeline(*reads, ("SADD", "k", "new"), *reads)
         assert replies == [1, 0, 100, 1, 1, 1, 101]
+
+
+async def test_more_updates_than_one_turn_takes_are_each_applied_once():
+    async with door() as at:
+        for names in NAMES[:20], NAMES[20:23]:
+            added = await at.talk.pipeline(*[("SADD", key, *names) for key in range(20)])
+            assert added == [len(names)] * 20
+
+
+async def test_the_console_gets_the_first_members_and_their_number(monkeypatch):
+    monkeypatch.setattr(key_copies, "EXCERPT_BYTES_MAX", 1000)
+    async with door() as at, talking(at.node) as talk:
+        await at.talk.ask("ZADD", "k", *(word for pair in enumerate(NAMES) for word in pair))
+        told = await talk.get(admin_path("copies", Key(*DATABASES[0], b"k")))
+        [sibling] = json.loads(told.body)["siblings"]
+        assert (sibling["members"], sibling["is_whole"]) == (100, False)
+        assert b64decode(sibling["body_base64"]).startswith(b'{"m0":0,"m1":1')
 
 
 async def test_draws_are_distinct_or_even_and_pops_take_each_member_once():
