@@ -41,3 +41,29 @@ def wrong_chunks(world):
         for how, rows in zip(("missing", "left over"), both, strict=True)
         if rows
     ]
+
+
+async def lasting_wrong_chunks(*worlds):
+    """`wrong_chunks` as violations, if they outlast all pins."""
+    with suppress(TimeoutError):
+        await until(lambda: not any(map(wrong_chunks, worlds)), within_s=PIN_S_MAX + 30, every_s=1)
+    return [Violation(rule="chunks", key="*", text=t) for one in worlds for t in wrong_chunks(one)]
+
+
+@contextmanager
+def small_chunks(leaf_bytes, slice_chunks=key_chunks.SLICE_CHUNKS, cache_bytes=2**24):
+    """While this lasts, a few members make a large collection, and a few chunks a page."""
+    with (
+        patch.object(forest, "LEAF_BYTES", leaf_bytes),
+        patch.object(key_chunks, "SLICE_CHUNKS", slice_chunks),
+        patch.object(cache, "CACHE_BYTES_MAX", cache_bytes),
+        patch.object(cache, "DECODED_BYTES_MAX", cache_bytes // 8),
+    ):
+        yield
+
+
+def chunks_of_seed(seed):
+    """The sizes that a seed of the swarm draws. With most, nearly all collections are chunked."""
+    rng = random.Random(f"{seed}/chunks")
+    leaf_bytes = rng.choice((8, 8, 24, 64, forest.LEAF_BYTES))
+    return small_chunks(leaf_bytes, rng.choice((4, 128)), rng.choice((2**17, 2**24)))
