@@ -32,6 +32,7 @@ from tests.simulation.ordering import trial as of_ordering
 from tests.simulation.outages import trial as of_outages
 from tests.simulation.regions import trial as of_regions
 from tests.simulation.support import trial as of_cluster
+from tests.simulation.support.chunks import chunks_of_seed
 from tests.simulation.support.plans import draw_for
 from tests.simulation.support.trial import Result
 
@@ -42,6 +43,11 @@ def run(
     seed: int, *, regions: bool = False, only: str | None = None, keep_all: bool = False
 ) -> Result:
     """Everything of one seed, in the kind of world that it stands for."""
+    with chunks_of_seed(seed):
+        return _run(seed, regions=regions, only=only, keep_all=keep_all)
+
+
+def _run(seed: int, *, regions: bool, only: str | None, keep_all: bool) -> Result:
     if only == ORDER:
         return of_ordering.run(seed, keep_all=keep_all)
     if only:

@@ -67,6 +67,10 @@ def chunks_at(world, name):
     return world.machines[name].disk.count(Table.CHUNKS)
 
 
+def chunks_copied(world):
+    return sum(node.statistics.read()["chunks_copied"] for node in world.running())
+
+
 def replicas(world):
     return primaries(next(world.running()), KEY)
 
@@ -113,10 +117,10 @@ async def increments(world, at, pause_s=0.02):
 def test_a_write_takes_its_chunks_along():
     @story()
     async def _(world):
-        before = world.counted()["chunks_copied"]
+        before = chunks_copied(world)
         await asyncio.gather(*(redis(world, "n2", f"HSET h f{at} 1") for at in range(2)))
         await settled(world)
-        assert world.counted()["chunks_copied"] == before
+        assert chunks_copied(world) == before
 
 
 def test_a_node_that_returns_is_sent_only_what_differs():
@@ -125,10 +129,10 @@ def test_a_node_that_returns_is_sent_only_what_differs():
         world.crash("n3")
         await asyncio.sleep(5)
         assert await redis(world, "n1", "HSET h f7 1") == [0]
-        before = world.counted()["chunks_copied"]
+        before = chunks_copied(world)
         await world.start_all()
         await settled(world)
-        assert 0 < world.counted()["chunks_copied"] - before < 12
+        assert 0 < chunks_copied(world) - before < 12
 
 
 @pytest.mark.parametrize("rank", [0, 2])
@@ -380,12 +384,12 @@ def test_a_region_catches_up_and_then_gets_only_the_chunks_of_each_write():
         await globe.wait("eu", "us")
         assert sum(await values(us, "us1")) == len(replies)
         await asyncio.sleep(3)
-        copied = [world.counted()["chunks_copied"] for world in (eu, us)]
+        copied = [chunks_copied(world) for world in (eu, us)]
         for here, there in ("eu1", "us2"), ("us3", "eu3"):
             await redis(globe.world_of(here), here, f"HSET h f0 {here}")
             await asyncio.sleep(0.2)
             assert await redis(globe.world_of(there), there, "HGET h f0") == [here]
-        assert copied == [world.counted()["chunks_copied"] for world in (eu, us)]
+        assert copied == [chunks_copied(world) for world in (eu, us)]
 
     on_globe(told)
 

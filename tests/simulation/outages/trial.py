@@ -23,6 +23,7 @@ from tests.simulation.outages.outages import Outages
 from tests.simulation.outages.plans import draw
 from tests.simulation.outages.sessions import Renewals, Sessions
 from tests.simulation.regions.globe import Globe, options_of, redis
+from tests.simulation.support.chunks import lasting_wrong_chunks
 from tests.simulation.support.copies import unsettled
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.service import SETTLED_S
@@ -76,6 +77,7 @@ async def _run(world, seed, plan):
         await application.judge()
     services = [one.service for one in globe.worlds.values()]
     broken = [each for one in services for each in one.broken_rules(has_spikes=False)]
+    broken += await lasting_wrong_chunks(*globe.worlds.values())
     return Result(
         replay=replay_of(seed, regions=plan.has_regions),
         violations=history.violations + broken,

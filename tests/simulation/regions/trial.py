@@ -18,6 +18,7 @@ from dynamo.storage.tree_index import state_digest
 from tests.simulation.regions.channels import ChannelClients
 from tests.simulation.regions.clients import MARKER, Clients
 from tests.simulation.regions.globe import on_globe, options_of
+from tests.simulation.support.chunks import lasting_wrong_chunks
 from tests.simulation.support.links import Cut
 from tests.simulation.support.process import ProcessDied
 from tests.simulation.support.reshaping import changed
@@ -243,6 +244,7 @@ async def _trial(globe, rng):
     for world in worlds:
         clients.broken += map(str, world.service.broken_rules())
         clients.seen += world.service.counts
+    clients.broken += map(str, await lasting_wrong_chunks(*worlds))
     counted = sum((world.counted() for world in worlds), Counter())
     collected = {name: counted[name] for name in ("tombstones_collected", "expired_keys_collected")}
     return clients.broken, clients.seen + troubles.seen + Counter(collected), troubles.seen.total()

@@ -1,13 +1,20 @@
 """What a disk has of the chunks that its heads refer to. It uses none of the store's walks."""
 
-from contextlib import suppress
+import random
+from contextlib import contextmanager, suppress
+from unittest.mock import patch
 
+from dynamo.core.chunks import forest
 from dynamo.core.chunks.chunk import children_of
 from dynamo.core.chunks.heads import roots_of
 from dynamo.errors import Corrupted
+from dynamo.node.chunks.answers import PIN_S_MAX
+from dynamo.storage.chunks import cache, key_chunks
 from dynamo.storage.chunks.rows import chunk_in, row_prefix
 from dynamo.storage.engine import Table
 from dynamo.storage.records import PARTITION_BYTES, unseal
+from tests.simulation.support.checks import Violation
+from tests.simulation.support.world import until
 
 ALL = b"", None, 10**9
 

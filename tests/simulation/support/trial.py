@@ -23,6 +23,7 @@ from dynamo.errors import DynamoError
 from tests.simulation.support.accidents import Accidents
 from tests.simulation.support.asking import get, key_of, seen_in, shown_in
 from tests.simulation.support.checks import Outcome, Violation, check
+from tests.simulation.support.chunks import lasting_wrong_chunks
 from tests.simulation.support.copies import (
     held,
     misplaced,
@@ -190,6 +191,7 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
         for feature in () if violations else features:
             await feature.judge_collected()
             violations += feature.violations
+    violations = violations or await lasting_wrong_chunks(world)
     if not violations and BOTH_SIDES in plan.accidents:
         wrongs = await remove_on_both_sides(world, map(key_of, plan.mix.keys))
         violations = [Violation(rule="sides", key="*", text=text) for text in wrongs]
