@@ -10,6 +10,7 @@ up with it. Instead a long copy pauses for half of the time.
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
@@ -33,6 +34,7 @@ _T = TypeVar("_T")
 SHORT_PAGES: Final = 8
 """A copy of a few writes takes a page for each level of the trie. One with more pages is long."""
 
+QUICK_S: Final = 0.25
 PAUSE_S_MAX: Final = 0.01
 UNPAUSED_S: Final = 4.0
 """A client's write may be waiting for a copy so long."""
@@ -67,10 +69,10 @@ class ChunkCopier(Part):
         self._call_timeout_s = call_timeout_s
         self._clock_s = asyncio.get_running_loop().time
         self._running: dict[tuple[NodeId, bytes], _RunningCopy] = {}
-        self._copied = 0
+        self.copied = 0
 
     def figures(self) -> Sequence[Figure]:
-        return [Count("chunks_copied", "chunks that a replica lacked", lambda: self._copied)]
+        return [Count("chunks_copied", "chunks that a replica lacked", lambda: self.copied)]
 
     def sources(self, key: bytes, first: Sequence[NodeId] = ()) -> list[NodeId]:
         """The nodes to ask for chunks of a key, in order."""
@@ -118,7 +120,7 @@ class ChunkCopier(Part):
             began_s, is_long = self._clock_s(), pages >= SHORT_PAGES
             pin_s = PIN_S_MAX if is_long else PIN_S_MIN
             wanted = await fill(FillTries(key, [*roots], chunks, pin_s))
-            self._copied += len(chunks)
+            self.copied += len(chunks)
             if wanted.is_complete:
                 return
             if is_long and began_s > unpaused_until_s:
@@ -189,7 +191,22 @@ class ChunkCopier(Part):
         """`supply` for this node."""
         await self.supply(self._view.me, key, roots, until_s, first)
 
+    async def fetch_if_quick(self, key: bytes, roots: Roots, until_s: float) -> bool:
+        """As `fetch`, but returns False once a copy has run for `QUICK_S`, or has failed."""
+        if (left_s := QUICK_S - self.copying_s(self._view.me, key)) > 0:
+            with suppress(DynamoError):
+                await self.fetch(key, roots, min(until_s, self._clock_s() + left_s))
+                return True
+        return False
+
     # -- single chunks ---------------------------------------------------------------------------
+
+    async def fetch_one(self, key: bytes, roots: Roots, chunk_id: ChunkId) -> None:
+        """Have a chunk of some tries in the cache. Raises as `read_page`."""
+        if self.store.of(key).find(chunk_id) is None:
+            await self._read_ahead(key, roots, [chunk_id], self.sources(key), 0)
+        else:
+            await asyncio.sleep(0)
 
     async def read(self, key: bytes, roots: Roots, work: Callable[[], _T], until_s: float) -> _T:
         """The result of `work`, which is repeated after each chunk that it lacks was fetched.

@@ -8,7 +8,6 @@ the key wait meanwhile, so that the result is still of use.
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Final
 
 from dynamo.core.chunks.chunk import ChunkId
@@ -111,24 +110,34 @@ class KeyForests(Part):
             raise NotReady(Unfinished.REASON)
         checked(work.error)
 
-    async def overcome(
+    async def catch_up(
         self,
         key: bytes,
         roots: Sequence[ChunkId],
-        obstacle: ChunksMissing | Unfinished,
+        missing: ChunksMissing,
         until_s: float,
-    ) -> None:
-        """Prepare the next attempt of an update that has read these roots. Raises as `finish`."""
-        if isinstance(obstacle, Unfinished):
-            await self.finish(key, obstacle, until_s)
-            return
-        chunks = self._store.of(key)
-        if (pin := chunks.pins.get(tuple(roots))) is None or not pin.is_complete:
-            await self._copier.fetch(key, roots, until_s)
-        else:  # the own copy is damaged, or another update has just fetched them
-            await asyncio.sleep(_RETRY_S)
-        for chunk_id in obstacle.ids[:1]:
-            await self._copier.read(key, roots, partial(chunks.load, chunk_id), until_s)
+        *,
+        can_spare: bool,
+    ) -> bool:
+        """Fetch the tries that an update has read, and the chunk that it has missed.
+
+        Returns:
+            False if the tries take long and the update `can_spare` the own copy. They are fetched
+            in the background then.
+
+        Raises:
+            ChunksMissing: no node has them, or the time is up.
+        """
+        copier, chunks, has_tries = self._copier, self._store.of(key), True
+        if (pin := chunks.pins.get(tuple(roots))) is not None and pin.is_complete:
+            await asyncio.sleep(_RETRY_S)  # they are damaged, or were fetched for another update
+        elif can_spare:
+            has_tries = await copier.fetch_if_quick(key, roots, until_s)
+        else:
+            await copier.fetch(key, roots, until_s)
+        for chunk_id in missing.ids[:1]:
+            await copier.fetch_one(key, roots, chunk_id)
+        return has_tries
 
     async def next_slice(self) -> None:
         """Wait for a turn of the loop in which no other slice runs."""

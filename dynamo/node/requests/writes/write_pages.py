@@ -15,6 +15,7 @@ from dynamo.core.datatypes.versions import pack
 from dynamo.core.ids import NodeId
 from dynamo.core.needs import fewest, needs_of
 from dynamo.core.quorum import WriteQuorum
+from dynamo.core.tally import Tally, Verdict
 from dynamo.errors import DeadlineExceeded, DynamoError, PlacementPassed
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, each_reply
 from dynamo.node.requests.environment import Environment
@@ -138,7 +139,7 @@ class WritePages:
 
     # -- alone -----------------------------------------------------------------------------------
 
-    def begin_alone(self, job: AnyJob) -> None:
+    def begin_alone(self, job: AnyJob, *, is_detached: bool = False) -> None:
         """Begin a write from the own copy, or else detached. `until_met` follows in this turn."""
         env, versions = self.env, self._versions
         if env.loop.time() >= min(job.deadline_s, job.sends_until_s):
@@ -146,9 +147,8 @@ class WritePages:
         job.route = route = self.route_of(job)
         write, change = self.attempt(job, route), self._change_of(job)
         started: list[Write | _Sent] = []
-        states = route.is_coordinator(env.me) and versions.change_own_copies(
-            [change], partial(self._stored, started)
-        )
+        has_copy = route.is_coordinator(env.me) and not is_detached
+        states = has_copy and versions.change_own_copies([change], partial(self._stored, started))
         if states:
             job.written = states[0]
         elif isinstance(job.change, Store):
@@ -162,6 +162,19 @@ class WritePages:
             started.append(self._start(job, write, env.me))
         else:
             self._start(job, write, None)
+
+    def can_spare_own_copy(self, job: AnyJob) -> bool:
+        """Whether the other primaries in reach are enough for a write."""
+        route = self.route_of(job)
+        others = [
+            slot for slot in route.slots if slot.node != self.env.me and not slot.stands_in_for
+        ]
+        tally = Tally(job.write, others, route.preference.sets, route.preference.machines)
+        return tally.verdict is not Verdict.LOST
+
+    def forget_detached(self, job: AnyJob) -> None:
+        """Let the next write of a key build on none of the earlier detached ones."""
+        self._versions.forget(job.encoded)
 
     async def replicate(self, job: AnyJob) -> None:
         """Bring the state that an update has found to a majority, under the update's stamp."""

@@ -155,7 +155,7 @@ class Writer:
 
     async def _store(self, job: AnyJob) -> None:
         """Begin a write unless a page has, and wait for its quorum."""
-        env, fetcher = self._env, self._env.replica.fetcher
+        env, fetcher, is_detached = self._env, self._env.replica.fetcher, False
         while job.writing is None:
             until_s = min(job.deadline_s, job.sends_until_s)
             if env.replica.space.is_near:
@@ -167,12 +167,27 @@ class Writer:
                 raise DeadlineExceeded(definite=True)
             job.sends_until_s = min(job.sends_until_s, env.loop.time() + env.stragglers_s_max)
             try:
-                self._pages.begin_alone(job)
+                self._pages.begin_alone(job, is_detached=is_detached)
                 break
             except (ChunksMissing, Unfinished) as obstacle:
                 job.updated = job.minted_by = None
-                await env.forests.overcome(job.encoded, roots_in(job.state), obstacle, until_s)
+                is_detached = await self._overcome(job, obstacle, until_s)
         await self._pages.until_met(job)
+
+    async def _overcome(
+        self, job: AnyJob, obstacle: ChunksMissing | Unfinished, until_s: float
+    ) -> bool:
+        """Prepare the next attempt on a large collection. Returns whether it must be detached."""
+        forests, key, roots = self._env.forests, job.encoded, roots_in(job.state)
+        if isinstance(obstacle, Unfinished):
+            await forests.finish(key, obstacle, until_s)
+            return False
+        can_spare = self._pages.can_spare_own_copy(job)
+        try:
+            return not await forests.catch_up(key, roots, obstacle, until_s, can_spare=can_spare)
+        except ChunksMissing:  # perhaps those of a detached write that no node has stored
+            self._pages.forget_detached(job)
+            raise
 
     def conclude(self, job: AnyJob) -> None:
         """The last step of a write that has met its quorum, on either way."""
