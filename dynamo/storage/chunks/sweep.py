@@ -30,7 +30,7 @@ class MissingChunk(NamedTuple):
     def is_needed(self) -> bool:
         """Whether the newest head has it, and it is still not stored."""
         newest = TrieSet(self.chunks.load, partial=self.chunks.newest_roots())
-        return newest.counterparts(self.id, self.path) is None and not self.chunks.stored(self.id)
+        return newest.has(self.id, self.path) and not self.chunks.stored(self.id)
 
 
 def sweep_rows(
@@ -84,7 +84,7 @@ def _garbage_among(
             continue
         chunk = decode_chunk(data)
         with suppress(ChunksMissing):  # above this one; its repair asks for another sweep
-            if needed.counterparts(chunk_id, chunk.path) is not None:
+            if not needed.has(chunk_id, chunk.path):
                 garbage.append(chunk_id)
             elif isinstance(chunk, InnerChunk):
                 missing += [

@@ -5,10 +5,14 @@ neither marks nor reference counts are stored.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import filterfalse
 from typing import Protocol
 
-from dynamo.core.chunks.chunk import ChunkId, InnerChunk, TrieChunk
+from dynamo.core.chunks.chunk import ChunkId, InnerChunk, Ref, TrieChunk
 from dynamo.errors import ChunksMissing, CodecError
+
+_Subtries = dict[ChunkId, bool]
+"""Chunks, each with whether its trie is whole."""
 
 
 class ChunkFinder(Protocol):
@@ -37,27 +41,41 @@ class TrieSet:
         self.roots = dict.fromkeys(partial, False) | dict.fromkeys(whole, True)
         self._load = load
 
-    def counterparts(self, chunk_id: ChunkId, path: str) -> list[InnerChunk] | None:
-        """The inner chunks that the tries have at a chunk's path; None if one has that chunk.
+    def has(self, chunk_id: ChunkId, path: str) -> bool:
+        """Whether one of the tries has the chunk with this path. Raises as `descend`."""
+        return self.descend(self.roots, chunk_id, path) is None
+
+    def descend(
+        self, starts: _Subtries, chunk_id: ChunkId, path: str
+    ) -> tuple[_Subtries, list[InnerChunk]] | None:
+        """Look for a chunk from some chunks of the tries down. Returns None if it is found.
+
+        Otherwise returns where to look for its children, and the inner chunks with the same path.
 
         Raises:
             ChunksMissing: a whole trie lacks a chunk on the way.
         """
-        found, load = [], self._load
-        for at, is_whole in self.roots.items():
+        ends: _Subtries = {}
+        alike, load = [], self._load
+        for start, is_whole in starts.items():
+            at = start
             try:
-                while at != chunk_id and type(above := load(at)) is InnerChunk:
-                    if above.path == path:
-                        found.append(above)
+                while at != chunk_id:
+                    above = load(at)
+                    if type(above) is not InnerChunk or above.path.startswith(path):
+                        ends[at] = is_whole or ends.get(at, False)
+                        if type(above) is InnerChunk and above.path == path:
+                            alike.append(above)
+                        break
                     if not path.startswith(above.path) or (child := above.towards(path)) is None:
                         break
                     at = child.id
+                else:
+                    return None
             except ChunksMissing:
                 if is_whole:
                     raise
-            if at == chunk_id:
-                return None
-        return found
+        return ends, alike
 
 
 class TrieWalk:
@@ -87,10 +105,11 @@ class TrieWalk:
         """The next chunks that none of the other tries has.
 
         Raises:
-            ChunksMissing: as `TrieSet.counterparts`.
+            ChunksMissing: as `TrieSet.descend`.
             CodecError: a chunk does not decode, or does not belong where it is referred to.
         """
         waiting, visited = self.waiting, set()
+        near: dict[ChunkId, _Subtries] = {}  # spares the descents from the roots
         while waiting:
             chunk_id, start = waiting.popitem()
             if chunk_id in others.roots and not start:
@@ -101,15 +120,17 @@ class TrieWalk:
             chunk = chunks.load(chunk_id)
             if not (path := chunk.path).startswith(start):
                 raise CodecError("a chunk of a large collection is out of place")
-            if chunk_id in visited or (alike := others.counterparts(chunk_id, path)) is None:
+            starts = near.pop(chunk_id, others.roots)
+            if chunk_id in visited or (found := others.descend(starts, chunk_id, path)) is None:
                 continue
             visited.add(chunk_id)
             if type(chunk) is InnerChunk:
-                slots: Iterable[str] = chunk.slots
+                ends, alike = found
+                slots: Iterable[tuple[str, Ref]] = chunk.slots.items()
                 for other in alike:
-                    slots = [one for one in slots if other.slots.get(one) != chunk.slots[one]]
-                for digit in slots:
+                    slots = filterfalse(other.slots.items().__contains__, slots)
+                for digit, child in slots:
                     if len(digit) != 1:
                         raise CodecError("a chunk of a large collection has a wrong slot")
-                    waiting[chunk.slots[digit].id] = path + digit
+                    waiting[child.id], near[child.id] = path + digit, ends
             yield chunk_id, data

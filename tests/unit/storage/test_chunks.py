@@ -45,6 +45,12 @@ class SteppedEngine(MemoryEngine):
 def variant(bits):
     """The value, roots and chunks of one of 16 hashes that share most of their chunks."""
     fields = {bytes([at // 4, at % 4]): b"%d" % (at % 4 or bits >> at // 4 & 1) for at in range(16)}
+    if bits % 3 == 0:  # another shape, in which shared chunks are at other depths
+        fields = {
+            name: text
+            for name, text in fields.items()
+            if name[0] == bits % 4 or name[1] > 3 - bits % 2
+        }
     state, chunks = chunked_hash(fields, leaf_bytes=1)
     return next(iter(state.dots()))[1], roots_in(state), chunks
 
