@@ -3,13 +3,18 @@
 import asyncio
 import signal
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
+from dynamo.storage.disk.lmdb_check import opened_alone
+from dynamo.storage.engine import Table
 from tests.cluster.harness import dynamo, eventually, free_base_port
 from tests.cluster.witnesses import Witnesses
+from tests.simulation.support.chunks import missing_and_left_over
+from tests.unit.resp.talk import connected
 
 pytestmark = [pytest.mark.cluster, pytest.mark.thorough, pytest.mark.timeout(900)]
 
@@ -80,3 +85,43 @@ async def test_five_nodes_under_load_and_in_a_move_are_restored_into_three(tmp_p
         siblings = [] if number % 10 else [b"sibling"]
         assert sorted(value.body for value in one.siblings) == [key.encode(), *siblings]
     assert all(one.values for one in load)
+
+
+async def test_a_large_collection_outlasts_compaction_a_wipe_a_backup_and_a_restore(tmp_path):
+    file, players = tmp_path / "a.dump", [b"%d" % at + b"." * 100 for at in range(10_000)]
+
+    async def ask(cluster, *words):
+        async with connected(cluster.nodes["n1"].config.redis_port) as talk:
+            return await talk.ask(*words)
+
+    async def on_directory(node, *words):
+        async with dynamo(*words, "--data-dir", node.settings_path.parent / "data") as command:
+            _, errors = await command.process.communicate()
+            assert command.process.returncode == 0, errors.decode()
+
+    def cluster_of(nodes):
+        directory, port = tmp_path / f"of-{nodes}", free_base_port(nodes)
+        return LocalCluster(directory, nodes=nodes, base_port=port, serves_redis=True)
+
+    async with cluster_of(3) as three, Client(three.urls[1:], timeout_s=60) as client:
+
+        async def is_refilled():
+            return (await client.divergence(keys_max=0))["equal"]
+
+        for first in range(0, len(players), 1000):
+            pairs = (word for at in range(first, first + 1000) for word in (at, players[at]))
+            assert await ask(three, "ZADD", "board", *pairs) == 1000
+        await (wiped := three.nodes["n1"]).stop()
+        await wiped.restart(wiped=True)
+        await eventually(is_refilled, within_s=120, what="it is refilled")
+        await run(three, "dump", file)
+        await wiped.stop()
+        await on_directory(wiped, "compact")
+        await on_directory(wiped, "backup", tmp_path / "backup")
+    with opened_alone(tmp_path / "backup" / "engine") as store, store.begin() as reading:
+        rows = {table: [*reading.cursor(store.open_db(table.encode(), reading))] for table in Table}
+    assert rows[Table.CHUNKS]
+    assert not missing_and_left_over(SimpleNamespace(scan=lambda table, *_: rows[table]))[0]
+    async with cluster_of(1) as one:
+        assert "restored 1 key" in await run(one, "restore", file)
+        assert await ask(one, "ZRANGE", "board", 0, -1) == players
