@@ -36,20 +36,20 @@ THREE = Options(
     cluster=ClusterConfig(stragglers_s_max=1.0),
     settings=replace(Options().settings, heartbeat_interval_s=1.0, gossip_interval_s=2.0),
 )
-KEY, DATABASE, FIELDS = Key(b"redis", b"0", b"h"), Bucket(b"redis", b"0"), 300
+KEY, DATABASE, FIELDS = Key(b"redis", b"0", b"h"), Bucket(b"redis", b"0"), 100
 DAMAGE = "a chunk is damaged", "a damaged copy is given up"
 
 
 @pytest.fixture(autouse=True)
 def few_members_are_many(monkeypatch):
-    monkeypatch.setattr(dumps, "PIECES_MAX", 8)
-    with small_chunks(16, 4, 2**16):
+    monkeypatch.setattr(dumps, "PIECES_MAX", 4)
+    with small_chunks(16, 4, 2**15):
         yield
 
 
-async def fill(world, at="n1", name="h", fields=FIELDS):
+async def fill(world, at="n1", name="h", fields=FIELDS, text="0"):
     for first in range(0, fields, 20):
-        pairs = " ".join(f"f{number} 0" for number in range(first, first + 20))
+        pairs = " ".join(f"f{number} {text}" for number in range(first, first + 20))
         assert await redis(world, at, f"HSET {name} {pairs}") == [20]
 
 
@@ -68,7 +68,7 @@ def chunks_at(world, name):
 
 
 def chunks_copied(world):
-    return sum(node.statistics.read()["chunks_copied"] for node in world.running())
+    return sum(node.chunks.copied for node in world.running())
 
 
 def replicas(world):
@@ -137,7 +137,7 @@ def test_a_node_that_returns_is_sent_only_what_differs():
 
 @pytest.mark.parametrize("rank", [0, 2])
 def test_a_wiped_node_is_refilled_while_every_write_succeeds(rank):
-    @story(replace(THREE, commit_s=(0.03, 0.05)))
+    @story(replace(THREE, commit_s=(0.06, 0.08)))
     async def _(world):
         wiped, other = replicas(world)[rank], replicas(world)[1]
         world.crash(wiped)
@@ -174,9 +174,9 @@ def test_all_chunks_of_a_key_that_has_ended_are_freed(command):
 def test_eviction_counts_the_chunks_and_takes_no_more_keys_than_needed():
     @story()
     async def _(world):
-        names = ["h", "a", "b", "c"]
-        for name in names[1:]:
-            await fill(world, name=name)
+        await redis(world, "n1", "DEL h")
+        for name in (names := "abcd"):
+            await fill(world, name=name, fields=20, text="v" * 1000)
         await change(world, eviction="allkeys-random")
         disk = world.machines["n1"].disk
         disk.bytes_max = disk.held_bytes * 5 // 4
@@ -189,7 +189,7 @@ def test_a_key_moves_to_a_new_replica_and_leaves_the_old_one():
     async def _(world):
         old, other, _ = replicas(world)
         async with increments(world, other, 0.3) as replies:
-            await changed(world, Changes(weights={old: 0}))
+            await changed(world, Changes(weight={old: 0}))
             await until(lambda: old not in holders(world, KEY), within_s=200, every_s=0.5)
         await settled(world)
         assert sum(await values(world, old)) == len(replies)
@@ -366,11 +366,11 @@ def test_no_dump_leaves_members_out_silently():
 # -- regions ---------------------------------------------------------------------------------------
 
 
-async def linked_after_a_cut(globe):
+async def linked_after_a_cut(globe, text="0"):
     await globe.link("eu", "us")
     await globe.share("eu", "us", bucket_type="redis", bucket="0", claims="each")
     globe.cut("eu", "us")
-    await fill(globe.worlds["eu"], "eu1")
+    await fill(globe.worlds["eu"], "eu1", text=text)
     await asyncio.sleep(10)
     globe.heal("eu", "us")
     return globe.worlds["eu"], globe.worlds["us"]
@@ -390,6 +390,22 @@ def test_a_region_catches_up_and_then_gets_only_the_chunks_of_each_write():
             await asyncio.sleep(0.2)
             assert await redis(globe.world_of(there), there, "HGET h f0") == [here]
         assert copied == [chunks_copied(world) for world in (eu, us)]
+
+    on_globe(told)
+
+
+@pytest.mark.thorough
+def test_a_head_whose_chunks_cross_slowly_does_not_outlast_its_tombstone():
+    async def told(globe):
+        eu, us = await linked_after_a_cut(globe, "v" * 2000)
+        globe.narrow("eu", "us", 5000)
+        await until(lambda: any(chunks_at(us, name) for name in us.names), within_s=30)
+        state = eu.node("eu1").stores.known(encode_key(KEY))
+        await globe.delete("us1", KEY, state.context())
+        for _ in range(30):
+            await asyncio.sleep(2)
+            assert await redis(us, "us1", "EXISTS h") == [0]
+        await globe.collected(KEY)
 
     on_globe(told)
 

@@ -7,6 +7,7 @@ from unittest.mock import patch
 from dynamo.core.chunks import forest
 from dynamo.core.chunks.chunk import children_of
 from dynamo.core.chunks.heads import roots_of
+from dynamo.core.datatypes.members import rewriting
 from dynamo.errors import Corrupted
 from dynamo.node.chunks.answers import PIN_S_MAX
 from dynamo.storage.chunks import cache, key_chunks
@@ -69,8 +70,15 @@ def small_chunks(leaf_bytes, slice_chunks=key_chunks.SLICE_CHUNKS, cache_bytes=2
         yield
 
 
+@contextmanager
 def chunks_of_seed(seed):
     """The sizes that a seed of the swarm draws. With most, nearly all collections are chunked."""
     rng = random.Random(f"{seed}/chunks")
     leaf_bytes = rng.choice((8, 8, 24, 64, forest.LEAF_BYTES))
-    return small_chunks(leaf_bytes, rng.choice((4, 128)), rng.choice((2**17, 2**24)))
+    pauses_often = rng.random() < 0.25
+    with (
+        small_chunks(leaf_bytes, rng.choice((16, 128)), rng.choice((2**18, 2**24))),
+        patch.object(forest, "SLICE_STEPS", 100 if pauses_often else forest.SLICE_STEPS),
+        patch.object(rewriting, "BATCH_MEMBERS", 2 if pauses_often else rewriting.BATCH_MEMBERS),
+    ):
+        yield
