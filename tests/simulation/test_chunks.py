@@ -143,10 +143,10 @@ def test_a_wiped_node_is_refilled_while_every_write_succeeds(rank):
         world.crash(wiped)
         world.wipe(wiped)
         await world.start_all()
-        async with increments(world, other, 0.1) as replies:
+        async with increments(world, other, 0.1) as replies, increments(world, wiped, 0.1) as more:
             await until(lambda: wiped in holders(world, KEY), within_s=40)
         await settled(world)
-        assert sum(await values(world, wiped)) == len(replies)
+        assert sum(await values(world, wiped)) == len(replies + more)
 
 
 def test_a_half_copied_key_is_not_stored_and_is_freed_after_a_crash():
@@ -300,10 +300,15 @@ def restored_values(dump):
 def test_a_key_that_is_written_all_the_time_is_dumped_as_it_was_at_one_moment():
     @story()
     async def dump(world):
-        for name in "abc":
+        async def between():
+            assert next(pages) < 40, "it does not end"
+            await asyncio.sleep(0.5)
+
+        pages = count()
+        for name in "ab":
             await fill(world, name=name, fields=20)
-        async with increments(world, "n2"):
-            return await dumped(world, between=lambda: asyncio.sleep(0.4))
+        async with increments(world, "n2", 0.04):
+            return await dumped(world, between=between)
 
     assert beginnings(dump) == 1
     assert sum(restored_values(dump)) < 100
@@ -410,6 +415,7 @@ def test_a_head_whose_chunks_cross_slowly_does_not_outlast_its_tombstone():
     on_globe(told)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("bug", "test"),
     [

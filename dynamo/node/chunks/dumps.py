@@ -70,7 +70,8 @@ class DumpedChunks:
                 elif cursor.restarts > RESTARTS_MAX:
                     raise NotReady(
                         f"no node in reach has all of the collection {decode_key(key).key!r:.100}:"
-                        " start the nodes that are down, or leave it out with --best-effort"
+                        " start the nodes that are down and dump again, or leave it out with"
+                        " --best-effort"
                     ) from error
             return Page(page.keys[:at], page.states[:at], cursor, may_lack, pieces)
         return replace(page, pieces=pieces)

@@ -134,7 +134,7 @@ class Reclaiming(Part):
             batch = self._next_batch()
             if await self._replacing.replace(batch, evicts_small=self._evicts_small()):
                 is_freed = True
-                await self._stores.objects.chunks.freed(FREED_S_MAX)
+                await self._stores.objects.chunks.freed([one.key for one in batch], FREED_S_MAX)
                 self._space.refresh()
             await asyncio.sleep(0)
         return is_freed

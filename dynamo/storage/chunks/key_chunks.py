@@ -30,6 +30,9 @@ from dynamo.storage.engine import Delete, Engine, OnCommit, Operation, Table
 SLICE_CHUNKS: Final = 128
 """Stored or freed in one turn of the loop, which takes about 4 ms."""
 
+RECEIVED_MAX: Final = 256
+"""Chunks from other nodes in the batch of a head. More are stored before it, in slices."""
+
 PINS_MAX: Final = 16
 """Of one key. A further one replaces that which would expire first."""
 
@@ -212,7 +215,7 @@ class KeyChunks:
         for chunk_id, data in walk.not_in(self._trusted(before), self):
             added[chunk_id] = data
             foreign += chunk_id not in self._cache.receivers
-            if walk.lacking or foreign > 2 * SLICE_CHUNKS:
+            if walk.lacking or foreign > RECEIVED_MAX:
                 break
         if not walk.is_over:
             raise ChunksMissing(ids=tuple(walk.lacking))

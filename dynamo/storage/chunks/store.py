@@ -1,7 +1,7 @@
 """The table of chunks, as a `Companion` of the objects: no head is stored without its chunks."""
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final
 from weakref import WeakValueDictionary
@@ -68,9 +68,12 @@ class ChunkStore:
             )
             self.has_work.set()
 
-    async def freed(self, timeout_s: float) -> None:
-        """Wait until the garbage that is known now is gone, or the time is up."""
-        keys = [chunks for chunks in self.busy.values() if chunks.is_freeing]
+    async def freed(self, evicted: Iterable[bytes], timeout_s: float) -> None:
+        """Wait until the chunks of encoded keys that have lost their heads are gone. Pins end."""
+        keys = [*filter(None, map(self.busy.get, map(self._place_of, evicted)))]
+        for chunks in keys:
+            for roots in () if chunks.newest_roots() else [*chunks.pins]:
+                chunks.unpin(roots)
         for _ in range(int(timeout_s / _POLL_S)):
             if not (keys := [chunks for chunks in keys if chunks.is_freeing]):
                 return
