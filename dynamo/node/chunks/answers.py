@@ -48,7 +48,9 @@ class ChunkAnswers(Part):
     def _fill(self, request: FillTries, asked: Asked) -> None:
         self._replica.check_takes_writes()
         chunks = self._chunks_of(request.key, request.roots)
-        pin = chunks.pin(request.roots, min(request.pin_s, PIN_S_MAX), awaits_head=True)
+        # A restore over the same data stores no head, which would end the pin.
+        pin_s = PIN_S_MIN if request.roots == chunks.newest_roots() else request.pin_s
+        pin = chunks.pin(request.roots, min(pin_s, PIN_S_MAX), awaits_head=True)
         for data in request.chunks:
             self._store.cache.put(chunk_id := id_of(data), data)
             pin.walk.retry((chunk_id,))
