@@ -346,16 +346,6 @@ class ObjectStore(ObjectReader):
         self._commit(page.values(), on_done, awaited)
         return kept
 
-    def give_up(self, key: bytes, on_done: OnCommit) -> None:
-        """Make a record a lost one, since its chunks cannot be repaired. Raises `Overloaded`."""
-
-        def stored(error: StorageError | None) -> None:
-            with suppress(StorageError):
-                self.get(key)  # finds it lost
-            on_done(error)
-
-        self._engine.commit([Put(_TABLE, self._place(key), b"lost")], stored)
-
     def _before_removal(self, encoded: bytes, *, is_dead: bool) -> None:
         if bytes(self.minter.actor) in clock_of(encoded):  # much cheaper than to decode it
             state = decode_siblings(encoded)
