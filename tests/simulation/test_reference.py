@@ -4,8 +4,8 @@ from tests.simulation.support.checks import Outcome
 from tests.simulation.support.reference import EVERYTHING, Change, Read, Reference
 
 
-def added(item, at_s, sums=""):
-    change = Change(f"add {item}", frozenset(item), sums=frozenset(sums), began_s=at_s)
+def added(item, at_s):
+    change = Change(f"add {item}", frozenset(item), began_s=at_s)
     change.outcome, change.ended_s = Outcome.ACKNOWLEDGED, at_s + 0.1
     return change
 
@@ -30,8 +30,3 @@ def test_it_takes_nothing_that_was_added_after_its_deadline():
 
 def test_it_takes_nothing_that_was_added_after_it_has_shown():
     assert rules([added("b", 3)], (2, ""), (4, "")) == ["lost"]
-
-
-def test_it_takes_a_later_increment_only_with_a_number_that_it_has_read():
-    assert rules([added("b", 11, sums="ab")], (12, "")) == []
-    assert rules([added("b", 11, sums="b")], (12, "")) == ["lost"]

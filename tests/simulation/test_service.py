@@ -24,6 +24,8 @@ def test_an_answer_is_promised_in_a_steady_state_that_the_quorum_can_bear():
         await world.start_all()
         assert await states() == [HEALTHY] * 3
         world.network.cut("n2", "n3", Cut.DROP)
+        assert await states() == [None, DEGRADED, DEGRADED]
+        world.network.cut("n1", "n3", Cut.DROP)
         assert await states() == [None, None, DEGRADED]
         world.crash("n3")
         assert await states() == [None, DEGRADED, DEGRADED]

@@ -4,12 +4,14 @@ from tests.simulation.features.collections import CollectionClients
 from tests.simulation.features.copies import CopyClients
 from tests.simulation.features.flushes import FlushClients
 from tests.simulation.features.lists import ListClients
+from tests.simulation.features.ordering import OrderingClients
 from tests.simulation.features.pubsub import PubSubClients
 
 FEATURES = {
     "collections": CollectionClients,
     "copies": CopyClients,
     "flushes": FlushClients,
+    "ordering": OrderingClients,
     "pubsub": PubSubClients,
     "lists": ListClients,
 }

@@ -169,7 +169,7 @@ def digits(number):
 
 
 def _increments(n):
-    return {"adds": frozenset({f"{n}"}), "sums": EVERYTHING}  # until its reply tells what
+    return {"adds": frozenset({f"{n}"})}
 
 
 class _Key:
@@ -240,7 +240,7 @@ class _Key:
         return f"HSETNX {{key}} holder {n}", {"adds": frozenset({f"{n}"}), "is_claim": True}
 
     def _append(self, n, *_):
-        return f"APPEND {{key}} {n},", {"adds": frozenset({f"{n}"}), "copies": True}
+        return f"APPEND {{key}} {n},", {"adds": frozenset({f"{n}"})}
 
     def _incr(self, n, *_):
         return f"INCRBY {{key}} {4**n}", _increments(n)
@@ -395,8 +395,6 @@ class RedisClients:
         replies = await self._send(*lines, *[key.read] * then_reads, node=node)
         ended_s, reply = self._world.true_s(), replies[len(lines) - 1]
         self._note(change, reply, ended_s)
-        if change.sums and not isinstance(reply, Error):
-            change.sums = frozenset(digits(reply))
         if change.text.startswith(("GETSET", "GETEX", "GETDEL")) and not isinstance(reply, Error):
             key.reference.reads.append(
                 Read(change.text, began_s, ended_s, key.items(reply), change)

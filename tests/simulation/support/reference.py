@@ -33,18 +33,14 @@ class Change:
         removes: items, or `EVERYTHING`.
         stamped_by_s: no node has applied it later, though it may show only later.
         ttl_s: the TTL that it names, infinite for "never"; None if it names none.
-        sums: of an increment, the items in the number that it was added to.
         is_claim: it adds only where nothing is.
-        copies: it reads the text and assigns it anew, with more.
     """
 
     text: str
     adds: frozenset = frozenset()
     removes: frozenset = frozenset()
     ttl_s: float | None = None
-    sums: frozenset = frozenset()
     is_claim: bool = False
-    copies: bool = False
     began_s: float = 0.0
     ended_s: float = math.inf
     stamped_by_s: float = math.inf
@@ -147,23 +143,18 @@ class Reference:
         """Whether an item must be shown. If only one removal can have taken it, that has run."""
         if not self._must_show(change, read, possible):
             return False
-        removals = [one for one in possible if self._may_take(one, change, possible)]
+        removals = [one for one in possible if self._may_take(one, change)]
         if len(removals) == 1:
             self._shown_s.setdefault(removals[0], read.ended_s)
         return not removals
 
-    def _may_take(self, removal, change, possible):
+    def _may_take(self, removal, change):
         if not removal.takes(change):
             return False
         if removal.is_acknowledged or removal.adds:  # a SET replaces also what it has not read
             return removal.ended_s >= change.began_s
         read_by_s = min(removal.stamped_by_s, self._shown_s.get(removal, math.inf))
-        # Increments that have not met the removal go with the number that it has read.
-        return any(
-            one.began_s <= read_by_s
-            for one in possible
-            if one is change or change.sums is EVERYTHING or change.sums & one.adds
-        )
+        return change.began_s <= read_by_s
 
     def _must_show(self, change, read, possible):
         """Whether an item must be shown unless it was removed."""
@@ -171,11 +162,6 @@ class Reference:
             change.ended_s > read.began_s and change is not read.after
         ):
             return False
-        for other in possible:
-            if (other.copies or change.copies) and other.adds and other.overlaps(change):
-                return False
-            if other.copies and not other.is_acknowledged:
-                return False
         return not any(
             self._earliest_s(naming) <= read.ended_s
             and self._latest_s(naming) >= change.began_s
@@ -203,13 +189,12 @@ class Reference:
         """The rule and the change by which an item must not be shown; None if it may."""
         if not change.is_acknowledged:
             return None
-        copying = [one for one in possible if one.copies]
         for other in possible:
             is_between = change.ended_s < other.began_s and other.ended_s < read.began_s
-            if is_between and other.takes(change) and not any(map(other.overlaps, copying)):
+            if is_between and other.takes(change):
                 return "resurrected", other
         namings = self._namings(change, possible)
-        for naming in namings if not copying else ():
+        for naming in namings:
             until_s = self._latest_s(naming)
             if change.ended_s >= self._earliest_s(naming) or until_s >= read.began_s:
                 continue

@@ -53,7 +53,7 @@ class _Register:
 
     Attributes:
         swaps: by the new value: the expected one, and the change.
-        reads: when each began and ended, and the value.
+        reads: when each began, and the value.
     """
 
     name: str
@@ -69,18 +69,9 @@ class _Register:
         for (old, one), (other_old, other) in itertools.combinations(won.values(), 2):
             if old == other_old:
                 yield "winners", f"{one}, and {other}"
-        for began_s, ended_s, shown in self.reads:
-            # Only beside a later value that is not acknowledged yet may a loser's appear.
-            unsure = {
-                value
-                for new, (_, change) in self.swaps.items()
-                if change.outcome is not Outcome.FAILED
-                and change.began_s <= ended_s
-                and change.ended_s >= began_s
-                for value in self.history(new)
-            }
+        for began_s, shown in self.reads:
             for new, (_, change) in won.items():
-                if change.ended_s < began_s and new not in {*unsure, *self.history(shown)}:
+                if change.ended_s < began_s and new not in self.history(shown):
                     yield "replaced", f"{shown} is shown at {began_s:.3f} s, after {change}"
 
 
@@ -111,7 +102,7 @@ class ScriptClients(RedisClients):
                 self._group.create_task(self._repeat(step, until_s))
 
     def _burst(self, name, step):
-        """Several clients at once. Some meet a paused primary, or two that both coordinate."""
+        """Several clients at once. Some meet a paused primary, or a cut link between two."""
         if self._trouble.done() and self._rng.random() < self._commands.paused:
             trouble = self._pause(name, step) if self._rng.random() < 0.3 else self._dispute(name)
             self._trouble = self._group.create_task(trouble)
@@ -135,7 +126,7 @@ class ScriptClients(RedisClients):
         return change
 
     async def _dispute(self, name):
-        """Cut the link between the first two primaries of a key, so that both coordinate."""
+        """Cut the link between the first two primaries of a key."""
         world, owners = self._world, self._primaries(Key(*DATABASES[0], name.encode()))[:2]
         if len(owners) == 2:
             for link in (owners, owners[::-1]):
@@ -169,7 +160,7 @@ class ScriptClients(RedisClients):
         [reply] = await self._send(f"GET {register.name}")
         if isinstance(reply, Error):
             return None
-        register.reads.append((began_s, self._world.true_s(), reply or "nil"))
+        register.reads.append((began_s, reply or "nil"))
         return reply or "nil"
 
     async def _lock(self):

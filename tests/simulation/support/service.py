@@ -2,7 +2,8 @@
 
 A store that refuses everything breaks no other rule. A request is *promised* if the node that is
 asked is sound, no more machines are in trouble than its quorum can spare, and no fault has begun or
-ended in the cluster for `SETTLED_S`. The link to another region is no part of a cluster.
+ended in the cluster for `SETTLED_S`. One cut link counts as one machine in trouble.
+The link to another region is no part of a cluster.
 """
 
 import math
@@ -72,6 +73,8 @@ class Service:
             for name in set(world.machines) - troubled - {node}:
                 ways = {way for way in permutations(world.names, 2) if name in way}
                 troubled |= {name} if ways <= cut else set()
+            if spare and not troubled and len({*map(frozenset, cut)}) == 1:
+                return DEGRADED  # one cut link stops nothing
             # With any other cut, nodes disagree about who is down.
             if len(troubled) > spare or any(map(troubled.isdisjoint, cut)):
                 return None
