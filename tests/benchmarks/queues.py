@@ -20,12 +20,13 @@ from typing import NamedTuple
 
 import uvloop
 
+from chaos.host.ports import free_ports
 from dynamo.bench.cpu import cpu_s
 from dynamo.bench.report import interpreter
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.against_redis import redis_server
 from tests.benchmarks.figures import tell
-from tests.cluster.harness import free_base_port, free_ports
+from tests.cluster.harness import free_base_port
 from tests.unit.resp.talk import connected
 
 JOB = b"j" * 100
