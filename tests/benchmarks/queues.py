@@ -50,9 +50,8 @@ class QueueStore(NamedTuple):
     async def fill(self, key, count):
         async with self.clients(1) as (talk,):
             for length in range(PUSHED_AT_ONCE, count + 1, PUSHED_AT_ONCE):
-                assert (reply := await talk.ask("RPUSH", key, *[JOB] * PUSHED_AT_ONCE)) == length, (
-                    reply
-                )
+                reply = await talk.ask("RPUSH", key, *[JOB] * PUSHED_AT_ONCE)
+                assert reply == length, reply
 
     async def throughput(self, key, duration_s):
         """Each client pushes a job and takes one, so the queue keeps its length."""
