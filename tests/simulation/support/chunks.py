@@ -52,7 +52,11 @@ def wrong_chunks(world):
 
 
 async def lasting_wrong_chunks(*worlds):
-    """`wrong_chunks` as violations, if they outlast all pins."""
+    """`wrong_chunks` as violations, if they outlast all pins. Those of now expire early."""
+    for node in (node for world in worlds for node in world.running()):
+        for chunks in node.replica.chunks.busy.values():
+            for pin in chunks.pins.values():
+                pin.until_s = 0
     with suppress(TimeoutError):
         await until(lambda: not any(map(wrong_chunks, worlds)), within_s=PIN_S_MAX + 30, every_s=1)
     return [Violation(rule="chunks", key="*", text=t) for one in worlds for t in wrong_chunks(one)]
