@@ -24,6 +24,7 @@ from dynamo.core.ids import NodeId
 from dynamo.core.reports.holdings import Hints
 from dynamo.node.calls import Send
 from dynamo.node.chunks.answers import ChunkAnswers
+from dynamo.node.chunks.chunked_puts import ChunkedPuts
 from dynamo.node.chunks.copier import ChunkCopier
 from dynamo.node.chunks.dumps import DumpedChunks
 from dynamo.node.coverage.counting import KeyCounter
@@ -60,7 +61,6 @@ from dynamo.node.ordering.acceptor import Acceptor
 from dynamo.node.ordering.modes import UpdateModes
 from dynamo.node.ordering.terms import Terms
 from dynamo.node.part import Part
-from dynamo.node.peers.chunked_puts import ChunkedPuts
 from dynamo.node.peers.dispatch import Dispatch
 from dynamo.node.peers.epochs import Epochs
 from dynamo.node.peers.large_states import Transfer
