@@ -48,6 +48,12 @@ class ClusterEvents:
         for name in rng.sample(world.names, rng.randint(1, len(world.names))):
             world.set_clock(name, skew_ms)
 
+    def align_clocks(self):
+        """While the clocks have no majority, scripts are refused."""
+        skew_ms = max(machine.skew_ms for machine in self._world.machines.values())
+        for name in self._world.names:
+            self._world.set_clock(name, skew_ms)
+
     async def wipe(self):
         world = self._world
         await self._refilled()

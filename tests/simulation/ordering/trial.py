@@ -69,6 +69,7 @@ class OrderingTrial:
             self._counts[f"event {event}"] += bool(event)
             await self.round(event and getattr(self._events, event))
         violations = [*self._unanswered()]
+        self._events.align_clocks()
         await self.settle()
         for key in self._all_keys:
             await key.read_at_last()
