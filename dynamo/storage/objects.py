@@ -15,6 +15,7 @@ hold it, and to remove its dots here would delete its value there.
 
 import asyncio
 import random
+from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -38,7 +39,7 @@ from dynamo.storage.dropped import DroppedBuckets
 from dynamo.storage.engine import Delete, Engine, OnCommit, Operation, Put, Table
 from dynamo.storage.free_space import FreeSpace
 from dynamo.storage.object_reader import ObjectReader
-from dynamo.storage.records import next_place, seal
+from dynamo.storage.records import PARTITION_BYTES, next_place, seal
 
 _TABLE = Table.OBJECTS
 
@@ -310,6 +311,15 @@ class ObjectStore(ObjectReader):
                 changes.append(Change(place, key, UNREAD, b"", digest))
         self._commit(changes, on_done, {})
         return len(changes)
+
+    def drop_lost(self, start: bytes, stop: bytes, on_done: OnCommit) -> None:
+        """As `drop`, for the lost records in a range of places that no replica will mend."""
+        lost = self._lost[bisect_left(self._lost, start) : bisect_left(self._lost, stop)]
+        # Their digests are unknown, and so is a long key. The doubt has the index put right.
+        changes = [Change(place, place[PARTITION_BYTES:], UNREAD, b"", 1) for place in lost]
+        self._commit(changes, on_done, {})
+        for place in lost:
+            self._in_doubt(place)
 
     def collect_page(
         self, keys: Iterable[bytes], is_agreed: Callable[[bytes, bytes], bool], on_done: OnCommit

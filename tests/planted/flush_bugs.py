@@ -12,7 +12,7 @@ from tests.planted.replacing import replaced
 
 
 def _nothing(_right):
-    return lambda *_: asyncio.sleep(0)
+    return lambda *_, **__: asyncio.sleep(0)
 
 
 def any_nodes_will_do():

@@ -8,7 +8,7 @@ import pytest
 from dynamo.api.databases import DATABASES
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.dumps.contents import Selection
-from dynamo.core.ids import KEY_BYTES_MAX, Bucket, Key
+from dynamo.core.ids import KEY_BYTES_MAX, Bucket, Key, encode_bucket
 from dynamo.core.queries.query import of_terms
 from dynamo.core.queries.rows import name_in
 from dynamo.core.quorum import Conflicts, ReadQuorum
@@ -178,6 +178,24 @@ def test_a_large_collection_goes_with_its_chunks():
         await until(lambda: not rows_on_disks(world), within_s=300, every_s=1)
 
     run(scenario)
+
+
+@pytest.mark.parametrize("name", [b"short", b"x" * KEY_BYTES_MAX], ids=len)
+def test_a_damaged_record_goes_with_its_generation(name):
+    async def scenario(world):
+        await put(world, name)
+        await asyncio.sleep(1)
+        stores = world.node("n1").stores
+        [place] = stores.engine.keys(Table.OBJECTS, b"", None, 2)
+        key = stores.objects.key_of(place)
+        await flush(world)
+        world.corrupt("n1", Table.OBJECTS, place, world.rng("test"))
+        assert stores.objects.get(key) is None
+        await until(lambda: not rows_on_disks(world), within_s=10, every_s=0.5)
+        await until(lambda: stores.trees.keys() == 0, within_s=10, every_s=0.5)
+        assert not stores.objects.has_lost
+
+    run(scenario, excused=BAD_DISK_ERRORS)
 
 
 def test_full_disks_take_a_flush_and_then_writes_again():
@@ -378,6 +396,41 @@ def test_a_region_that_joins_takes_the_generation_of_the_share(of_first, of_join
         assert await redis(us, "us2", "GET k") == await redis(eu, "eu2", "GET k") == ["v"]
         assert await redis(us, "us1", "FLUSHDB") == ["OK"]
         assert await redis(eu, "eu1", "GET k") == [None]
+
+    on_globe(story)
+
+
+@pytest.mark.slow
+def test_a_region_that_joins_again_is_told_the_generation_again():
+    async def story(globe):
+        await globe.link("eu", "us")
+        eu, us = globe.worlds["eu"], globe.worlds["us"]
+        await redis(eu, "eu1", "FLUSHDB", "SET k v")
+        await shared(globe)
+        await globe.share(at=["us"], bucket_type="redis", bucket="0")
+        assert await redis(us, "us1", "FLUSHDB") == ["OK"]
+        await until(lambda: not unswept(us), within_s=5)
+        await shared(globe)
+        assert await redis(us, "us2", "SET later 1") == ["OK"]
+        await globe.wait("us", "eu")
+        assert await redis(eu, "eu2", "GET later") == ["1"]
+        assert await redis(us, "us2", "GET k") == ["v"]
+
+    on_globe(story)
+
+
+@pytest.mark.slow
+def test_a_failed_flush_of_a_share_has_no_effect_after_one_that_followed_its_end():
+    async def story(globe):
+        await globe.link("eu", "us")
+        await shared(globe)
+        eu = globe.worlds["eu"]
+        generations = eu.node("eu3").view.generations
+        failed = generations.after(generations.of(encode_bucket(DATABASES[0])))
+        await globe.share(at=["eu"], bucket_type="redis", bucket="0")
+        assert await redis(eu, "eu1", "FLUSHDB", "SET later 1") == ["OK", "OK"]
+        await eu.call("eu3", lambda node: node.flusher._quorum.store([failed]))
+        assert await redis(eu, "eu1", "GET later") == ["1"]
 
     on_globe(story)
 

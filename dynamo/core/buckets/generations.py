@@ -118,10 +118,14 @@ class Generations:
         """The generation that follows another.
 
         Its number ends in the origin of the share. So it is not one from before a region joined,
-        of which a write that crossed the join may have left a key.
+        of which a write that crossed the join may have left a key. After the end of a share it
+        ends in the highest origin, so that no flush that failed before is ahead of it.
         """
-        share = self._regions.book.share_of(generation.bucket)
-        origin, bits = share.origin[:_ORIGIN_BYTES] if share else b"", 8 * _ORIGIN_BYTES
+        book, origin, bits = self._regions.book, b"", 8 * _ORIGIN_BYTES
+        if share := book.share_of(generation.bucket):
+            origin = share.origin[:_ORIGIN_BYTES]
+        elif any(generation.bucket.startswith(ended.prefix) for ended in book.entries.values()):
+            origin = b"\xff" * _ORIGIN_BYTES
         count = (generation.number >> bits) + 1
         return generation._replace(number=count << bits | int.from_bytes(origin))
 

@@ -126,16 +126,18 @@ class Flusher(Part):
         if number:
             self._delivered[share.origin, region, bucket] = number
 
-    async def deliver(self, origin: bytes, region: RegionId) -> None:
+    async def deliver(self, origin: bytes, region: RegionId, *, is_pass: bool) -> None:
         """Tell a region the generations of a share: it may be new, or a flush may have failed.
+
+        A pass repeats those that it has confirmed, since a region that joins again forgets them.
 
         Raises:
             NotReady: it has not confirmed them.
         """
         for bucket in [*self._generations.known]:
             share, known = self._view.regions.book.share_of(bucket), self._generations.of(bucket)
-            is_news = known.number > self._delivered.get((origin, region, bucket), 0)
-            if is_news and share and share.origin == origin:
+            confirmed = 0 if is_pass else self._delivered.get((origin, region, bucket), 0)
+            if known.number > confirmed and share and share.origin == origin:
                 await self._store_in(region, share, known)
 
     async def answer(self, request: RegionGeneration, asked: Asked) -> GenerationHeld:

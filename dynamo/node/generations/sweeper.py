@@ -8,6 +8,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Mapping, Sequence
+from functools import partial
 from itertools import compress
 from typing import Final
 
@@ -92,6 +93,9 @@ class GenerationSweeper(Part):
         behind = after_prefix(bucket + TAG_START) or b"", after_prefix(bucket) or b""
         prefixes = map(partition_prefix, range(self._partitions))
         ranges = [(one + start, one + stop) for one in prefixes for start, stop in (before, behind)]
+        for bounds in ranges:
+            if self._objects.has_lost and self._generations.flushed_below(bucket) >= below:
+                await committed(partial(self._objects.drop_lost, *bounds))
         is_whole = True
         for bounds in compress(ranges, self._engine.may_hold(Table.OBJECTS, ranges)):
             rest: Range | None = Range(*bounds)

@@ -142,7 +142,7 @@ class Comparing:
         owned = [partition for partition in held if owner_of(view, partition) == view.me]
         is_refilled = around.stores.refill.is_over
         try:
-            await around.flusher.deliver(self._origin, self._region)
+            await around.flusher.deliver(self._origin, self._region, is_pass=is_pass)
             await committed(around.stores.trees.barrier)  # the index has only what is durable
             # The own ones first: the other replicas do the same, and then little is left to send.
             is_whole = await self._compare_all(owned, RegionOwners())
