@@ -10,6 +10,7 @@ from msgspec.structs import replace as replace_fields
 
 from dynamo.config import ClusterConfig
 from dynamo.core.chunks.heads import roots_of
+from dynamo.core.datatypes import updates
 from dynamo.core.dumps.contents import Cursor, PageWanted, Selection
 from dynamo.core.dumps.tries import TriesCheck
 from dynamo.core.ids import Bucket, Key, encode_key
@@ -210,7 +211,24 @@ def test_another_n_val_loses_nothing(n):
         assert sum(await values(world, "n3")) == 5
 
 
-def test_with_sloppy_quorums_only_primaries_count_for_a_large_key():
+def test_with_sloppy_quorums_stand_ins_take_a_key_that_fits_its_value():
+    @story(replace(THREE, nodes=5))
+    async def _(world):
+        await change(world, sloppy_quorum=True)
+        first, second, third = replicas(world)
+        await asyncio.sleep(5)
+        world.crash(second)
+        world.crash(third)
+        await asyncio.sleep(8)
+        assert await redis(world, first, "HINCRBY h f1 5") == [5]
+        await world.start_all()
+        await settled(world)
+        assert sum(await values(world, third)) == 5
+
+
+def test_with_sloppy_quorums_only_primaries_count_for_a_large_key(monkeypatch):
+    monkeypatch.setattr(updates, "MEMBERS_MAX", FIELDS - 1)
+
     @story(replace(THREE, nodes=5))
     async def _(world):
         await change(world, sloppy_quorum=True)

@@ -259,7 +259,7 @@ class _Found:
             least = whole._replace(lives=shown, resets=needed)
         if moment.forest is not None and level >= 3:
             for life in whole.lives:
-                forms.choose_form(life, moment.forest)
+                forms.choose_form(life, moment.forest, MEMBERS_MAX, bytes_max // (LIVES_MAX + 1))
         value = to_value(whole, moment.now_ms)
         is_too_large = whole is not least and _size_bytes(value) > bytes_max
         return to_value(least, moment.now_ms) if is_too_large else value
