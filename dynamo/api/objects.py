@@ -141,7 +141,7 @@ class Objects:
         trace: Trace | None = None,
         session: Session | None = None,
         shown_in_steps: Callable[[Job[Any]], Coroutine[Any, Any, _T]] | None = None,
-        queries: Sequence[MemberQuery] | None = None,
+        queries: Sequence[MemberQuery] = (),
     ) -> Work[_T]:
         """Read a key, for any result; see `Job`.
 
@@ -333,12 +333,13 @@ class Objects:
                 )
 
         def shown(job: Job[Any]) -> ObjectView:
-            take(sizes_bytes.setdefault(job.key.key, job.size_bytes), _AHEAD_BYTES)
+            size_bytes = job.size_bytes + (job.seen.size_bytes if job.seen else 0)
+            take(sizes_bytes.setdefault(job.key.key, size_bytes), _AHEAD_BYTES)
             return self._counted(job)
 
         def get(at: int, left_s: float) -> Work[ObjectView]:
             take(0)
-            return self.read(Key(*bucket, names[at]), asked, left_s, shown)
+            return self.read(Key(*bucket, names[at]), asked, left_s, shown, queries=(EVERY_MEMBER,))
 
         views = await self._keys.many(names, get, timeout_s, admitted=1, is_read=lambda _: True)
         left_bytes = (

@@ -389,6 +389,7 @@ class Seen(Struct, frozen=True):
     number: int = 0
     refusal: None = None
     answers: Mapping[MemberQuery, Selected] | None = None
+    size_bytes: int = 0  # of the answers, encoded
 
     def answer_to(self, query: MemberQuery) -> Selected | None:
         """What a large collection has answered; None if `found` has to tell."""

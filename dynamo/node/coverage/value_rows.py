@@ -10,10 +10,11 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from dynamo.core.chunks.heads import roots_in
 from dynamo.core.codec import decode_siblings
 from dynamo.core.datatypes.join import values_of
 from dynamo.core.deaths import death_ms
-from dynamo.core.queries.rows import held_starts, shown_starts
+from dynamo.core.queries.rows import KEYS, held_starts, shown_starts
 from dynamo.core.quorum import Conflicts
 from dynamo.errors import CodecError, NotReady
 
@@ -114,6 +115,8 @@ class RowsCache:
                 expiries_ms += filter(None, (one.expires_at_ms for one in values_of(siblings)))
                 expired += self._expired(expiries_ms[len(expired) :])
                 shown = Starts(shown_starts(field, siblings, conflicts, self._now_ms))
+                if field == KEYS and roots_in(siblings):  # only its chunks tell what is left
+                    shown = NO_ROWS.held
         except (NotReady, CodecError):  # the coordinator reads the key, and tells the client why
             return ValueRows(held, NO_ROWS.held)
         rows = ValueRows(held, shown)

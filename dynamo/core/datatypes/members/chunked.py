@@ -25,6 +25,7 @@ from dynamo.core.chunks.edits import edited
 from dynamo.core.chunks.forest import Forest
 from dynamo.core.chunks.heads import Tries
 from dynamo.core.datatypes.content import Children, Claim, Kind, Node
+from dynamo.core.datatypes.members.queries import SELECTED_MAX
 from dynamo.core.ids import Actor
 from dynamo.errors import BadRequest, ChunksMissing, CodecError
 
@@ -54,6 +55,7 @@ class ChunkedMembers(MutableMapping[bytes, Node]):
     """
 
     grown = b""
+    _is_all_open = False
 
     def __init__(self, kind: Kind, tries: Tries, forest: Forest | None = None) -> None:
         self.kind = kind
@@ -89,7 +91,6 @@ class ChunkedMembers(MutableMapping[bytes, Node]):
     def fill(self, children: Children) -> None:
         """Give an empty collection its members."""
         self._open, self._count = dict(children), len(children)
-        self._stored = {name: (self.key_of(name), None) for name in children}
         self._flush()
 
     def __len__(self) -> int:
@@ -143,21 +144,32 @@ class ChunkedMembers(MutableMapping[bytes, Node]):
         return [key[len(prefix) :] for key, _ in found]
 
     def _opened(self, name: bytes) -> Node | None:
-        if name not in self._open:
-            if len(self._open) >= NAMED_MAX:
-                raise BadRequest(
-                    f"one request names at most {NAMED_MAX} members of a large key; send several"
-                )
+        if len(self._open) >= NAMED_MAX and name not in self._open:
+            self._open_all()
+        if not (self._is_all_open or name in self._open):
             value = trie.value_at(self.forest, self._tries.members, key := self.key_of(name))
             self._open[name] = None if value is None else decode_member(value)
             self._stored[name] = key, value
-        return self._open[name]
+        return self._open.get(name)
+
+    def _open_all(self) -> None:
+        """Make further names as cheap as in a small key, unless there are too many members."""
+        if self._is_all_open or trie.count_of(self._tries.members) > SELECTED_MAX:
+            raise BadRequest(
+                f"one request names at most {NAMED_MAX} members of a large key; send several"
+            )
+        opened: dict[bytes, Node | None] = {name: one for name, one in self._open.items() if one}
+        for key, value in trie.items_from(self.forest, self._tries.members):
+            name = self.name_in(key)
+            opened[name] = self._open[name] if name in self._open else decode_member(value)
+            self._stored[name] = key, value
+        self._open, self._is_all_open = opened, True
 
     def _flush(self) -> None:
         members: dict[bytes, bytes | None] = {}
         index: dict[bytes, bytes | None] = {}
         for name, node in self._open.items():
-            key, old = self._stored[name]
+            key, old = self._stored.get(name) or (self.key_of(name), None)
             if (new := None if node is None else _encode(node)) != old:
                 members[key] = new
                 if new and len(new) > max(len(old or b""), len(self.grown)):
@@ -170,7 +182,7 @@ class ChunkedMembers(MutableMapping[bytes, Node]):
         self._tries = Tries(
             edited(forest, tries.members, members), edited(forest, tries.index, index), tries.origin
         )
-        self._open, self._stored = {}, {}
+        self._open, self._stored, self._is_all_open = {}, {}, False
 
     def _index_keys(self, name: bytes, node: Node) -> list[bytes]:
         if self.kind is Kind.ZSET:

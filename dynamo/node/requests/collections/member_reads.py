@@ -7,7 +7,7 @@ Another node sends the heads and its queries to a primary.
 
 import asyncio
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from typing import Final
 
@@ -27,12 +27,17 @@ from dynamo.core.datatypes.operations import Seen
 from dynamo.core.datatypes.versions import pack, pack_content, unpack_content, unpacker
 from dynamo.core.ids import check_encoded_key
 from dynamo.core.siblings import Siblings
-from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, NotReady
+from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, NotReady, Overloaded
 from dynamo.node.calls import call
+from dynamo.node.chunks.answers import PIN_S_MIN
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.job import AnyJob
 from dynamo.rpc.messages.members import MembersSelected, SelectMembers
+
+LARGE_BYTES: Final = 2**20
+LARGE_AT_ONCE_MAX: Final = 2
+"""So many answers grow beyond `LARGE_BYTES` side by side, which bounds their memory."""
 
 _MEMBER_BYTES: Final = 256  # of a decoded member, besides its name and text
 _HELD_BYTES_MAX: Final = 2 * SELECTED_BYTES_MAX
@@ -59,7 +64,12 @@ class _Answering:
         self._waiting = list(dict.fromkeys(queries))
         self._selector: Selector | None = None
         self._answers: dict[MemberQuery, Selected] = {}
-        self._size_bytes = 0
+        self._size_bytes = self._count = 0
+
+    @property
+    def size_bytes(self) -> int:
+        """Of the members so far, encoded."""
+        return self._size_bytes + (self._selector.size_bytes if self._selector else 0)
 
     def advance(self) -> Seen | None:
         """Work for the rest of a slice. Returns the result once it is whole."""
@@ -73,11 +83,12 @@ class _Answering:
                 if self.forest.is_slice_over or not one.advance(pauses=True):
                     return None
                 self._answers[query], self._selector = one.selected, None
-                self._size_bytes += one.size_bytes + _MEMBER_BYTES * len(one.selected.members)
-                if self._size_bytes > _HELD_BYTES_MAX:
+                self._size_bytes += 0 if one.selected.is_too_large else one.size_bytes
+                self._count += len(one.selected.members)
+                if self._size_bytes + _MEMBER_BYTES * self._count > _HELD_BYTES_MAX:
                     raise BadRequest("too many large reads of one key at once; send fewer")
             del self._waiting[-1]
-        return Seen(content, answers=self._answers)
+        return Seen(content, answers=self._answers, size_bytes=self._size_bytes)
 
 
 class MemberReads(Part):
@@ -86,6 +97,7 @@ class MemberReads(Part):
     def __init__(self, env: Environment) -> None:
         self._env = env
         self._forests = env.forests
+        self._large = asyncio.Semaphore(LARGE_AT_ONCE_MAX)
         self._turn_steps = 0
 
     def handlers(self) -> Handlers:
@@ -110,7 +122,8 @@ class MemberReads(Part):
         if env.me not in env.view.primaries(job.encoded):
             job.seen = await self._at_a_primary(job, job.queries, now_ms)
         if job.seen is None:
-            job.seen = await self._in_slices(job, job.queries, now_ms)
+            async with AsyncExitStack() as held:
+                job.seen = await self._in_slices(job, job.queries, now_ms, held)
 
     def _at_once(
         self, key: bytes, state: Siblings, queries: Sequence[MemberQuery], now_ms: Callable[[], int]
@@ -132,12 +145,21 @@ class MemberReads(Part):
     def _begin_turn(self) -> None:
         self._turn_steps = 0
 
-    async def _in_slices(self, job: AnyJob, queries: Sequence[MemberQuery], now_ms: int) -> Seen:
+    async def _in_slices(
+        self, job: AnyJob, queries: Sequence[MemberQuery], now_ms: int, held: AsyncExitStack
+    ) -> Seen:
         env, key, roots, work = self._env, job.encoded, roots_in(job.state), None
+        is_large = False
         while env.loop.time() < job.deadline_s:
             work = work or _Answering(
                 self._forests.for_read(key), job.state, queries, lambda: now_ms
             )
+            if not is_large and (is_large := work.size_bytes > LARGE_BYTES):
+                try:
+                    async with asyncio.timeout_at(min(job.deadline_s, env.loop.time() + PIN_S_MIN)):
+                        await held.enter_async_context(self._large)
+                except TimeoutError:
+                    raise Overloaded("too many large collections are being read") from None
             await self._forests.next_slice()
             work.forest.steps = 0
             try:
@@ -190,4 +212,5 @@ def _seen_in(reply: MembersSelected, queries: Sequence[MemberQuery]) -> Seen | N
         return None
     pairs = zip(queries, _unpack_answers(reply.answers), strict=False)
     content = unpack_content(reply.content) if reply.content else None
-    return Seen(content, answers={query: answer for query, answer in pairs if answer is not None})
+    answers = {query: answer for query, answer in pairs if answer is not None}
+    return Seen(content, answers=answers, size_bytes=len(reply.answers))

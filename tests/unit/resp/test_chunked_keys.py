@@ -1,0 +1,108 @@
+"""A key that would fit its value answers as if it were there, although it is in chunks."""
+
+import asyncio
+import json
+
+import pytest
+
+from dynamo import Client
+from dynamo.api import objects
+from dynamo.api.databases import DATABASES
+from dynamo.core.buckets.properties import NO_OPTIONS
+from dynamo.core.chunks import forest
+from dynamo.core.chunks.heads import roots_of
+from dynamo.core.codec import decode_siblings
+from dynamo.core.datatypes.members import chunked, selecting
+from dynamo.core.datatypes.versions import Version, to_value
+from dynamo.core.ids import Key, encode_key
+from dynamo.errors import ObjectTooLarge
+from dynamo.node.requests.collections import member_reads
+from tests.unit.commands.running import run
+from tests.unit.http.talk import serving, talking
+from tests.unit.resp.talk import door
+
+NAMES = sorted(f"m{at}" for at in range(100))
+KEY, BUCKET = Key(*DATABASES[0], b"k"), "/types/redis/buckets/0"
+
+
+@pytest.fixture(autouse=True)
+def small(monkeypatch):
+    monkeypatch.setattr(forest, "LEAF_BYTES", 64)
+    monkeypatch.setattr(forest, "SLICE_STEPS", 300)
+
+
+def stored(at):
+    return at.node.stores.objects.get(encode_key(KEY))
+
+
+async def test_a_bulk_read_shows_the_members_and_counts_their_size(monkeypatch):
+    monkeypatch.setattr(objects, "BYTES_MAX", 3000)
+    async with door() as at, serving(at.node) as server:
+        await at.talk.ask("SADD", "k", *NAMES)
+        async with Client([f"http://127.0.0.1:{server.port}"], direct=False) as client:
+            [found] = await client.bucket("0", bucket_type="redis").get_many(["k"])
+        assert json.loads(found.siblings[0].body) == NAMES
+        views = await at.api.objects.get_many(DATABASES[0], [b"k"] * 3, NO_OPTIONS, 5)
+        assert isinstance(views[-1], ObjectTooLarge)
+
+
+async def test_it_is_exported_as_one_record_which_an_import_finds_equal(tmp_path):
+    async with door() as at, serving(at.node) as server:
+        at.url, file = f"http://127.0.0.1:{server.port}", tmp_path / "k.jsonl"
+        await at.talk.ask("SADD", "k", *range(1100))
+        await run(at, "export", "0", str(file), "--type", "redis")
+        assert len(file.read_text().splitlines()) == 1
+        again = await run(at, "import", "0", str(file), "--type", "redis")
+        assert (again.exit_code, "--replace" in again.output) == (0, False)
+
+
+async def test_a_request_names_any_number_of_members_that_it_lacks(monkeypatch):
+    monkeypatch.setattr(chunked, "NAMED_MAX", 300)
+    monkeypatch.setattr(chunked, "SELECTED_MAX", 100)
+    async with door() as at:
+        await at.talk.ask("SADD", "k", *NAMES)
+        assert await at.talk.ask("SMISMEMBER", "k", *range(400), "m1") == [0] * 400 + [1]
+        changes = ("SREM", "k", "m0"), ("SREM", "k", *range(400), "m0", "m1"), ("SADD", "k", 1)
+        replies = await at.talk.pipeline(("MULTI",), *changes, ("SMEMBERS", "k"), ("EXEC",))
+        assert replies[-1] == [1, 1, 1, [b"1", *map(str.encode, NAMES[2:])]]
+        assert "at most 300" in await at.talk.ask("SADD", "k", *range(400))
+        await at.talk.ask("SADD", "k", *range(100))
+        assert "at most 300" in await at.talk.ask("SMISMEMBER", "k", *range(400))
+
+
+async def test_siblings_that_have_emptied_each_other_are_no_key():
+    async with door() as at, talking(at.node) as talk:
+        await at.node.bucket_properties.change(DATABASES[0], {"r": 1, "w": 1})
+        await at.talk.ask("SADD", "k", *NAMES)
+        seen, its = decode_siblings(stored(at)).seen(), at.node.properties.of(DATABASES[0])
+        await at.talk.ask("SREM", "k", "m1")
+        tombstone = to_value(Version(seen), 1)
+        await at.node.coordinator.put(
+            KEY, tombstone, seen, its.write_quorum(), its.conflicts, timeout_s=5
+        )
+        assert roots_of(stored(at))
+        asked = ("EXISTS", "k"), ("DBSIZE",), ("KEYS", "*"), ("KEYS", "k*")
+        replies = await at.talk.pipeline(*asked)
+        listed = json.loads((await talk.get(f"{BUCKET}/index/$bucket/_")).body)["keys"]
+        if_new = {"Content-Type": "text/plain", "If-None-Match": "*"}
+        put = await talk.ask("PUT", f"{BUCKET}/keys/k", if_new, b"new")
+        assert (replies, listed, put.status) == ([0, 0, [], []], [], 204)
+
+
+async def test_only_a_few_large_answers_grow_at_once(monkeypatch):
+    growing, counts, advance = set(), [], selecting.Selector.advance
+
+    def watched(selector, **options):
+        if selector.size_bytes > 500:
+            growing.add(selector)
+        counts.append(len(growing))
+        if is_done := advance(selector, **options):
+            growing.discard(selector)
+        return is_done
+
+    monkeypatch.setattr(member_reads, "LARGE_BYTES", 500)
+    monkeypatch.setattr(selecting.Selector, "advance", watched)
+    async with door() as at:
+        await at.talk.ask("SADD", "k", *NAMES)
+        views = await asyncio.gather(*(at.api.objects.get(KEY, NO_OPTIONS, 5) for _ in range(6)))
+        assert ({len(view.content.value) for view in views}, max(counts)) == ({100}, 2)
