@@ -13,6 +13,7 @@ from dynamo.core.datatypes.merging import deletes
 from dynamo.core.datatypes.versions import Version, ended_by, level_of, to_value
 from dynamo.core.expiry import NEVER_MS
 from dynamo.core.siblings import Siblings
+from dynamo.core.stamps import inherited
 from dynamo.core.values import Value
 from dynamo.errors import CodecError
 
@@ -69,7 +70,7 @@ def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
     It has the time of the newest of them. So where the newest value is shown, it hides the
     concurrent ones that they hid, and no others. That of a data type has seen all their entries,
     so a concurrent update brings back none, whether they had it or had removed it. It also repeats
-    what deletes have ended (`datatypes/merging/deletes.py`), and the stamp if they have one.
+    what deletes have ended (`datatypes/merging/deletes.py`), and their stamps.
 
     If it `wins`, which needs level 4, it also ends the concurrent versions of a data type, unless
     their key was made anew later. Only so does it hide an older text that it has not seen.
@@ -82,7 +83,8 @@ def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
     if versions := versions_of(values):
         ended = deletes.ending(versions, {}, at_ms) if wins else deletes.ended_in(versions)
         stamps = {version.stamp for version in versions}
-        stamp = stamps.pop() if len(stamps) == 1 and len(versions) == len(values) else b""
+        has_one = len(stamps) == 1 and len(versions) == len(values)
+        stamp = stamps.pop() if has_one else inherited(stamps)
         version = Version(state.seen(), level=4 if ended else 2, ended=ended, stamp=stamp)
         return encode_value(to_value(version, at_ms))
     return encode_value(Value(body=b"", content_type="", modified_at_ms=at_ms, deleted=True))

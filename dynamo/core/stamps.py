@@ -16,11 +16,12 @@ A *ballot* is the lowest stamp that a write may get. Its read shows it to the re
 of an ordered update has a root just above the *floor*, and so above all stamps that were collected.
 
 A value without a stamp is of a database that merges, or of an earlier level. It always counts, and
-so does the highest stamp of each other cluster.
+so does the highest stamp of each other cluster. If it has replaced stamped values, it *inherits*
+their stamps in place of one of its own, so that what they outranked stays hidden.
 """
 
 import zlib
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from functools import lru_cache
 from typing import Final
 
@@ -37,6 +38,8 @@ TERM_BYTES: Final = _NUMBER_BYTES + _SERIAL_BYTES
 """A term is a number, and the first serial of the process that has begun it."""
 
 _TERM_END: Final = _ROOT_BYTES + TERM_BYTES
+_INHERITED_BYTES: Final = _TERM_END + _SERIAL_BYTES + 1  # each is padded with zeros
+_INHERITED_MAX: Final = 255 // _INHERITED_BYTES
 _LAST_SERIAL: Final = b"\xff" * _SERIAL_BYTES
 
 INSTANT_US_MAX: Final = 2**63 - 1
@@ -126,12 +129,34 @@ def term_of(stamp: bytes) -> bytes:
     return stamp[_ROOT_BYTES:_TERM_END]
 
 
+def is_own(stamp: bytes) -> bool:
+    """Whether a value has this stamp as its own. Otherwise it has inherited ones, or none."""
+    return len(stamp) % _INHERITED_BYTES > 0
+
+
+def highest(stamps: Iterable[bytes]) -> dict[bytes, bytes]:
+    """By cluster, the highest of the own and inherited stamps of some values."""
+    size = _INHERITED_BYTES
+    single = [stamp[at : at + size] for stamp in stamps for at in range(0, len(stamp), size)]
+    return {cluster_of(stamp): stamp for stamp in sorted(single)}
+
+
+def inherited(stamps: Iterable[bytes]) -> bytes:
+    """What a merging value keeps of the stamps of the values that it replaces."""
+    newest = sorted(highest(stamps).values(), key=instant_of)[-_INHERITED_MAX:]
+    return b"".join([stamp.ljust(_INHERITED_BYTES, b"\0") for stamp in newest])
+
+
+def counting(stamps: Collection[bytes]) -> set[bytes]:
+    """Those stamps of a key's siblings whose values count."""
+    winners = highest(stamps).values()
+    return {stamp for stamp in stamps if not is_own(stamp) or stamp in winners}
+
+
 def is_plausible(stamp: bytes) -> bool:
-    """Whether bytes from outside are a stamp that leaves room for all later ones."""
-    has_size = len(stamp) in (_ROOT_BYTES, _TERM_END + _SERIAL_BYTES)
-    return has_size and instant_of(stamp) < INSTANT_US_MAX // 2 and term_of(stamp) < b"\x80"
-
-
-def counting(stamps: Iterable[bytes]) -> set[bytes]:
-    """Those stamps of a key's siblings whose values count; b"" stands for no stamp."""
-    return {*{cluster_of(stamp): stamp for stamp in sorted(stamps)}.values()}
+    """Whether bytes from outside are the stamps of a value, and leave room for all later ones."""
+    has_size = not is_own(stamp) or len(stamp) in (_ROOT_BYTES, _TERM_END + _SERIAL_BYTES)
+    return has_size and all(
+        instant_of(one) < INSTANT_US_MAX // 2 and term_of(one) < b"\x80"
+        for one in highest([stamp]).values()
+    )

@@ -4,7 +4,7 @@ That is a term for each partition, and one floor. Both only rise. They are rows 
 disk takes them.
 
 As a `Companion`, this raises the floor to each stamp that a copy loses without a higher one in its
-place: when a dead key is collected, or a write that merges replaces the value. So the next stamp of
+place: when a dead key is collected, or a restore or plain object replaces it. So the next stamp of
 that key outranks whatever other replicas still hold of it.
 """
 
@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final
 
 from dynamo.core.codec import are_all_stamped, stamps_in
-from dynamo.core.stamps import INSTANT_US_MAX, instant_of
+from dynamo.core.stamps import INSTANT_US_MAX, highest, instant_of
 from dynamo.errors import StorageError
 from dynamo.storage.companions import Change
 from dynamo.storage.engine import Engine, OnCommit, Operation, Put, Table
@@ -84,7 +84,7 @@ class PromiseStore:
             may_lose = change.before and change.key.startswith(self._stamped_prefix)
             if may_lose and not are_all_stamped(change.after):
                 lost = {*stamps_in(change.before)}.difference(stamps_in(change.after))
-                lost_us = max([lost_us, *map(instant_of, lost)])
+                lost_us = max([lost_us, *map(instant_of, highest(lost).values())])
         if lost_us <= self._durable_floor_us:
             return _nothing
         floor_us = min(max(lost_us, self.floor_us), INSTANT_US_MAX)

@@ -51,6 +51,7 @@ from dynamo.core.datatypes.versions import (
 from dynamo.core.expiry import NEVER_MS
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.siblings import Context, Siblings, join_contexts
+from dynamo.core.stamps import inherited
 from dynamo.core.steps import Steps
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, NotReady
@@ -246,12 +247,15 @@ class _Found:
         shown = [] if draft.content is None else [draft.content]
         if self._overlay is not None:
             shown = self._overlay.apart(draft.content, LIVES_MAX - 1)
-        stamp = b"" if moment.stamping is None else moment.stamping.stamp
+        if moment.stamping is not None:
+            stamp = moment.stamping.stamp
+        else:
+            stamp = inherited(one.stamp for one in self._versions)
         whole = least = Version(seen, shown, level, stamp=stamp)
         if draft.expired and level >= 3 and (kept := _unsettled(draft.expired, moment.settled_ms)):
             surplus = max(len(kept) + len(shown) - LIVES_MAX, 0)
             del kept[1 : 1 + surplus]  # the other side of a split has the oldest too
-            whole = Version(seen, sorted(kept + shown, key=attrgetter("end_ms")), level)
+            whole = least._replace(lives=sorted(kept + shown, key=attrgetter("end_ms")))
         if self._resetting is not None:
             left = [*draft.expired, *shown]
             needed, spent = self._resetting.after(left, whole.lives, draft.dot.actor, moment)

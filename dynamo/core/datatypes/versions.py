@@ -101,7 +101,7 @@ class Version(NamedTuple):
         origins: of its key; None below level 4, and in a tombstone.
         ended: the origins that deletes have ended.
         resets: of runs that another replica may have continued (`merging/resets.py`).
-        stamp: its place in the order of its key; b"" if it merges with all concurrent versions.
+        stamp: its place in the order of its key; if it merges, the stamps that it has inherited.
     """
 
     seen: Context

@@ -56,6 +56,11 @@ def test_a_wrong_rule_breaks_a_schedule_that_the_right_one_survives(bug, schedul
         assert {one.rule for one in play(schedule)} & {"linearizable", "expected"}
 
 
+def test_a_write_that_has_lost_stays_hidden_after_its_database_is_loosened():
+    lost = "a nx b -, b nx c c, b del c c"
+    assert not [*map(str, play(f"{lost}, loosen, b nx c c, tighten, spread, a read b b, expect 4"))]
+
+
 @pytest.mark.parametrize("seed", range(4))
 def test_drawn_schedules_are_linearizable(seed):
     schedules = [draw_schedule(f"{seed}/{number}") for number in range(sized(40, thorough=400))]

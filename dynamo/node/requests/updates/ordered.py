@@ -11,7 +11,7 @@ from typing import Final
 from dynamo.core.codec import stamp_of
 from dynamo.core.ids import Actor, NodeId
 from dynamo.core.siblings import EMPTY, Context, Siblings
-from dynamo.core.stamps import Stamping, cluster_of, term_of
+from dynamo.core.stamps import Stamping, cluster_of, highest, is_own, term_of
 from dynamo.errors import DeadlineExceeded, DynamoError, Outranked
 from dynamo.node.ordering.terms import Term
 from dynamo.node.requests.environment import Environment
@@ -80,10 +80,10 @@ def _base_of(state: Siblings, cluster: bytes) -> tuple[bytes, Context]:
     base, unstamped = b"", dict[Actor, int]()
     for actor, (counter, values) in state.entries.items():
         for value in values:
-            if not (stamp := stamp_of(value)).startswith(cluster):
+            if not (is_own(stamp := stamp_of(value)) and stamp.startswith(cluster)):
                 unstamped[actor] = counter
-            elif stamp > base:
-                base = stamp
+                stamp = highest([stamp]).get(cluster, b"")
+            base = max(base, stamp)
     return base, unstamped
 
 
