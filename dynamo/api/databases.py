@@ -10,11 +10,11 @@ from dynamo.api.keys import AT_ONCE_MAX
 from dynamo.api.operations import Operations, Step, failure_of
 from dynamo.core.buckets import property_settings
 from dynamo.core.buckets.eviction import Eviction
-from dynamo.core.buckets.generations import FLUSH_LEVEL
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, TOO_MANY
 from dynamo.core.datatypes.operations import LOOK, Delete, Look, Outcome, Restore
+from dynamo.core.generations import FLUSH_LEVEL
 from dynamo.core.ids import Bucket, Key, encode_bucket
 from dynamo.core.quorum import reads_all_writes
 from dynamo.core.reports.keyspace import KeyCount

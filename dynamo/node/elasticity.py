@@ -138,7 +138,7 @@ class Elasticity:
             self.plans,
             self._steering,
             streaming,
-            Refilling(view, stores, copier, meter, counters),
+            Refilling(view, stores.refill, stores.inflow, copier, meter, counters),
             Inventory(
                 stores.trees,
                 budget,

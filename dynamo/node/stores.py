@@ -17,7 +17,7 @@ from dynamo.errors import StorageError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Part
-from dynamo.node.repair.inflow import Inflow
+from dynamo.node.sync.inflow import Inflow
 from dynamo.node.tombstones.watch import Watch
 from dynamo.storage.engine import Engine
 from dynamo.storage.hints.hints import HintStore

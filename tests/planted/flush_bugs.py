@@ -1,8 +1,8 @@
-"""Ways to flush that look right. Each leaves out a step of `core/buckets/generations.py`."""
+"""Ways to flush that look right. Each leaves out a step of `core/generations.py`."""
 
 import asyncio
 
-from dynamo.core.buckets.generations import Generations
+from dynamo.core.generations import Generations
 from dynamo.node.generations import quorum
 from dynamo.node.generations.flusher import Flusher
 from dynamo.node.generations.guard import GenerationGuard

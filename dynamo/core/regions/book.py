@@ -126,7 +126,7 @@ class Share(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         version: counts the changes of this entry.
         deletes_win: whether a delete in this region also ends the concurrent updates of what it
             deletes. It is no part of the `terms`. Level 4.
-        era: in which this region has last joined it (`buckets/generations.py`). Level 4.
+        era: in which this region has last joined it (`generations.py`). Level 4.
     """
 
     prefix: Annotated[bytes, msgspec.Meta(min_length=2)]

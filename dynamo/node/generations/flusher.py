@@ -1,21 +1,21 @@
 """Flushes buckets, in this cluster and in the regions that share them.
 
-`core/buckets/generations.py` has the argument. The work does not depend on the number of keys.
+`core/generations.py` has the argument. The work does not depend on the number of keys.
 """
 
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 
-from dynamo.core.buckets.generations import (
+from dynamo.core.buckets.property_settings import DATABASES
+from dynamo.core.figures import Count, Figure
+from dynamo.core.generations import (
     FLUSH_LEVEL,
     FLUSHED_BUCKETS_MAX,
     NUMBER_MAX,
     Generation,
     decode_generation,
 )
-from dynamo.core.buckets.property_settings import DATABASES
-from dynamo.core.figures import Count, Figure
 from dynamo.core.ids import Bucket, encode_bucket
 from dynamo.core.regions.book import RegionId, Share
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown, ProtocolError

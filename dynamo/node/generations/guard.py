@@ -1,4 +1,4 @@
-"""Holds a reply back until both nodes know the same generations (`core/buckets/generations.py`).
+"""Holds a reply back until both nodes know the same generations (`core/generations.py`).
 
 The request itself is served as usual. To refuse it would also fail the keys of other buckets in its
 batch, and every sender would need a rule for the refusal.
@@ -8,8 +8,8 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Any, Final
 
-from dynamo.core.buckets.generations import decode_generation
 from dynamo.core.cluster.facts import GENERATION, decode_fact
+from dynamo.core.generations import decode_generation
 from dynamo.core.ids import TAG_BYTE, NodeId, has_bucket
 from dynamo.errors import DynamoError, OutcomeUnknown, Overloaded
 from dynamo.node.membership.cluster_view import ClusterView

@@ -1,11 +1,11 @@
-"""Brings generations to a flush quorum of this cluster (`core/buckets/generations.py`)."""
+"""Brings generations to a flush quorum of this cluster (`core/generations.py`)."""
 
 import asyncio
 from collections.abc import Sequence, Set
 from typing import Final
 
-from dynamo.core.buckets.generations import Generation
 from dynamo.core.cluster.facts import encode_fact
+from dynamo.core.generations import Generation
 from dynamo.core.ids import NodeId, decode_bucket
 from dynamo.core.needs import share_of
 from dynamo.core.reports.wording import listed

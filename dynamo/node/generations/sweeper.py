@@ -1,4 +1,4 @@
-"""Drops the keys of past generations from this node's disk (`core/buckets/generations.py`).
+"""Drops the keys of past generations from this node's disk (`core/generations.py`).
 
 They are two ranges in each partition, so the work does not depend on what else is stored. No value
 is read, no tombstone is written, and no other node is asked.

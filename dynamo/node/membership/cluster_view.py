@@ -10,7 +10,6 @@ import logging
 from collections.abc import Callable
 
 from dynamo.core.buckets.bucket_changes import join_changes
-from dynamo.core.buckets.generations import FLUSHED_BUCKETS_MAX, Generations
 from dynamo.core.buckets.property_book import PropertyBook
 from dynamo.core.cluster.facts import (
     GENERATION,
@@ -36,6 +35,7 @@ from dynamo.core.cluster.placement import Placement, decode_placement
 from dynamo.core.cluster.replica_counts import NVals, Overrides
 from dynamo.core.cluster.ring import PreferenceList, Ring, Route, ring_of
 from dynamo.core.cluster.token_ring import placement_of_tokens
+from dynamo.core.generations import FLUSHED_BUCKETS_MAX, Generations
 from dynamo.core.ids import Bucket, NodeId, decode_key
 from dynamo.core.quorum import N_MAX
 from dynamo.core.regions.book import NAME as BOOK

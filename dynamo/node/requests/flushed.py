@@ -1,4 +1,4 @@
-"""Makes a request again if its bucket was flushed meanwhile (`core/buckets/generations.py`).
+"""Makes a request again if its bucket was flushed meanwhile (`core/generations.py`).
 
 What the first attempt has written is flushed, so a write does not count twice. The second attempt
 is a job of its own, because late replies to the first still use that one's key and state.
@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dynamo.core.buckets.generations import Generations
+from dynamo.core.generations import Generations
 from dynamo.core.quorum import Conflicts
 from dynamo.errors import DynamoError
 from dynamo.node.requests.job import AnyJob, Job

@@ -17,8 +17,8 @@ from dynamo.core.quorum import N_MAX
 from dynamo.errors import BadRequest, NotReady, ProtocolError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, answered_by
-from dynamo.node.repair.inflow import Inflow
 from dynamo.node.stats import Counters
+from dynamo.node.sync.inflow import Inflow
 from dynamo.rpc.messages.base import ANY_EPOCH, Reply
 from dynamo.rpc.messages.sync import ListTreeKeys, ReadTrees, TreeDigests, TreeKeys
 from dynamo.storage.tree_index import Entry

@@ -11,9 +11,10 @@ from dynamo.core.figures import Figure, Gauge
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
 from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Job, Part
 from dynamo.node.stats import Counters
-from dynamo.node.stores import Stores
+from dynamo.node.sync.inflow import Inflow
 from dynamo.node.sync.pace import RefillMeter
 from dynamo.node.sync.partition_copier import PARTITIONS_AT_ONCE, Cursor, PartitionCopier
 
@@ -45,14 +46,15 @@ class Refilling(Part):
     def __init__(
         self,
         view: ClusterView,
-        stores: Stores,
+        refill: Refill,
+        inflow: Inflow,
         copier: PartitionCopier,
         meter: RefillMeter,
         counters: Counters,
     ) -> None:
         self._view = view
-        self._refill = stores.refill
-        self._inflow = stores.inflow
+        self._refill = refill
+        self._inflow = inflow
         self._copier = copier
         self._meter = meter
         self._counters = counters

@@ -1,4 +1,4 @@
-"""Flushes of buckets (`core/buckets/generations.py`)."""
+"""Flushes of buckets (`core/generations.py`)."""
 
 from dynamo.rpc.messages.base import Awaits, Fence, Items, Reply, Request, reply, request
 

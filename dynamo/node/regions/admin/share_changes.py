@@ -13,9 +13,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dynamo.core.buckets.generations import FLUSH_LEVEL
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.generations import FLUSH_LEVEL
 from dynamo.core.regions import changes
 from dynamo.core.regions.book import (
     DELETES_LEVEL,

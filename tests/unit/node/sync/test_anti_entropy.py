@@ -16,13 +16,13 @@ from dynamo.errors import BadRequest, DynamoError, ProtocolError
 from dynamo.node.chunks.copier import ChunkCopier
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
-from dynamo.node.repair.inflow import Inflow
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
 from dynamo.node.sync import anti_entropy, comparison
 from dynamo.node.sync.anti_entropy import AntiEntropy
 from dynamo.node.sync.comparison import TreeAnswers
 from dynamo.node.sync.divergence import Divergence
+from dynamo.node.sync.inflow import Inflow
 from dynamo.node.sync.pulling import Pulling
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.caller import OnReply
