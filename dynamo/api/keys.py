@@ -2,20 +2,18 @@
 
 Nothing is atomic: each key fares as in a request of its own. Those at work share pages, and count
 as one request each for admission.
-
-What announces comes after what it announces: such a job, as the push of an id to a queue, begins
-only when all earlier ones have ended, and not at all if a write among them has failed.
 """
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Collection, Coroutine, Hashable, Sequence
+from collections.abc import Callable, Coroutine, Hashable, Sequence
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from dynamo.api.admission import Admission
+from dynamo.api.announcements import AnnouncementOrder, OutOfTurn
 from dynamo.api.pace import Pace
 from dynamo.core.steps import DECODED_BYTES_PER_STEP
-from dynamo.errors import DeadlineExceeded, DynamoError, NotReady, Overloaded
+from dynamo.errors import DeadlineExceeded, DynamoError, Overloaded
 from dynamo.node.requests.job import Job as Job
 
 _T = TypeVar("_T")
@@ -28,11 +26,6 @@ AT_ONCE_MAX: Final = 64
 
 _ALONE_AT_ONCE: Final = 8
 _JOB_STEPS: Final = 16
-
-
-def withheld() -> DynamoError:
-    """The error of what announces, after a write that has failed."""
-    return NotReady("an earlier write of its pipeline has failed; send both again")
 
 
 class Keys:
@@ -48,7 +41,7 @@ class Keys:
         timeout_s: float,
         *,
         is_read: Callable[[int], bool] = lambda _at: False,
-        announcing: Collection[int] = (),
+        order: AnnouncementOrder | None = None,
         at_once: int = AT_ONCE_MAX,
         admitted: int = 0,
     ) -> list[_T | DynamoError]:
@@ -59,7 +52,7 @@ class Keys:
             work: of a place in `keys` and the seconds left. It is made when its turn has come.
             timeout_s: for all together. Work that has not begun by then fails definitely.
             is_read: of a place. Reads of a key that follow each other share the first's result.
-            announcing: the places that come after all earlier ones.
+            order: is needed if work may raise `OutOfTurn`. That is made again in its turn.
             at_once: how many keys are at work.
             admitted: requests in flight that the door has counted for this one.
 
@@ -69,7 +62,7 @@ class Keys:
         admission = self._admission
         if admission.in_flight - admitted >= admission.limit:
             raise Overloaded("this node has too many requests in flight")
-        run, left, counted = _Run(keys, work, is_read, announcing, timeout_s), len(keys), 0
+        run, left, counted = _Run(keys, work, is_read, order, timeout_s), len(keys), 0
         try:
             while left:
                 more = max(min(left, at_once) - admitted, 0) - counted
@@ -93,17 +86,14 @@ class _Run(Generic[_T]):
         keys: Sequence[Hashable],
         work: Callable[[int, float], Work[_T]],
         is_read: Callable[[int], bool],
-        announcing: Collection[int],
+        order: AnnouncementOrder | None,
         timeout_s: float,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._work = work
         self._is_read = is_read
-        self._announcing = announcing
+        self._order = order
         self._held: dict[int, list[int]] = {}  # lanes, by the place that waits for earlier ones
-        self._first_open = 0
-        self._first_failed_write = len(keys)
-        self._open = DeadlineExceeded(definite=True)
         self._deadline_s = self._loop.time() + timeout_s
         self._pace = Pace()
         self._turns = asyncio.Semaphore(_ALONE_AT_ONCE)
@@ -114,7 +104,7 @@ class _Run(Generic[_T]):
         self._running: dict[Job[_T] | asyncio.Task[_T], list[int]] = {}
         self._ended: deque[Job[_T] | asyncio.Task[_T]] = deque()
         self._woken: asyncio.Future[None] = self._loop.create_future()
-        self.results: list[_T | DynamoError] = [self._open] * len(keys)
+        self.results: list[_T | DynamoError] = [DeadlineExceeded(definite=True)] * len(keys)
 
     async def step(self, at_once: int) -> int:
         """Begin what may begin, and take what has ended. Returns how many places that are."""
@@ -123,6 +113,8 @@ class _Run(Generic[_T]):
             pace.steps += _JOB_STEPS
             try:
                 self._begin(lane := self._ready.popleft())
+            except OutOfTurn:
+                count += self._hold(lane)
             except DynamoError as error:
                 count += self._finish(lane, error.with_traceback(None))
         if self._running and not self._ended:
@@ -135,21 +127,17 @@ class _Run(Generic[_T]):
             lane = self._running.pop(one)
             try:
                 count += self._finish(lane, one.result())
+            except OutOfTurn:
+                count += self._hold(lane)
             except DynamoError as error:
                 count += self._finish(lane, error.with_traceback(None))  # frames hold the value
         await pace.pause()
         return count
 
     def _begin(self, lane: list[int]) -> None:
-        if (at := lane[-1]) in self._announcing:
-            if at > self._first_failed_write:
-                raise withheld()
-            if at > self._first_open:
-                self._held[at] = lane
-                return
         if (left_s := self._deadline_s - self._loop.time()) <= 0:
             raise DeadlineExceeded(definite=True)
-        work = self._work(at, left_s)
+        work = self._work(at := lane[-1], left_s)
         if isinstance(work, Job):
             work.is_timed, work.turns = at % AT_ONCE_MAX == 0, self._turns
             work.owner = asyncio.current_task()
@@ -166,25 +154,34 @@ class _Run(Generic[_T]):
             self._woken.set_result(None)
 
     def _finish(self, lane: list[int], result: _T | DynamoError) -> int:
-        before, first = len(lane), lane.pop()
-        self.results[first] = result
+        places = [first := lane.pop()]
         while lane and self._is_read(first) and self._is_read(lane[-1]):
-            self.results[lane.pop()] = result
+            places.append(lane.pop())
+        for at in places:
+            self.results[at] = result
         if lane:
             self._ready.appendleft(lane)
-        if self._announcing:
-            if isinstance(result, DynamoError) and not self._is_read(first):
-                self._first_failed_write = min(self._first_failed_write, first)
-            self._release()
-        return before - len(lane)
+        if (order := self._order) is not None:
+            is_failed_write = isinstance(result, DynamoError) and not self._is_read(first)
+            for at in places:
+                order.end(at, is_failed_write=is_failed_write)
+            self._release(order)
+        return len(places)
 
-    def _release(self) -> None:
-        """Let the first place without a result begin, if it was held."""
-        results = self.results
-        while self._first_open < len(results) and results[self._first_open] is not self._open:
-            self._first_open += 1
-        if lane := self._held.pop(self._first_open, None):
-            self._ready.appendleft(lane)
+    def _hold(self, lane: list[int]) -> int:
+        """Let a lane wait for its turn. Returns how many places have ended instead."""
+        assert self._order is not None, "see `Keys.many`"
+        try:
+            self._order.wait(lane[-1])
+        except DynamoError as error:
+            return self._finish(lane, error.with_traceback(None))
+        self._held[lane[-1]] = lane
+        self._release(self._order)
+        return 0
+
+    def _release(self, order: AnnouncementOrder) -> None:
+        if (at := order.next_turn()) is not None:
+            self._ready.appendleft(self._held.pop(at))
 
     def cancel(self) -> None:
         """Nobody waits for what is still at work."""

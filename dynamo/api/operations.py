@@ -4,7 +4,10 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final, TypeAlias
 
+from msgspec.structs import replace
+
 from dynamo.api.admission import Admission
+from dynamo.api.announcements import AnnouncementOrder, OutOfTurn
 from dynamo.api.answer_memory import AnswerMemory
 from dynamo.api.datatypes import Datatypes
 from dynamo.api.keys import Job, Keys, Work
@@ -19,6 +22,8 @@ from dynamo.core.datatypes.operations import (
     Look,
     Operation,
     Outcome,
+    Refusal,
+    Script,
     Seen,
     Take,
     Update,
@@ -55,7 +60,11 @@ class Operations:
         self.hits = self.misses = 0
 
     async def run(
-        self, steps: Sequence[Step], timeout_s: float, memory: AnswerMemory | None
+        self,
+        steps: Sequence[Step],
+        timeout_s: float,
+        memory: AnswerMemory | None,
+        order: AnnouncementOrder | None = None,
     ) -> list[Done]:
         """Run all steps as `Keys.many` does. An overloaded node begins none of them."""
         orders = self._datatypes.orders_reads
@@ -64,16 +73,14 @@ class Operations:
 
         def work(at: int, left_s: float) -> Work[Sequence[Outcome]]:
             key, operations = steps[at]
+            if order is not None and not order.may_announce(at):
+                operations = _before_their_turn(operations)
             return self._work(key, looks.get(at, operations), left_s, memory)
 
         try:
             keys = [key for key, _ in steps]
             done = await self._keys.many(
-                keys,
-                work,
-                timeout_s,
-                is_read=reads.__getitem__,
-                announcing=_announcing(steps, reads),
+                keys, work, timeout_s, is_read=reads.__getitem__, order=order
             )
         except Overloaded as error:
             return [error.with_traceback(None)] * len(steps)
@@ -152,6 +159,8 @@ class Operations:
     def _results(
         self, operations: Sequence[Operation], memory: AnswerMemory | None, job: Job[Any]
     ) -> Sequence[Outcome]:
+        if job.results and job.results[0].refusal is Refusal.TOO_EARLY:
+            raise OutOfTurn
         for operation, result in zip(operations, job.results, strict=False):
             if type(operation) is Look or getattr(
                 operation, "returns_old", type(operation) is Take
@@ -194,10 +203,10 @@ def _shared_looks(steps: Sequence[Step], reads: Sequence[bool]) -> dict[int, lis
     return looks
 
 
-def _announcing(steps: Sequence[Step], reads: Sequence[bool]) -> set[int]:
-    return {
-        at for at in range(1, len(steps)) if not reads[at] and any(map(announces, steps[at][1]))
-    }
+def _before_their_turn(operations: Sequence[Operation]) -> Sequence[Operation]:
+    if any(map(announces, operations)):
+        raise OutOfTurn
+    return [replace(one, is_early=True) if type(one) is Script else one for one in operations]
 
 
 def failure_of(steps: Sequence[Step], done: Sequence[Done]) -> DynamoError | None:

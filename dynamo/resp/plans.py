@@ -1,12 +1,13 @@
 """Runs the plans of several commands as one batch of the store."""
 
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import accumulate
 
-from dynamo.api.keys import withheld
+from dynamo.api.announcements import AnnouncementOrder
 from dynamo.api.operations import Done, Step, failure_of, is_read
 from dynamo.core.commands.command import Plan
 from dynamo.core.commands.replies import Failure, Lazy, Reply
-from dynamo.core.datatypes.operations import Operation, Outcome, announces
+from dynamo.core.datatypes.operations import Operation, Outcome, Script, announces
 from dynamo.core.ids import Key
 from dynamo.errors import DynamoError, QuorumError
 from dynamo.resp.commands.command import TIMEOUT_S, Client
@@ -17,23 +18,24 @@ async def run(client: Client, plans: Sequence[Plan]) -> Iterable[Reply]:
     """The reply to each plan, rendered when it is taken. Its steps for one key are one update."""
     of_plans = [_jobs(plan) for plan in plans]
     jobs = [job for some in of_plans for job in some]
-    done = await client.api.operations.run(jobs, TIMEOUT_S, client.memory) if jobs else []
+    order = None
+    if any(announces(one) or type(one) is Script for plan in plans for _, one in plan.steps):
+        ends = zip(accumulate(map(len, of_plans)), of_plans, strict=True)
+        order = AnnouncementOrder([end for end, some in ends for _ in some])
+    done = await client.api.operations.run(jobs, TIMEOUT_S, client.memory, order) if jobs else []
     return _replies(client, plans, of_plans, iter(done))
 
 
 def _replies(
     client: Client, plans: Sequence[Plan], of_plans: Sequence[Sequence[Step]], rest: Iterator[Done]
 ) -> Iterator[Reply]:
-    """A plan without steps acts when it is rendered, so the rule of `api/keys.py` is kept here."""
-    has_failed = False
+    """A message is published when its reply is rendered, and so after all earlier jobs."""
     for plan, jobs in zip(plans, of_plans, strict=True):
-        if has_failed and plan.announces and not jobs:
-            yield failure(client, withheld())
-            continue
         reply = reply_of(client, plan, jobs, done := [next(rest) for _ in jobs])
         if isinstance(reply, Failure) and writes(plan):
-            has_failed |= any(isinstance(one, DynamoError) for one in done)
+            client.has_failed_write |= any(isinstance(one, DynamoError) for one in done)
         yield reply
+    client.has_failed_write = False
 
 
 def joined(plans: Sequence[Plan]) -> Plan:
@@ -44,7 +46,7 @@ def joined(plans: Sequence[Plan]) -> Plan:
         return Lazy(len(plans), (plan.render([next(rest) for _ in plan.steps]) for plan in plans))
 
     steps = [step for plan in plans for step in plan.steps]
-    return Plan(steps, render, any(plan.announces for plan in plans))
+    return Plan(steps, render)
 
 
 def writes(plan: Plan) -> bool:
@@ -64,13 +66,15 @@ def failure(client: Client, error: Failure | DynamoError) -> Failure:
 
 
 def _jobs(plan: Plan) -> list[Step]:
-    """The keys to which a MULTI pushes come last, in the order of their last pushes."""
+    """The keys of a MULTI announce in the order of their last pushes, or else last scripts."""
     by_key: dict[Key, list[Operation]] = {}
     for key, operation in plan.steps:
         by_key.setdefault(key, []).append(operation)
-    for key, operation in plan.steps if len(by_key) > 1 else ():
-        if announces(operation):
-            by_key[key] = by_key.pop(key)
+    if len(by_key) > 1:
+        pushed = {key for key, operation in plan.steps if announces(operation)}
+        for key, operation in plan.steps:
+            if announces(operation) or (type(operation) is Script and key not in pushed):
+                by_key[key] = by_key.pop(key)
     return list(by_key.items())
 
 

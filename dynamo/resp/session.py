@@ -2,7 +2,7 @@
 
 Commands that have arrived together are run as one batch, and answered in their order. Those for one
 key keep their order; those for different keys run side by side, so another client may see two keys
-change in another order. Only what announces waits for all earlier commands (`api/keys.py`).
+change in another order. Only what announces waits for earlier ones (`api/announcements.py`).
 
 Clients send SELECT or MULTI, and go on without looking at the reply. So the rate limit counts only
 keys, and if such a command must be refused for load anyway, the connection ends with it.

@@ -50,12 +50,10 @@ class Plan(Struct, frozen=True):
     Attributes:
         steps: the operations.
         render: makes the reply of their outcomes. It returns a `Failure`, and never raises one.
-        announces: `render` tells other clients something, so earlier writes must have succeeded.
     """
 
     steps: Sequence[tuple[Key, Operation]]
     render: Callable[[Sequence[Outcome]], Reply]
-    announces: bool = False
 
 
 Words: TypeAlias = Sequence[bytes]

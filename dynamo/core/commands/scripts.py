@@ -33,10 +33,12 @@ from dynamo.core.datatypes.operations import (
     Look,
     Operation,
     Outcome,
+    Refusal,
     Result,
     Script,
     Seen,
     Touch,
+    announces,
     has_one_winner,
 )
 from dynamo.core.datatypes.updates import CLAIMED_MS, SETTLED_MS
@@ -111,9 +113,10 @@ def run_script(
         return Result(0, b"".join(next(encode(failure, script.protocol))))
     finally:
         draft.claims_texts, draft.ranked = False, ranked
-    return Result(
-        int(caller.has_decided), reply, messages=(*channels.messages,) if channels else ()
-    )
+    messages = (*channels.messages,) if channels else ()
+    if script.is_early and (messages or caller.has_announced):
+        return Result(refusal=Refusal.TOO_EARLY)
+    return Result(int(caller.has_decided), reply, messages=messages)
 
 
 class _Caller:
@@ -123,7 +126,7 @@ class _Caller:
         self, script: Script, draft: Draft, seed: int, channels: ScriptChannels | None
     ) -> None:
         self.pace = Steps()  # not read, since a script is timed
-        self.has_decided = False
+        self.has_decided = self.has_announced = False
         self.undo: Callable[[], None] | None = None
         self._script = script
         self._draft = draft
@@ -192,6 +195,7 @@ class _Caller:
             self.undo = self.undo or draft.saved()
             was_changed, draft.is_changed = draft.is_changed, False
             outcome = draft.apply(operation)
+            self.has_announced |= announces(operation)
             self.has_decided |= draft.is_changed and (may_decide or has_one_winner(operation))
             draft.is_changed |= was_changed
         draft.claims_texts = True

@@ -284,6 +284,8 @@ class Script(_Operation, frozen=True):
         keys: the name of the key, any number of times.
         granted: those permissions of its user that commands need; and its `ChannelGrants`.
         protocol: the version of RESP for its reply.
+        is_early: earlier commands of its client are under way or have failed. If it announces or
+            publishes, its whole update is refused with `TOO_EARLY`.
     """
 
     source: bytes
@@ -292,6 +294,7 @@ class Script(_Operation, frozen=True):
     granted: tuple[str, ...]
     is_read_only: bool = False
     protocol: int = 2
+    is_early: bool = False
 
 
 Operation: TypeAlias = (
@@ -351,6 +354,7 @@ class Refusal(enum.Enum):
     OVERFLOW = "overflow"
     NOT_PRESENT = "not present"
     CHANGED = "changed"
+    TOO_EARLY = "too early"
 
 
 class Result(Struct, frozen=True, array_like=True):
@@ -442,14 +446,8 @@ def has_one_winner(operation: Operation) -> bool:
 
 
 def announces(operation: Operation) -> bool:
-    """Whether this may add an element to a list, by which a worker then finds other keys."""
-    if type(operation) is Script:
-        return any(map(_names_a_push, (operation.source, *operation.arguments)))
+    """Whether this adds an element to a list, by which a worker then finds other keys."""
     return type(operation) in (PushElements, InsertElement)
-
-
-def _names_a_push(text: bytes) -> bool:
-    return b"push" in (lower := text.lower()) or b"linsert" in lower
 
 
 def is_claim(operation: Operation, level: int) -> bool:

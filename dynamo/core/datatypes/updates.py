@@ -305,7 +305,7 @@ def _results(
 
 
 def _ends(update: Update, refused: Result) -> bool:
-    return update.is_atomic or refused.refusal is Refusal.CHANGED
+    return update.is_atomic or refused.refusal in (Refusal.CHANGED, Refusal.TOO_EARLY)
 
 
 def expires_by(state: Siblings, at_ms: float) -> bool:

@@ -112,6 +112,7 @@ class Client:
     outlet: Outlet | None = None
     mailbox: Mailbox | None = None
     published: int = 0
+    has_failed_write: bool = False  # earlier in the batch whose replies are being rendered
     deliveries: list[asyncio.Event] = field(default_factory=list)
 
     @property

@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Sequence
 from typing import Final
 
+from dynamo.api.announcements import withheld
 from dynamo.core.commands.command import SYNTAX, Plan, Words, integer
 from dynamo.core.commands.replies import OK, Encoded, Failure, Reply, unsupported
 from dynamo.core.commands.scripts import NOT_COMPILED
@@ -47,12 +48,14 @@ def evaluate(client: Client, words: Words) -> Plan:
         assert isinstance(result, Result), "a script is an update"
         if result.packed.startswith(_NOT_COMPILED):  # only the node that runs it compiles it
             scripts.forget(sha)
+        if result.messages and client.has_failed_write and not keys:
+            return reply_to(withheld())
         for channel, message in result.messages:  # its write is acknowledged by now
             client.api.logins.charge(client.credentials)
             client.publish(channel, message)
         return Encoded(result.packed)
 
-    return Plan([(client.key(keys[0]), script)] if keys else (), render, announces=not keys)
+    return Plan([(client.key(keys[0]), script)] if keys else (), render)
 
 
 def fetched(client: Client, words: Words, check: Awaitable[None] | None) -> Awaitable[None] | None:

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from typing import Final
 
+from dynamo.api.announcements import withheld
 from dynamo.api.pubsub import Delivery, Recipient
 from dynamo.core.commands import channels
 from dynamo.core.commands.channels import SENTINEL_CHANNELS, SENTINEL_EVENTS, Topic
@@ -70,13 +71,15 @@ def publish(client: Client, words: Words) -> Plan:
         _check_publish(client, words[1])
 
     def render(_: object) -> Reply:
+        if client.has_failed_write:
+            return reply_to(withheld())
         try:
             client.api.pubsub.require_capacity()
         except Overloaded as error:
             return reply_to(error)
         return client.publish(words[1], words[2])
 
-    return Plan((), render, announces=True)
+    return Plan((), render)
 
 
 def introspect(client: Client, words: Words) -> Plan:

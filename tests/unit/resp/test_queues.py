@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from dynamo.api.databases import DATABASES
+from dynamo.core.datatypes import updates
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant
 from dynamo.node.waiting import waiters
@@ -16,6 +17,8 @@ from tests.unit.resp.test_logins import GET, PUT, user
 pytestmark = pytest.mark.slow
 
 PUSH = "return redis.call('rpush', KEYS[1], 7)"
+HIDDEN_PUSH = "return redis.call('rpu' .. 'sh', KEYS[1], 7)"
+COUNT = "return redis.call('incr', KEYS[1])"
 DATA = ("HSET", "data", "f", 1)
 
 
@@ -85,10 +88,11 @@ async def test_waits_have_limits(monkeypatch):
     [
         [DATA, ("RPUSH", "q", 7)],
         [("RPUSH", "data", 1), ("LPUSH", "q", 7)],
-        [DATA, ("EVAL", PUSH, 1, "q")],
+        [DATA, ("EVAL", HIDDEN_PUSH, 1, "q")],
         [("MULTI",), ("DEL", "q"), DATA, ("RPUSH", "q", 7), ("EXEC",)],
+        [("MULTI",), DATA, ("EVAL", PUSH, 1, "q"), ("EVAL", "return 1", 1, "data"), ("EXEC",)],
     ],
-    ids=["pipeline", "two lists", "script", "multi"],
+    ids=["pipeline", "two lists", "script", "multi", "scripts in a multi"],
 )
 async def test_a_push_waits_for_earlier_commands_and_other_writes_do_not(commands):
     async with door() as at, at.another() as worker:
@@ -107,6 +111,33 @@ async def test_nothing_is_announced_after_a_write_that_failed():
         assert [reply.code for reply in replies] == ["TRYAGAIN"] * 2
         await at.talk.pipeline(("MULTI",), too_many, ("RPUSH", "q", 7), ("EXEC",))
         assert await at.talk.ask("LLEN", "q") == 0
+
+
+async def test_after_a_failed_write_a_script_runs_unless_it_announces(monkeypatch):
+    telling = f"redis.call('publish', 'news', 7) {COUNT}"
+    async with door() as at, at.another() as listener:
+        await listener.ask("SUBSCRIBE", "news")
+        monkeypatch.setattr(updates, "MEMBERS_MAX", 2)
+        *_, told, pushed, counted, keyless, _, _, _, (_, in_multi) = await at.talk.pipeline(
+            ("SADD", "refused", *range(500)),
+            ("EVAL", telling, 1, "n"),
+            ("EVAL", HIDDEN_PUSH, 1, "q"),
+            ("EVAL", COUNT, 1, "n", "push notifications"),
+            ("EVAL", "return 1", 0),
+            *[("MULTI",), DATA, ("PUBLISH", "news", 7), ("EXEC",)],
+        )
+        assert [told.code, pushed.code, in_multi.code] == ["TRYAGAIN"] * 3
+        assert [counted, keyless, await at.talk.ask("PUBLISH", "news", 8)] == [1, 1, 1]
+        assert await listener.read() == [b"message", b"news", b"8"]
+
+
+@pytest.mark.parametrize("length", [1, 3000])
+async def test_an_update_that_had_to_wait_for_its_script_takes_effect_once(length):
+    async with door() as at:
+        await at.talk.ask("RPUSH", "q", *range(length))
+        multi = [("MULTI",), ("LPOP", "q"), ("EVAL", PUSH, 1, "q"), ("EVAL", PUSH, 1, "r")]
+        replies = await at.talk.pipeline(DATA, *multi, ("EXEC",), ("LLEN", "q"))
+        assert replies[-2:] == [[b"0", length, 1], length]
 
 
 async def test_nothing_takes_from_one_key_for_another():
