@@ -39,7 +39,7 @@ urlpatterns = [
 
 
 def set_up_django(ports):
-    lines, given = re.search(r"```python\n(.*?)```", MANUAL, re.DOTALL)[1], {}
+    lines, given = re.search(r"```python\n(from pathlib.*?)```", MANUAL, re.DOTALL)[1], {}
     lines = re.sub(r"user, password = .*\ntls_login = .*", "tls_login = {}", lines)
     lines = lines.replace('"ssl": True, ', "").replace("SSLConnection", "Connection")
     lines = lines.replace("//shop/", "//dynamo/")
