@@ -31,7 +31,8 @@ from dynamo.core.buckets.property_rules import (
     nearest_name,
     own_errors,
 )
-from dynamo.core.ids import Address, NodeId, is_node_id
+from dynamo.core.buckets.property_settings import misplaced_errors
+from dynamo.core.ids import Address, Bucket, NodeId, is_node_id
 from dynamo.errors import ConfigError
 from dynamo.process.text_files import NotText, read_text
 
@@ -247,6 +248,9 @@ def _check_properties(
         raise ConfigError(
             f"{where} {name} is {_shown(given[name])}, but must be {allowed_values(name)}"
         )
+    bucket_type = title.partition(".")[2].encode()
+    for name, reason in misplaced_errors(Bucket(bucket_type, b""), good).items():
+        raise ConfigError(f"{where} {name} {reason}")
     made = {**defaults, **good}
     for name in contradictions(made, typed=defaults is TYPE_DEFAULTS):
         right = {

@@ -28,6 +28,7 @@ from dynamo.core.buckets.property_settings import (
     REDIS_TYPE,
     InitialProperties,
     initial_properties,
+    misplaced_errors,
     redis_properties,
 )
 from dynamo.core.cluster.fact_json import BODY_BYTES_MAX
@@ -199,7 +200,7 @@ class PropertyBook:
             raise BadRequest(f"{shown} is active already; it can be updated, not created anew")
         if name not in self._created and len(self._created) >= TYPES_MAX:
             raise BadRequest(f"there are {TYPES_MAX} bucket types already, the most allowed")
-        reasons = creation_errors(given)
+        reasons = creation_errors(given) | misplaced_errors(Bucket(name, b""), given)
         if reasons:
             raise BadRequest(f"{shown} cannot be created: {_listed(reasons)}")
         good, _ = coerced(given)
@@ -241,7 +242,8 @@ class PropertyBook:
         if current is None:
             return {"": "no_type"}
         is_typed = bucket.bucket_type != DEFAULT_BUCKET_TYPE
-        return change_errors(current.everything, changes, typed=is_typed)
+        misplaced = misplaced_errors(bucket, actual_changes(changes, current.everything))
+        return change_errors(current.everything, changes, typed=is_typed) | misplaced
 
     def changed(self, bucket: Bucket, changes: Mapping[str, object], by: NodeId) -> Fact:
         """The fact with these changes on top of earlier ones. Does not apply it.

@@ -15,6 +15,13 @@ SCRIPTS_BUCKET: Final = Bucket(REDIS_TYPE, b"scripts")
 DATABASES: Final = tuple(Bucket(REDIS_TYPE, b"%d" % number) for number in range(16))
 
 
+def misplaced_errors(bucket: Bucket, given: Mapping[str, object]) -> dict[str, str]:
+    """Errors by name in properties that would have no effect on this bucket, or on this type."""
+    if given.get("linearizable_reads") is not True or bucket in (*DATABASES, (REDIS_TYPE, b"")):
+        return {}
+    return {"linearizable_reads": "applies only to the buckets 0 to 15 of the type redis"}
+
+
 class InitialProperties(NamedTuple):
     """The properties with which a type was created.
 

@@ -6,6 +6,8 @@ import pytest
 from redis.asyncio import Redis
 
 from dynamo.api.databases import DATABASES
+from dynamo.core.ids import Bucket
+from dynamo.errors import BadRequest
 from tests.unit.resp.talk import door
 
 LOOSE = {"sloppy_quorum": True}
@@ -92,6 +94,16 @@ async def test_linearizable_reads_answer_as_plain_ones_do():
         plain = await at.talk.pipeline(*reads)
         await at.node.bucket_properties.change(DATABASES[0], {"linearizable_reads": True})
         assert await at.talk.pipeline(*reads) == plain
+
+
+async def test_only_redis_databases_take_the_property_linearizable_reads():
+    async with door() as at:
+        change = at.node.bucket_properties.change
+        await change(Bucket(b"redis", b""), {"linearizable_reads": True})
+        for bucket in (Bucket(b"default", b"2"), Bucket(b"redis", b"16")):
+            await change(bucket, {"linearizable_reads": False})
+            with pytest.raises(BadRequest, match="linearizable_reads"):
+                await change(bucket, {"linearizable_reads": True})
 
 
 async def test_a_database_that_merges_refuses_what_needs_an_order():
