@@ -10,7 +10,7 @@ from dynamo.api.pace import Pace
 from dynamo.core.buckets.property_rules import complete_type
 from dynamo.core.dumps.buckets import entries_of, plan
 from dynamo.core.dumps.contents import (
-    Beginning,
+    DumpStart,
     Header,
     Origin,
     Page,
@@ -53,7 +53,7 @@ class Dumps:
         finally:
             self._at_work -= 1
 
-    async def begin(self, selection: Selection) -> Beginning:
+    async def begin(self, selection: Selection) -> DumpStart:
         """Begin a dump. The pages that follow have all that was acknowledged before this call.
 
         Raises:
@@ -75,10 +75,10 @@ class Dumps:
             buckets=entries,
         )
         with self._one_at_work():
-            return Beginning(header, await self._node.dumping.behind())
+            return DumpStart(header, await self._node.dumping.behind())
 
     async def page(self, wanted: PageWanted) -> Page:
-        """The next page of a dump; for errors see `Dumping.page`."""
+        """The next page of a dump; for errors see `DumpReader.page`."""
         if wanted.origin != self._origin:
             raise BadRequest("the dump was begun in another cluster than this node's")
         with self._one_at_work():
@@ -116,7 +116,7 @@ class Dumps:
 
         Raises:
             BadRequest: a key or state is not valid; nothing of the page was stored.
-            RequestError: as for `Restoring.page`.
+            RequestError: as for `DumpRestorer.page`.
         """
         with self._one_at_work():
             states, pace = [], Pace()

@@ -52,7 +52,7 @@ class Queries:
         wanted: int | None = None,
         term_regex: bytes | None = None,
     ) -> AsyncGenerator[list[bytes], None]:
-        """The first `wanted` rows or all, in order and in pages (`Listing.rows`).
+        """The first `wanted` rows or all, in order and in pages (`KeyLister.rows`).
 
         Raises:
             LevelTooLow: the cluster is below level 3; at once, as are the others.

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from dynamo.client.answers import Answer, is_served
 from dynamo.client.errors import BadAnswer, Unsupported
 from dynamo.client.headers import RECEIPT, SESSION, TTL, id_header
-from dynamo.client.listing import Listing
+from dynamo.client.listing import NameStream
 from dynamo.client.loading import Loads
 from dynamo.client.network.connections import Connections
 from dynamo.client.options import KeyOptions, parameters_of
@@ -51,7 +51,7 @@ class Shared:
         self, path: str, what: str, timeout_s: float, *options: Option
     ) -> AsyncIterator[str]:
         """The streamed listing of `what`, "keys" or "buckets", below `path`."""
-        listing = Listing(what)
+        listing = NameStream(what)
         request = Request(method="GET", path=f"{path}/{what}", options=[(what, "stream"), *options])
         async for chunk in self.connections.stream(request, timeout_s):
             for name in listing.feed(chunk):

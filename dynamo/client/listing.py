@@ -10,7 +10,7 @@ _OBJECT_CHARACTERS_MAX = 64 * 1024 * 1024
 """The longest object accepted; servers send about 100 keys in one."""
 
 
-class Listing:
+class NameStream:
     """Collects chunks and returns names as soon as they are complete.
 
     Attributes:

@@ -10,8 +10,8 @@ from dynamo.client.bucket_requests import Shared
 from dynamo.client.errors import BadAnswer
 from dynamo.client.requests import Request
 from dynamo.core.regions.book import Card, Deletes, State
-from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
-from dynamo.core.regions.channels import ChannelSharing
+from dynamo.core.regions.changes import Awaited, CardRequest, ShareRequest, Turn
+from dynamo.core.regions.channels import ChannelShareRequest
 from dynamo.core.reports.regions import Regions
 from dynamo.errors import BadRequest
 
@@ -34,7 +34,7 @@ class RegionAdmin:
 
     async def card(self, name: str, addresses: Sequence[str] = ()) -> Card:
         """The card of this region, for `add` in the others. The first call names the region."""
-        return await self._ask(_post("card", Naming(name=name, addresses=[*addresses])), Card)
+        return await self._ask(_post("card", CardRequest(name=name, addresses=[*addresses])), Card)
 
     async def add(self, card: Card) -> Regions:
         """Link with another region, or take its new addresses and authority."""
@@ -63,7 +63,7 @@ class RegionAdmin:
         To end a share or to leave a region out may not be undone. The `warning` of the status says
         so.
         """
-        asked = Sharing(
+        asked = ShareRequest(
             bucket_type=bucket_type,
             bucket=bucket,
             among=[*among],
@@ -75,7 +75,7 @@ class RegionAdmin:
 
     async def share_channels(self, prefix: str, *, among: Sequence[str]) -> Regions:
         """Share the Redis channels that begin with a prefix; among none to end the share."""
-        asked = ChannelSharing(prefix=prefix, among=[*among])
+        asked = ChannelShareRequest(prefix=prefix, among=[*among])
         return await self._ask(_post("channels", asked), Regions)
 
     async def wait(self, region: str, timeout_s: float = 60.0) -> Regions:

@@ -24,7 +24,7 @@ from dynamo.commands.dump_requests import (
 )
 from dynamo.commands.key_options import examples
 from dynamo.commands.output_files import is_stream, partial_of, stream, whole_file
-from dynamo.core.dumps.contents import Beginning, Cursor, Header, Page, PageWanted, Selection
+from dynamo.core.dumps.contents import Cursor, DumpStart, Header, Page, PageWanted, Selection
 from dynamo.core.dumps.frames import FIRST_LINES, FrameReader, FrameWriter
 from dynamo.core.reports.wording import many
 from dynamo.errors import BadRequest, CodecError, DynamoError
@@ -153,7 +153,7 @@ async def _dump(
 
     async def next_page(has_failed: bool) -> Page:
         if has_failed:  # other nodes may be behind now, and those of before may have caught up
-            behind[:] = (await client.post("/admin/dump", selection, Beginning)).behind
+            behind[:] = (await client.post("/admin/dump", selection, DumpStart)).behind
         wanted = PageWanted(
             origin=header.origin,
             selection=selection,
@@ -166,7 +166,7 @@ async def _dump(
         return await client.post("/admin/dump/pages", wanted, Page)
 
     async with DumpClient(await without_older_nodes(urls, "/admin/dump")) as client:
-        begun = await client.post("/admin/dump", selection, Beginning)
+        begun = await client.post("/admin/dump", selection, DumpStart)
         header, behind = written.header or begun.header, begun.behind
         if (header.origin, header.selection) != (begun.header.origin, selection):
             raise BadRequest(

@@ -45,7 +45,7 @@ _Fields = tuple[
     list[tuple[str, str]] | None,
     list[tuple[str, str, str]] | None,
 ]
-"""From `value` to `links`, as `ValueItem` and `Sibling` have them."""
+"""From `value` to `links`, as `ValueItem` and `BulkSibling` have them."""
 
 
 class Item(Struct, omit_defaults=True, forbid_unknown_fields=True, gc=False):
@@ -66,7 +66,7 @@ class DeleteItem(Item):
 
 
 class ValueItem(Item):
-    """A key with a value. The fields that describe it are those of `Sibling`."""
+    """A key with a value. The fields that describe it are those of `BulkSibling`."""
 
     value: str | None = None
     value_base64: bytes | None = None
@@ -90,7 +90,7 @@ class Items(Struct, Generic[_T], forbid_unknown_fields=True):
     keys: list[_T]
 
 
-class Sibling(Struct, omit_defaults=True, gc=False):
+class BulkSibling(Struct, omit_defaults=True, gc=False):
     """One value of a key, or a tombstone that is concurrent with values."""
 
     value: str | None = None
@@ -117,7 +117,7 @@ class Result(Struct, omit_defaults=True, gc=False):
     key: str | None = None
     key_base64: bytes | None = None
     status: int = 0
-    values: list[Sibling] | None = None
+    values: list[BulkSibling] | None = None
     context: bytes | None = None
     primaries: int | None = None
     ttl_s: float | None = None
@@ -142,16 +142,16 @@ def text_or_binary(data: bytes) -> tuple[str | None, bytes | None]:
         return None, data
 
 
-def sibling_of(value: Value, left_ms: int | None = None) -> Sibling:
+def sibling_of(value: Value, left_ms: int | None = None) -> BulkSibling:
     """A value as JSON has it."""
     if value.deleted:
-        return Sibling(modified_at_ms=value.modified_at_ms, deleted=True)
+        return BulkSibling(modified_at_ms=value.modified_at_ms, deleted=True)
     ttl_s = None if left_ms is None else left_ms / 1000
-    return Sibling(*fields_of(value), ttl_s, value.modified_at_ms)
+    return BulkSibling(*fields_of(value), ttl_s, value.modified_at_ms)
 
 
 def fields_of(value: Value) -> _Fields:
-    """A value that is no tombstone, as arguments of a `Sibling` or, after the key, of an item."""
+    """A value that is no tombstone, as arguments of a `BulkSibling` or, after the key, of an item."""
     return (
         *text_or_binary(value.body),
         value.content_type,
@@ -162,7 +162,7 @@ def fields_of(value: Value) -> _Fields:
     )
 
 
-def value_of(given: Sibling | ValueItem, modified_at_ms: int = 0) -> Value:
+def value_of(given: BulkSibling | ValueItem, modified_at_ms: int = 0) -> Value:
     """The inverse of `sibling_of`, for all but tombstones.
 
     Raises:

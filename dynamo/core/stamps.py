@@ -45,7 +45,7 @@ _LAST_SERIAL: Final = b"\xff" * _SERIAL_BYTES
 INSTANT_US_MAX: Final = 2**63 - 1
 
 
-class Stamping(Struct, gc=False):
+class OrderPosition(Struct, gc=False):
     """The place of one update in the order of its key.
 
     Attributes:

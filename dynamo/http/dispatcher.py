@@ -17,7 +17,7 @@ from dynamo.http.failures import WRITING, failed, reply_to, without_challenge
 from dynamo.http.flow.compression import Compressor
 from dynamo.http.negotiation import takes_gzip
 from dynamo.http.paths import is_data_path
-from dynamo.http.pending import Pending
+from dynamo.http.pending import PendingReply
 from dynamo.http.render import http_date
 from dynamo.http.reply import Reply, Stream, at_once, text
 from dynamo.http.request import Headers, Request
@@ -109,7 +109,7 @@ class Dispatcher:
         except Exception as error:
             return at_once(self._failed(request, error))
 
-    def answer_now(self, request: Request, ended: Pending) -> Reply | Awaitable[Reply]:
+    def answer_now(self, request: Request, ended: PendingReply) -> Reply | Awaitable[Reply]:
         """The answer to a job that has ended, if it is a small one; else what `answer` takes."""
         job = ended.job
         if job.size_bytes > AT_ONCE_BYTES_MAX or job.return_state:

@@ -11,7 +11,7 @@ from dynamo.http.reply import Reply
 _T = TypeVar("_T")
 
 
-class Pending(Struct):
+class PendingReply(Struct):
     """A job that has not begun, and what makes the answer of its result. It can be awaited too."""
 
     job: Job[Any]
@@ -23,7 +23,7 @@ class Pending(Struct):
 
 def rendered(work: Work[_T], render: Callable[[_T], Reply]) -> Awaitable[Reply]:
     """The answer that `render` makes of a result."""
-    return Pending(work, render) if isinstance(work, Job) else _in_task(work, render)
+    return PendingReply(work, render) if isinstance(work, Job) else _in_task(work, render)
 
 
 async def _in_task(work: Awaitable[_T], render: Callable[[_T], Reply]) -> Reply:

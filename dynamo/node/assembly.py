@@ -28,12 +28,12 @@ from dynamo.node.chunks.chunked_puts import ChunkedPuts
 from dynamo.node.chunks.copier import ChunkCopier
 from dynamo.node.chunks.dumps import DumpedChunks
 from dynamo.node.coverage.counting import KeyCounter
-from dynamo.node.coverage.dumping import Dumping
-from dynamo.node.coverage.gathering import Gathering
-from dynamo.node.coverage.indexing import Indexing
-from dynamo.node.coverage.listing import Listing
+from dynamo.node.coverage.dumping import DumpReader
+from dynamo.node.coverage.gathering import BulkReplicaClient
+from dynamo.node.coverage.indexing import IndexBuilder
+from dynamo.node.coverage.listing import KeyLister
 from dynamo.node.coverage.query_answers import QueryAnswers
-from dynamo.node.coverage.restoring import Restoring
+from dynamo.node.coverage.restoring import DumpRestorer
 from dynamo.node.elasticity import Elasticity
 from dynamo.node.generations.flusher import Flusher
 from dynamo.node.generations.guard import GenerationGuard
@@ -47,7 +47,7 @@ from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.gate import Gate
-from dynamo.node.membership.joining import Joining
+from dynamo.node.membership.joining import ClusterJoiner
 from dynamo.node.membership.marks import Marks
 from dynamo.node.membership.own_record import OwnRecord
 from dynamo.node.membership.publishing import Publisher
@@ -83,8 +83,8 @@ from dynamo.node.requests.collections.forests import KeyForests
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.observing import Observers
-from dynamo.node.requests.reads.searching import Searching
-from dynamo.node.requests.updates.scripting import Scripting
+from dynamo.node.requests.reads.searching import SessionSearch
+from dynamo.node.requests.updates.scripting import ScriptRunner
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
 from dynamo.node.stats import Stats
@@ -264,7 +264,7 @@ class Assembly(ABC):
         self.broker = Broker(
             self.view, self._send, self._marks.lineage.last_start, self.links.instances.nodes
         )
-        self.scripting = Scripting(self.broker.audience)
+        self.scripting = ScriptRunner(self.broker.audience)
         self.coordinator = self._make_coordinator()
         self.forwarded = self.coordinator.forwarded
         self.request_log = RequestLog(self.view, self.replica, self._host)
@@ -485,8 +485,8 @@ class Assembly(ABC):
             copied=lambda: self.elasticity.copying.copied,
         )
 
-    def _make_joining(self) -> Joining:
-        return Joining(
+    def _make_joining(self) -> ClusterJoiner:
+        return ClusterJoiner(
             self.view,
             self._own,
             self.links.gossip,
@@ -530,8 +530,8 @@ class Assembly(ABC):
             settle_s=3 * self.cluster.stragglers_s_max + HANDSHAKE_S_MAX,
         )
 
-    def _make_searching(self) -> Searching:
-        return Searching(
+    def _make_searching(self) -> SessionSearch:
+        return SessionSearch(
             self.view,
             self._send,
             self.replica,
@@ -573,8 +573,8 @@ class Assembly(ABC):
             is_serving=lambda: self.serving,
         )
 
-    def _make_listing(self) -> Listing:
-        return Listing(
+    def _make_listing(self) -> KeyLister:
+        return KeyLister(
             self.view,
             self._send,
             self.coordinator.get,
@@ -585,22 +585,24 @@ class Assembly(ABC):
 
     def _make_indexes(self, level_lock: LevelLock) -> tuple[Part, Part]:
         view, objects, terms = self.view, self.stores.objects, self.stores.terms
-        indexing = Indexing(view, level_lock, objects, terms, self.maintenance.pacer)
+        indexing = IndexBuilder(view, level_lock, objects, terms, self.maintenance.pacer)
         self.maintenance.scrubbing.on_object.append(indexing.check)
         refill, now_ms = self.stores.refill, self.time.sure_ms
         return indexing, QueryAnswers(view, self._engine, objects, terms, refill, now_ms)
 
-    def _make_dumps(self) -> tuple[Dumping, Restoring]:
+    def _make_dumps(self) -> tuple[DumpReader, DumpRestorer]:
         view, config = self.view, self.config
-        gathering = Gathering(view.me, self._send, replica_timeout_s=config.replica_timeout_s)
-        dumping = Dumping(
+        gathering = BulkReplicaClient(
+            view.me, self._send, replica_timeout_s=config.replica_timeout_s
+        )
+        dumping = DumpReader(
             view,
             gathering,
             DumpedChunks(view, self.chunks),
             lambda: self.reports.inquiry.ask("hints", Hints),
             self.time.passed_ms,
         )
-        return dumping, Restoring(
+        return dumping, DumpRestorer(
             view,
             gathering,
             self.time.passed_ms,

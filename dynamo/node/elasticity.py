@@ -24,21 +24,21 @@ from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.publishing import Publisher
 from dynamo.node.ordering.acceptor import Acceptor
 from dynamo.node.part import Part
-from dynamo.node.placement.leaving import Leaving
+from dynamo.node.placement.leaving import Decommissioner
 from dynamo.node.placement.planner import Planner
 from dynamo.node.placement.plans import Plans
 from dynamo.node.placement.proposer import Proposer
-from dynamo.node.placement.steering import Steering
+from dynamo.node.placement.steering import MoveDriver
 from dynamo.node.placement.surveys import Surveys
 from dynamo.node.placement.voter import Voter
 from dynamo.node.stores import Stores
 from dynamo.node.sync.copy_budget import CopyBudget
-from dynamo.node.sync.new_replicas import Copying
+from dynamo.node.sync.new_replicas import IncomingMoves
 from dynamo.node.sync.pace import Pace, RefillMeter
 from dynamo.node.sync.partition_copier import PartitionCopier
 from dynamo.node.sync.partition_pages import Inventory
-from dynamo.node.sync.refilling import Refilling
-from dynamo.node.sync.streaming import Streaming
+from dynamo.node.sync.refilling import Refiller
+from dynamo.node.sync.streaming import RangeStreamer
 from dynamo.storage.engine import Engine
 
 log = logging.getLogger(__name__)
@@ -97,7 +97,7 @@ class Elasticity:
         )
         budget = CopyBudget(view, pacer, refill_bytes_per_s_min=config.refill_bytes_per_s_min)
         meter = RefillMeter(clock_s, lambda: pulling.pulled_bytes)
-        streaming = Streaming(
+        streaming = RangeStreamer(
             view, stores.objects, pulling, budget, message_bytes_max=config.siblings_bytes_max
         )
         copier = PartitionCopier(
@@ -112,8 +112,8 @@ class Elasticity:
             call_timeout_s=timeout_s,
         )
         self._pace = Pace(engine, clock_s)
-        self.copying = Copying(view, copier, self._pace)
-        self.leaving = Leaving(
+        self.copying = IncomingMoves(view, copier, self._pace)
+        self.leaving = Decommissioner(
             view,
             stores.trees,
             stores.hints,
@@ -126,7 +126,7 @@ class Elasticity:
         self.surveys = Surveys(view, send, self._progress, {seed.node_id for seed in config.seeds})
         proposer = Proposer(view, self.voter, send, publisher, rng)
         self.plans = Plans(view, self.surveys, proposer, planner, config.wave_bytes_max)
-        self._steering = Steering(
+        self._steering = MoveDriver(
             view, self.surveys, proposer, planner, clock_s, config.wave_bytes_max
         )
         self._orphans = maintenance.orphans
@@ -138,7 +138,7 @@ class Elasticity:
             self.plans,
             self._steering,
             streaming,
-            Refilling(view, stores.refill, stores.inflow, copier, meter, counters),
+            Refiller(view, stores.refill, stores.inflow, copier, meter, counters),
             Inventory(
                 stores.trees,
                 budget,

@@ -18,17 +18,17 @@ from dynamo.node.part import Part
 from dynamo.node.peers.put_batches import PutBatches
 from dynamo.node.repair.handoff import Handoff
 from dynamo.node.repair.hint_expiry import HintExpiry
-from dynamo.node.repair.scrubbing import Scrubbing
+from dynamo.node.repair.scrubbing import Scrubber
 from dynamo.node.requests.writes.version_generator import VersionGenerator
-from dynamo.node.space.reclaiming import Reclaiming
-from dynamo.node.space.replacing import Replacing
+from dynamo.node.space.reclaiming import SpaceReclaimer
+from dynamo.node.space.replacing import Evictor
 from dynamo.node.space.victims import Victims
 from dynamo.node.stores import Stores
 from dynamo.node.sync.anti_entropy import AntiEntropy
 from dynamo.node.sync.comparison import TreeAnswers
 from dynamo.node.sync.divergence import Divergence
 from dynamo.node.sync.orphans import Orphans
-from dynamo.node.sync.pulling import Pulling
+from dynamo.node.sync.pulling import StatePuller
 from dynamo.node.tasks import Tasks
 from dynamo.node.tombstones.answers import TombstoneAnswers
 from dynamo.node.tombstones.collector import Tombstones
@@ -95,7 +95,7 @@ class Maintenance:
             p99_s_max=config.foreground_p99_ms_max / 1000,
             wall_ms=wall_ms,
         )
-        self.pulling = Pulling(
+        self.pulling = StatePuller(
             stores.objects,
             send,
             self.pacer,
@@ -153,7 +153,7 @@ class Maintenance:
             call_timeout_s=call_timeout_s,
             page_bytes_max=self.pulling.page_bytes_max,
         )
-        self.scrubbing = Scrubbing(
+        self.scrubbing = Scrubber(
             stores.trees, stores.objects, self.pacer, partitions=view.ring.partitions
         )
         upkeep = ChunkUpkeep(view, stores.objects, send, self.pacer, call_timeout_s=call_timeout_s)
@@ -195,7 +195,7 @@ class Maintenance:
             has_detached=versions.has_detached,
         )
         victims = Victims(view, stores, passed_ms, rng)
-        replacing = Replacing(view, stores, host, victims, call_timeout_s)
+        replacing = Evictor(view, stores, host, victims, call_timeout_s)
         self.parts: list[Part] = [
             self.pacer,
             self.handoff,
@@ -207,7 +207,7 @@ class Maintenance:
             self.pulling,
             self.orphans,
             self.expired,
-            Reclaiming(stores, host, hint_expiry, victims, replacing, is_serving),
+            SpaceReclaimer(stores, host, hint_expiry, victims, replacing, is_serving),
         ]
         if config.anti_entropy:
             self.parts.append(self.anti_entropy)

@@ -28,7 +28,7 @@ from dynamo.rpc.failures import to_error
 from dynamo.rpc.frames import FRAME_BYTES_MAX, Body, Encoder, parse_reply
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX, Greeter, Process
 from dynamo.rpc.instances import Claim, Instances
-from dynamo.rpc.messages.base import Closing, Failed, R, Reply, Request
+from dynamo.rpc.messages.base import Failed, GoAway, R, Reply, Request
 
 log = logging.getLogger(__name__)
 
@@ -253,7 +253,7 @@ class Caller(Connection):
                     self._deliver(on_reply, self._error_in(reply))
             elif 0 < call_id <= self._written_id:
                 self._caller_owner.replies_late += 1
-            elif type(reply) is Closing:
+            elif type(reply) is GoAway:
                 self._give_up_after(reply.last_call_id)
             else:
                 raise ProtocolError(f"a reply to call {call_id}, which was never made")

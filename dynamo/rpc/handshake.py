@@ -11,7 +11,7 @@
 Each is the first frame of its direction. The version and the first three parts of an answer never
 change place, so that any two versions can tell each other why they cannot talk. Whatever is new
 goes into the map `extras`, which release 0.1.0 neither sends nor reads. It has the fields of
-`Program`, and the encoded `Standing` by which the `Gate` judges the other end. A refusal has it
+`Program`, and the encoded `MembershipStatement` by which the `Gate` judges the other end. A refusal has it
 only if the gate refused. A reason names both nodes, because both log it.
 
 Starts distinguish two processes with one node id (`instances.py`), and a detached clone from its
@@ -32,7 +32,7 @@ from dynamo.config import BUCKET_SETTINGS
 from dynamo.core.cluster.levels import Program
 from dynamo.core.cluster.lineage import Lineage, Mark, is_of_original
 from dynamo.core.cluster.membership import MemberRecord, MemberState
-from dynamo.core.cluster.standing import Standing
+from dynamo.core.cluster.standing import MembershipStatement
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.errors import HandshakeRefused, ProtocolError
 from dynamo.rpc.frames import Body, frame
@@ -55,10 +55,10 @@ _SET_TLS = 'set [node] certs_dir, and peer_tls to "offer" or "require",'
 class Gate(Protocol):
     """Decides which nodes belong to the cluster (`node/membership/gate.py`)."""
 
-    def standing(self, peer: NodeId) -> Standing | None:
+    def standing(self, peer: NodeId) -> MembershipStatement | None:
         """What this node says to a peer."""
 
-    def judge(self, peer: NodeId, theirs: Standing | None, *, is_answer: bool) -> str:
+    def judge(self, peer: NodeId, theirs: MembershipStatement | None, *, is_answer: bool) -> str:
         """Why this node does not talk to a peer, by its hello or its answer; "" if it does."""
 
 
@@ -105,7 +105,7 @@ class Identity:
     def judge(self, body: Body, proven: str | None) -> "Judgement":
         return judge(self, body, proven)
 
-    def welcome(self, node: NodeId, standing: Standing | None) -> bytes:
+    def welcome(self, node: NodeId, standing: MembershipStatement | None) -> bytes:
         return welcome(self, self.last_start_of(node), standing)
 
 
@@ -115,7 +115,7 @@ class Process(NamedTuple):
     start: bytes
     address: str
     program: Program = Program()
-    standing: Standing | None = None
+    standing: MembershipStatement | None = None
 
 
 class Judgement(NamedTuple):
@@ -135,7 +135,7 @@ class Judgement(NamedTuple):
     incompatible: bool = False
     process: Process | None = None
     name_taken_at: str = ""
-    standing: Standing | None = None
+    standing: MembershipStatement | None = None
 
 
 class Greeter(Protocol):
@@ -157,7 +157,7 @@ class Greeter(Protocol):
 
     def judge(self, body: Body, proven: str | None) -> Judgement: ...
 
-    def welcome(self, node: NodeId, standing: Standing | None) -> bytes: ...
+    def welcome(self, node: NodeId, standing: MembershipStatement | None) -> bytes: ...
 
 
 def hello(me: Identity, wanted: NodeId) -> bytes:
@@ -242,11 +242,11 @@ def _admit(me: Identity, node: NodeId, process: Process, proven: str | None) -> 
     return Judgement(node, "", process=process, standing=mine)
 
 
-def _with(standing: Standing | None) -> dict[str, object]:
+def _with(standing: MembershipStatement | None) -> dict[str, object]:
     return {} if standing is None else {"standing": msgspec.msgpack.encode(standing)}
 
 
-def _standing_in(more: list[object]) -> Standing | None:
+def _standing_in(more: list[object]) -> MembershipStatement | None:
     """The standing in the last parts of a hello or an answer.
 
     Raises:
@@ -255,7 +255,7 @@ def _standing_in(more: list[object]) -> Standing | None:
     match more:
         case [{"standing": bytes(encoded)}, *_]:
             try:
-                return msgspec.msgpack.decode(encoded, type=Standing)
+                return msgspec.msgpack.decode(encoded, type=MembershipStatement)
             except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
                 raise ProtocolError(f"no standing: {error!s:.100}") from error
     return None
@@ -319,7 +319,9 @@ def _without_bucket_types(fingerprint: str) -> list[str]:
     return [part for part in fingerprint.split(" ") if not part.startswith(f"{BUCKET_SETTINGS}=")]
 
 
-def welcome(me: Identity, last_start: bytes = b"", standing: Standing | None = None) -> bytes:
+def welcome(
+    me: Identity, last_start: bytes = b"", standing: MembershipStatement | None = None
+) -> bytes:
     """The listener's frame that accepts a dialler, with the last known start of the dialler."""
     who = (me.node_id, me.lineage.last_start, me.address)
     extras = me.program()._asdict() | _with(standing)
@@ -332,7 +334,7 @@ def refuse(
     incompatible: bool = False,
     name_taken_at: str = "",
     last_start: bytes = b"",
-    standing: Standing | None = None,
+    standing: MembershipStatement | None = None,
 ) -> bytes:
     """The listener's frame that refuses a dialler."""
     why = (refusal, incompatible, name_taken_at, last_start, _with(standing))

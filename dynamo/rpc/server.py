@@ -20,7 +20,7 @@ from dynamo.rpc.failures import to_failed
 from dynamo.rpc.frames import FRAME_BYTES_MAX, Body, Encoder, parse_request
 from dynamo.rpc.handshake import Greeter, refuse
 from dynamo.rpc.instances import Claim, Instances
-from dynamo.rpc.messages.base import Closing, Reply, Request
+from dynamo.rpc.messages.base import GoAway, Reply, Request
 from dynamo.rpc.transit import Transit
 from dynamo.rpc.wire import Listener, Wire
 
@@ -364,7 +364,7 @@ class _PeerConnection(Connection):
             self.abort()
             return
         self._backlog.clear()
-        self.write(self._server.encoder.reply(0, Closing(self._last_id)))
+        self.write(self._server.encoder.reply(0, GoAway(self._last_id)))
 
     def handle_end(self) -> None:
         if self._handshake_timer is not None:

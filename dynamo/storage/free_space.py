@@ -43,7 +43,7 @@ def is_near(free_bytes: int, wanted_bytes: int) -> bool:
     return free_bytes < wanted_bytes + 2 * _LOG_BYTES
 
 
-class _Waiting(NamedTuple):
+class _WaitingWrite(NamedTuple):
     size_bytes: int
     then: Callable[[], None]
     timer: asyncio.TimerHandle
@@ -61,7 +61,7 @@ class FreeSpace:
         self.is_near = False
         self.demand = asyncio.Event()
         self._engine = engine
-        self._waiting: dict[object, _Waiting] = {}
+        self._waiting: dict[object, _WaitingWrite] = {}
         self._waiting_bytes = self._admitted_bytes = 0
         self._waits_below_bytes = math.inf
         self._scattered_bytes, self._scattered_until_s = 0, 0.0
@@ -138,7 +138,7 @@ class FreeSpace:
         loop = asyncio.get_running_loop()
         wait_s = min((until_s - loop.time()) / 2, WAIT_S_MAX)
         timer = loop.call_later(wait_s, self._end_wait, name := object())
-        self._waiting[name] = _Waiting(size_bytes, then, timer)
+        self._waiting[name] = _WaitingWrite(size_bytes, then, timer)
         self._waiting_bytes += size_bytes
         self.demand.set()
 

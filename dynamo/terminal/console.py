@@ -11,7 +11,7 @@ from dynamo.terminal.text import escaped, unguarded
 _COLUMNS_MAX: Final = 100_000
 
 
-class _Escaping(Console):
+class _EscapingConsole(Console):
     """Escapes each text itself, since its colours have to pass `guard_terminal`."""
 
     def render_str(self, text: str, **options: Any) -> Text:  # noqa: ANN401  as rich has them
@@ -26,7 +26,7 @@ def plain_console(*, stderr: bool = False, fitted: bool = False) -> Console:
         fitted: fit tables to the terminal, as a display that is redrawn needs it. This cuts their
             cells short, and an address or a number with it.
     """
-    return _Escaping(
+    return _EscapingConsole(
         file=unguarded(sys.stderr if stderr else sys.stdout),
         stderr=stderr,
         width=None if fitted else _COLUMNS_MAX,

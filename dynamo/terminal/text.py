@@ -40,12 +40,12 @@ class _Guarded(io.TextIOWrapper):
     """A terminal that only shows text, whether it is given text or bytes."""
 
     def __init__(self, terminal: TextIO) -> None:
-        escaping: Any = _Escaping(terminal)
+        escaping: Any = _EscapingStream(terminal)
         super().__init__(escaping, terminal.encoding, "backslashreplace", write_through=True)
         self.terminal = terminal
 
 
-class _Escaping(io.BufferedIOBase):
+class _EscapingStream(io.BufferedIOBase):
     def __init__(self, terminal: TextIO) -> None:
         self.name = terminal.name
         self._terminal = terminal

@@ -10,7 +10,7 @@ from dynamo.core.datatypes.content import Kind, Run
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.merging import deletes, lives
 from dynamo.core.datatypes.merging.overlay import Overlay
-from dynamo.core.datatypes.merging.resets import Resetting
+from dynamo.core.datatypes.merging.resets import ResetFinder
 from dynamo.core.siblings import EMPTY
 from dynamo.node.requests.updates import updater
 from tests.planted.replacing import replaced
@@ -176,7 +176,7 @@ def any_update_extends() -> Iterator[None]:
 @contextmanager
 def resets_are_not_recorded() -> Iterator[None]:
     """A removal drops a run whole."""
-    with replaced(Resetting, "after", lambda _: lambda *_: ([], [])):
+    with replaced(ResetFinder, "after", lambda _: lambda *_: ([], [])):
         yield
 
 

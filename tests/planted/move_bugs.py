@@ -10,11 +10,11 @@ from dynamo.errors import PlacementAhead, PlacementPassed
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.peers.epochs import Epochs
 from dynamo.node.placement import voter
-from dynamo.node.placement.leaving import Leaving
+from dynamo.node.placement.leaving import Decommissioner
 from dynamo.node.requests.reads import read as reads
 from dynamo.node.requests.writes import write as writes
 from dynamo.node.requests.writes.write_pages import WritePages
-from dynamo.node.sync.new_replicas import Copying
+from dynamo.node.sync.new_replicas import IncomingMoves
 from dynamo.storage.hints.hints import HintStore
 from tests.planted.replacing import replaced
 
@@ -50,7 +50,9 @@ def the_switch_does_not_wait():
 
 
 def only_one_old_replica_is_compared():
-    return replaced(Copying, "_sources", lambda right: lambda *arguments: right(*arguments)[:1])
+    return replaced(
+        IncomingMoves, "_sources", lambda right: lambda *arguments: right(*arguments)[:1]
+    )
 
 
 def the_stage_is_not_on_disk():
@@ -100,6 +102,6 @@ def a_leaver_ends_with_hints():
 
     with (
         replaced(HintStore, "is_empty", lambda _: True),
-        replaced(Leaving, "_pass_hints_on", lambda _: nothing),
+        replaced(Decommissioner, "_pass_hints_on", lambda _: nothing),
     ):
         yield

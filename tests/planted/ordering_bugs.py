@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from dynamo.core import expiry
 from dynamo.core.datatypes import updates
 from dynamo.core.siblings import EMPTY
-from dynamo.core.stamps import Stamping, cluster_of, instant_of, term_ballot, term_of
+from dynamo.core.stamps import OrderPosition, cluster_of, instant_of, term_ballot, term_of
 from dynamo.node.ordering.acceptor import Acceptor
 from dynamo.node.ordering.modes import UpdateModes
 from dynamo.node.ordering.terms import Terms
@@ -86,7 +86,7 @@ def no_write_back():
 
 def no_restamp():
     """It writes back what an earlier term has left, with that term's stamp."""
-    return _always(Stamping, "can_keep_base", True)
+    return _always(OrderPosition, "can_keep_base", True)
 
 
 def puts_pass_the_promise():
@@ -187,7 +187,7 @@ def only_a_miss_is_lifted():
 
 def delete_is_not_lifted():
     """A delete of a deleted key keeps the old tombstone."""
-    return _instead(Stamping, "can_keep_base", lambda right, it, **_: right(it, deletes=False))
+    return _instead(OrderPosition, "can_keep_base", lambda right, it, **_: right(it, deletes=False))
 
 
 def delete_of_a_miss_writes_nothing():
@@ -246,7 +246,7 @@ def trusts_equal_answers():
     def can_keep_base(right, stamping, *, deletes):
         return stamping.is_agreed or right(stamping, deletes=deletes)
 
-    return _instead(Stamping, "can_keep_base", can_keep_base)
+    return _instead(OrderPosition, "can_keep_base", can_keep_base)
 
 
 def write_back_passes_the_promise():

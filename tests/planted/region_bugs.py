@@ -9,12 +9,12 @@ from dynamo.core.deaths import death_ms, is_dead
 from dynamo.core.regions import changes
 from dynamo.core.regions.book import Region, Stage
 from dynamo.core.regions.facts import Inner, RegionFacts
-from dynamo.node.regions.marks import Marking
+from dynamo.node.regions.marks import RollbackGuard
 from dynamo.node.regions.pauses import Pauses
 from dynamo.node.regions.proof import SharedQuestions, SharedRounds
 from dynamo.node.regions.regions import Regions
 from dynamo.node.regions.relay import Relay
-from dynamo.node.regions.sending.comparing import Comparing
+from dynamo.node.regions.sending.comparing import RegionAntiEntropy
 from dynamo.node.regions.sending.outbox import Outbox
 from dynamo.node.regions.sending.pieces import Transfer
 from dynamo.node.regions.sending.window import Lane
@@ -217,7 +217,7 @@ def queue_alone():
     async def equal(comparing, node, partitions):
         return True
 
-    return _instead(Comparing, "_compare_with", equal)
+    return _instead(RegionAntiEntropy, "_compare_with", equal)
 
 
 def actor_per_region():
@@ -240,7 +240,7 @@ def forgets_removed_nodes():
 
 def keeps_no_marks():
     """Nobody notices that a region's disks are from the past."""
-    return _instead(Marking, "remember", lambda marking, region, mark: None)
+    return _instead(RollbackGuard, "remember", lambda marking, region, mark: None)
 
 
 def pieces_of_any_age():

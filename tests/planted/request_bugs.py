@@ -5,7 +5,7 @@ from dynamo.core.datatypes.merging import trees
 from dynamo.errors import DynamoError, QuorumError
 from dynamo.node.requests.job import Reason
 from dynamo.node.requests.reads.read_pages import ReadPages
-from dynamo.node.requests.reads.searching import Searching
+from dynamo.node.requests.reads.searching import SessionSearch
 from dynamo.node.requests.updates import updater
 from dynamo.node.requests.writes.version_generator import Store
 from dynamo.node.requests.writes.writer import Writer
@@ -73,7 +73,7 @@ def tokens_are_ignored():
 
         return search
 
-    return replaced(Searching, "_search", wrong)
+    return replaced(SessionSearch, "_search", wrong)
 
 
 def loose_locks_need_no_majority():

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from dynamo.core.ids import Address, NodeId
-from dynamo.node.placement.steering import Steering
+from dynamo.node.placement.steering import MoveDriver
 from tests.search import sized
 from tests.simulation.support.links import Cut
 from tests.simulation.support.scenario import in_world
@@ -100,7 +100,7 @@ def test_of_two_that_joined_while_the_network_was_split_the_one_with_the_listed_
 
 @pytest.mark.slow
 def test_two_that_joined_both_say_so_and_do_not_fight_while_nothing_is_decided(monkeypatch) -> None:
-    monkeypatch.setattr(Steering, "_has_turn", lambda *_: False)
+    monkeypatch.setattr(MoveDriver, "_has_turn", lambda *_: False)
 
     async def scenario(world: World) -> None:
         twin = await both_join(world)

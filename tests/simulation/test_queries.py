@@ -13,7 +13,7 @@ from dynamo.core.queries.rows import name_in
 from dynamo.core.values import Value
 from dynamo.errors import LevelTooLow, QuorumError
 from dynamo.node.coverage import queries
-from dynamo.node.coverage.indexing import Indexing
+from dynamo.node.coverage.indexing import IndexBuilder
 from dynamo.node.coverage.query_answers import QueryAnswers
 from dynamo.storage.engine import Delete, Put, Table
 from tests.planted.replacing import replaced
@@ -168,8 +168,8 @@ def test_values_from_before_the_switch_are_found_after_it_and_queries_are_never_
         await until(lambda: all(n.stores.terms.is_complete for n in world.running()), within_s=10)
         assert (await found(world, "ann"), await found(world, "bob")) == (["a1", "b"], ["a2"])
 
-    index_all = Indexing._index_all
-    with replaced(Indexing, "_index_all", lambda _: slowly):
+    index_all = IndexBuilder._index_all
+    with replaced(IndexBuilder, "_index_all", lambda _: slowly):
         in_world(1, THREE, scenario)
 
 

@@ -201,7 +201,9 @@ def test_a_stream_skips_a_bucket_of_which_the_node_is_no_replica():
         owner, other, _ = world.node("n1").ring.placement.replicas[0]
         await hold(world, [owner], lone, state(A, bytes(streaming.PAGE_BYTES_MAX)))
         await hold(world, [owner], later)
-        [part] = [p for p in world.node(other).elasticity.parts if type(p) is streaming.Streaming]
+        [part] = [
+            p for p in world.node(other).elasticity.parts if type(p) is streaming.RangeStreamer
+        ]
         whole = streaming.Range(partition_prefix(0), partition_prefix(1))
         fetched, rest = await world.call(other, lambda _: part.fetch_page(owner, whole))
         assert not fetched

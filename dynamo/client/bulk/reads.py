@@ -9,7 +9,7 @@ from dynamo.client.codecs import Codec, T
 from dynamo.client.options import ReadOptions
 from dynamo.client.paths import Name
 from dynamo.client.values import Context, Found, Resolver
-from dynamo.core.bulk import Item, Result, Sibling, text_or_binary, to_json, value_of
+from dynamo.core.bulk import BulkSibling, Item, Result, text_or_binary, to_json, value_of
 from dynamo.core.values import Value
 
 _Key = TypeVar("_Key", bound=Name)
@@ -47,7 +47,7 @@ def _encode(key: Name) -> tuple[bytes, bytes]:
     return name, to_json(Item(*text_or_binary(name)))
 
 
-def _value_of(sibling: Sibling) -> Value:
+def _value_of(sibling: BulkSibling) -> Value:
     if sibling.deleted:
         return Value(body=b"", modified_at_ms=sibling.modified_at_ms, deleted=True)
     return value_of(sibling, sibling.modified_at_ms)

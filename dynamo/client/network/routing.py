@@ -29,7 +29,7 @@ its peers answers pings, and would otherwise fail every request for its keys."""
 _EPOCH_DIGITS_MAX = 20
 
 
-class Routing:
+class ClientRouter:
     """The placement as one client knows it. Must be created in a running event loop."""
 
     def __init__(

@@ -17,7 +17,7 @@ from dynamo.client.headers import EPOCH, RECEIPT
 from dynamo.client.network.endpoints import Endpoints
 from dynamo.client.network.failover import Failover
 from dynamo.client.network.names import NameResolver
-from dynamo.client.network.routing import Routing
+from dynamo.client.network.routing import ClientRouter
 from dynamo.client.paths import Option, query_text
 from dynamo.client.requests import Attempt, Request, checked_timeout_s
 from dynamo.core.cluster.routing_table import RoutingTable, decode_table
@@ -68,7 +68,7 @@ class Transport:
         self._pings = aiohttp.ClientSession(connector=connector(limit=0))
         self._failover = Failover(endpoints, self._answers)
         may_use = credentials.may_go_to if all_members else None
-        self._routing = Routing(endpoints, self._placement, may_use=may_use)
+        self._routing = ClientRouter(endpoints, self._placement, may_use=may_use)
         self._is_direct = direct and (all_members or len(endpoints.urls) > 1)
 
     async def close(self) -> None:

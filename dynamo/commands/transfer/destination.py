@@ -11,7 +11,7 @@ from dynamo.client.sync_client import SyncBucketClient
 from dynamo.commands.transfer import redis_values
 from dynamo.commands.transfer.instants import instant_text
 from dynamo.commands.transfer.lines import BadLine
-from dynamo.commands.transfer.records import Entry, Sibling
+from dynamo.commands.transfer.records import Entry, ImportedValue
 from dynamo.commands.transfer.requests import Requests
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.datatypes.updates import MEMBERS_MAX
@@ -73,7 +73,7 @@ class Destination:
                 raise BadLine(entry.line, error) from None
             yield entry
 
-    def _check_siblings(self, siblings: list[Sibling]) -> None:
+    def _check_siblings(self, siblings: list[ImportedValue]) -> None:
         if self._why_no_siblings:
             raise BadRequest(f"its key has siblings, and {self._why_no_siblings}")
         if self._limits is None:
@@ -86,7 +86,7 @@ class Destination:
                 f"its siblings take {size_bytes} bytes, and the nodes' siblings_bytes_max is {most}"
             )
 
-    def _checked(self, sibling: Sibling, is_alone: bool) -> Sibling:
+    def _checked(self, sibling: ImportedValue, is_alone: bool) -> ImportedValue:
         value, at_s, limits = sibling.value, sibling.expires_at_s, self._limits
         is_redis = self.is_redis and not sibling.is_object
         is_collection = value.content_type in redis_values.COLLECTIONS

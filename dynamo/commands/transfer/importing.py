@@ -21,7 +21,7 @@ from dynamo.client.paths import name_bytes
 from dynamo.client.sync_client import SyncBucketClient
 from dynamo.client.values import Context, Found
 from dynamo.commands.transfer.large_keys import LargeKeys
-from dynamo.commands.transfer.records import Entry, Sibling
+from dynamo.commands.transfer.records import Entry, ImportedValue
 from dynamo.commands.transfer.redis_values import as_shown
 from dynamo.commands.transfer.requests import Requests
 from dynamo.commands.transfer.retries import each_of, patiently
@@ -144,7 +144,9 @@ class Importer:
                 outcomes[key] = error
         return [(entry, outcomes[key]) for key, entry in page.items()]
 
-    def _store_large(self, key: bytes, sibling: Sibling, found: Found) -> Outcome | DynamoError:
+    def _store_large(
+        self, key: bytes, sibling: ImportedValue, found: Found
+    ) -> Outcome | DynamoError:
         assert sibling.large is not None
         try:
             if found.siblings and not self._replaces:
@@ -154,11 +156,11 @@ class Importer:
             return error
         return self._outcome([sibling], found)
 
-    def _left_s(self, sibling: Sibling) -> float | None:
+    def _left_s(self, sibling: ImportedValue) -> float | None:
         ttl_s = _ttl_s(sibling, time.time())
         return self._options.get("ttl_s") if ttl_s is None else ttl_s
 
-    def _write_of(self, sibling: Sibling) -> RedisWrite:
+    def _write_of(self, sibling: ImportedValue) -> RedisWrite:
         assert sibling.redis is not None
         ttl_s = self._left_s(sibling)
         left_ms = min(round(ttl_s * 1000), NEVER_MS) if ttl_s else None
@@ -166,7 +168,7 @@ class Importer:
             sibling.redis, left_ms, self._replaces, isinstance(sibling.redis, Elements)
         )
 
-    def _outcome(self, siblings: Sequence[Sibling], found: Found) -> Outcome:
+    def _outcome(self, siblings: Sequence[ImportedValue], found: Found) -> Outcome:
         if all(sibling.value.deleted for sibling in siblings):
             return Outcome.EXPIRED
         if not found.siblings:
@@ -195,7 +197,7 @@ def pages_of(entries: Iterable[Entry]) -> Iterator[dict[bytes, Entry]]:
     yield page
 
 
-def _as_read(sibling: Sibling) -> Value:
+def _as_read(sibling: ImportedValue) -> Value:
     """The value as a read would show it."""
     if sibling.redis is None or isinstance(sibling.redis, bytes):
         return sibling.value
@@ -206,11 +208,11 @@ def _bodies(values: Iterable[Value]) -> Counter[bytes | None]:
     return Counter(None if value.deleted else value.body for value in values)
 
 
-def _has_expired(sibling: Sibling, now_s: float) -> bool:
+def _has_expired(sibling: ImportedValue, now_s: float) -> bool:
     return sibling.expires_at_s is not None and sibling.expires_at_s - now_s < TTL_S_MIN
 
 
-def _ttl_s(sibling: Sibling, now_s: float) -> float | None:
+def _ttl_s(sibling: ImportedValue, now_s: float) -> float | None:
     if sibling.expires_at_s is None:
         return sibling.ttl_s
     return max(round(sibling.expires_at_s - now_s, 3), TTL_S_MIN)

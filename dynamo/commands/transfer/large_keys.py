@@ -22,7 +22,7 @@ from dynamo.commands.transfer.spooled import SpooledCollection, spooled
 from dynamo.core.chunks.heads import roots_in
 from dynamo.core.codec import decode_context, encode_siblings, encode_value
 from dynamo.core.datatypes.as_objects import SUMMARY_TYPE
-from dynamo.core.datatypes.content import Content, Naming, Node
+from dynamo.core.datatypes.content import Content, ExpiryDot, Node
 from dynamo.core.datatypes.members.chunked import ChunkedMembers
 from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.dumps.contents import PAGE_KEYS_MAX, Origin, PageGiven, TriePiece
@@ -92,7 +92,7 @@ class LargeKeys:
         life = Content(collection.kind, Node((), members), now_ms)
         if ttl_s:
             life.expires_at_ms = min(now_ms + round(1000 * ttl_s), NEVER_MS)
-            life.named_by = Naming(*dot, now_ms)
+            life.named_by = ExpiryDot(*dot, now_ms)
         replaced = dict(decode_context(found.context.token)) if found.context else {}
         head = to_value(Version({**replaced, dot.actor: dot.counter}, [life], 3), now_ms)
         state = EMPTY.write(dot.actor, encode_value(head), replaced, 0)

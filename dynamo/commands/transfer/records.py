@@ -61,7 +61,7 @@ class Layout(NamedTuple):
     value: str | None
 
 
-class Sibling(msgspec.Struct, frozen=True):
+class ImportedValue(msgspec.Struct, frozen=True):
     """A value to import, or a tombstone. It expires by at most one of the two times.
 
     Attributes:
@@ -83,7 +83,7 @@ class Entry(msgspec.Struct, frozen=True):
 
     line: int
     key: bytes
-    siblings: list[Sibling]
+    siblings: list[ImportedValue]
 
 
 def entries_of(records: Iterable[tuple[int, Record]]) -> Iterator[Entry]:
@@ -141,11 +141,11 @@ def _all_parts(line: int, first: Record, rest: Iterator[tuple[int, Record]]) -> 
     )
 
 
-def _sibling_of(record: Record) -> Sibling:
+def _sibling_of(record: Record) -> ImportedValue:
     if record.deleted:
         if record.siblings == 1:
             raise BadRequest("only one of several siblings can be deleted; remove this record")
-        return Sibling(_TOMBSTONE)
+        return ImportedValue(_TOMBSTONE)
     value = value_of(record)
     check_metadata(value)
     if record.ttl_s is not None:
@@ -155,8 +155,8 @@ def _sibling_of(record: Record) -> Sibling:
             raise BadRequest(f"ttl_s {wrong['ttl_s']}")
     at_s = None if record.expires_at is None else instant_s(record.expires_at)
     if at_s == math.inf:
-        return Sibling(value, None, 0, record.object)
-    return Sibling(value, at_s, record.ttl_s, record.object)
+        return ImportedValue(value, None, 0, record.object)
+    return ImportedValue(value, at_s, record.ttl_s, record.object)
 
 
 def records_of(

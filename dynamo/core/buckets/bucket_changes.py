@@ -35,7 +35,7 @@ _REVISION_BYTES: Final = 80
 length of a node's name from deciding whether a change is accepted."""
 
 
-class Setting(NamedTuple):
+class PropertyValue(NamedTuple):
     """A property's value as JSON text, and the revision that set it.
 
     The greater of two settings is the later one. Two values of one revision exist only after a lost
@@ -56,7 +56,7 @@ class BucketChanges:
     """
 
     reset: Revision
-    settings: Mapping[bytes, Setting]
+    settings: Mapping[bytes, PropertyValue]
 
     @property
     def revisions(self) -> list[Revision]:
@@ -94,7 +94,7 @@ class BucketChanges:
         """
         revision = Revision(self.latest.number + 1, by)
         changed = {
-            to_text(name): Setting(revision, to_text(value)) for name, value in given.items()
+            to_text(name): PropertyValue(revision, to_text(value)) for name, value in given.items()
         }
         return BucketChanges(reset=self.reset, settings={**self.settings, **changed})
 
@@ -160,7 +160,8 @@ def decode_changes(fact: Fact) -> BucketChanges:
 
 def _replacing(body: bytes, revision: Revision) -> BucketChanges:
     settings = {
-        to_text(name): Setting(revision, to_text(value)) for name, value in from_body(body).items()
+        to_text(name): PropertyValue(revision, to_text(value))
+        for name, value in from_body(body).items()
     }
     return BucketChanges(reset=revision, settings=settings)
 
@@ -168,11 +169,11 @@ def _replacing(body: bytes, revision: Revision) -> BucketChanges:
 def _unpacked(body: bytes) -> BucketChanges:
     decode = msgspec.msgpack.decode
     reset, *since = decode(body, type=list[msgspec.Raw])
-    settings: dict[bytes, Setting] = {}
+    settings: dict[bytes, PropertyValue] = {}
     for part in since:
         number, by, given = decode(part, type=tuple[int, str, dict[bytes, bytes]])
         revision = _revision(number, by)
-        settings |= {name: Setting(revision, value) for name, value in given.items()}
+        settings |= {name: PropertyValue(revision, value) for name, value in given.items()}
     return BucketChanges(reset=_revision(*decode(reset, type=tuple[int, str])), settings=settings)
 
 

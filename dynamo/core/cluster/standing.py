@@ -49,7 +49,7 @@ Names = Annotated[bytes, msgspec.Meta(max_length=NAMES_MAX * _HASH_BYTES)]
 """A set of node ids, as their hashes one after the other."""
 
 
-class Standing(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class MembershipStatement(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """What a node says of itself, and remembers of the other.
 
     Attributes:
@@ -89,7 +89,7 @@ class Relation(enum.Enum):
     REMOVER = enum.auto()
 
 
-def relation_of(mine: Standing, theirs: Standing) -> Relation:
+def relation_of(mine: MembershipStatement, theirs: MembershipStatement) -> Relation:
     """What a node is to another."""
     if _are_strangers(mine, theirs):
         return Relation.STRANGERS
@@ -102,7 +102,7 @@ def relation_of(mine: Standing, theirs: Standing) -> Relation:
     return Relation.REMOVED if theirs.you_are_removed else Relation.PEERS
 
 
-def _are_strangers(mine: Standing, theirs: Standing) -> bool:
+def _are_strangers(mine: MembershipStatement, theirs: MembershipStatement) -> bool:
     if mine.born_ms is None:
         return theirs.born_ms is not None and mine.level > theirs.level
     if theirs.born_ms is None:
@@ -112,18 +112,18 @@ def _are_strangers(mine: Standing, theirs: Standing) -> bool:
     )
 
 
-def is_replaced(mine: Standing, theirs: Standing) -> bool:
+def is_replaced(mine: MembershipStatement, theirs: MembershipStatement) -> bool:
     """Whether the other node knows a later disk of this one."""
     is_later = mine.born_ms == theirs.born_ms and theirs.epoch > mine.epoch
     return is_later and _differ(mine.disk, theirs.your_disk)
 
 
-def must_yield(mine: Standing, theirs: Standing) -> bool:
+def must_yield(mine: MembershipStatement, theirs: MembershipStatement) -> bool:
     """Whether this one of two rivals stops: its side has fewer nodes, or else not the lowest id."""
     return (-theirs.side_size, theirs.side_lowest) < (-mine.side_size, mine.side_lowest)
 
 
-def has_caught_up(mine: Standing, theirs: Standing) -> bool:
+def has_caught_up(mine: MembershipStatement, theirs: MembershipStatement) -> bool:
     """Whether a node knows the placement and the removals that another one knew."""
     is_full = len(mine.removed) == NAMES_MAX * _HASH_BYTES  # then it may know more than it says
     return mine.epoch >= theirs.epoch and (is_full or not _without(theirs, mine))
@@ -139,7 +139,7 @@ def _members(hashes: bytes) -> set[bytes]:
     return {hashes[at : at + _HASH_BYTES] for at in range(0, len(hashes), _HASH_BYTES)}
 
 
-def _without(one: Standing, other: Standing) -> set[bytes]:
+def _without(one: MembershipStatement, other: MembershipStatement) -> set[bytes]:
     """The removals that only the first knows."""
     return _members(one.removed) - _members(other.removed)
 

@@ -234,7 +234,7 @@ class Node(Struct, array_like=True, omit_defaults=True, gc=False):
         return self.text
 
 
-class Naming(Struct, frozen=True, array_like=True, gc=False):
+class ExpiryDot(Struct, frozen=True, array_like=True, gc=False):
     """The dot and the time of an update that named an expiry."""
 
     actor: Actor
@@ -256,7 +256,7 @@ class Content(Struct, array_like=True, gc=False):
     root: Node
     created_at_ms: int = 0
     expires_at_ms: int | None = None
-    named_by: Naming | None = None
+    named_by: ExpiryDot | None = None
 
     @property
     def end_ms(self) -> float:

@@ -11,10 +11,10 @@ from dynamo.core.datatypes.content import (
     Claim,
     Content,
     Entry,
+    ExpiryDot,
     FloatRun,
     Kind,
     Mark,
-    Naming,
     Node,
     Score,
     Sketch,
@@ -254,7 +254,9 @@ class Draft(ListEditor):
     def _expire(self, content: Content, at_ms: int | None) -> None:
         self.is_changed = True
         content.expires_at_ms = None if at_ms is None else min(at_ms, NEVER_MS)
-        content.named_by = Naming(*self.dot, self.moment.now_ms) if self.moment.level >= 3 else None
+        content.named_by = (
+            ExpiryDot(*self.dot, self.moment.now_ms) if self.moment.level >= 3 else None
+        )
         if at_ms is not None and at_ms <= self.moment.now_ms:
             self._delete()
 
@@ -272,7 +274,7 @@ class Draft(ListEditor):
                 if name is None and naming and (naming.actor, naming.counter) in claims:
                     life.expires_at_ms = won.expires_at_ms  # a rival's may have taken its place
                     if (naming.actor, naming.counter) != dot:
-                        life.named_by = Naming(*self.dot, life.created_at_ms)
+                        life.named_by = ExpiryDot(*self.dot, life.created_at_ms)
                 for other in (other for other in lives if other.began_ms < life.end_ms):
                     self._drop_rivals(other, name, life)
         self.expired = [life for life in self.expired if life.root.exists]

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from dynamo.core.chunks.forest import Forest
 from dynamo.core.ids import Actor
-from dynamo.core.stamps import Stamping
+from dynamo.core.stamps import OrderPosition
 
 
 class Moment(NamedTuple):
@@ -34,5 +34,5 @@ class Moment(NamedTuple):
     is_remote: Callable[[Actor], bool] = lambda _actor: False
     is_space_short: bool = False
     is_ordered: bool = False
-    stamping: Stamping | None = None
+    stamping: OrderPosition | None = None
     forest: Forest | None = None

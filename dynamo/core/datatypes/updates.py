@@ -191,7 +191,7 @@ class _Found:
     named: Context = MappingProxyType({})
     _overlay: Overlay | None = None
     _has_expired = False
-    _resetting: resets.Resetting | None = None
+    _resetting: resets.ResetFinder | None = None
 
     def __init__(self, values: Sequence[Value], update: Update, moment: Moment) -> None:
         self._values = values
@@ -203,7 +203,7 @@ class _Found:
         lives = lives_of(versions, moment.now_ms)
         if level >= 4:
             self._versions = deletes.with_origins(versions)
-            self._resetting = resets.Resetting(versions, lives)
+            self._resetting = resets.ResetFinder(versions, lives)
         shown = shown_of(lives, moment.read_at_ms, moment.now_ms)
         if len(shown) > 1 and Confirm in map(type, update.operations):
             del shown[:-1]  # it changes each life by itself

@@ -185,7 +185,7 @@ class Page(Struct, frozen=True):
         return Page(self.keys + more.keys, self.states + more.states, more.cursor, may_lack, pieces)
 
 
-class Beginning(Struct, frozen=True):
+class DumpStart(Struct, frozen=True):
     """A node's answer when a dump begins or is resumed.
 
     Attributes:
@@ -201,7 +201,7 @@ class PageWanted(Struct, frozen=True, kw_only=True):
 
     Attributes:
         bucket_types: those of the header. Keys of others could not be restored.
-        behind: from `Beginning`.
+        behind: from `DumpStart`.
         best_effort: take what can be reached, if that is not enough to be sure.
         format: of the dump.
     """

@@ -35,7 +35,7 @@ _POLICIES: Final = {
 }
 
 
-class Naming(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class CardRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Asks for the card of this region, and names the region if it has no name yet.
 
     Attributes:
@@ -61,7 +61,7 @@ class Awaited(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     timeout_s: Annotated[float, msgspec.Meta(gt=0, le=3600)] = 60.0
 
 
-class Sharing(
+class ShareRequest(
     msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True
 ):
     """Shares a bucket type, or one of its buckets.
@@ -174,7 +174,7 @@ def with_state(book: Book, name: str, state: State) -> Book:
     return book.with_region(replace(region, turns=region.turns + (region.state != state)))
 
 
-def without_share(book: Book, asked: Sharing) -> Book:
+def without_share(book: Book, asked: ShareRequest) -> Book:
     """End a share. What has crossed stays where it is."""
     share = book.entries.get(asked.prefix.hex())
     if share is None or share.stage is Stage.ENDED:
@@ -185,7 +185,7 @@ def without_share(book: Book, asked: Sharing) -> Book:
     return book.with_share(replace(share, stage=Stage.ENDED))
 
 
-def drafted(book: Book, asked: Sharing, properties: Properties, origin: bytes) -> Share:
+def drafted(book: Book, asked: ShareRequest, properties: Properties, origin: bytes) -> Share:
     """The share that is asked for, as far as this region can tell."""
     if book.name not in asked.among or len(set(asked.among)) < 2:
         raise BadRequest(f"a share is among this region ({book.name or 'unnamed'}) and others")
@@ -266,7 +266,7 @@ def with_share(
     return book.with_share(share)
 
 
-def check_takeover(book: Book, share: Share, asked: Sharing) -> None:
+def check_takeover(book: Book, share: Share, asked: ShareRequest) -> None:
     """Check that this region takes the claims from a paused one only if that was asked for."""
     before = book.shares.get(share.origin)
     paused = [book.name_of(one) for one in book.others(share) if one not in book.linked]

@@ -17,7 +17,7 @@ CHANNELS: Final = REGIONS + b"channels/"
 _KNOWN_MAX: Final = 256  # the fact of a share that has ended stays
 
 
-class ChannelSharing(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class ChannelShareRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Shares the channels of publish and subscribe that begin alike.
 
     Attributes:
@@ -52,7 +52,7 @@ class SharedChannels:
         """Of the channels that may go to a region, or come from it."""
         return tuple(prefix for prefix, others in self._others.items() if region in others)
 
-    def change(self, book: Book, asked: ChannelSharing) -> Fact:
+    def change(self, book: Book, asked: ChannelShareRequest) -> Fact:
         """The fact that begins, changes or ends a share. Raises `BadRequest` for a mistake."""
         prefix, shares = asked.prefix.encode(), self.shares(book)
         if not asked.among and prefix not in shares:

@@ -15,7 +15,7 @@ from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.negotiation import choose, form_for, guards_write, unmet
 from dynamo.http.parameters import Parameters
 from dynamo.http.paths import Target
-from dynamo.http.pending import Pending
+from dynamo.http.pending import PendingReply
 from dynamo.http.render import DRAWN_BITS, drawn, location, ttl_line
 from dynamo.http.reply import (
     CONFLICT,
@@ -48,7 +48,7 @@ from dynamo.http.value_headers import (
 _PARTS_OR_TEXT = ("multipart/mixed", "text/plain")
 
 
-class _Storing(msgspec.Struct, frozen=True):
+class _PutHeaders(msgspec.Struct, frozen=True):
     """What follows from the headers of a PUT or POST.
 
     Attributes:
@@ -61,12 +61,12 @@ class _Storing(msgspec.Struct, frozen=True):
     stored: Reply
 
 
-def _storing(headers: Headers) -> _Storing:
+def _storing(headers: Headers) -> _PutHeaders:
     content_type = headers["Content-Type"]
     described = describe(headers, content_type)
     form = form_for(headers, (content_type,), has_encoding=bool(described.content_encoding))
     stored = Reply(204, f"Content-Type: {described.content_type}\r\n{VARY}")
-    return _Storing(described, form is not None, is_media_type(content_type), stored)
+    return _PutHeaders(described, form is not None, is_media_type(content_type), stored)
 
 
 class ObjectWrites:
@@ -103,7 +103,7 @@ class ObjectWrites:
                 wanted.session,
                 return_object=wanted.return_body,
             )
-            return Pending(job, partial(self._answer, request, at, at is not target))
+            return PendingReply(job, partial(self._answer, request, at, at is not target))
 
         timeout_s = wanted.within_s(api.config.request_timeout_s)
         has_conditions = (

@@ -5,8 +5,8 @@ from typing import TypeVar
 
 from dynamo.api.api import Api
 from dynamo.core.regions.book import Card
-from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
-from dynamo.core.regions.channels import ChannelSharing
+from dynamo.core.regions.changes import Awaited, CardRequest, ShareRequest, Turn
+from dynamo.core.regions.channels import ChannelShareRequest
 from dynamo.core.reports.fields import encode_report
 from dynamo.core.reports.regions import Regions
 from dynamo.core.users.permissions import ANY, Permission
@@ -27,11 +27,11 @@ class RegionRequests:
         self._regions = regions = api.regions
         self._logins = api.logins
         self._bodies = bodies
-        self.card = self._posting(Naming, regions.card)
+        self.card = self._posting(CardRequest, regions.card)
         self.add = self._posting(Card, regions.add)
         self.turn = self._posting(Turn, regions.turn)
-        self.share = self._posting(Sharing, regions.share)
-        self.channels = self._posting(ChannelSharing, regions.share_channels)
+        self.share = self._posting(ShareRequest, regions.share)
+        self.channels = self._posting(ChannelShareRequest, regions.share_channels)
         self.wait = self._posting(Awaited, regions.wait)
 
     async def status(self, request: Request, target: Target, query: str) -> Reply:

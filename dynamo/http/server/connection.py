@@ -16,7 +16,7 @@ from dynamo.api.logins import Origin, origin_of
 from dynamo.errors import NotReady, RequestError
 from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.failures import reply_to
-from dynamo.http.pending import Pending
+from dynamo.http.pending import PendingReply
 from dynamo.http.reply import NOT_IMPLEMENTED, Reply, Stream, text
 from dynamo.http.request import Request
 from dynamo.http.server.body import ArrivingBody
@@ -24,7 +24,7 @@ from dynamo.http.server.clients import Clients
 from dynamo.http.server.heads import UnknownMethod, Unreadable
 from dynamo.http.server.reader import RequestReader
 from dynamo.http.server.sender import TLS_PIECE_BYTES, Sender
-from dynamo.http.server.shedding import Shedding
+from dynamo.http.server.shedding import OverloadReplies
 
 log = logging.getLogger(__name__)
 
@@ -58,7 +58,7 @@ class Connection(asyncio.Protocol):
     _origin: Origin
     _timer: asyncio.TimerHandle
 
-    def __init__(self, dispatcher: Dispatcher, clients: Clients, shedding: Shedding) -> None:
+    def __init__(self, dispatcher: Dispatcher, clients: Clients, shedding: OverloadReplies) -> None:
         self._dispatcher = dispatcher
         self._clients = clients
         self._shedding = shedding
@@ -119,7 +119,7 @@ class Connection(asyncio.Protocol):
         if self._admitted is not None:
             self._dispatcher.admission.end()
             self._clients.heads.release(self._admitted.large_head_bytes)
-            if isinstance(handled := self._handled.pop(), Pending):
+            if isinstance(handled := self._handled.pop(), PendingReply):
                 handled.job.cancel()
             elif isinstance(handled, Coroutine):
                 handled.close()
@@ -184,7 +184,7 @@ class Connection(asyncio.Protocol):
         self._admitted = request
         self._is_busy = True
         self._handled.append(handled := self._dispatcher.handle(request))
-        if type(handled) is Pending:
+        if type(handled) is PendingReply:
             handled.job.begin(self._on_done)
         else:
             self._wake_task()
@@ -192,7 +192,7 @@ class Connection(asyncio.Protocol):
     def _on_done(self, _job: object) -> None:
         request, ended = self._admitted, self._handled.pop()
         assert request is not None, "otherwise the job is cancelled"
-        assert type(ended) is Pending
+        assert type(ended) is PendingReply
         is_behind = self._transport.get_write_buffer_size()
         reply = ended if is_behind else self._dispatcher.answer_now(request, ended)
         if not isinstance(reply, Reply):

@@ -7,7 +7,7 @@ from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.server.clients import Clients
 from dynamo.http.server.connection import Connection
-from dynamo.http.server.shedding import Shedding
+from dynamo.http.server.shedding import OverloadReplies
 from dynamo.net.listener import Listener
 from dynamo.net.open_files import CLIENTS_MOST, Share
 from dynamo.net.ports import http_port
@@ -32,7 +32,7 @@ class HttpServer:
         self._clients = clients
         self.dispatcher = Dispatcher(api, self._own_figures())
         self.connections = Clients(clients.connections_max)
-        self._shedding = Shedding(self.dispatcher)
+        self._shedding = OverloadReplies(self.dispatcher)
         self._listener = Listener(self._connection, clients.backlog, api.tls)
 
     def _own_figures(self) -> tuple[Figure, ...]:

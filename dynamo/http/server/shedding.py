@@ -41,7 +41,7 @@ def method_if_plain(data: bytes, epoch: int) -> str | None:
     return method.decode()
 
 
-class Shedding:
+class OverloadReplies:
     """The refusals of one server, ready to be sent."""
 
     def __init__(self, dispatcher: Dispatcher) -> None:

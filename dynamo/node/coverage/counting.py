@@ -19,7 +19,7 @@ from dynamo.core.ids import TAG_START, Bucket, NodeId, encode_bucket, has_bucket
 from dynamo.core.quorum import Conflicts
 from dynamo.errors import BadRequest, DynamoError, NotReady
 from dynamo.node.calls import call
-from dynamo.node.coverage.listing import Listing
+from dynamo.node.coverage.listing import KeyLister
 from dynamo.node.host import Host
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.refill import Refill
@@ -43,7 +43,7 @@ class KeyCounter(Part):
         view: ClusterView,
         objects: ObjectStore,
         refill: Refill,
-        listing: Listing,
+        listing: KeyLister,
         host: Host,
         call_timeout_s: float,
     ) -> None:

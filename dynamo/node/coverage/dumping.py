@@ -31,7 +31,7 @@ from dynamo.core.reports.wording import many, subject
 from dynamo.errors import NotReady, QuorumTooLarge, RequestError
 from dynamo.node.chunks.dumps import DumpedChunks, fill_a_page
 from dynamo.node.coverage import scans
-from dynamo.node.coverage.gathering import PAGE_BYTES, Gathering
+from dynamo.node.coverage.gathering import PAGE_BYTES, BulkReplicaClient
 from dynamo.node.coverage.replica_scans import ReplicaScan, order
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
@@ -44,13 +44,13 @@ PAGE_S: Final = 1.0
 """A page that has taken so long is sent as it is."""
 
 
-class Dumping:
+class DumpReader:
     """Reads dumps. It keeps nothing between pages, so any node can read the next."""
 
     def __init__(
         self,
         view: ClusterView,
-        gathering: Gathering,
+        gathering: BulkReplicaClient,
         chunks: DumpedChunks,
         hints: Callable[[], Awaitable[Mapping[NodeId, Hints | None]]],
         cluster_ms: Callable[[], int],

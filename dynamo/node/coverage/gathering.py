@@ -40,7 +40,7 @@ class Gathered:
     state: bytes = b""
 
 
-class Gathering:
+class BulkReplicaClient:
     """Asks nodes about many keys at once."""
 
     def __init__(self, me: NodeId, send: Send, *, replica_timeout_s: float) -> None:

@@ -34,7 +34,7 @@ PAGES_PER_S_MIN: Final = 50.0
 RETRY_S: Final = 5.0
 
 
-class Indexing(Part):
+class IndexBuilder(Part):
     """Makes the index of this node complete, and keeps it so."""
 
     def __init__(

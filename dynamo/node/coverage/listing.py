@@ -77,7 +77,7 @@ class Get(Protocol):
         ...
 
 
-class Listing(Part):
+class KeyLister(Part):
     """Lists the keys and buckets of a cluster."""
 
     def __init__(

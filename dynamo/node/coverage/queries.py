@@ -22,7 +22,7 @@ from dynamo.core.needs import share_of
 from dynamo.core.queries.query import Query
 from dynamo.core.queries.rows import name_in
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, PlacementPassed
-from dynamo.node.coverage.gathering import Gathering
+from dynamo.node.coverage.gathering import BulkReplicaClient
 from dynamo.node.coverage.scans import CATCH_UP_S, Coverage
 from dynamo.rpc.messages.coverage import PARTITIONS_MAX, ROWS_MAX, UNSURE, FindRows, RowsPage
 
@@ -77,7 +77,9 @@ class Search:
                 raise DeadlineExceeded(definite=True)
             chosen = self._choose()
             requests = [*self._requests(chosen, limit)]
-            gathering = Gathering(coverage.view.me, coverage.send, replica_timeout_s=timeout_s)
+            gathering = BulkReplicaClient(
+                coverage.view.me, coverage.send, replica_timeout_s=timeout_s
+            )
             try:
                 replies = await gathering.ask_all(requests)
             except PlacementPassed:

@@ -19,7 +19,7 @@ from dynamo.core.quorum import Conflicts, WriteQuorum
 from dynamo.core.tally import Tally, Verdict
 from dynamo.errors import DeadlineExceeded, DynamoError, QuorumError, UnknownBucketType
 from dynamo.node.coverage import scans
-from dynamo.node.coverage.gathering import Gathering
+from dynamo.node.coverage.gathering import BulkReplicaClient
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, each_reply
 from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaPut, ReplicaPuts
@@ -37,13 +37,13 @@ class _Group(NamedTuple):
     reachable: Sequence[NodeId]
 
 
-class Restoring:
+class DumpRestorer:
     """Restores dumps."""
 
     def __init__(
         self,
         view: ClusterView,
-        gathering: Gathering,
+        gathering: BulkReplicaClient,
         cluster_ms: Callable[[], int],
         *,
         stragglers_s_max: float,

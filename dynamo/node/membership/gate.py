@@ -19,8 +19,8 @@ from dynamo.core.cluster.facts import LEVEL, MEMBER, PLACEMENT, Fact
 from dynamo.core.cluster.lineage import Mark
 from dynamo.core.cluster.placement import NAME, Placement, decode_placement
 from dynamo.core.cluster.standing import (
+    MembershipStatement,
     Relation,
-    Standing,
     is_replaced,
     must_yield,
     names,
@@ -74,7 +74,7 @@ class Gate(Part):
         disk: Callable[[], bytes],
     ) -> None:
         """Judge nobody yet. `disk` returns the id by which placements list this node's disk."""
-        self.answers: dict[NodeId, Standing] = {}
+        self.answers: dict[NodeId, MembershipStatement] = {}
         self.on_change: list[Callable[[], None]] = []
         self._view = view
         self._engine = engine
@@ -123,14 +123,14 @@ class Gate(Part):
 
     # -- this node -------------------------------------------------------------------------------
 
-    def standing(self, peer: NodeId) -> Standing:
+    def standing(self, peer: NodeId) -> MembershipStatement:
         """What this node says to a peer."""
         view, placement = self._view, self._placement()
         removed = [one.node_id for one in view.membership.all() if view.is_removed(one.node_id)]
         seat = placement.members.get(peer) if placement else None
         record = view.membership.get(peer)
         marks = (Mark(record.start) if record else None, self._marks.seen.get(peer))
-        return Standing(
+        return MembershipStatement(
             born_ms=self._born_ms(),
             level=self._level_lock.level,
             epoch=placement.epoch if placement else 0,
@@ -194,7 +194,7 @@ class Gate(Part):
 
     # -- others ----------------------------------------------------------------------------------
 
-    def is_refused(self, peer: NodeId, theirs: Standing | None) -> bool:
+    def is_refused(self, peer: NodeId, theirs: MembershipStatement | None) -> bool:
         """Whether a connection must end that was accepted with this standing.
 
         A removed node of release 0.1.0 has none, and stays: only gossip can tell it that it is.
@@ -205,7 +205,7 @@ class Gate(Part):
             return True
         return theirs.born_ms is not None and self._born_ms() not in (None, theirs.born_ms)
 
-    def judge(self, peer: NodeId, theirs: Standing | None, *, is_answer: bool) -> str:
+    def judge(self, peer: NodeId, theirs: MembershipStatement | None, *, is_answer: bool) -> str:
         """Why this node does not talk to a peer; "" if it does. May shut this node out."""
         if self.shut_out or theirs is None:
             return self.shut_out
@@ -236,7 +236,7 @@ class Gate(Part):
             self._refill.disk_was_lost()
         return ""
 
-    def _is_behind(self, theirs: Standing) -> bool:
+    def _is_behind(self, theirs: MembershipStatement) -> bool:
         """Also a detached copy that comes alone, into a cluster that has run on other copies."""
         lineage = self._marks.lineage
         has_met_nobody = bool(lineage.originals) and not self._marks.seen
@@ -244,7 +244,7 @@ class Gate(Part):
             return True
         return any(map(lineage.is_behind, theirs.your_marks))
 
-    def _has_run_elsewhere(self, theirs: Standing) -> bool:
+    def _has_run_elsewhere(self, theirs: MembershipStatement) -> bool:
         """On a disk that was never listed: it may have taken writes, but nothing was collected."""
         return any(map(self._marks.lineage.is_other, theirs.your_marks[:1]))
 

@@ -50,7 +50,7 @@ LOG_PAUSE_S = 10.0
 PUSH_PEERS_MAX = 16
 
 
-class Joining:
+class ClusterJoiner:
     """Makes this node a member of its cluster."""
 
     def __init__(

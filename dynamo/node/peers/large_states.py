@@ -85,7 +85,7 @@ class Transfer(Part):
         self._plain_bytes_max = min(part_bytes_max, LARGE_BYTES)
         self._timeout_s_max = timeout_s_max
         self._numbers: Iterator[int] = count(1)
-        self._incoming = _Incoming()
+        self._incoming = _PartialStates()
 
     def handlers(self) -> Handlers:
         """The handlers for peers that send or request a state, which may be large."""
@@ -235,7 +235,7 @@ class _State:
         self.timer = timer
 
 
-class _Incoming:
+class _PartialStates:
     """States that arrive in parts. What is not complete in time is dropped."""
 
     def __init__(self) -> None:

@@ -36,7 +36,7 @@ KEEPERS: Final = 2
 """A hint goes to so many nodes, because one of them may have the only other copy of its write."""
 
 
-class Leaving(Part):
+class Decommissioner(Part):
     """Hands over what is left on this node.
 
     Attributes:

@@ -46,7 +46,7 @@ JOINER_AWAY_S_MAX: Final = 600.0
 """The move to a node that serves nothing yet is given up if it is away for longer."""
 
 
-class Steering(Part):
+class MoveDriver(Part):
     """Proposes what is due, if this node is the one to do so.
 
     Attributes:

@@ -22,9 +22,9 @@ from dynamo.node.regions.receiving import receive
 from dynamo.node.regions.relay import Relay
 from dynamo.node.regions.sending.channels import Channels
 from dynamo.node.regions.sending.comparing import LISTED_MAX, owner_of, tree_of
-from dynamo.node.regions.sending.pieces import Assembling
+from dynamo.node.regions.sending.pieces import PieceAssembler
 from dynamo.node.regions.surroundings import Surroundings
-from dynamo.node.requests.reads.searching import Searching
+from dynamo.node.requests.reads.searching import SessionSearch
 from dynamo.node.sync.comparison import NODES_MAX, partitions_of
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages import regions as messages
@@ -49,8 +49,8 @@ class RegionAnswers(Part):
         around: Surroundings,
         channels: Channels,
         relay: Relay,
-        searching: Searching,
-        assembling: Assembling,
+        searching: SessionSearch,
+        assembling: PieceAssembler,
         authority: Callable[[], str],
         tasks: Tasks,
     ) -> None:

@@ -21,7 +21,7 @@ from dynamo.rpc.messages.regions import RegionFlush
 log = logging.getLogger(__name__)
 
 
-class Joining:
+class ShareJoiner:
     """Advances the stages of this region's shares."""
 
     def __init__(self, around: Surroundings, rng: random.Random) -> None:

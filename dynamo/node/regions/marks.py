@@ -23,7 +23,7 @@ from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.regions import StoreMarks
 
 
-class Marking(Part):
+class RollbackGuard(Part):
     """Raises the mark of this region, and remembers those of the others."""
 
     def __init__(self, around: Surroundings, relay: Relay, memory: FactStore, tasks: Tasks) -> None:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from dynamo.core.ids import is_node_id
 from dynamo.core.regions.book import RegionId, Share, decode_as
 from dynamo.errors import DynamoError, Overloaded
-from dynamo.node.regions.marks import Marking
+from dynamo.node.regions.marks import RollbackGuard
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.rpc.messages.regions import Pong, RegionShares
 from dynamo.rpc.regions.wire import RegionWire
@@ -45,7 +45,7 @@ class Heard:
     clock_ahead_ms: int | None = None
 
 
-class Pinging:
+class RegionPinger:
     """Pings the other regions.
 
     Attributes:
@@ -56,7 +56,7 @@ class Pinging:
         self,
         around: Surroundings,
         wire: RegionWire,
-        marking: Marking,
+        marking: RollbackGuard,
         on_answer: Callable[[RegionId], None],
     ) -> None:
         self.heard: dict[RegionId, Heard] = {}

@@ -49,7 +49,7 @@ def receive(around: Surroundings, page: RegionPut, asked: Asked) -> None:
         else:
             asked.respond(too_few(around.book.name) if unstored else DONE)
 
-    storing = _Storing(dict(positions), quorums, on_end)
+    storing = _Confirmations(dict(positions), quorums, on_end)
     lack_chunks = storing.lack_chunks
     around.objects.chunks.cache.receive(page.chunks, passes_on_from=asked.node)
     timeout_s, epoch = asked.deadline_s - began_s, view.ring.epoch
@@ -63,7 +63,7 @@ def receive(around: Surroundings, page: RegionPut, asked: Asked) -> None:
             around.send(node, ReplicaPuts(keys, states, epoch), timeout_s, storing.on_reply)
 
 
-class _Storing:
+class _Confirmations:
     """Collects the confirmations of a page, until each key has its quorum."""
 
     def __init__(

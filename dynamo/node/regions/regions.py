@@ -24,21 +24,21 @@ from dynamo.node.maintenance import Maintenance
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.part import Part
 from dynamo.node.pubsub.broker import Broker
-from dynamo.node.regions.admin.operating import Operating
-from dynamo.node.regions.admin.reporting import Reporting
+from dynamo.node.regions.admin.operating import RegionCommands
+from dynamo.node.regions.admin.reporting import RegionReporter
 from dynamo.node.regions.answers import RegionAnswers
 from dynamo.node.regions.chunks import fetch_from
-from dynamo.node.regions.joining import Joining
-from dynamo.node.regions.marks import Marking
+from dynamo.node.regions.joining import ShareJoiner
+from dynamo.node.regions.marks import RollbackGuard
 from dynamo.node.regions.pauses import Pauses
-from dynamo.node.regions.pinging import PING_S, Heard, Pinging
+from dynamo.node.regions.pinging import PING_S, Heard, RegionPinger
 from dynamo.node.regions.proof import SharedRounds
 from dynamo.node.regions.relay import Relay
 from dynamo.node.regions.sending.channels import Channels
 from dynamo.node.regions.sending.messages import RegionBridge
-from dynamo.node.regions.sending.pieces import Assembling
+from dynamo.node.regions.sending.pieces import PieceAssembler
 from dynamo.node.regions.surroundings import Surroundings
-from dynamo.node.requests.reads.searching import Searching
+from dynamo.node.requests.reads.searching import SessionSearch
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.regions import RegionSearch
 from dynamo.rpc.regions.wire import RegionWire
@@ -62,7 +62,7 @@ class Regions:
         wire: RegionWire,
         memory: FactStore,
         maintenance: Maintenance,
-        searching: Searching,
+        searching: SessionSearch,
         broker: Broker,
         rng: random.Random,
         cluster: ClusterConfig,
@@ -74,17 +74,21 @@ class Regions:
         self._collectors = maintenance.tombstones, maintenance.expired
         self._tasks = tasks = Tasks(tasks_max=TASKS_MAX)
         self._relay = Relay(around)
-        self._joining = Joining(around, rng)
+        self._joining = ShareJoiner(around, rng)
         self._pauses = Pauses(around)
-        self._marking = Marking(around, self._relay, memory, tasks)
+        self._marking = RollbackGuard(around, self._relay, memory, tasks)
         self._rounds: dict[bytes, SharedRounds] = {}
-        self._pinging = Pinging(around, wire, self._marking, self._pauses.heard)
+        self._pinging = RegionPinger(around, wire, self._marking, self._pauses.heard)
         self._is_region = False
         self.channels = Channels(around, rng, keys_max=config.link_queue_keys_max)
-        reporting = Reporting(around, self.channels, self._pinging.heard, wire, self._dead_keys)
+        reporting = RegionReporter(
+            around, self.channels, self._pinging.heard, wire, self._dead_keys
+        )
         self.report = reporting.report
-        self.operating = Operating(around, self.channels, wire, rng, cluster, config, reporting)
-        self._assembling = assembling = Assembling(around)
+        self.operating = RegionCommands(
+            around, self.channels, wire, rng, cluster, config, reporting
+        )
+        self._assembling = assembling = PieceAssembler(around)
         answers = RegionAnswers(
             around, self.channels, self._relay, searching, assembling, wire.authority, tasks
         )

@@ -55,7 +55,7 @@ RETRY_S = 1.0
 """Pause after a failure."""
 
 
-class Scrubbing(Part):
+class Scrubber(Part):
     """Keeps the trees of this node correct and loaded, and reads its whole disk regularly.
 
     Attributes:

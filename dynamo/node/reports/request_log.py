@@ -42,7 +42,7 @@ _T = TypeVar("_T")
 
 
 @dataclass(slots=True)
-class _Running:
+class _RunningRequest:
     request_id: str
     is_notable: bool = False
 
@@ -62,7 +62,7 @@ class RequestLog(Part):
         self._clock_s = host.clock_s
         self._stopwatch_s = host.stopwatch_s
         # By task: a context variable would pass into the jobs and timers that a request starts.
-        self._running: dict[object, _Running] = {}
+        self._running: dict[object, _RunningRequest] = {}
         self._second = 0
         self._lines: dict[str, int] = {}
         self._skipped = 0
@@ -80,7 +80,7 @@ class RequestLog(Part):
         """Make a request that has an id, and log it here and on the nodes of its key."""
         request_id = request_id[:REQUEST_ID_CHARS_MAX].encode(errors="replace").decode()
         task, began_s, outcome = asyncio.current_task(), self._stopwatch_s(), {}
-        running = self._running[task] = _Running(request_id)
+        running = self._running[task] = _RunningRequest(request_id)
         try:
             return await request()
         except DynamoError as error:

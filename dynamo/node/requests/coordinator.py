@@ -38,7 +38,7 @@ from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.job import AnyJob, Job
 from dynamo.node.requests.observing import Notable, Observers
 from dynamo.node.requests.pages import Pages
-from dynamo.node.requests.reads.searching import Searching
+from dynamo.node.requests.reads.searching import SessionSearch
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.updates.updater import keeps_resets, quorums_for
 from dynamo.node.requests.writes.forwarded import ForwardedWrites
@@ -96,7 +96,7 @@ class Coordinator:
         env: Environment,
         versions: VersionGenerator,
         contexts: WholeContexts,
-        searching: Searching,
+        searching: SessionSearch,
         observers: Observers,
         wall_ms: Callable[[], int],
         *,

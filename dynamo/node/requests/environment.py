@@ -26,7 +26,7 @@ CATCH_UP_S = 0.5
 has: the refusal starts another attempt to read the placement, or else its sender is gone."""
 
 
-class Expiring(Protocol):
+class TimedRequest(Protocol):
     """A request with a deadline."""
 
     def expire(self) -> None:
@@ -42,12 +42,12 @@ class Deadlines:
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._until_s: dict[Expiring, float] = {}
-        self._timers: dict[Expiring, asyncio.TimerHandle] = {}
+        self._until_s: dict[TimedRequest, float] = {}
+        self._timers: dict[TimedRequest, asyncio.TimerHandle] = {}
         self._earliest: asyncio.TimerHandle | None = None
         self._earliest_s = math.inf
 
-    def add(self, request: Expiring, until_s: float) -> None:
+    def add(self, request: TimedRequest, until_s: float) -> None:
         """Let a request expire at this time of the loop's clock."""
         self._until_s[request] = until_s
         if until_s < self._earliest_s:
@@ -56,7 +56,7 @@ class Deadlines:
             self._earliest_s = until_s
             self._earliest = self._loop.call_at(until_s, self._set_timers)
 
-    def remove(self, request: Expiring) -> None:
+    def remove(self, request: TimedRequest) -> None:
         """A request has ended, in time or not."""
         if self._until_s.pop(request, None) is None:
             self._timers.pop(request).cancel()

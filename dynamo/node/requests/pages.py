@@ -31,9 +31,9 @@ from dynamo.node.requests.job import AnyJob, Reason
 from dynamo.node.requests.observing import Observers
 from dynamo.node.requests.reads.read_pages import ReadPages
 from dynamo.node.requests.reads.reader import Reader
-from dynamo.node.requests.reads.searching import Searching
+from dynamo.node.requests.reads.searching import SessionSearch
 from dynamo.node.requests.updates import ordered, updater
-from dynamo.node.requests.writes.forwarding import Forwarding, coordinators_before, relayed_for
+from dynamo.node.requests.writes.forwarding import WriteForwarder, coordinators_before, relayed_for
 from dynamo.node.requests.writes.version_generator import Store, VersionGenerator
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
 from dynamo.node.requests.writes.write import tally_of
@@ -62,7 +62,7 @@ class Pages(Part):
         env: Environment,
         versions: VersionGenerator,
         contexts: WholeContexts,
-        searching: Searching,
+        searching: SessionSearch,
         observers: Observers,
     ) -> None:
         self._env = env
@@ -70,7 +70,7 @@ class Pages(Part):
         self._bytes_max = min(PAGED_BYTES_MAX, env.state_bytes_max)
         self._reads = ReadPages(env, self._were_read, self._decline)
         self._writes = WritePages(env, versions, self._accept, self._decline)
-        self._forwarding = Forwarding(env, self._accept, self._decline)
+        self._forwarding = WriteForwarder(env, self._accept, self._decline)
         self._reader = Reader(env, searching)
         self.members = MemberReads(env)
         self.writer = Writer(env, self._reader, self._writes, self._forwarding, contexts)

@@ -22,7 +22,7 @@ from dynamo.errors import DynamoError
 from dynamo.node.host import Host
 from dynamo.node.part import Job, Part
 from dynamo.node.repair.hint_expiry import FULLNESS_MAX, HintExpiry
-from dynamo.node.space.replacing import Replacing
+from dynamo.node.space.replacing import Evictor
 from dynamo.node.space.victims import SMALL_BYTES, Victim, Victims
 from dynamo.node.stores import Stores
 from dynamo.node.tasks import woken
@@ -46,7 +46,7 @@ KEYS_AT_ONCE: Final = 64
 BYTES_AT_ONCE: Final = 4 * 2**20
 
 
-class Reclaiming(Part):
+class SpaceReclaimer(Part):
     """Frees the space of one node."""
 
     def __init__(
@@ -55,7 +55,7 @@ class Reclaiming(Part):
         host: Host,
         hint_expiry: HintExpiry,
         victims: Victims,
-        replacing: Replacing,
+        replacing: Evictor,
         is_serving: Callable[[], bool],
     ) -> None:
         self._stores = stores

@@ -60,7 +60,7 @@ class _Commits:
         return any(await asyncio.gather(*self._ended))
 
 
-class Replacing:
+class Evictor:
     """Replaces values on one node."""
 
     def __init__(

@@ -53,7 +53,7 @@ class _Copy:
     sources: dict[NodeId, Cursor]
 
 
-class Copying(Part):
+class IncomingMoves(Part):
     """Copies partitions to this node.
 
     Attributes:

@@ -22,8 +22,8 @@ from dynamo.node.ordering.acceptor import Acceptor
 from dynamo.node.sync.copy_budget import CopyBudget
 from dynamo.node.sync.partition_pages import PAGE_KEYS_MAX, held_digests, root_of
 from dynamo.node.sync.primaries import are_held_here
-from dynamo.node.sync.pulling import Pulling
-from dynamo.node.sync.streaming import Streaming, range_to_stream
+from dynamo.node.sync.pulling import StatePuller
+from dynamo.node.sync.streaming import RangeStreamer, range_to_stream
 from dynamo.rpc.messages.sync import ListPartition, PartitionPage, ReadRange
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.ranges import Range, range_of
@@ -59,8 +59,8 @@ class PartitionCopier:
         view: ClusterView,
         trees: Trees,
         objects: ObjectStore,
-        pulling: Pulling,
-        streaming: Streaming,
+        pulling: StatePuller,
+        streaming: RangeStreamer,
         budget: CopyBudget,
         acceptor: Acceptor,
         send: Send,

@@ -40,7 +40,7 @@ _States = list[tuple[bytes, bytes]]
 """Encoded keys with their states."""
 
 
-class Pulling(Part):
+class StatePuller(Part):
     """Fetches states from peers, and answers theirs.
 
     Attributes:

@@ -40,7 +40,7 @@ class _PartitionRefill:
     keys: int = 0
 
 
-class Refilling(Part):
+class Refiller(Part):
     """Copies from the nodes that a refill has left, and tells it which are done."""
 
     def __init__(

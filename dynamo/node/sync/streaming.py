@@ -22,7 +22,7 @@ from dynamo.node.sync.copy_budget import (
     CopyBudget,
 )
 from dynamo.node.sync.primaries import are_held_here
-from dynamo.node.sync.pulling import Pulling, state_units
+from dynamo.node.sync.pulling import StatePuller, state_units
 from dynamo.rpc.messages.replicas import MISSING
 from dynamo.rpc.messages.sync import RangePage, ReadRange
 from dynamo.storage.engine import KEY_BYTES_MAX
@@ -66,14 +66,14 @@ def range_to_stream(partition: int, sample: Iterable[tuple[bytes, bool]]) -> Ran
     return best
 
 
-class Streaming(Part):
+class RangeStreamer(Part):
     """Fetches ranges from peers, and sends them theirs."""
 
     def __init__(
         self,
         view: ClusterView,
         objects: ObjectStore,
-        pulling: Pulling,
+        pulling: StatePuller,
         budget: CopyBudget,
         *,
         message_bytes_max: int,

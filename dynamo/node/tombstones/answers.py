@@ -37,7 +37,7 @@ PARTITIONS_MAX = 256
 _DIGEST_BYTES = 16
 
 
-class Standing(enum.IntEnum):
+class TombstoneState(enum.IntEnum):
     """The state of a deleted key on one node. The numbers are sent between nodes."""
 
     SETTLED = 0
@@ -169,7 +169,7 @@ class TombstoneAnswers(Part):
         now_ms = self._cluster_ms()
         return TombstoneStands([self._standing(*one, since, now_ms) for one in wanted])
 
-    def _standing(self, key: bytes, wanted: bytes, since: Since, now_ms: int) -> Standing:
+    def _standing(self, key: bytes, wanted: bytes, since: Since, now_ms: int) -> TombstoneState:
         check_encoded_key(key)
         self._forget_detached(key)
         state = self._objects.newest(key)
@@ -177,13 +177,19 @@ class TombstoneAnswers(Part):
         # Freeing space must not need space, so a node that is short confirms without a copy.
         if digest != wanted and (digest or not self._objects.space.is_short):
             return (
-                Standing.SURPLUS if not wanted else Standing.OTHER if digest else Standing.MISSING
+                TombstoneState.SURPLUS
+                if not wanted
+                else TombstoneState.OTHER
+                if digest
+                else TombstoneState.MISSING
             )
         if state is not None and not is_collectable(state, now_ms):
-            return Standing.ALIVE
+            return TombstoneState.ALIVE
         if self._watch.keeps_hints(self._objects.partition_of(key)) and self._hints.has_hint(key):
-            return Standing.HINT
-        return Standing.SETTLED if self._watch.is_quiet(key, since) else Standing.SETTLING
+            return TombstoneState.HINT
+        return (
+            TombstoneState.SETTLED if self._watch.is_quiet(key, since) else TombstoneState.SETTLING
+        )
 
     # -- collecting ------------------------------------------------------------------------------
 

@@ -121,7 +121,7 @@ NOT_CHECKED = "not looked at yet"
 SWITCHED_OFF = "collection is switched off"
 
 
-class Asking(Protocol):
+class TombstoneInquiry(Protocol):
     """What `Questions` does for a collector."""
 
     def obstacle(self, state: bytes) -> str: ...
@@ -135,13 +135,13 @@ class Proof(Protocol):
     settled: Round | None
     obstacle: str
 
-    def questions(self, partitions: Sequence[int], settled: Round, /) -> Asking: ...
+    def questions(self, partitions: Sequence[int], settled: Round, /) -> TombstoneInquiry: ...
 
 
 class _Checked(NamedTuple):
     """The keys of one proof that are ready for its questions, and since when they are quiet."""
 
-    questions: Asking
+    questions: TombstoneInquiry
     since: Since
     ripe: list[Ripe]
 
@@ -344,7 +344,7 @@ class Tombstones(Part):
         return None
 
     async def _collect_ripe(
-        self, questions: Asking, ripe: Sequence[Ripe], found: TombstoneTally
+        self, questions: TombstoneInquiry, ripe: Sequence[Ripe], found: TombstoneTally
     ) -> int:
         """Collect those of these keys that all nodes confirm, at the permitted rate; how many."""
         await self._pacer.admit(len(ripe), rate_min=self._allowance.rate)

@@ -9,7 +9,7 @@ from dynamo.core.ids import NodeId, prefixes_of
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send, call_all
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.tombstones.answers import Standing
+from dynamo.node.tombstones.answers import TombstoneState
 from dynamo.node.tombstones.rounds import Round
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.tombstones import (
@@ -24,12 +24,12 @@ from dynamo.rpc.messages.tombstones import (
 SETTLING: Final = "settling"
 
 _REASONS: Final = {
-    int(Standing.SETTLING): SETTLING,
-    int(Standing.MISSING): "{} does not hold it",
-    int(Standing.OTHER): "{} holds another state",
-    int(Standing.SURPLUS): "{} holds a copy, but is no replica",
-    int(Standing.HINT): "{} keeps a hint",
-    int(Standing.ALIVE): "{} does not see it as expired",
+    int(TombstoneState.SETTLING): SETTLING,
+    int(TombstoneState.MISSING): "{} does not hold it",
+    int(TombstoneState.OTHER): "{} holds another state",
+    int(TombstoneState.SURPLUS): "{} holds a copy, but is no replica",
+    int(TombstoneState.HINT): "{} keeps a hint",
+    int(TombstoneState.ALIVE): "{} does not see it as expired",
 }
 
 
@@ -195,5 +195,5 @@ def _obstacles(node: NodeId, keys: Sequence[bytes], reply: Reply | DynamoError) 
     return {
         key: _REASONS.get(standing, "{} gave an unknown reason").format(node)
         for key, standing in zip(keys, reply.standings, strict=True)
-        if standing != Standing.SETTLED
+        if standing != TombstoneState.SETTLED
     }

@@ -169,7 +169,7 @@ class Done(Reply):
 
 
 @reply(102)
-class Closing(Reply):
+class GoAway(Reply):
     """The node stops. Answers no call, and has call id 0; like GOAWAY of HTTP/2.
 
     Attributes:

@@ -47,7 +47,7 @@ class TombstonePartitions(Request[HeldPartitions]):
 
 @reply(82)
 class TombstoneStands(Reply):
-    """A `Standing` for each of the deleted keys asked about."""
+    """A `TombstoneState` for each of the deleted keys asked about."""
 
     standings: Items[int]
 

@@ -12,7 +12,7 @@ from typing import Annotated
 import msgspec
 
 from dynamo.core.cluster.levels import Program
-from dynamo.core.cluster.standing import Standing
+from dynamo.core.cluster.standing import MembershipStatement
 from dynamo.core.ids import NodeId
 from dynamo.core.regions.book import Name, RegionId
 from dynamo.core.regions.facts import RegionFacts
@@ -205,7 +205,7 @@ class RegionGreeter:
         """None is known of another region."""
         return b""
 
-    def welcome(self, node: NodeId, standing: Standing | None) -> bytes:
+    def welcome(self, node: NodeId, standing: MembershipStatement | None) -> bytes:
         """The listener's frame that accepts a dialler."""
         return self._frame(True, region_and_node(node)[0], 0)
 

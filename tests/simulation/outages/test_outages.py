@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from dynamo.node.regions.quorums import Quorum
-from dynamo.node.space.reclaiming import Reclaiming
+from dynamo.node.space.reclaiming import SpaceReclaimer
 from tests.planted import datatype_bugs
 from tests.planted.replacing import replaced
 from tests.simulation import swarm
@@ -44,7 +44,7 @@ REGIONS = replace(CLUSTER, nodes={"eu": 3, "us": 3}, skews_ms={"eu": 0, "us": 0}
 
 
 def never_frees_space():
-    return replaced(Reclaiming, "step", lambda _: lambda _self: asyncio.sleep(1))
+    return replaced(SpaceReclaimer, "step", lambda _: lambda _self: asyncio.sleep(1))
 
 
 def one_disk_is_a_quorum():

@@ -8,7 +8,7 @@ from dynamo.core.ids import Bucket, encode_key
 from dynamo.core.regions.book import Stage
 from dynamo.errors import DeadlineExceeded
 from dynamo.node.regions.sending import comparing
-from dynamo.node.sync.new_replicas import Copying
+from dynamo.node.sync.new_replicas import IncomingMoves
 from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of
 from tests.simulation.support.links import Cut
 from tests.simulation.support.world import until
@@ -77,7 +77,7 @@ def test_a_partition_that_moves_needs_a_quorum_of_its_old_and_its_new_replicas(m
     async def never(*_):
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(Copying, "step", never)
+    monkeypatch.setattr(IncomingMoves, "step", never)
 
     async def story(globe):
         await in_step(globe)

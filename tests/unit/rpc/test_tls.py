@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from dynamo.core.cluster.standing import Standing
+from dynamo.core.cluster.standing import MembershipStatement
 from dynamo.core.ids import Address
 from dynamo.errors import PeerError
 from dynamo.rpc.instances import Instances
@@ -27,7 +27,7 @@ from tests.unit.rpc.harness import (
 )
 from tests.unit.tls.certs import issued, loaded
 
-GATE = OpenGate(Standing())
+GATE = OpenGate(MembershipStatement())
 PUT = ReplicaPut(b"k", b"a value that nobody may see", "")
 
 

@@ -26,7 +26,7 @@ from dynamo.commands.transfer.from_redis.server import SourceError
 from dynamo.commands.transfer.from_redis.source import TOO_LARGE, Held, Source, Unfit
 from dynamo.commands.transfer.from_redis.url import parse_url
 from dynamo.commands.transfer.importing import Importer, pages_of
-from dynamo.commands.transfer.records import Entry, Sibling
+from dynamo.commands.transfer.records import Entry, ImportedValue
 from dynamo.commands.transfer.requests import Requests
 from dynamo.commands.transfer.spooled import SpooledCollection
 from dynamo.commands.transfer.summary import Summary, key_text
@@ -178,7 +178,9 @@ class Migration:
                     if held.has_expiring_fields:
                         partly.add(database, held.key, _EXPIRING_FIELDS)
                     value = redis_values.as_value(held.value)
-                    sibling = Sibling(value, held.expires_at_s, redis=held.value, large=held.large)
+                    sibling = ImportedValue(
+                        value, held.expires_at_s, redis=held.value, large=held.large
+                    )
                     yield Entry(0, held.key, [sibling])
 
         return ((database, entries(database)) for database in self._sizes)
@@ -204,7 +206,7 @@ class Migration:
 
 
 def _difference(
-    theirs: Sibling,
+    theirs: ImportedValue,
     found: Found,
     holds: Callable[[SpooledCollection], bool],
     began_s: float,

@@ -78,7 +78,7 @@ def tree_of(resets: Iterable[Reset]) -> Node:
     return root
 
 
-class Resetting:
+class ResetFinder:
     """Finds the resets for the version that an update writes."""
 
     def __init__(self, versions: Sequence[Version], joined: Sequence[Content]) -> None:

@@ -12,9 +12,9 @@ from dynamo.core.datatypes import hyperloglog
 from dynamo.core.datatypes.content import (
     Claim,
     Entry,
+    ExpiryDot,
     FloatRun,
     Kind,
-    Naming,
     Node,
     Run,
     Sketch,
@@ -65,7 +65,7 @@ class Trees:
         self._roots = roots
         self._kinds = kinds
 
-    def survives(self, entry: Entry | Naming, holders: Collection[int]) -> bool:
+    def survives(self, entry: Entry | ExpiryDot, holders: Collection[int]) -> bool:
         """Whether no sibling has removed an entry that these trees have."""
         having = {self._owners[tree] for tree in holders}
         return not any(
@@ -222,7 +222,7 @@ def without_hidden_by(node: Node, other: Node) -> Node:
     return without_hidden(node, shown_texts(node), [shown_texts(other)])
 
 
-def has_removed(seen: Context, entry: Entry | Naming) -> bool:
+def has_removed(seen: Context, entry: Entry | ExpiryDot) -> bool:
     """Whether a version that has seen these dots, and lacks the entry, has removed it."""
     return seen.get(entry.actor, 0) >= entry.counter
 

@@ -51,7 +51,7 @@ def _request(description: str, item: Json) -> Json:
     return record(description, {"keys": {**array(item), "maxItems": bulk.KEYS_MAX}})
 
 
-_SIBLING: Final = _record(bulk.Sibling, "A value, or a tombstone that is concurrent with one.")
+_SIBLING: Final = _record(bulk.BulkSibling, "A value, or a tombstone that is concurrent with one.")
 _RESULT: Final = _record(
     bulk.Result, "What became of one key.", "status", values=array(_SIBLING), primaries={"const": 0}
 )

@@ -4,7 +4,7 @@ from contextlib import suppress
 
 from dynamo.core.commands.channels import LEVEL
 from dynamo.core.regions.book import RegionId
-from dynamo.core.regions.channels import ChannelSharing
+from dynamo.core.regions.channels import ChannelShareRequest
 from dynamo.core.reports.regions import ChannelShareStatus
 from dynamo.errors import DynamoError
 from dynamo.node.membership.cluster_view import FACTS_MAX
@@ -12,7 +12,7 @@ from dynamo.node.regions.surroundings import Surroundings
 from dynamo.rpc.messages.pubsub import RegionChannels
 
 
-async def change(around: Surroundings, asked: ChannelSharing) -> None:
+async def change(around: Surroundings, asked: ChannelShareRequest) -> None:
     """Begin, change or end a share. Raises `BadRequest` for a mistake."""
     around.view.require_level(LEVEL, "sharing channels")
     fact = around.view.regions.channels.change(around.book, asked)

@@ -19,14 +19,14 @@ from dynamo.core.regions.book import (
     Stage,
     decode_as,
 )
-from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
-from dynamo.core.regions.channels import ChannelSharing
+from dynamo.core.regions.changes import Awaited, CardRequest, ShareRequest, Turn
+from dynamo.core.regions.channels import ChannelShareRequest
 from dynamo.core.reports.regions import Regions, of_all
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, NotReady
 from dynamo.node.calls import call_all
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.regions.admin import channel_shares
-from dynamo.node.regions.admin.reporting import Reporting
+from dynamo.node.regions.admin.reporting import RegionReporter
 from dynamo.node.regions.admin.share_changes import POLL_S, ShareChanges
 from dynamo.node.regions.sending.channels import Channels
 from dynamo.node.regions.surroundings import Surroundings
@@ -35,7 +35,7 @@ from dynamo.rpc.regions.wire import RegionWire
 from dynamo.settings import parse_address
 
 
-class Operating(Part):
+class RegionCommands(Part):
     """Changes the book of this region. All raise `BadRequest` for a mistake, and change nothing."""
 
     def __init__(
@@ -46,7 +46,7 @@ class Operating(Part):
         rng: random.Random,
         cluster: ClusterConfig,
         config: NodeConfig,
-        reporting: Reporting,
+        reporting: RegionReporter,
     ) -> None:
         self._around = around
         self._view = around.view
@@ -83,7 +83,7 @@ class Operating(Part):
         report = of_all(self._report(), reports, silent)
         return replace(report, channels=await channel_shares.status(around))
 
-    async def card(self, asked: Naming) -> Card:
+    async def card(self, asked: CardRequest) -> Card:
         """The card of this region. The first call names it."""
         self._view.require_level(LEVEL, "a region")
         identity = RegionId(self._rng.randbytes(8).hex())
@@ -123,12 +123,12 @@ class Operating(Part):
         )
         return await self.status()
 
-    async def share(self, asked: Sharing) -> Regions:
+    async def share(self, asked: ShareRequest) -> Regions:
         """Begin, change or end a share; see `ShareChanges.make`."""
         warning = await self._shares.make(asked)
         return replace(await self.status(), warning=warning)
 
-    async def share_channels(self, asked: ChannelSharing) -> Regions:
+    async def share_channels(self, asked: ChannelShareRequest) -> Regions:
         """Begin, change or end a share of channels."""
         await channel_shares.change(self._around, asked)
         return await self.status()

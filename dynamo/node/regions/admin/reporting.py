@@ -18,7 +18,7 @@ from dynamo.node.regions.surroundings import Surroundings
 from dynamo.rpc.regions.wire import RegionWire
 
 
-class Reporting(Part):
+class RegionReporter(Part):
     """Reports on the regions."""
 
     def __init__(

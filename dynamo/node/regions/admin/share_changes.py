@@ -26,7 +26,7 @@ from dynamo.core.regions.book import (
     join_books,
     overlap,
 )
-from dynamo.core.regions.changes import Sharing
+from dynamo.core.regions.changes import ShareRequest
 from dynamo.errors import BadRequest, DynamoError, NotReady, UnknownBucketType
 from dynamo.node.membership.cluster_view import FACTS_MAX
 from dynamo.node.regions.proof import settle_s
@@ -53,7 +53,7 @@ class ShareChanges:
         self._view = around.view
         self._rng = rng
 
-    async def make(self, asked: Sharing) -> str:
+    async def make(self, asked: ShareRequest) -> str:
         """Make a change. Returns a warning if it may not be undone.
 
         Raises:
@@ -76,7 +76,7 @@ class ShareChanges:
             log.warning("a share has lost a region", extra={"reason": warning})
         return warning
 
-    async def _share(self, asked: Sharing) -> None:
+    async def _share(self, asked: ShareRequest) -> None:
         if asked.deletes == "win":
             self._view.require_level(DELETES_LEVEL, "`--deletes win`")
         for _ in range(TRIES_MAX):
@@ -84,7 +84,7 @@ class ShareChanges:
                 return
         raise NotReady("the shares have changed meanwhile: try again")
 
-    async def _has_shared(self, asked: Sharing) -> bool:
+    async def _has_shared(self, asked: ShareRequest) -> bool:
         """False if the book changed while others were asked, as when another share was filled."""
         around, book = self._around, self._around.book
         share = changes.drafted(book, asked, self._properties(asked), self._rng.randbytes(8))
@@ -151,7 +151,7 @@ class ShareChanges:
         except DynamoError:
             return False
 
-    def _properties(self, asked: Sharing) -> Properties:
+    def _properties(self, asked: ShareRequest) -> Properties:
         book, names = self._view.properties, asked.names
         if (properties := book.of(names)) is None:
             raise UnknownBucketType(names.bucket_type)

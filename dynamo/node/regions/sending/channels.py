@@ -7,8 +7,8 @@ from collections.abc import Collection, Iterator
 from dynamo.core.regions.book import RegionId, Share
 from dynamo.errors import NotReady
 from dynamo.node.part import Handlers, Part, answered_by
-from dynamo.node.regions.sending.comparing import Comparing
-from dynamo.node.regions.sending.flushing import Flushing
+from dynamo.node.regions.sending.comparing import RegionAntiEntropy
+from dynamo.node.regions.sending.flushing import SyncBarriers
 from dynamo.node.regions.sending.outbox import Outbox
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.tasks import Tasks
@@ -30,8 +30,8 @@ class Channel:
         self.number = rng.getrandbits(63)
         self.tasks = Tasks(tasks_max=_TASKS_MAX)
         self.outbox = Outbox(around, share.origin, region, self.tasks, rng)
-        self.comparing = Comparing(around, share, region, self.outbox, rng)
-        self.flushing = Flushing(around, share.origin, region, self.outbox)
+        self.comparing = RegionAntiEntropy(around, share, region, self.outbox, rng)
+        self.flushing = SyncBarriers(around, share.origin, region, self.outbox)
         self.tasks.repeat(self.outbox.step, "outbox for a region")
         self.tasks.repeat(self.comparing.step, "comparing with a region")
         self.tasks.repeat(self.flushing.step, "flushing to a region")

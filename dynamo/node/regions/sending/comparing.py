@@ -64,14 +64,14 @@ class Partner(NamedTuple):
     epoch: int
 
 
-class _Ending(NamedTuple):
+class _FinishedPass(NamedTuple):
     """A pass that waits for its large keys: when it ended, and `LargeKeys.losses` at its start."""
 
     at_s: float
     losses: int
 
 
-class Comparing:
+class RegionAntiEntropy:
     """The comparisons of one share with one region.
 
     At an interval, this node compares the partitions that it owns with their owners there. A *pass*
@@ -102,7 +102,7 @@ class Comparing:
         self._outbox = outbox
         self._rng = rng
         self._wanted = 0
-        self._ending: _Ending | None = None
+        self._ending: _FinishedPass | None = None
         self._window = around.link.contact(region).window
         self._wake = asyncio.Event()
 
@@ -153,7 +153,7 @@ class Comparing:
             return False
         if is_whole := is_whole and is_refilled:
             self.compared_s, self.problem = began_s, ""
-            self._ending = _Ending(around.clock_s(), losses) if is_pass else self._ending
+            self._ending = _FinishedPass(around.clock_s(), losses) if is_pass else self._ending
         return is_whole
 
     async def _compare_all(self, partitions: list[int], request: RegionOwners) -> bool:

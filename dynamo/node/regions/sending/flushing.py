@@ -23,7 +23,7 @@ POLL_S: Final = 0.25
 RETRY_S: Final = 1.0
 
 
-class Flushing:
+class SyncBarriers:
     """The flushes of one share to one region, as far as this node leads them.
 
     Attributes:

@@ -36,7 +36,7 @@ SLOW_S: Final = 10.0
 
 
 @dataclass(slots=True)
-class _Waiting:
+class _UnsentKey:
     """A key that the region may lack.
 
     Attributes:
@@ -87,8 +87,8 @@ class LargeKeys:
         self._tasks = tasks
         self._rng = rng
         self._sender = rng.getrandbits(63)
-        self._keys: dict[bytes, _Waiting] = {}
-        self._by_size: dict[int, dict[bytes, _Waiting]] = {}
+        self._keys: dict[bytes, _UnsentKey] = {}
+        self._by_size: dict[int, dict[bytes, _UnsentKey]] = {}
 
     def __len__(self) -> int:
         return len(self._keys)
@@ -121,7 +121,7 @@ class LargeKeys:
         size_class = size_bytes.bit_length() // 3
         if size_class not in self._by_size:
             self._tasks.spawn(self._send_all(size_class), "large keys for a region")
-        self._keys[key] = _Waiting(size_bytes, since_s, is_paced)
+        self._keys[key] = _UnsentKey(size_bytes, since_s, is_paced)
         self._by_size.setdefault(size_class, {})[key] = self._keys[key]
 
     def again(self, key: bytes, since_s: float) -> None:
@@ -150,7 +150,7 @@ class LargeKeys:
             for key in self._by_size.pop(size_class):  # only after a bug, or at the end
                 self._lose(key)
 
-    def _due(self, keys: dict[bytes, _Waiting]) -> Iterator[bytes]:
+    def _due(self, keys: dict[bytes, _UnsentKey]) -> Iterator[bytes]:
         """The next key, and as many more as fit the window, which may have grown."""
         now_s, free_bytes, count = self._around.clock_s(), self._contact.window.size_bytes, 0
         for key, one in keys.items() if self._around.is_open(self._origin, self._region) else ():
@@ -160,7 +160,7 @@ class LargeKeys:
                     return
                 yield key
 
-    async def _try(self, key: bytes, keys: dict[bytes, _Waiting]) -> float:
+    async def _try(self, key: bytes, keys: dict[bytes, _UnsentKey]) -> float:
         """Make one attempt, and put the key last. Returns how long its sender should pause."""
         waiting, began_s = keys[key], self._around.clock_s()
         try:
@@ -176,7 +176,7 @@ class LargeKeys:
             keys[key] = waiting
         return pause_s
 
-    def _failed(self, waiting: _Waiting, error: DynamoError, took_s: float) -> float:
+    def _failed(self, waiting: _UnsentKey, error: DynamoError, took_s: float) -> float:
         around, transfer = self._around, waiting.transfer
         if transfer and (transfer.arrived_bytes > waiting.arrived_bytes or not transfer.is_wanted):
             waiting.arrived_bytes, waiting.failures, waiting.problem = transfer.arrived_bytes, 0, ""
@@ -192,7 +192,7 @@ class LargeKeys:
         waiting.failures, waiting.due_s = waiting.failures + 1, around.clock_s() + backoff * pause_s
         return self._rng.uniform(0, 3 * pause_s)
 
-    async def _send(self, key: bytes, waiting: _Waiting) -> None:
+    async def _send(self, key: bytes, waiting: _UnsentKey) -> None:
         around, window = self._around, self._contact.window
         await around.prefetch([key])
         has_it = waiting.size_bytes > window.size_bytes and await self._has_it(key, waiting)
@@ -220,13 +220,13 @@ class LargeKeys:
         waiting.since_s = waiting.again_s
         waiting.failures, waiting.problem, waiting.arrived_bytes = 0, "", 0
 
-    def _read(self, key: bytes, waiting: _Waiting) -> bytes:
+    def _read(self, key: bytes, waiting: _UnsentKey) -> bytes:
         """The state of a key; b"" if only other replicas have it."""
         state = self._around.state_of(key)
         waiting.size_bytes, waiting.again_s = whole_bytes(state), math.inf
         return state
 
-    async def _has_it(self, key: bytes, waiting: _Waiting) -> bool:
+    async def _has_it(self, key: bytes, waiting: _UnsentKey) -> bool:
         """Whether a quorum there has the current state, as from another node of this region."""
         digest = state_digest(key, self._read(key, waiting))
         if not (digest and self._around.is_open(self._origin, self._region, [key])):

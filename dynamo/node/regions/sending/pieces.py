@@ -141,7 +141,7 @@ def first_piece(origin: bytes, key: bytes, state: bytes, sender: int) -> RegionP
 
 
 @dataclass(slots=True)
-class _Incoming:
+class _PartialState:
     """A state of which some pieces have arrived."""
 
     checksum: bytes
@@ -151,12 +151,12 @@ class _Incoming:
     data: bytearray = field(default_factory=bytearray)
 
 
-class Assembling(Part):
+class PieceAssembler(Part):
     """Puts the pieces of states together, and has their primaries merge them."""
 
     def __init__(self, around: Surroundings) -> None:
         self._around = around
-        self._incoming: dict[bytes, _Incoming] = {}
+        self._incoming: dict[bytes, _PartialState] = {}
         self._stored_s: dict[bytes, float] = {}  # the last states, by checksum and key
 
     def handlers(self) -> Handlers:
@@ -223,7 +223,7 @@ class Assembling(Part):
         page = RegionPut(piece.origin, [piece.key], [whole])
         receive(around, page, asked._replace(respond=stored))
 
-    def _begin(self, piece: RegionPiece) -> _Incoming:
+    def _begin(self, piece: RegionPiece) -> _PartialState:
         if not 0 < piece.size_bytes <= STATE_BYTES_MAX:
             raise BadRequest(f"a state has 1 to {STATE_BYTES_MAX} bytes")
         self._incoming.pop(piece.key, None)
@@ -231,7 +231,7 @@ class Assembling(Part):
             self.drop_idle(self._around.stragglers_s_max)
         if not self._has_space(piece.size_bytes):
             raise Overloaded("too many large keys are arriving at once")
-        return self._incoming.setdefault(piece.key, _Incoming(piece.checksum, piece.size_bytes))
+        return self._incoming.setdefault(piece.key, _PartialState(piece.checksum, piece.size_bytes))
 
     def _has_space(self, size_bytes: int) -> bool:
         taken_bytes = sum(one.size_bytes for one in self._incoming.values())

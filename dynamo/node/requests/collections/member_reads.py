@@ -47,7 +47,7 @@ _unpack_queries = unpacker(list[MemberQuery], "queries")
 _unpack_answers = unpacker(list[Selected | None], "answers to queries")
 
 
-class _Answering:
+class _QueryRun:
     """The queries of one read. `advance` may be repeated after any error but `Unfinished`."""
 
     def __init__(
@@ -136,7 +136,7 @@ class MemberReads(Part):
         if not self._turn_steps:
             self._env.loop.call_soon(self._begin_turn)
         try:
-            seen = _Answering(forest, state, queries, now_ms).advance()
+            seen = _QueryRun(forest, state, queries, now_ms).advance()
         finally:
             self._turn_steps = forest.steps + 1
         self._forests.succeeded(key, forest)
@@ -151,7 +151,7 @@ class MemberReads(Part):
         env, key, roots, work = self._env, job.encoded, roots_in(job.state), None
         is_large = False
         while env.loop.time() < job.deadline_s:
-            work = work or _Answering(
+            work = work or _QueryRun(
                 self._forests.for_read(key), job.state, queries, lambda: now_ms
             )
             if not is_large and (is_large := work.size_bytes > LARGE_BYTES):

@@ -6,13 +6,13 @@ from dynamo.errors import DeadlineExceeded, PlacementPassed
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.job import AnyJob
 from dynamo.node.requests.reads.read import CopyRemoved, Read
-from dynamo.node.requests.reads.searching import Searching
+from dynamo.node.requests.reads.searching import SessionSearch
 
 
 class Reader:
     """Reads for jobs. Raises `QuorumError` and `DeadlineExceeded`, both definite."""
 
-    def __init__(self, env: Environment, searching: Searching) -> None:
+    def __init__(self, env: Environment, searching: SessionSearch) -> None:
         self._env = env
         self._searching = searching
 

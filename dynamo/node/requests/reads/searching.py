@@ -45,7 +45,7 @@ def home_of(view: ClusterView, key: bytes) -> bytes:
     return bytes.fromhex(book.me)[:HOME_BYTES]
 
 
-class Searching(Part):
+class SessionSearch(Part):
     """Searches for the writes of sessions, and answers the searches of other nodes.
 
     Attributes:

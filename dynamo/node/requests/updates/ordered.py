@@ -11,7 +11,7 @@ from typing import Final
 from dynamo.core.codec import stamp_of
 from dynamo.core.ids import Actor, NodeId
 from dynamo.core.siblings import EMPTY, Context, Siblings
-from dynamo.core.stamps import Stamping, cluster_of, highest, is_own, term_of
+from dynamo.core.stamps import OrderPosition, cluster_of, highest, is_own, term_of
 from dynamo.errors import DeadlineExceeded, DynamoError, Outranked
 from dynamo.node.ordering.terms import Term
 from dynamo.node.requests.environment import Environment
@@ -53,7 +53,7 @@ async def await_ballot(env: Environment, job: AnyJob) -> None:
         raise Outranked
 
 
-def stamping(env: Environment, job: AnyJob, found: Siblings) -> Stamping | None:
+def stamping(env: Environment, job: AnyJob, found: Siblings) -> OrderPosition | None:
     """Give a job its stamp. `found` is what it has read, merged with the own copy.
 
     A claim only shows the stamp to the replicas, and its value gets none.
@@ -67,12 +67,12 @@ def stamping(env: Environment, job: AnyJob, found: Siblings) -> Stamping | None:
     if not job.mode.is_stamped:
         return None
     if job.term is None and not unstamped:
-        return Stamping(job.stamp, base, is_agreed=False, is_blind=True)
+        return OrderPosition(job.stamp, base, is_agreed=False, is_blind=True)
     is_agreed = _is_agreed(job, found)
     if unstamped and not (is_agreed or _is_replicated(job, unstamped)):
         job.state = found
         raise Unreplicated
-    return Stamping(job.stamp, b"" if unstamped else base, is_agreed)
+    return OrderPosition(job.stamp, b"" if unstamped else base, is_agreed)
 
 
 def _base_of(state: Siblings, cluster: bytes) -> tuple[bytes, Context]:

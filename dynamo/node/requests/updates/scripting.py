@@ -16,7 +16,7 @@ TURN_STEPS_MAX: Final = STEPS_MAX
 """One script that loops forever, or about 2,000 usual ones."""
 
 
-class Scripting:
+class ScriptRunner:
     """The node's interpreter. It raises `Overloaded` if other scripts have used up this turn."""
 
     def __init__(self, audience: Callable[[], Audience]) -> None:

@@ -43,7 +43,7 @@ from dynamo.rpc.messages.replicas import ForwardPut, ForwardUpdate, PutDone, Upd
 _unpack_results = unpacker(list[Result], "the results of an update")
 
 
-class Forwarding:
+class WriteForwarder:
     """Sends writes to other nodes, which coordinate them."""
 
     def __init__(self, env: Environment, accept: Accept, decline: Decline) -> None:

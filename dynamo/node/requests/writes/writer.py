@@ -31,7 +31,7 @@ from dynamo.node.requests.reads.reader import Reader
 from dynamo.node.requests.reads.searching import home_of
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.updates import ordered, updater
-from dynamo.node.requests.writes.forwarding import Forwarding, coordinators_before, relayed_for
+from dynamo.node.requests.writes.forwarding import WriteForwarder, coordinators_before, relayed_for
 from dynamo.node.requests.writes.version_generator import Store
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
 from dynamo.node.requests.writes.write import tally_of
@@ -46,7 +46,7 @@ class Writer:
         env: Environment,
         reader: Reader,
         pages: WritePages,
-        forwarding: Forwarding,
+        forwarding: WriteForwarder,
         contexts: WholeContexts,
     ) -> None:
         self._env = env

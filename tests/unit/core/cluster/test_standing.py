@@ -5,8 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.cluster.standing import (
+    MembershipStatement,
     Relation,
-    Standing,
     has_caught_up,
     is_replaced,
     must_yield,
@@ -16,7 +16,9 @@ from dynamo.core.cluster.standing import (
 
 
 def standing(removed="", reached="", **fields):
-    return Standing(removed=names(removed), reached=names(reached), **{"born_ms": 1, **fields})
+    return MembershipStatement(
+        removed=names(removed), reached=names(reached), **{"born_ms": 1, **fields}
+    )
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from dynamo.core.reports.regions import Regions, RegionStatus, SlowKey
-from dynamo.node.regions.admin.operating import Operating
+from dynamo.node.regions.admin.operating import RegionCommands
 from tests.unit.http.test_logins import door
 
 SLOW = SlowKey(bucket="redis/0", key="session:secret", size_bytes=1, waited_ms=1)
@@ -19,7 +19,7 @@ async def test_the_name_of_a_slow_key_needs_a_grant_on_any(monkeypatch, grants, 
     async def status(_operating):
         return Regions(name="eu", regions=[RegionStatus(name="us", state="linked", slow_key=SLOW)])
 
-    monkeypatch.setattr(Operating, "status", status)
+    monkeypatch.setattr(RegionCommands, "status", status)
     async with door() as opened:
         login = await opened.user(("dynamo.observe",), *grants)
         told = await opened.talk.ask("GET", "/admin/regions", login, b"")

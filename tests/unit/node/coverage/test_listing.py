@@ -13,7 +13,7 @@ from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.coverage import listing as listings
-from dynamo.node.coverage.listing import LOOK_AHEAD, Listing
+from dynamo.node.coverage.listing import LOOK_AHEAD, KeyLister
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
@@ -60,7 +60,7 @@ class Three:
         view.ring = ring_in_order((N1, N2, N3), PARTITIONS)
         view.reachable = {N1, N2}
         self._view = view
-        self.listing = Listing(
+        self.listing = KeyLister(
             view, self.send, self.get, lambda: 0.0, lambda: 0, replica_timeout_s=1.0
         )
 

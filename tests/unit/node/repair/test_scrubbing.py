@@ -15,7 +15,7 @@ from dynamo.core.ids import Bucket
 from dynamo.core.merkle import HashTree, digest_of, leaves_of, position_of
 from dynamo.node.pacing import Pacer
 from dynamo.node.repair import scrubbing
-from dynamo.node.repair.scrubbing import Scrubbing
+from dynamo.node.repair.scrubbing import Scrubber
 from dynamo.storage.engine import Delete, Put, Table
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
@@ -56,7 +56,7 @@ class Kept:
         self.store = ObjectStore(self.engine, partition_of, self.rng, [self.trees])
         pacer = Pacer(asyncio.get_running_loop().time, p99_s_max=1)
         pacer.rate = 1e6
-        self.scrubbing = Scrubbing(self.trees, self.store, pacer, partitions=PARTITIONS)
+        self.scrubbing = Scrubber(self.trees, self.store, pacer, partitions=PARTITIONS)
         self.task = asyncio.get_running_loop().create_task(self._keep_loaded())
 
     async def _keep_loaded(self) -> None:

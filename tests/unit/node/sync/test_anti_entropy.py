@@ -23,7 +23,7 @@ from dynamo.node.sync.anti_entropy import AntiEntropy
 from dynamo.node.sync.comparison import TreeAnswers
 from dynamo.node.sync.divergence import Divergence
 from dynamo.node.sync.inflow import Inflow
-from dynamo.node.sync.pulling import Pulling
+from dynamo.node.sync.pulling import StatePuller
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.frames import FRAME_BYTES_MAX, Encoder
@@ -116,7 +116,7 @@ class Node:
         pacer.rate = 1e6
         limits = {"call_timeout_s": 1, "message_bytes_max": 2**20}
         chunks = ChunkCopier(view, self.objects.chunks, self._send, Tasks(tasks_max=1), **limits)
-        self.pulling = Pulling(self.objects, self._send, pacer, call_timeout_s=1, chunks=chunks)
+        self.pulling = StatePuller(self.objects, self._send, pacer, call_timeout_s=1, chunks=chunks)
         self.anti_entropy = AntiEntropy(
             view,
             self.trees,

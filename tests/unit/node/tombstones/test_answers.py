@@ -9,7 +9,7 @@ from dynamo.core.codec import encode_siblings, encode_value
 from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, CodecError, DynamoError
-from dynamo.node.tombstones.answers import KEYS_MAX, PARTITIONS_MAX, Standing, digest_of
+from dynamo.node.tombstones.answers import KEYS_MAX, PARTITIONS_MAX, TombstoneState, digest_of
 from dynamo.rpc.messages.base import Reply, Request
 from dynamo.rpc.messages.tombstones import (
     HeldPartitions,
@@ -35,11 +35,11 @@ from tests.unit.node.tombstone_cluster import (
 DIGEST = digest_of(DELETED)
 
 
-async def standing(member: Member, key: bytes, digest: bytes = DIGEST) -> Standing:
+async def standing(member: Member, key: bytes, digest: bytes = DIGEST) -> TombstoneState:
     """How a node stands to a key; values that went in this very second count."""
     reply = await member.asked(TombstoneAsk([key], [digest], *member.watch.now()))
     assert isinstance(reply, TombstoneStands)
-    return Standing(reply.standings[0])
+    return TombstoneState(reply.standings[0])
 
 
 async def held(member: Member, since_s: float) -> list[int]:
@@ -56,26 +56,26 @@ async def held(member: Member, since_s: float) -> list[int]:
 async def test_a_tombstone_is_settled_if_no_value_was_removed_recently() -> None:
     cluster = Cluster()
     member, key = cluster.owner, cluster.key
-    assert await standing(member, key) is Standing.MISSING
+    assert await standing(member, key) is TombstoneState.MISSING
     await member.store(key, LIVE)
-    assert await standing(member, key) is Standing.OTHER
+    assert await standing(member, key) is TombstoneState.OTHER
     await member.forget(key, LIVE)
     await member.store(key, DELETED)
-    assert await standing(member, key) is Standing.SETTLING
+    assert await standing(member, key) is TombstoneState.SETTLING
     cluster.now_s += 1
-    assert await standing(member, key) is Standing.SETTLED
+    assert await standing(member, key) is TombstoneState.SETTLED
 
 
 async def test_a_surplus_copy_blocks_until_after_its_removal() -> None:
     cluster = Cluster()
     member, key = cluster.owner, cluster.key
-    assert await standing(member, key, b"") is Standing.SETTLED
+    assert await standing(member, key, b"") is TombstoneState.SETTLED
     await member.store(key, LIVE)
-    assert await standing(member, key, b"") is Standing.SURPLUS
+    assert await standing(member, key, b"") is TombstoneState.SURPLUS
     await member.forget(key, LIVE)
-    assert await standing(member, key, b"") is Standing.SETTLING
+    assert await standing(member, key, b"") is TombstoneState.SETTLING
     cluster.now_s += 1
-    assert await standing(member, key, b"") is Standing.SETTLED
+    assert await standing(member, key, b"") is TombstoneState.SETTLED
 
 
 async def test_a_hint_blocks_until_after_its_removal() -> None:
@@ -85,13 +85,13 @@ async def test_a_hint_blocks_until_after_its_removal() -> None:
     cluster.now_s += 1
     told: asyncio.Future[object] = asyncio.get_running_loop().create_future()
     member.hints.merge(cluster.others[0], key, LIVE, 1, told.set_result)
-    assert await standing(member, key) is Standing.HINT
+    assert await standing(member, key) is TombstoneState.HINT
     await told
-    assert await standing(member, key) is Standing.HINT
+    assert await standing(member, key) is TombstoneState.HINT
     await member.deliver_hint(key, LIVE, cluster.others[0])
-    assert await standing(member, key) is Standing.SETTLING
+    assert await standing(member, key) is TombstoneState.SETTLING
     cluster.now_s += 1
-    assert await standing(member, key) is Standing.SETTLED
+    assert await standing(member, key) is TombstoneState.SETTLED
 
 
 async def test_a_node_that_is_asked_drops_its_detached_writes() -> None:
@@ -136,7 +136,7 @@ async def test_only_the_clock_of_a_value_is_compared_and_it_is_read_once() -> No
         return get(table, key)
 
     member.engine.get = counted_get  # type: ignore[method-assign]
-    assert await standing(member, key, digest_of(small)) is not Standing.OTHER
+    assert await standing(member, key, digest_of(small)) is not TombstoneState.OTHER
     assert len(reads) == 1
 
 
