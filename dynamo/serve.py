@@ -25,8 +25,8 @@ from dynamo.core.ids import DEFAULT_BUCKET_TYPE, NodeId
 from dynamo.core.users.passwords import GENERATED_BYTES, generated
 from dynamo.errors import DynamoError, NodeRemoved, StartupError
 from dynamo.http.server.server import HttpServer
-from dynamo.local.processes import REMOVED_STATUS, Process, configs_of, require_all_run
-from dynamo.net.open_files import FILES_WANTED, Share, client_share, raise_limit
+from dynamo.local.processes import REMOVED_STATUS, MachineProcess, configs_of, require_all_run
+from dynamo.net.open_files import FILES_WANTED, ClientFileBudget, client_share, raise_limit
 from dynamo.net.ports import require_free_ports, rpc_port
 from dynamo.node.node import Node
 from dynamo.node.placement.planner import Planner
@@ -68,7 +68,7 @@ cycles. With Python's default of 700, collections took a fifth of a PUT's CPU ti
 in a node with thousands of connections."""
 
 
-def serve(path: Path, *, stop_on_eof: bool, process: Process | None = None) -> bool:
+def serve(path: Path, *, stop_on_eof: bool, process: MachineProcess | None = None) -> bool:
     """Run a node in the foreground. Returns after one of `STOP_SIGNALS`, when it has shut down.
 
     Args:
@@ -129,7 +129,7 @@ def serve(path: Path, *, stop_on_eof: bool, process: Process | None = None) -> b
 def serve_supervised(path: Path, number: int, processes: int) -> int:
     """`serve` as one of the processes of a supervisor. Returns the exit status."""
     try:
-        has_left = serve(path, stop_on_eof=True, process=Process(number, processes))
+        has_left = serve(path, stop_on_eof=True, process=MachineProcess(number, processes))
     except NodeRemoved:
         has_left = True
     return REMOVED_STATUS if has_left else 0
@@ -224,7 +224,7 @@ async def _run(
     return True
 
 
-def _client_share() -> Share:
+def _client_share() -> ClientFileBudget:
     files = raise_limit(FILES_WANTED)
     share = client_share(files)
     if files < FILES_WANTED:

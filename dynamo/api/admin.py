@@ -24,7 +24,7 @@ from dynamo.core.reports.verdict import Health
 from dynamo.errors import DynamoError
 from dynamo.node.node import Node
 from dynamo.node.reports.machine import resident_bytes
-from dynamo.node.reports.shared import Shared
+from dynamo.node.reports.shared import SingleFlight
 from dynamo.tls.certificates import Certificates
 
 FRESH_S: Final = {
@@ -74,7 +74,7 @@ class Admin:
             "each/tombstones": partial(ask, "tombstones", Tombstones),
         }
         for name, fresh_s in FRESH_S.items():
-            self.of_cluster[name] = Shared(self.of_cluster[name], fresh_s, reports.stamp).get
+            self.of_cluster[name] = SingleFlight(self.of_cluster[name], fresh_s, reports.stamp).get
 
     def unready(self) -> str:
         """Why clients should prefer other nodes, and the next node must not be stopped; or ""."""

@@ -27,7 +27,7 @@ from dynamo.api.pubsub import PubSub
 from dynamo.api.queries import Queries
 from dynamo.api.readiness import Readiness
 from dynamo.api.scripts import Scripts
-from dynamo.api.users import Users
+from dynamo.api.users import UserAdmin
 from dynamo.node.node import Node
 from dynamo.tls.certificates import Certificates
 
@@ -102,7 +102,7 @@ class Api:
         self.admin = Admin(node, self.buckets, certificates)
         self.dumps = Dumps(node)
         self._passwords = PasswordChecks(secret_bytes)
-        self.users = Users(node, self._passwords, secret_bytes)
+        self.users = UserAdmin(node, self._passwords, secret_bytes)
         self.logins = Logins(
             config.logins, node.view.users, self._passwords, local_password.encode()
         )

@@ -21,7 +21,7 @@ from dynamo.core.reports.keyspace import KeyCount
 from dynamo.errors import BadRequest, DynamoError, NotPresent, NotReady, OutcomeUnknown
 from dynamo.node.node import Node
 from dynamo.node.reports import keyspace
-from dynamo.node.reports.shared import Shared
+from dynamo.node.reports.shared import SingleFlight
 
 DATABASES: Final = property_settings.DATABASES
 
@@ -45,7 +45,7 @@ class Databases:
         self._new_memory = new_memory
         self._timeout_s = node.config.request_timeout_s
         self._clock_s = asyncio.get_running_loop().time
-        self._counts = Shared(node.reports.keyspace, keyspace.FRESH_S, node.reports.stamp)
+        self._counts = SingleFlight(node.reports.keyspace, keyspace.FRESH_S, node.reports.stamp)
         self.counts: dict[Bucket, KeyCount | None] = {}
 
     def require_usable(self) -> None:

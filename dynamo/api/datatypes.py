@@ -29,7 +29,7 @@ from dynamo.core.datatypes.operations import (
 )
 from dynamo.core.ids import Key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum, reads_all_writes
-from dynamo.core.session_tokens import Session
+from dynamo.core.session_tokens import SessionState
 from dynamo.core.siblings import WHOLE_CONTEXT_ACTORS_MAX, Context
 from dynamo.errors import BadRequest, DynamoError, NotPresent, OutcomeUnknown
 from dynamo.node.node import Node
@@ -39,7 +39,7 @@ from dynamo.node.requests.job import Job
 _RESULTS = attrgetter("results")
 
 
-class Found(NamedTuple):
+class DatatypeView(NamedTuple):
     """What a key holds.
 
     Attributes:
@@ -86,9 +86,9 @@ class Datatypes:
         asked: RequestOptions,
         timeout_s: float,
         trace: Trace | None = None,
-        session: Session | None = None,
+        session: SessionState | None = None,
         query: MemberQuery = EVERY_MEMBER,
-    ) -> Found:
+    ) -> DatatypeView:
         """Read members of a key. One that holds only plain objects has the kind `OBJECT`."""
         self._node.view.require_level(2, "a data type")
         view = await self._objects.get(key, asked, timeout_s, trace, session, query)
@@ -99,7 +99,7 @@ class Datatypes:
         if content is None and view.exists:
             content = object_in([value for _, value in view.values], view.now_ms)
         at_ms = None if content is None else content.expires_at_ms
-        return Found(
+        return DatatypeView(
             content, view.state.seen(), self._left_ms(at_ms), view.is_from_stand_ins, selected
         )
 
@@ -148,10 +148,10 @@ class Datatypes:
         asked: RequestOptions,
         timeout_s: float,
         trace: Trace | None = None,
-        session: Session | None = None,
+        session: SessionState | None = None,
         *,
         return_content: bool = False,
-    ) -> Found:
+    ) -> DatatypeView:
         """Apply all operations or none, at any primary. A TTL of the request or bucket starts anew.
 
         Raises:
@@ -176,7 +176,7 @@ class Datatypes:
         )
         _raise_refusal(applied)
         if not return_content:
-            return Found(None, {}, self._left_ms(at_ms))
+            return DatatypeView(None, {}, self._left_ms(at_ms))
         looked, seen = applied.results[len(update.operations)], applied.seen()
         content, selected = looked.found, looked.answer_to(EVERY_MEMBER)
         if content is not None and selected is not None:
@@ -184,7 +184,7 @@ class Datatypes:
         if content is not None and not is_touched:
             at_ms = content.expires_at_ms
         if all(seen.get(actor, 0) >= counter for actor, counter in known.items()):
-            return Found(content, seen, self._left_ms(at_ms), selected=selected)
+            return DatatypeView(content, seen, self._left_ms(at_ms), selected=selected)
         try:  # the session has seen more than the coordinator
             return await self.read(key, asked, timeout_s, session=session)
         except DynamoError as error:

@@ -6,18 +6,18 @@ from typing import Final, cast
 
 from msgspec.structs import replace
 
-from dynamo.api.pace import Pace
+from dynamo.api.pace import WorkBudget
 from dynamo.core.buckets.property_rules import complete_type
 from dynamo.core.dumps.buckets import entries_of, plan
 from dynamo.core.dumps.contents import (
+    DumpHeader,
+    DumpOrigin,
+    DumpPage,
     DumpStart,
-    Header,
-    Origin,
-    Page,
     PageGiven,
     PageWanted,
     Preparation,
-    Prepared,
+    RestoreNotes,
     Selection,
 )
 from dynamo.core.dumps.states import Outcome, each_checked
@@ -40,8 +40,8 @@ class Dumps:
         self._at_work = 0
 
     @property
-    def _origin(self) -> Origin:
-        return Origin(self._node.cluster.name, self._view.placement.born_ms)
+    def _origin(self) -> DumpOrigin:
+        return DumpOrigin(self._node.cluster.name, self._view.placement.born_ms)
 
     @contextmanager
     def _one_at_work(self) -> Iterator[None]:
@@ -65,7 +65,7 @@ class Dumps:
                 self._view.regions.check_serves(prefix)
         if not (entries := entries_of(self._view.properties, selection)):
             raise UnknownBucketType(selection.bucket_type)
-        header = Header(
+        header = DumpHeader(
             origin=self._origin,
             began_at_ms=self._node.wall_ms(),
             level=self._view.level,
@@ -77,14 +77,14 @@ class Dumps:
         with self._one_at_work():
             return DumpStart(header, await self._node.dumping.behind())
 
-    async def page(self, wanted: PageWanted) -> Page:
+    async def page(self, wanted: PageWanted) -> DumpPage:
         """The next page of a dump; for errors see `DumpReader.page`."""
         if wanted.origin != self._origin:
             raise BadRequest("the dump was begun in another cluster than this node's")
         with self._one_at_work():
             return await self._node.dumping.page(wanted)
 
-    async def prepare(self, asked: Preparation) -> Prepared:
+    async def prepare(self, asked: Preparation) -> RestoreNotes:
         """Make the types and properties that the keys of a dump need.
 
         Raises:
@@ -101,7 +101,7 @@ class Dumps:
             keep_properties=asked.keep_properties,
         )
         if conflicts:
-            return Prepared([], conflicts)
+            return RestoreNotes([], conflicts)
         for entry in header.buckets:
             if not entry.bucket:
                 if entry.name in missing:
@@ -109,7 +109,7 @@ class Dumps:
                 await node.bucket_types.activate(entry.bucket_type)
         for bucket, given in missing.items():
             await node.bucket_properties.change(bucket, given)
-        return Prepared(notes, [])
+        return RestoreNotes(notes, [])
 
     async def restore(self, given: PageGiven) -> dict[Outcome, int]:
         """Restore the first keys of a page, usually all, and count what became of them.
@@ -119,7 +119,7 @@ class Dumps:
             RequestError: as for `DumpRestorer.page`.
         """
         with self._one_at_work():
-            states, pace = [], Pace()
+            states, pace = [], WorkBudget()
             checked = each_checked(given.keys, given.states, self._view.level)
             for state, encoded in zip(checked, given.states, strict=True):
                 states.append(state)

@@ -11,7 +11,7 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from dynamo.api.admission import Admission
 from dynamo.api.announcements import AnnouncementOrder, OutOfTurn
-from dynamo.api.pace import Pace
+from dynamo.api.pace import WorkBudget
 from dynamo.core.steps import DECODED_BYTES_PER_STEP
 from dynamo.errors import DeadlineExceeded, DynamoError, Overloaded
 from dynamo.node.requests.job import Job as Job
@@ -95,7 +95,7 @@ class _Run(Generic[_T]):
         self._order = order
         self._held: dict[int, list[int]] = {}  # lanes, by the place that waits for earlier ones
         self._deadline_s = self._loop.time() + timeout_s
-        self._pace = Pace()
+        self._pace = WorkBudget()
         self._turns = asyncio.Semaphore(_ALONE_AT_ONCE)
         lanes: dict[Hashable, list[int]] = {}
         for at in reversed(range(len(keys))):

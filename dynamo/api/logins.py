@@ -42,7 +42,7 @@ _NO_USERS: Final = (
 )
 
 
-class Origin(NamedTuple):
+class ConnectionOrigin(NamedTuple):
     """Where a connection comes from.
 
     Attributes:
@@ -56,16 +56,16 @@ class Origin(NamedTuple):
     is_encrypted: bool
 
 
-def origin_of(transport: asyncio.BaseTransport) -> Origin:
+def origin_of(transport: asyncio.BaseTransport) -> ConnectionOrigin:
     """Where a connection comes from."""
     host = (transport.get_extra_info("peername") or [""])[0]
     is_loopback = host == "::1" or host.removeprefix("::ffff:").startswith("127.")
     # A node that listens on one outer address is reached from its own machine from that address.
     is_local = is_loopback or host == (transport.get_extra_info("sockname") or [None])[0]
-    return Origin(host, is_local, transport.get_extra_info("ssl_object") is not None)
+    return ConnectionOrigin(host, is_local, transport.get_extra_info("ssl_object") is not None)
 
 
-class Credentials(NamedTuple):
+class LoginCredentials(NamedTuple):
     """What a client logs in with."""
 
     user: str
@@ -121,8 +121,8 @@ class Logins:
 
     def check(
         self,
-        credentials: Credentials | None,
-        origin: Origin,
+        credentials: LoginCredentials | None,
+        origin: ConnectionOrigin,
         needs: Sequence[Permission],
         scope: Scope,
         *,
@@ -154,7 +154,9 @@ class Logins:
             self._refuse(error, credentials, origin, is_enforced)
         return None
 
-    def count(self, credentials: Credentials | None, origin: Origin, keys: int) -> None:
+    def count(
+        self, credentials: LoginCredentials | None, origin: ConnectionOrigin, keys: int
+    ) -> None:
         """Count the keys of a request that is served as a whole or not at all.
 
         Raises:
@@ -163,14 +165,14 @@ class Logins:
         if (user := self._limited(credentials)) and (refusal := self._take(user, keys)):
             self._refuse(refusal, credentials, origin, self.is_required)
 
-    def charge(self, credentials: Credentials | None) -> None:
+    def charge(self, credentials: LoginCredentials | None) -> None:
         """Count a request that cannot be refused any more, such as a message of a script."""
         if user := self._limited(credentials):
             name, limit = user.info.name, user.info.requests_per_s
             self._requests.charge(name, limit, self._clock_s(), 1)
 
     def check_rate(
-        self, credentials: Credentials | None, keys: int
+        self, credentials: LoginCredentials | None, keys: int
     ) -> tuple[int, TooManyRequests | None]:
         """Count the keys of a request that has a result for each; `check` has counted the first.
 
@@ -184,7 +186,7 @@ class Logins:
                 return (allowed, refusal) if self.is_required else (keys, None)
         return keys, None
 
-    def may(self, credentials: Credentials | None, permission: Permission) -> bool:
+    def may(self, credentials: LoginCredentials | None, permission: Permission) -> bool:
         """Whether a caller whose login was checked has a permission on anything."""
         if not self.is_required or (credentials and credentials.user == LOCAL_ADMIN):
             return True
@@ -192,7 +194,7 @@ class Logins:
         return bool(user and any(grant.permission is permission for grant in user.info.grants))
 
     def granted(
-        self, credentials: Credentials | None, asked: tuple[Permission, ...], scope: Scope
+        self, credentials: LoginCredentials | None, asked: tuple[Permission, ...], scope: Scope
     ) -> tuple[Permission, ...]:
         """Those of these permissions that a caller whose login was checked has on a scope."""
         if not self.is_required or (credentials and credentials.user == LOCAL_ADMIN):
@@ -200,7 +202,7 @@ class Logins:
         user = credentials and self._recognised(credentials)
         return tuple(permission for permission in asked if user and user.may(permission, scope))
 
-    def channels(self, credentials: Credentials | None) -> ChannelGrants:
+    def channels(self, credentials: LoginCredentials | None) -> ChannelGrants:
         """The channels that a caller whose login was checked may use."""
         if not self.is_required or (credentials and credentials.user == LOCAL_ADMIN):
             return ALL_CHANNELS
@@ -209,8 +211,8 @@ class Logins:
 
     def check_channel(
         self,
-        credentials: Credentials | None,
-        origin: Origin,
+        credentials: LoginCredentials | None,
+        origin: ConnectionOrigin,
         permission: Permission,
         name: bytes,
         *,
@@ -229,31 +231,31 @@ class Logins:
             )
             self._refuse(denied, credentials, origin, self.is_required)
 
-    def name_of(self, credentials: Credentials | None) -> str | None:
+    def name_of(self, credentials: LoginCredentials | None) -> str | None:
         """The user's name, if it is one. A trial lets any pass, also a password in its place."""
         name = credentials.user if credentials else None
         return name if name == LOCAL_ADMIN or name in self._users else None
 
-    def _limited(self, credentials: Credentials | None) -> User | None:
+    def _limited(self, credentials: LoginCredentials | None) -> User | None:
         """The caller, if a rate limit applies."""
         if credentials is None or not self._is_on:
             return None
         user = self._users.get(credentials.user)
         return self._recognised(credentials) if user and user.info.requests_per_s else None
 
-    def _recognised(self, credentials: Credentials) -> User | None:
+    def _recognised(self, credentials: LoginCredentials) -> User | None:
         user = self._users.get(credentials.user)
         is_right = user and self._passwords.recognises(credentials.password, user.passwords)
         return user if is_right else None
 
-    def _is_local_admin(self, credentials: Credentials, origin: Origin) -> bool:
+    def _is_local_admin(self, credentials: LoginCredentials, origin: ConnectionOrigin) -> bool:
         is_asked = credentials.user == LOCAL_ADMIN and origin.is_local and self._local_password
         return bool(is_asked) and compare_digest(credentials.password, self._local_password)
 
     async def _check_slowly(
         self,
-        credentials: Credentials,
-        origin: Origin,
+        credentials: LoginCredentials,
+        origin: ConnectionOrigin,
         needs: Sequence[Permission],
         scope: Scope,
         keys: int,
@@ -294,7 +296,11 @@ class Logins:
         return None
 
     def _refuse(
-        self, error: AccessRefused, credentials: Credentials | None, origin: Origin, enforce: bool
+        self,
+        error: AccessRefused,
+        credentials: LoginCredentials | None,
+        origin: ConnectionOrigin,
+        enforce: bool,
     ) -> None:
         # A name that is no user's is not logged: it may be a password in the wrong field.
         user = credentials.user if credentials and credentials.user in self._users else "-"

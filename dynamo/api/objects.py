@@ -29,7 +29,7 @@ from dynamo.core.datatypes.join import content_now, values_of
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery
 from dynamo.core.ids import Bucket, Key, encode_bucket
 from dynamo.core.lifetimes import lifetime_errors
-from dynamo.core.session_tokens import Session
+from dynamo.core.session_tokens import SessionState
 from dynamo.core.siblings import Context
 from dynamo.core.values import Value, value_bytes
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, ObjectTooLarge
@@ -55,7 +55,7 @@ class ConditionFailed(BadRequest):
         self.view = view
 
 
-class Stored(NamedTuple):
+class PutResult(NamedTuple):
     """The result of a write.
 
     Attributes:
@@ -67,10 +67,10 @@ class Stored(NamedTuple):
     left_ms: int | None = None
 
 
-_STORED: Final = Stored()
+_STORED: Final = PutResult()
 
 
-class Put(NamedTuple):
+class ObjectPut(NamedTuple):
     """One of many writes. Its `ttl_s`, if given, takes the place of the request's."""
 
     key: bytes
@@ -79,7 +79,7 @@ class Put(NamedTuple):
     ttl_s: float | None = None
 
 
-class Delete(NamedTuple):
+class ObjectDelete(NamedTuple):
     """One of many deletes."""
 
     key: bytes
@@ -108,7 +108,7 @@ class Objects:
         """A record of what the replicas answer, from which a receipt is made."""
         return Trace(self._stopwatch_s)
 
-    def session(self, tokens: str) -> Session:
+    def session(self, tokens: str) -> SessionState:
         """The session of a client's token.
 
         Raises:
@@ -116,7 +116,7 @@ class Objects:
             LevelTooLow: the cluster is at level 1.
         """
         self._node.view.require_level(2, "a session token")
-        return Session.of(tokens)
+        return SessionState.of(tokens)
 
     def get(
         self,
@@ -124,7 +124,7 @@ class Objects:
         asked: RequestOptions,
         timeout_s: float,
         trace: Trace | None = None,
-        session: Session | None = None,
+        session: SessionState | None = None,
         query: MemberQuery = EVERY_MEMBER,
     ) -> Work[ObjectView]:
         """Read an object, and count it as a hit or a miss. `query` is for a large collection."""
@@ -139,7 +139,7 @@ class Objects:
         timeout_s: float,
         shown: Callable[[Job[Any]], _T],
         trace: Trace | None = None,
-        session: Session | None = None,
+        session: SessionState | None = None,
         shown_in_steps: Callable[[Job[Any]], Coroutine[Any, Any, _T]] | None = None,
         queries: Sequence[MemberQuery] = (),
     ) -> Work[_T]:
@@ -197,7 +197,7 @@ class Objects:
         asked: RequestOptions,
         timeout_s: float,
         trace: Trace | None = None,
-        session: Session | None = None,
+        session: SessionState | None = None,
     ) -> float:
         """Check the condition of the `put` or `delete` that follows. Returns the seconds left.
 
@@ -226,10 +226,10 @@ class Objects:
         asked: RequestOptions,
         timeout_s: float,
         trace: Trace | None = None,
-        session: Session | None = None,
+        session: SessionState | None = None,
         *,
         return_object: bool = False,
-    ) -> Job[Stored]:
+    ) -> Job[PutResult]:
         """Store a value, which replaces what `context` covers.
 
         It expires after the TTL of the request, or else of the bucket.
@@ -261,9 +261,9 @@ class Objects:
             return job.showing(_only_stored)
         return job.showing(partial(self._stored, at_ms, return_object))
 
-    def _stored(self, at_ms: int | None, return_object: bool, job: Job[Any]) -> Stored:
+    def _stored(self, at_ms: int | None, return_object: bool, job: Job[Any]) -> PutResult:
         view = view_of(job.state, job.conflicts, self._cluster_ms) if return_object else None
-        return Stored(view, self._left_ms(at_ms))
+        return PutResult(view, self._left_ms(at_ms))
 
     async def touch(
         self,
@@ -271,8 +271,8 @@ class Objects:
         asked: RequestOptions,
         timeout_s: float,
         trace: Trace | None = None,
-        session: Session | None = None,
-    ) -> Stored | None:
+        session: SessionState | None = None,
+    ) -> PutResult | None:
         """Let an object expire after the TTL of the request or bucket. None if there is no value.
 
         Raises:
@@ -288,7 +288,7 @@ class Objects:
         is_touched = await self._coordinator.touch(
             key, at_ms, *terms, timeout_s=timeout_s, trace=trace, session=session
         )
-        return Stored(None, self._left_ms(at_ms)) if is_touched else None
+        return PutResult(None, self._left_ms(at_ms)) if is_touched else None
 
     def _left_ms(self, at_ms: int | None) -> int | None:
         return None if at_ms is None else max(at_ms - self._cluster_ms(), 0)
@@ -300,7 +300,7 @@ class Objects:
         asked: RequestOptions,
         timeout_s: float,
         trace: Trace | None = None,
-        session: Session | None = None,
+        session: SessionState | None = None,
     ) -> Work[Deleted]:
         """Delete what `context` covers, or without it what a read finds."""
         properties = self._properties(key.bucket_type, key.bucket)
@@ -354,12 +354,12 @@ class Objects:
         return views
 
     async def put_many(
-        self, bucket: Bucket, puts: Sequence[Put], asked: RequestOptions, timeout_s: float
-    ) -> list[Stored | DynamoError]:
+        self, bucket: Bucket, puts: Sequence[ObjectPut], asked: RequestOptions, timeout_s: float
+    ) -> list[PutResult | DynamoError]:
         """Store values, each of which replaces what its context covers."""
         self._checked(bucket).write_quorum(asked)
 
-        def put(at: int, left_s: float) -> Work[Stored]:
+        def put(at: int, left_s: float) -> Work[PutResult]:
             name, value, context, ttl_s = puts[at]
             if ttl_s is not None and (wrong := lifetime_errors({"ttl_s": ttl_s})):
                 raise BadRequest(f"ttl_s {wrong['ttl_s']}")
@@ -370,7 +370,11 @@ class Objects:
         return await self._keys.many(names, put, timeout_s, admitted=1, at_once=PAGE_KEYS_MAX)
 
     async def delete_many(
-        self, bucket: Bucket, deletes: Sequence[Delete], asked: RequestOptions, timeout_s: float
+        self,
+        bucket: Bucket,
+        deletes: Sequence[ObjectDelete],
+        asked: RequestOptions,
+        timeout_s: float,
     ) -> list[Deleted | DynamoError]:
         """Delete what each context covers, or without one what a read finds."""
         self._checked(bucket).delete_quorums(asked)
@@ -386,5 +390,5 @@ class Objects:
         return properties
 
 
-def _only_stored(_job: Job[Any]) -> Stored:
+def _only_stored(_job: Job[Any]) -> PutResult:
     return _STORED

@@ -13,7 +13,7 @@ from dynamo.api.datatypes import Datatypes
 from dynamo.api.keys import Job, Keys, Work
 from dynamo.api.objects import Objects
 from dynamo.core.buckets.properties import NO_OPTIONS
-from dynamo.core.datatypes.content import Content, Kind, Node
+from dynamo.core.datatypes.content import Content, ContentNode, Kind
 from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.datatypes.members.queries import MemberQuery
 from dynamo.core.datatypes.operations import (
@@ -228,7 +228,7 @@ def failure_of(steps: Sequence[Step], done: Sequence[Done]) -> DynamoError | Non
 
 
 def _size_bytes(content: Content, seen: Seen) -> int:
-    members: Iterable[tuple[bytes, Node]] = content.root.children.items()
+    members: Iterable[tuple[bytes, ContentNode]] = content.root.children.items()
     if seen.answers is not None and is_chunked(content.root):
         members = (member for selected in seen.answers.values() for member in selected.members)
     return sum([len(name) + len(child.text) + _MEMBER_BYTES for name, child in members])

@@ -9,7 +9,7 @@ TURN_STEPS: Final = 2**14
 """After so many, a computation pauses at its next chance."""
 
 
-class Pace(Steps):
+class WorkBudget(Steps):
     """The work for one client or request, which several tasks may share."""
 
     def __init__(self) -> None:

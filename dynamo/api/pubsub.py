@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from dynamo.api.logins import Credentials, Logins, Origin
+from dynamo.api.logins import ConnectionOrigin, LoginCredentials, Logins
 from dynamo.core.cluster.facts import USER, Fact
 from dynamo.core.commands.channels import LEVEL, Topic, introspect
 from dynamo.core.commands.command import Words
@@ -41,7 +41,7 @@ class PubSub:
         self._work = node.broker.table.work
         self._logins = logins
         # Each subscription with the login that has made it.
-        self._held: dict[Recipient, dict[Topic, Credentials | None]] = {}
+        self._held: dict[Recipient, dict[Topic, LoginCredentials | None]] = {}
         self.require_capacity = node.broker.require_capacity
         self.confirmed = node.broker.feed.confirmed
         node.view.on_change.append(self._on_fact)
@@ -52,7 +52,7 @@ class PubSub:
             raise NotReady("this node is starting or stopping")
         self._broker.audience()
 
-    def grants_for_script(self, credentials: Credentials | None) -> ChannelGrants:
+    def grants_for_script(self, credentials: LoginCredentials | None) -> ChannelGrants:
         """The channels that a script of this user may use."""
         is_usable = self._node.view.level >= LEVEL
         return self._logins.channels(credentials) if is_usable else NO_CHANNELS
@@ -72,7 +72,7 @@ class PubSub:
             pending.append(ended)
         return receivers
 
-    def introspect(self, credentials: Credentials | None, words: Words, work: Steps) -> Reply:
+    def introspect(self, credentials: LoginCredentials | None, words: Words, work: Steps) -> Reply:
         """The reply to PUBSUB. May raise a `Failure`."""
         before = self._work.steps
         try:
@@ -84,7 +84,9 @@ class PubSub:
         """All that has a subscriber at this node."""
         return self._broker.table.topics_of(self._node.view.me)
 
-    def check_subscribe(self, credentials: Credentials | None, origin: Origin, to: Topic) -> None:
+    def check_subscribe(
+        self, credentials: LoginCredentials | None, origin: ConnectionOrigin, to: Topic
+    ) -> None:
         """Raise `PermissionDenied` unless the grants cover all channels that a topic does."""
         if self._logins.applies_to(()):
             self._logins.check_channel(
@@ -92,7 +94,7 @@ class PubSub:
             )
 
     def subscribe(
-        self, recipient: Recipient, credentials: Credentials | None, topics: Iterable[Topic]
+        self, recipient: Recipient, credentials: LoginCredentials | None, topics: Iterable[Topic]
     ) -> None:
         """Add subscriptions that were checked; they hold on all nodes after `confirmed`.
 
@@ -124,7 +126,7 @@ class PubSub:
                 self.unsubscribe(recipient, [*held])
                 recipient.close()
 
-    def _is_granted(self, credentials: Credentials, topic: Topic) -> bool:
+    def _is_granted(self, credentials: LoginCredentials, topic: Topic) -> bool:
         grants = self._logins.channels(credentials)
         return grants.allow(Permission.SUBSCRIBE, _literal(topic), is_prefix=topic.is_pattern)
 

@@ -5,9 +5,9 @@ from contextlib import aclosing
 from typing import Final
 
 from dynamo.api.buckets import Buckets
-from dynamo.api.pace import Pace
+from dynamo.api.pace import WorkBudget
 from dynamo.core.ids import Bucket
-from dynamo.core.queries.query import Query
+from dynamo.core.queries.query import RangeQuery
 from dynamo.core.queries.rows import term_in
 from dynamo.core.queries.term_patterns import TermPattern
 from dynamo.errors import BadRequest
@@ -22,7 +22,7 @@ class TermFilter:
     def __init__(self, pattern: bytes) -> None:
         """Raises `BadRequest` if the pattern is not valid, or too large."""
         self._pattern = TermPattern(pattern)
-        self._pace = Pace()
+        self._pace = WorkBudget()
 
     async def select(self, field: bytes, rows: list[bytes]) -> list[bytes]:
         """The rows in whose terms the pattern is found."""
@@ -47,7 +47,7 @@ class Queries:
     def rows(
         self,
         bucket: Bucket,
-        query: Query,
+        query: RangeQuery,
         timeout_s: float,
         wanted: int | None = None,
         term_regex: bytes | None = None,

@@ -106,7 +106,7 @@ class Scripts:
             node.broker.require_capacity()
         return result
 
-    async def _read(self, key: Key, deadline_s: float) -> dict[bytes, content.Node]:
+    async def _read(self, key: Key, deadline_s: float) -> dict[bytes, content.ContentNode]:
         (seen,) = await self._databases.run_all([(key, [LOOK])], deadline_s)
         return {} if seen.found is None else dict(seen.found.root.children)
 

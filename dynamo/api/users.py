@@ -21,7 +21,7 @@ from dynamo.node.node import Node
 _NONCE_BYTES: Final = 8
 
 
-class Users:
+class UserAdmin:
     """Requests of administrators. They raise what `UserBook` and `UserPublisher` raise."""
 
     def __init__(

@@ -9,7 +9,7 @@ from ipaddress import ip_address
 import aiohttp
 
 from dynamo.bench.cpu import cpu_s
-from dynamo.bench.plan import Node, Plan
+from dynamo.bench.plan import BenchPlan, NodeAddress
 from dynamo.core.cluster.routing_table import RoutingTable, decode_table
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import CodecError, ConfigError
@@ -33,19 +33,19 @@ class NodeProcesses:
     unknown: str = ""
 
 
-def _session(plan: Plan) -> aiohttp.ClientSession:
+def _session(plan: BenchPlan) -> aiohttp.ClientSession:
     connector = aiohttp.TCPConnector(ssl=plan.credentials.tls or True)
     return aiohttp.ClientSession(
         connector=connector, headers=plan.credentials.headers, timeout=_TIMEOUT
     )
 
 
-def _scheme(plan: Plan) -> str:
+def _scheme(plan: BenchPlan) -> str:
     """That of members whose address a node has told."""
     return "https" if any(node.scheme == "https" for node in plan.nodes) else "http"
 
 
-async def set_n_val(plan: Plan, n_val: int) -> None:
+async def set_n_val(plan: BenchPlan, n_val: int) -> None:
     """Set the bucket's `n_val` through the first node that accepts it.
 
     Raises:
@@ -62,7 +62,7 @@ async def set_n_val(plan: Plan, n_val: int) -> None:
     raise ConfigError(f"n_val of bucket {plan.bucket!r} cannot be set; {said}")
 
 
-async def _set(plan: Plan, body: str, headers: dict[str, str]) -> str:
+async def _set(plan: BenchPlan, body: str, headers: dict[str, str]) -> str:
     """The answer of the last node that refused; "" if a node accepted."""
     said = "no node given"
     async with _session(plan) as session:
@@ -80,7 +80,7 @@ async def _set(plan: Plan, body: str, headers: dict[str, str]) -> str:
     return said
 
 
-async def keys_by_primary(plan: Plan, keys: list[bytes]) -> dict[Node, list[bytes]]:
+async def keys_by_primary(plan: BenchPlan, keys: list[bytes]) -> dict[NodeAddress, list[bytes]]:
     """The keys by the address of their first primary.
 
     Raises:
@@ -89,12 +89,12 @@ async def keys_by_primary(plan: Plan, keys: list[bytes]) -> dict[Node, list[byte
     table = await _placement(plan)
     try:
         members = {
-            name: Node.parse(f"{_scheme(plan)}://{at}") for name, at in table.members.items()
+            name: NodeAddress.parse(f"{_scheme(plan)}://{at}") for name, at in table.members.items()
         }
     except ValueError as error:
         raise ConfigError(f"--direct cannot use the address of a member: {error}") from error
     bucket = plan.bucket_type.encode(), plan.bucket.encode()
-    shares: dict[Node, list[bytes]] = {}
+    shares: dict[NodeAddress, list[bytes]] = {}
     for key in keys:
         replicas = table.replicas_of(encode_key(Key(*bucket, key)))
         primary = next((members[name] for name in replicas if name in members), plan.nodes[0])
@@ -106,7 +106,7 @@ async def keys_by_primary(plan: Plan, keys: list[bytes]) -> dict[Node, list[byte
     return shares
 
 
-async def _placement(plan: Plan) -> RoutingTable:
+async def _placement(plan: BenchPlan) -> RoutingTable:
     with suppress(TimeoutError):
         async with asyncio.timeout(ANSWERS_S), _session(plan) as session:
             for node in plan.nodes:
@@ -115,7 +115,7 @@ async def _placement(plan: Plan) -> RoutingTable:
     raise ConfigError("--direct needs /admin/placement, and no node answers that")
 
 
-async def find_processes(plan: Plan) -> NodeProcesses:
+async def find_processes(plan: BenchPlan) -> NodeProcesses:
     """The processes of all members, if all run on this machine and report their ids in `/stats`."""
     try:
         async with asyncio.timeout(ANSWERS_S):
@@ -124,7 +124,7 @@ async def find_processes(plan: Plan) -> NodeProcesses:
         return NodeProcesses(unknown=f"not all nodes answered within {ANSWERS_S:g} s")
 
 
-async def _ask_all(plan: Plan) -> NodeProcesses:
+async def _ask_all(plan: BenchPlan) -> NodeProcesses:
     async with _session(plan) as session:
         nodes = await _members(session, plan)
         if not nodes:
@@ -146,7 +146,7 @@ async def _ask_all(plan: Plan) -> NodeProcesses:
     return NodeProcesses(pids=tuple(sorted(pids)))
 
 
-async def _members(session: aiohttp.ClientSession, plan: Plan) -> list[Node]:
+async def _members(session: aiohttp.ClientSession, plan: BenchPlan) -> list[NodeAddress]:
     for node in plan.nodes:
         try:
             document = await _get(session, node, "/admin/members")
@@ -159,7 +159,7 @@ async def _members(session: aiohttp.ClientSession, plan: Plan) -> list[Node]:
     return []
 
 
-async def _get(session: aiohttp.ClientSession, node: Node, path: str) -> object:
+async def _get(session: aiohttp.ClientSession, node: NodeAddress, path: str) -> object:
     """A JSON document of a node; None if it does not have it."""
     try:
         async with session.get(f"{node.url}{path}", allow_redirects=False) as response:
@@ -170,7 +170,7 @@ async def _get(session: aiohttp.ClientSession, node: Node, path: str) -> object:
         return None
 
 
-def parse_members(document: object) -> list[Node]:
+def parse_members(document: object) -> list[NodeAddress]:
     """The addresses of all nodes in a `/admin/members` document that are not removed.
 
     Raises:
@@ -184,11 +184,11 @@ def parse_members(document: object) -> list[Node]:
         if not isinstance(member, dict) or "http" not in member:
             raise ValueError(f"no member with an address: {member!r:.200}")
         if member.get("state") != "removed":
-            nodes.append(Node.parse(f"http://{member['http']}"))
+            nodes.append(NodeAddress.parse(f"http://{member['http']}"))
     return nodes
 
 
-def _is_here(node: Node) -> bool:
+def _is_here(node: NodeAddress) -> bool:
     try:
         return ip_address(node.host).is_loopback
     except ValueError:

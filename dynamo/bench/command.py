@@ -12,9 +12,9 @@ from typing import IO, TypeVar
 import click
 from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
 
-from dynamo.bench.plan import Node, Plan
+from dynamo.bench.plan import BenchPlan, NodeAddress
 from dynamo.bench.report import to_json, to_table
-from dynamo.bench.run import Environment, run
+from dynamo.bench.run import BenchEnvironment, run
 from dynamo.credentials import find_credentials
 from dynamo.errors import DynamoError
 from dynamo.net.open_files import raise_limit
@@ -46,9 +46,9 @@ _QUORUMS = {
 """The quorum options and their help."""
 
 
-def _nodes(urls: list[str]) -> tuple[Node, ...]:
+def _nodes(urls: list[str]) -> tuple[NodeAddress, ...]:
     try:
-        return tuple(map(Node.parse, urls))
+        return tuple(map(NodeAddress.parse, urls))
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="'--node'") from error
 
@@ -201,7 +201,7 @@ def bench(
     Works with any server that has Riak's HTTP API. The CPU time of the nodes is measured only if
     they run on this machine.
     """
-    plan = Plan(
+    plan = BenchPlan(
         nodes=_nodes(urls),
         bucket_type=bucket_type,
         bucket=bucket,
@@ -230,7 +230,7 @@ def bench(
     with _result_file(json_path) as file:
         try:
             with _display() as progress:
-                env = Environment(
+                env = BenchEnvironment(
                     now_s=time.perf_counter, own_cpu_s=time.process_time, progress=progress
                 )
                 summary = _run_fast(run(plan, env, pids))

@@ -12,9 +12,9 @@ from typing import cast
 import httptools
 
 from dynamo.bench.pool import Pool
-from dynamo.bench.requests import Requests
-from dynamo.bench.schedule import Choice, Pace, Work
-from dynamo.bench.tally import Tally
+from dynamo.bench.requests import BenchRequests
+from dynamo.bench.schedule import NextRequest, RequestSchedule, Work
+from dynamo.bench.tally import BenchResults
 
 _REFUSAL_BYTES_MAX = 300
 
@@ -30,16 +30,16 @@ class Phase:
             `PreloadConnection`.
     """
 
-    pace: Pace
+    pace: RequestSchedule
     work: Work
-    tally: Tally
+    tally: BenchResults
     keys: list[bytes]
     now_s: Callable[[], float]
-    idle: "Pool[Connection]" = field(default_factory=Pool)
+    idle: "Pool[BenchConnection]" = field(default_factory=Pool)
     refusal: str = ""
 
 
-class Connection(asyncio.Protocol):
+class BenchConnection(asyncio.Protocol):
     """One connection to a node.
 
     Attributes:
@@ -50,7 +50,7 @@ class Connection(asyncio.Protocol):
         has_worked: at least one answer has arrived.
     """
 
-    def __init__(self, phase: Phase, requests: Requests) -> None:
+    def __init__(self, phase: Phase, requests: BenchRequests) -> None:
         self.ended = asyncio.Event()
         self.sent_s: float | None = None
         self.leave = False
@@ -60,7 +60,7 @@ class Connection(asyncio.Protocol):
         self._requests = requests
         self._parser = httptools.HttpResponseParser(self)
         self._transport: asyncio.Transport | None = None
-        self._choice = Choice(False, 0)
+        self._choice = NextRequest(False, 0)
         self._began_s = 0.0
         self._broken_by = "connection lost"
 
@@ -135,12 +135,12 @@ class Connection(asyncio.Protocol):
         else:
             self.begin(began_s, now_s)
 
-    def _start_request(self, choice: Choice, began_s: float, now_s: float) -> None:
+    def _start_request(self, choice: NextRequest, began_s: float, now_s: float) -> None:
         key = self._phase.keys[choice.key]
         request = self._requests.write(key) if choice.is_write else self._requests.read(key)
         self._send(request, choice, began_s, now_s)
 
-    def _send(self, request: bytes, choice: Choice, began_s: float, now_s: float) -> None:
+    def _send(self, request: bytes, choice: NextRequest, began_s: float, now_s: float) -> None:
         self._choice = choice
         self._began_s = began_s
         self.sent_s = now_s
@@ -152,10 +152,10 @@ class Connection(asyncio.Protocol):
         self._next(now_s)
 
 
-class PreloadConnection(Connection):
+class PreloadConnection(BenchConnection):
     """A connection that stores the server's text when a request is rejected as invalid."""
 
-    def __init__(self, phase: Phase, requests: Requests) -> None:
+    def __init__(self, phase: Phase, requests: BenchRequests) -> None:
         super().__init__(phase, requests)
         self._body = b""
 
@@ -170,22 +170,22 @@ class PreloadConnection(Connection):
         super().on_message_complete()
 
 
-class ContextConnection(Connection):
+class ContextConnection(BenchConnection):
     """A connection that reads the key before each write, and sends the context with the write."""
 
-    def __init__(self, phase: Phase, requests: Requests) -> None:
+    def __init__(self, phase: Phase, requests: BenchRequests) -> None:
         super().__init__(phase, requests)
-        self._then: Choice | None = None
+        self._then: NextRequest | None = None
         self._context = b""
 
     def on_header(self, name: bytes, text: bytes) -> None:
         if name.lower() == b"x-riak-vclock":
             self._context = text
 
-    def _start_request(self, choice: Choice, began_s: float, now_s: float) -> None:
+    def _start_request(self, choice: NextRequest, began_s: float, now_s: float) -> None:
         self._then = choice if choice.is_write else None
         self._context = b""
-        super()._start_request(Choice(False, choice.key), began_s, now_s)
+        super()._start_request(NextRequest(False, choice.key), began_s, now_s)
 
     def _after_answer(self, ok: bool, now_s: float) -> None:
         choice, self._then = self._then, None

@@ -5,9 +5,9 @@ import ssl
 from collections.abc import Sequence
 from contextlib import suppress
 
-from dynamo.bench.connection import Connection, Phase
-from dynamo.bench.plan import Plan
-from dynamo.bench.requests import Requests
+from dynamo.bench.connection import BenchConnection, Phase
+from dynamo.bench.plan import BenchPlan
+from dynamo.bench.requests import BenchRequests
 from dynamo.bench.schedule import TICK_S, OpenLoop
 
 DIAL_S = 1.0
@@ -34,7 +34,7 @@ REST_S_MAX = 2.0
 """The pause after a failure of a node, doubled with every further failure in a row."""
 
 
-class Route:
+class NodeSelector:
     """Decides which node a connection dials: `home` if that works, else another.
 
     A connection that stayed with a dead node would measure nothing. One that never came back would
@@ -66,10 +66,12 @@ class Route:
         return node != self.home and now_s >= self._rests_until_s[self.home]
 
 
-class Load:
+class LoadPhase:
     """The connections during one phase of a run."""
 
-    def __init__(self, plan: Plan, phases: Sequence[Phase], kind: type[Connection]) -> None:
+    def __init__(
+        self, plan: BenchPlan, phases: Sequence[Phase], kind: type[BenchConnection]
+    ) -> None:
         """Dial nothing yet. `phases` is one for all nodes, or one for each with its own keys."""
         self._plan = plan
         self._phases = phases
@@ -79,8 +81,8 @@ class Load:
         self._tls = plan.credentials.tls or (ssl.create_default_context() if has_tls else None)
         self._dials = [asyncio.Semaphore(DIALS_MAX) for _ in plan.nodes]
         self.sweep_s = max(SWEEP_S, plan.connections / SWEPT_PER_S_MAX)
-        self._requests = [Requests(plan, node) for node in plan.nodes]
-        self._up: dict[Connection, tuple[Route, int]] = {}
+        self._requests = [BenchRequests(plan, node) for node in plan.nodes]
+        self._up: dict[BenchConnection, tuple[NodeSelector, int]] = {}
 
     @property
     def busy(self) -> bool:
@@ -92,13 +94,13 @@ class Load:
         async with asyncio.TaskGroup() as group:
             for number in range(self._plan.connections):
                 home = number % len(self._plan.nodes)
-                route = Route(nodes=len(self._plan.nodes), home=home)
+                route = NodeSelector(nodes=len(self._plan.nodes), home=home)
                 group.create_task(self._run_connection(route))
             group.create_task(self._sweep())
             if isinstance(self._phase.pace, OpenLoop):
                 group.create_task(self._send_due())
 
-    async def _run_connection(self, route: Route) -> None:
+    async def _run_connection(self, route: NodeSelector) -> None:
         """Keep up one connection, and dial again whenever it ends."""
         while True:
             node, wait_s = route.pick(self._phase.now_s())
@@ -121,7 +123,7 @@ class Load:
                     async with asyncio.timeout(CLOSE_S):
                         await connection.ended.wait()
 
-    async def _dial(self, node: int, phase: Phase) -> Connection | None:
+    async def _dial(self, node: int, phase: Phase) -> BenchConnection | None:
         address = self._plan.nodes[node]
         connection = self._kind(phase, self._requests[node])
         try:

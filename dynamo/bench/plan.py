@@ -7,7 +7,7 @@ from urllib.parse import quote, urlsplit
 from dynamo.credentials import Credentials
 
 
-class Operation(StrEnum):
+class RequestKind(StrEnum):
     """The kinds of requests."""
 
     READ = "read"
@@ -15,7 +15,7 @@ class Operation(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Node:
+class NodeAddress:
     """The HTTP address of a node."""
 
     host: str
@@ -23,7 +23,7 @@ class Node:
     scheme: str = "http"
 
     @classmethod
-    def parse(cls, url: str) -> "Node":
+    def parse(cls, url: str) -> "NodeAddress":
         """Parse `http://host:port` or `https://host:port`.
 
         Raises:
@@ -48,7 +48,7 @@ class Node:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Plan:
+class BenchPlan:
     """All parameters of a run.
 
     Attributes:
@@ -69,7 +69,7 @@ class Plan:
         credentials: for all requests. They are left out of reports.
     """
 
-    nodes: tuple[Node, ...]
+    nodes: tuple[NodeAddress, ...]
     bucket_type: str
     bucket: str
     connections: int

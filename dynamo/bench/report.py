@@ -10,8 +10,8 @@ from rich.console import Group
 from rich.table import Table
 from rich.text import Text
 
-from dynamo.bench.plan import Plan
-from dynamo.bench.summary import OperationSummary, Summary
+from dynamo.bench.plan import BenchPlan
+from dynamo.bench.summary import BenchSummary, OperationSummary
 from dynamo.credentials import Credentials
 
 
@@ -36,7 +36,7 @@ def optimisations(configured: str | None) -> str:
     return "configured without --enable-optimizations"
 
 
-def to_json(plan: Plan, summary: Summary) -> str:
+def to_json(plan: BenchPlan, summary: BenchSummary) -> str:
     """The parameters and the result as one JSON object."""
     parameters = asdict(replace(plan, credentials=Credentials()))
     del parameters["credentials"]
@@ -44,7 +44,7 @@ def to_json(plan: Plan, summary: Summary) -> str:
     return json.dumps(document, indent=2)
 
 
-def to_table(summary: Summary) -> Group:
+def to_table(summary: BenchSummary) -> Group:
     """The result as a table, followed by lines with the other figures."""
     table = Table(box=None, pad_edge=False, header_style="bold")
     table.add_column("")
@@ -68,7 +68,7 @@ def _cells(operation: OperationSummary) -> list[str]:
     return [*cells, *(f"{value:.2f}" for value in values)]
 
 
-def _lines(summary: Summary) -> list[str]:
+def _lines(summary: BenchSummary) -> list[str]:
     lines = [
         f"total: {summary.ok:,} ok and {summary.failed:,} failed in {summary.duration_s:g} s,"
         f" {summary.ok_per_s:,.0f} ok/s"

@@ -6,19 +6,19 @@ only two concatenations.
 
 from random import Random
 
-from dynamo.bench.plan import Node, Operation, Plan
+from dynamo.bench.plan import BenchPlan, NodeAddress, RequestKind
 
 # The quorum parameters of each operation.
 _PARAMETERS = {
-    Operation.READ: ("r", "pr", "node_confirms"),
-    Operation.WRITE: ("w", "pw", "dw", "node_confirms"),
+    RequestKind.READ: ("r", "pr", "node_confirms"),
+    RequestKind.WRITE: ("w", "pw", "dw", "node_confirms"),
 }
 
 
-class Requests:
+class BenchRequests:
     """The requests of a run to one node. All writes have the same value."""
 
-    def __init__(self, plan: Plan, node: Node) -> None:
+    def __init__(self, plan: BenchPlan, node: NodeAddress) -> None:
         value = Random(plan.seed).randbytes(plan.value_bytes)
         login = "".join(f"{name}: {text}\r\n" for name, text in plan.credentials.headers.items())
         host = f" HTTP/1.1\r\nHost: {node}\r\n{login}"
@@ -26,9 +26,9 @@ class Requests:
             f"Content-Type: application/octet-stream\r\nContent-Length: {len(value)}\r\n\r\n"
         )
         self._read = f"GET {plan.bucket_path}/keys/".encode()
-        self._read_end = f"{_query(plan, Operation.READ)}{host}\r\n".encode()
+        self._read_end = f"{_query(plan, RequestKind.READ)}{host}\r\n".encode()
         self._write = f"PUT {plan.bucket_path}/keys/".encode()
-        write_line = f"{_query(plan, Operation.WRITE)}{host}"
+        write_line = f"{_query(plan, RequestKind.WRITE)}{host}"
         self._write_end = f"{write_line}{about_value}".encode() + value
         self._context = f"{write_line}X-Riak-Vclock: ".encode()
         self._context_end = f"\r\n{about_value}".encode() + value
@@ -51,6 +51,6 @@ def key_names(count: int) -> list[bytes]:
     return [b"key%08d" % number for number in range(count)]
 
 
-def _query(plan: Plan, operation: Operation) -> str:
+def _query(plan: BenchPlan, operation: RequestKind) -> str:
     pairs = [f"{name}={text}" for name, text in plan.quorums if name in _PARAMETERS[operation]]
     return f"?{'&'.join(pairs)}" if pairs else ""

@@ -7,15 +7,15 @@ from math import inf
 from random import Random
 
 from dynamo.bench.cluster import NodeProcesses, find_processes, keys_by_primary, set_n_val
-from dynamo.bench.connection import Connection, ContextConnection, Phase, PreloadConnection
+from dynamo.bench.connection import BenchConnection, ContextConnection, Phase, PreloadConnection
 from dynamo.bench.cpu import cpu_s, rss_bytes
-from dynamo.bench.load import Load
-from dynamo.bench.plan import Plan
+from dynamo.bench.load import LoadPhase
+from dynamo.bench.plan import BenchPlan
 from dynamo.bench.pool import Pool
 from dynamo.bench.requests import key_names
 from dynamo.bench.schedule import ClosedLoop, EveryKeyOnce, Mix, OpenLoop
-from dynamo.bench.summary import CpuUse, Summary, summarize
-from dynamo.bench.tally import Tally
+from dynamo.bench.summary import BenchSummary, CpuUse, summarize
+from dynamo.bench.tally import BenchResults
 from dynamo.errors import DynamoError
 
 _DIALS_PER_S = 2000  # on a slow machine
@@ -27,7 +27,7 @@ class BenchFailed(DynamoError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Environment:
+class BenchEnvironment:
     """The clocks and the display that a run uses.
 
     Attributes:
@@ -42,7 +42,7 @@ class Environment:
     progress: Callable[[str, float, int], None]
 
 
-async def run(plan: Plan, env: Environment, pids: tuple[int, ...]) -> Summary:
+async def run(plan: BenchPlan, env: BenchEnvironment, pids: tuple[int, ...]) -> BenchSummary:
     """Do the run.
 
     Args:
@@ -67,15 +67,15 @@ async def run(plan: Plan, env: Environment, pids: tuple[int, ...]) -> Summary:
     return await _measure(plan, env, shares, processes)
 
 
-async def _preload(plan: Plan, env: Environment, shares: list[list[bytes]]) -> None:
+async def _preload(plan: BenchPlan, env: BenchEnvironment, shares: list[list[bytes]]) -> None:
     """Write every key. Repeats failed writes, until nothing has succeeded for `timeout_s`."""
-    tally = Tally(start_s=env.now_s())
+    tally = BenchResults(start_s=env.now_s())
     pace = ClosedLoop(end_s=inf)
     phases = [
         Phase(pace=pace, work=EveryKeyOnce(keys=len(keys)), tally=tally, keys=keys, now_s=env.now_s)
         for keys in shares
     ]
-    load = Load(plan, phases, PreloadConnection)
+    load = LoadPhase(plan, phases, PreloadConnection)
     stored, stored_at_s = 0, env.now_s()
     async with asyncio.TaskGroup() as group:
         carrying = group.create_task(load.run())
@@ -99,20 +99,22 @@ async def _preload(plan: Plan, env: Environment, shares: list[list[bytes]]) -> N
 
 
 async def _measure(
-    plan: Plan, env: Environment, shares: list[list[bytes]], processes: NodeProcesses
-) -> Summary:
+    plan: BenchPlan, env: BenchEnvironment, shares: list[list[bytes]], processes: NodeProcesses
+) -> BenchSummary:
     # Requests that fell due while connections are dialled would make all later ones late.
     begin_s = env.now_s() + (0.0 if plan.rate is None else plan.connections / _DIALS_PER_S)
     start_s = begin_s + plan.warmup_s
     end_s = start_s + plan.duration_s
-    tally = Tally(start_s=start_s, deadline_s=inf if plan.deadline_s is None else plan.deadline_s)
+    tally = BenchResults(
+        start_s=start_s, deadline_s=inf if plan.deadline_s is None else plan.deadline_s
+    )
     rss_bytes_max: dict[int, int] = {}
     pace: ClosedLoop | OpenLoop = (
         ClosedLoop(end_s=end_s)
         if plan.rate is None
         else OpenLoop(rate=plan.rate, start_s=begin_s, end_s=end_s)
     )
-    rng, idle = Random(plan.seed), Pool[Connection]()
+    rng, idle = Random(plan.seed), Pool[BenchConnection]()
     phases = [
         Phase(
             pace=pace,
@@ -124,7 +126,7 @@ async def _measure(
         )
         for keys in shares
     ]
-    load = Load(plan, phases, ContextConnection if plan.contexts else Connection)
+    load = LoadPhase(plan, phases, ContextConnection if plan.contexts else BenchConnection)
     async with asyncio.TaskGroup() as group:
         carrying = group.create_task(load.run())
         cpu = group.create_task(_cpu_between(start_s, end_s, env, processes))
@@ -147,7 +149,7 @@ async def _measure(
 
 
 async def _cpu_between(
-    start_s: float, end_s: float, env: Environment, processes: NodeProcesses
+    start_s: float, end_s: float, env: BenchEnvironment, processes: NodeProcesses
 ) -> CpuUse:
     await asyncio.sleep(start_s - env.now_s())
     nodes_before_s, own_before_s = cpu_s(processes.pids), env.own_cpu_s()

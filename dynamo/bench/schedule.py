@@ -15,14 +15,14 @@ TICK_S = 0.001
 timers never add to the latency."""
 
 
-class Choice(NamedTuple):
+class NextRequest(NamedTuple):
     """The next request: a read or a write, and the number of its key."""
 
     is_write: bool
     key: int
 
 
-class Pace(Protocol):
+class RequestSchedule(Protocol):
     """Decides when requests are due."""
 
     def next(self, now_s: float) -> float | None:
@@ -32,10 +32,10 @@ class Pace(Protocol):
 class Work(Protocol):
     """Decides what requests do."""
 
-    def next(self) -> Choice | None:
+    def next(self) -> NextRequest | None:
         """The next request; None if there are no more."""
 
-    def failed(self, choice: Choice) -> None:
+    def failed(self, choice: NextRequest) -> None:
         """A request failed."""
 
 
@@ -83,10 +83,10 @@ class Mix:
         self._read_fraction = read_fraction
         self._random = rng.random
 
-    def next(self) -> Choice | None:
-        return Choice(self._random() >= self._read_fraction, int(self._random() * self._keys))
+    def next(self) -> NextRequest | None:
+        return NextRequest(self._random() >= self._read_fraction, int(self._random() * self._keys))
 
-    def failed(self, choice: Choice) -> None:
+    def failed(self, choice: NextRequest) -> None:
         """Failed requests are not repeated."""
 
 
@@ -96,8 +96,8 @@ class EveryKeyOnce:
     def __init__(self, *, keys: int) -> None:
         self._left = deque(range(keys))
 
-    def next(self) -> Choice | None:
-        return Choice(True, self._left.popleft()) if self._left else None
+    def next(self) -> NextRequest | None:
+        return NextRequest(True, self._left.popleft()) if self._left else None
 
-    def failed(self, choice: Choice) -> None:
+    def failed(self, choice: NextRequest) -> None:
         self._left.append(choice.key)

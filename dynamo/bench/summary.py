@@ -6,11 +6,11 @@ from dataclasses import dataclass
 from itertools import accumulate
 from math import ceil
 
-from dynamo.bench.tally import OperationTally, Tally
+from dynamo.bench.tally import BenchResults, OperationTally
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Latencies:
+class BenchLatencies:
     """Percentiles of successful requests, in milliseconds."""
 
     mean_ms: float
@@ -37,7 +37,7 @@ class OperationSummary:
     late: int
     failed: int
     ok_per_s: float
-    latencies: Latencies | None
+    latencies: BenchLatencies | None
     statuses: Mapping[int, int]
     failures: Mapping[str, int]
 
@@ -79,7 +79,7 @@ class Second:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Summary:
+class BenchSummary:
     """The whole result of a run.
 
     Attributes:
@@ -103,20 +103,20 @@ class Summary:
 
 
 def summarize(
-    tally: Tally,
+    tally: BenchResults,
     *,
     duration_s: float,
     never_sent: int,
     cpu: CpuUse,
     rss_bytes_max: Mapping[int, int],
-) -> Summary:
+) -> BenchSummary:
     """Compute the result from a tally and the CPU times of `duration_s` of load."""
     operations = {
         str(operation): _operation(answers, duration_s) for operation, answers in tally.operations()
     }
     ok = sum(operation.ok for operation in operations.values())
     us_per_operation = 1e6 / max(1, ok)
-    return Summary(
+    return BenchSummary(
         duration_s=duration_s,
         ok=ok,
         late=sum(operation.late for operation in operations.values()),
@@ -151,7 +151,7 @@ def _operation(answers: OperationTally, duration_s: float) -> OperationSummary:
     )
 
 
-def _latencies(counts: Mapping[int, int]) -> Latencies:
+def _latencies(counts: Mapping[int, int]) -> BenchLatencies:
     latencies_us = sorted(counts)
     up_to = list(accumulate(counts[latency_us] for latency_us in latencies_us))
     total = up_to[-1]
@@ -160,7 +160,7 @@ def _latencies(counts: Mapping[int, int]) -> Latencies:
         rank = ceil(round(total * percent / 100, 6))  # 99.9 % of 1000 is not exact in floats
         return latencies_us[bisect_left(up_to, rank)] / 1000
 
-    return Latencies(
+    return BenchLatencies(
         mean_ms=sum(latency_us * count for latency_us, count in counts.items()) / total / 1000,
         p50_ms=percentile_ms(50),
         p90_ms=percentile_ms(90),
@@ -170,7 +170,7 @@ def _latencies(counts: Mapping[int, int]) -> Latencies:
     )
 
 
-def _seconds(tally: Tally, duration_s: float) -> tuple[Second, ...]:
+def _seconds(tally: BenchResults, duration_s: float) -> tuple[Second, ...]:
     # The last answers may arrive after the end, and count in the second of their arrival.
     last = max([ceil(duration_s) - 1, *tally.ok_by_second, *tally.failed_by_second])
     return tuple(

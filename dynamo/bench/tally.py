@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Iterator
 from math import inf
 
-from dynamo.bench.plan import Operation
+from dynamo.bench.plan import RequestKind
 
 _FOLD_AT = 1 << 17  # number of single latencies before equal ones are counted together
 _STATUS_MAX = 1000
@@ -40,7 +40,7 @@ class OperationTally:
         return dict(self._folded)
 
 
-class Tally:
+class BenchResults:
     """The results of all requests that began at `start_s` or later; earlier ones are warm-up.
 
     Attributes:
@@ -103,7 +103,7 @@ class Tally:
                     reasons[f"status {status}"] += count
         return ", ".join(f"{reason}: {count}" for reason, count in reasons.most_common())
 
-    def operations(self) -> Iterator[tuple[Operation, OperationTally]]:
+    def operations(self) -> Iterator[tuple[RequestKind, OperationTally]]:
         """Each kind of request with its results."""
-        yield Operation.READ, self._operations[False]
-        yield Operation.WRITE, self._operations[True]
+        yield RequestKind.READ, self._operations[False]
+        yield RequestKind.WRITE, self._operations[True]

@@ -12,7 +12,7 @@ from dynamo.client.loading import Loads
 from dynamo.client.network.connections import Connections
 from dynamo.client.options import KeyOptions, parameters_of
 from dynamo.client.paths import Name, Option, name_bytes
-from dynamo.client.requests import Request
+from dynamo.client.requests import ClientRequest
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.receipts import Receipt, decode_receipt
 from dynamo.errors import CodecError, DynamoError
@@ -25,7 +25,7 @@ LISTING_S = 300.0
 
 
 @dataclass(slots=True)
-class Shared:
+class ClientParts:
     """What a client shares with its buckets.
 
     Attributes:
@@ -42,7 +42,7 @@ class Shared:
     checked: set[Bucket] = field(default_factory=set)
     warned: set[Bucket] = field(default_factory=set)
 
-    async def exchange(self, request: Request, timeout_s: float | None = None) -> Answer:
+    async def exchange(self, request: ClientRequest, timeout_s: float | None = None) -> Answer:
         """The first answer with a status below 500."""
         time_s = self.timeout_s if timeout_s is None else timeout_s
         return await self.connections.exchange(request, time_s)
@@ -52,7 +52,9 @@ class Shared:
     ) -> AsyncIterator[str]:
         """The streamed listing of `what`, "keys" or "buckets", below `path`."""
         listing = NameStream(what)
-        request = Request(method="GET", path=f"{path}/{what}", options=[(what, "stream"), *options])
+        request = ClientRequest(
+            method="GET", path=f"{path}/{what}", options=[(what, "stream"), *options]
+        )
         async for chunk in self.connections.stream(request, timeout_s):
             for name in listing.feed(chunk):
                 yield name
@@ -64,7 +66,7 @@ class Shared:
 class BucketRequests:
     """The requests for the keys of one bucket."""
 
-    shared: Shared
+    shared: ClientParts
     bucket: Bucket
     on_receipt: OnReceipt | None
 
@@ -73,7 +75,7 @@ class BucketRequests:
         return Key(*self.bucket, name_bytes(name))
 
     async def ask(
-        self, key: Key, request: Request, options: KeyOptions, kind: type[KeyOptions]
+        self, key: Key, request: ClientRequest, options: KeyOptions, kind: type[KeyOptions]
     ) -> Answer:
         """Send a request for `key` with the caller's `options`, which should be of this `kind`.
 
@@ -99,7 +101,7 @@ class BucketRequests:
             raise Unsupported("the value is stored, but does not expire")
         return answer
 
-    async def _traced(self, request: Request, timeout_s: float | None) -> Answer:
+    async def _traced(self, request: ClientRequest, timeout_s: float | None) -> Answer:
         if self.on_receipt is None:
             return await self.shared.exchange(request, timeout_s)
         request = replace(request, options=[*request.options, ("trace", True)])

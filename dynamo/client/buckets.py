@@ -31,7 +31,7 @@ from dynamo.client.options import (
     only,
 )
 from dynamo.client.paths import Name, key_path
-from dynamo.client.requests import Request
+from dynamo.client.requests import ClientRequest
 from dynamo.client.values import Context, Found, Resolver
 from dynamo.client.whole_bucket import WholeBucket
 from dynamo.core.values import Value
@@ -65,7 +65,7 @@ class BucketClient(WholeBucket, Generic[T]):
         With `pr=1`, the read fails if no primary answers. Otherwise see `Found.reached_primary`.
         """
         place = self._requests.key(key)
-        request = Request(method="GET", path=key_path(place), headers=_ACCEPT)
+        request = ClientRequest(method="GET", path=key_path(place), headers=_ACCEPT)
         answer = await self._requests.ask(place, request, options, ReadOptions)
         return found(answer, read=True, resolve=self._resolve, codec=self._codec)
 
@@ -124,7 +124,7 @@ class BucketClient(WholeBucket, Generic[T]):
         """
         place = self._requests.key(key)
         headers = {} if context is None else {VCLOCK: str(context)}
-        request = Request(method="DELETE", path=key_path(place), headers=headers)
+        request = ClientRequest(method="DELETE", path=key_path(place), headers=headers)
         return was_there(await self._requests.ask(place, request, options, DeleteOptions))
 
     async def get_many(
@@ -183,7 +183,7 @@ class BucketClient(WholeBucket, Generic[T]):
             False if there is no value, or it has expired.
         """
         place = self._requests.key(key)
-        request = Request(method="POST", path=f"{key_path(place)}/touch", is_idempotent=True)
+        request = ClientRequest(method="POST", path=f"{key_path(place)}/touch", is_idempotent=True)
         answer = await self._requests.ask(place, request, options, UpdateOptions)
         return was_there(require_route(answer, "touch"))
 
@@ -305,7 +305,7 @@ class BucketClient(WholeBucket, Generic[T]):
         expires_at_s: float | None = None,
     ) -> Answer:
         place = self._requests.key(key)
-        request = Request(
+        request = ClientRequest(
             method="PUT",
             path=key_path(place),
             options=[("returnbody", returns or None)],

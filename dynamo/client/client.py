@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, ClassVar, Literal, Self
 from urllib.parse import quote
 
 from dynamo.client.answers import JsonObject, expect, json_object
-from dynamo.client.bucket_requests import LISTING_S, BucketRequests, OnReceipt, Shared
+from dynamo.client.bucket_requests import LISTING_S, BucketRequests, ClientParts, OnReceipt
 from dynamo.client.buckets import BucketClient
 from dynamo.client.codecs import NO_CODEC, Codec, T
 from dynamo.client.errors import Unavailable
@@ -29,7 +29,7 @@ from dynamo.client.network.endpoints import Endpoints
 from dynamo.client.network.transport import Transport
 from dynamo.client.paths import Name, Option, name_bytes, type_path
 from dynamo.client.regions import RegionAdmin
-from dynamo.client.requests import Request, checked_timeout_s
+from dynamo.client.requests import ClientRequest, checked_timeout_s
 from dynamo.client.users import Users
 from dynamo.client.values import Resolver
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
@@ -96,7 +96,7 @@ class Client:
             credentials.require_safe(url)
         connect = partial(Transport, known, credentials, direct=direct, all_members=all_members)
         connections = self._connections_type(connect)
-        self._shared = Shared(
+        self._shared = ClientParts(
             connections, checked_timeout_s(timeout_s), Loads(connections), len(known.urls)
         )
         self.users = Users(self._shared)
@@ -165,7 +165,7 @@ class Client:
 
     async def ping(self) -> None:
         """Check that a node answers."""
-        request = Request(method="GET", path="/ping")
+        request = ClientRequest(method="GET", path="/ping")
         expect(await self._shared.exchange(request), 200, read=True)
 
     async def stats(self) -> JsonObject:
@@ -190,7 +190,7 @@ class Client:
         The client's own `timeout_s` must be longer than `wait_s`.
         """
         option: tuple[Option, ...] = (("timeout_s", f"{wait_s:.3f}"),)
-        request = Request(method="POST", path="/admin/hints/wait", options=option)
+        request = ClientRequest(method="POST", path="/admin/hints/wait", options=option)
         try:
             answer = await self._shared.exchange(request)
         except Unavailable as error:
@@ -253,7 +253,7 @@ class Client:
         return await self._post("/admin/cluster/upgrade", {}, is_idempotent=True)
 
     async def _post(self, path: str, body: object, *, is_idempotent: bool = False) -> JsonObject:
-        request = Request(
+        request = ClientRequest(
             method="POST",
             path=path,
             headers={"Content-Type": "application/json"},
@@ -302,7 +302,7 @@ class Client:
             Refused: there is no such type, or not all nodes know it.
         """
         path = f"{_admin_type_path(name)}/activate"
-        request = Request(method="POST", path=path, is_idempotent=True)
+        request = ClientRequest(method="POST", path=path, is_idempotent=True)
         answer = await self._shared.exchange(request)
         return json_object(answer, read=False).get("was_active") is not True
 
@@ -319,7 +319,7 @@ class Client:
     async def _put_properties(self, path: str, properties: JsonObject, allow_unknown: bool) -> None:
         if not allow_unknown:
             warn_of_misspelt(properties)
-        request = Request(
+        request = ClientRequest(
             method="PUT",
             path=path,
             headers={"Content-Type": "application/json"},
@@ -336,11 +336,11 @@ class Client:
         """
         force: tuple[Option, ...] = (("force", "true"),) if even_if_up else ()
         path = f"/admin/members/{quote(node, safe='')}"
-        request = Request(method="DELETE", path=path, options=force)
+        request = ClientRequest(method="DELETE", path=path, options=force)
         expect(await self._shared.exchange(request), 204, read=False)
 
     async def _report(self, path: str, *options: Option) -> JsonObject:
-        request = Request(method="GET", path=path, options=options)
+        request = ClientRequest(method="GET", path=path, options=options)
         return json_object(await self._shared.exchange(request))
 
 

@@ -6,11 +6,11 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from dynamo.client.answers import json_object
-from dynamo.client.bucket_requests import Shared
+from dynamo.client.bucket_requests import ClientParts
 from dynamo.client.codecs import NO_CODEC, Codec, T, encoded
 from dynamo.client.errors import BadAnswer
 from dynamo.client.paths import name_bytes, query_path
-from dynamo.client.requests import Request
+from dynamo.client.requests import ClientRequest
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
 
@@ -91,7 +91,7 @@ class Query:
     """A query of one bucket, whose path is `bucket`."""
 
     def __init__(
-        self, shared: Shared, bucket: str, field: str, first: Term, last: Term | None
+        self, shared: ClientParts, bucket: str, field: str, first: Term, last: Term | None
     ) -> None:
         self._shared = shared
         self._field = field = field if field == "$key" else _field(field)
@@ -101,7 +101,7 @@ class Query:
     async def page(self, size: int, continuation: str | None, timeout_s: float | None) -> Page:
         """The first page, or that after a continuation."""
         options = [("max_results", size), ("continuation", continuation), ("return_terms", True)]
-        request = Request(method="GET", path=self._path, options=options)
+        request = ClientRequest(method="GET", path=self._path, options=options)
         said = json_object(await self._shared.exchange(request, timeout_s))
         match said.get("keys"), said.get("results"), said.get("continuation"):
             case [*keys], None, str() | None as following:

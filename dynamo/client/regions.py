@@ -6,9 +6,9 @@ from typing import TypeVar
 import msgspec
 
 from dynamo.client.answers import expect, require_route
-from dynamo.client.bucket_requests import Shared
+from dynamo.client.bucket_requests import ClientParts
 from dynamo.client.errors import BadAnswer
-from dynamo.client.requests import Request
+from dynamo.client.requests import ClientRequest
 from dynamo.core.regions.book import Card, Deletes, State
 from dynamo.core.regions.changes import Awaited, CardRequest, ShareRequest, Turn
 from dynamo.core.regions.channels import ChannelShareRequest
@@ -25,12 +25,12 @@ class RegionAdmin:
     `Refused` for a mistake, and changes nothing then.
     """
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: ClientParts) -> None:
         self._shared = shared
 
     async def status(self) -> Regions:
         """How far the other regions are behind, and what is shared with them."""
-        return await self._ask(Request(method="GET", path="/admin/regions"), Regions)
+        return await self._ask(ClientRequest(method="GET", path="/admin/regions"), Regions)
 
     async def card(self, name: str, addresses: Sequence[str] = ()) -> Card:
         """The card of this region, for `add` in the others. The first call names the region."""
@@ -83,7 +83,9 @@ class RegionAdmin:
         request = _post("wait", Awaited(region=region, timeout_s=timeout_s), is_idempotent=False)
         return await self._ask(request, Regions, timeout_s + self._shared.timeout_s)
 
-    async def _ask(self, request: Request, kind: type[_T], timeout_s: float | None = None) -> _T:
+    async def _ask(
+        self, request: ClientRequest, kind: type[_T], timeout_s: float | None = None
+    ) -> _T:
         answer = require_route(await self._shared.exchange(request, timeout_s), "regions")
         expect(answer, 200, read=request.is_read)
         try:
@@ -92,12 +94,12 @@ class RegionAdmin:
             raise BadAnswer(f"malformed answer: {error}", definite=request.is_read) from error
 
 
-def _post(end: str, asked: msgspec.Struct, *, is_idempotent: bool = True) -> Request:
+def _post(end: str, asked: msgspec.Struct, *, is_idempotent: bool = True) -> ClientRequest:
     try:
         body = msgspec.json.encode(asked)
     except UnicodeError:
         raise BadRequest("the names of regions and of what they share must be valid text") from None
-    return Request(
+    return ClientRequest(
         method="POST",
         path=f"/admin/regions/{end}",
         headers={"Content-Type": "application/json"},

@@ -13,7 +13,7 @@ from dynamo.core.reports.members import Holder, Member, Members
 from dynamo.core.reports.members import Place as Located
 
 __all__ = [
-    "HintRoom",
+    "HintUsage",
     "Holder",
     "Load",
     "Located",
@@ -41,7 +41,7 @@ class Load:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class HintRoom:
+class HintUsage:
     """The space for hints on a node, from `/stats`.
 
     Attributes:

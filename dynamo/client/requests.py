@@ -9,7 +9,7 @@ from dynamo.errors import BadRequest
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Request:
+class ClientRequest:
     """One request.
 
     Attributes:

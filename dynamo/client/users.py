@@ -7,9 +7,9 @@ from urllib.parse import quote
 import msgspec
 
 from dynamo.client.answers import expect, require_route
-from dynamo.client.bucket_requests import Shared
+from dynamo.client.bucket_requests import ClientParts
 from dynamo.client.errors import BadAnswer
-from dynamo.client.requests import Request
+from dynamo.client.requests import ClientRequest
 from dynamo.core.users.changes import UserChange, UserChanged, UserInfo, UserList
 from dynamo.core.users.permissions import grants_of
 from dynamo.errors import BadRequest
@@ -24,16 +24,16 @@ class Users:
     methods raise `Refused` if there is no such user (`status` is 404), or the change is invalid.
     """
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: ClientParts) -> None:
         self._shared = shared
 
     async def all(self) -> list[UserInfo]:
         """All users, by name."""
-        return (await self._ask(Request(method="GET", path="/admin/users"), UserList)).users
+        return (await self._ask(ClientRequest(method="GET", path="/admin/users"), UserList)).users
 
     async def get(self, name: str) -> UserInfo:
         """The grants and the limit of a user."""
-        return await self._ask(Request(method="GET", path=_path(name)), UserInfo)
+        return await self._ask(ClientRequest(method="GET", path=_path(name)), UserInfo)
 
     async def add(
         self, name: str, *, password: str | None = None, permissions: Iterable[str] = ()
@@ -75,7 +75,7 @@ class Users:
 
     async def remove(self, name: str) -> UserChanged:
         """Remove a user with its passwords and grants."""
-        return await self._ask(Request(method="DELETE", path=_path(name)), UserChanged)
+        return await self._ask(ClientRequest(method="DELETE", path=_path(name)), UserChanged)
 
     async def _change(self, name: str, change: UserChange, method: str = "POST") -> UserChanged:
         try:
@@ -85,10 +85,10 @@ class Users:
                 "passwords and names must be valid text, and a limit a number"
             ) from None
         headers = {"Content-Type": "application/json"}
-        request = Request(method=method, path=_path(name), headers=headers, body=body)
+        request = ClientRequest(method=method, path=_path(name), headers=headers, body=body)
         return await self._ask(request, UserChanged)
 
-    async def _ask(self, request: Request, kind: type[_T]) -> _T:
+    async def _ask(self, request: ClientRequest, kind: type[_T]) -> _T:
         answer = require_route(await self._shared.exchange(request), "users")
         expect(answer, 200, read=request.is_read)
         try:

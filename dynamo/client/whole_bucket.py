@@ -14,7 +14,7 @@ from dynamo.client.errors import BadAnswer
 from dynamo.client.indexes import Page, Query, Term
 from dynamo.client.mistakes import warn_of_dropped_expiry, warn_of_idle_resolver, warn_of_misspelt
 from dynamo.client.paths import Name, admin_path, bucket_path, name_bytes
-from dynamo.client.requests import Request
+from dynamo.client.requests import ClientRequest
 from dynamo.errors import DynamoError
 
 _CHECK_S = 1.0
@@ -46,7 +46,7 @@ class WholeBucket:
 
     async def count_keys(self, *, timeout_s: float = LISTING_S) -> int:
         """The exact number of keys. The nodes read the whole bucket for it."""
-        request = Request(method="GET", path=f"{self._path}/count")
+        request = ClientRequest(method="GET", path=f"{self._path}/count")
         count = json_object(await self._shared.exchange(request, timeout_s)).get("count")
         if not isinstance(count, int):
             raise BadAnswer("a count of keys without 'count'", definite=True)
@@ -54,7 +54,7 @@ class WholeBucket:
 
     async def flush(self, *, timeout_s: float | None = None) -> None:
         """Remove all keys, in all regions that share the bucket. Its properties stay."""
-        request = Request(method="POST", path=f"{self._path}/flush")
+        request = ClientRequest(method="POST", path=f"{self._path}/flush")
         expect(await self._shared.exchange(request, timeout_s), 204, read=False)
 
     def query(
@@ -83,7 +83,7 @@ class WholeBucket:
 
     async def properties(self, *, timeout_s: float | None = None) -> JsonObject:
         """The bucket's properties, by name."""
-        request = Request(method="GET", path=f"{self._path}/props")
+        request = ClientRequest(method="GET", path=f"{self._path}/props")
         properties = json_object(await self._shared.exchange(request, timeout_s)).get("props")
         if not isinstance(properties, dict):
             raise BadAnswer("bucket properties without 'props'", definite=True)
@@ -101,12 +101,14 @@ class WholeBucket:
         body = json.dumps({"props": dict(changes)}).encode()
         headers = {"content-type": "application/json"}
         path = f"{self._path}/props"
-        request = Request(method="PUT", path=path, headers=headers, body=body, is_idempotent=True)
+        request = ClientRequest(
+            method="PUT", path=path, headers=headers, body=body, is_idempotent=True
+        )
         expect(await self._shared.exchange(request), 204, read=False)
 
     async def reset_properties(self) -> None:
         """Reset the bucket to the properties of its type."""
-        request = Request(method="DELETE", path=f"{self._path}/props", is_idempotent=True)
+        request = ClientRequest(method="DELETE", path=f"{self._path}/props", is_idempotent=True)
         expect(await self._shared.exchange(request), 204, read=False)
 
     async def locate(self, key: Name) -> JsonObject:
@@ -119,7 +121,7 @@ class WholeBucket:
 
     async def _report(self, report: str, key: Name) -> JsonObject:
         path = admin_path(report, self._requests.key(key))
-        return json_object(await self._shared.exchange(Request(method="GET", path=path)))
+        return json_object(await self._shared.exchange(ClientRequest(method="GET", path=path)))
 
     async def _check_resolver(self, timeout_s: float | None) -> None:
         """Warn, once for a client and bucket, if a resolver will never see siblings."""

@@ -28,7 +28,7 @@ from dynamo.terminal.options import credentials
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Target:
+class KeyTarget:
     """A key of a running cluster.
 
     Attributes:
@@ -52,7 +52,7 @@ class Target:
         return client.bucket(self.bucket, bucket_type=self.bucket_type, on_receipt=on_receipt)
 
 
-async def locate(target: Target, console: Console, *, as_json: bool) -> Exit:
+async def locate(target: KeyTarget, console: Console, *, as_json: bool) -> Exit:
     """Print the nodes that hold the key and those that may stand in.
 
     Raises:
@@ -81,7 +81,7 @@ def _row(holder: Holder, role: str) -> tuple[str, str, str, str]:
 
 
 async def get(
-    target: Target, *, r: Quorum | None, as_json: bool, trace: Console | None = None
+    target: KeyTarget, *, r: Quorum | None, as_json: bool, trace: Console | None = None
 ) -> Exit:
     """Print the value unchanged, or all siblings with their context, and the receipt to `trace`.
 
@@ -118,7 +118,7 @@ def warn_of_stand_ins(*, has_value: bool) -> None:
     click.echo(f"no primary of the key could be reached, only stand-ins: {what}", err=True)
 
 
-def _print_siblings(target: Target, found: Found) -> None:
+def _print_siblings(target: KeyTarget, found: Found) -> None:
     count = len(found.siblings)
     for number, value in enumerate(found.siblings, start=1):
         what = f"{one_line(value.content_type)}, {len(value.body)} bytes"
@@ -160,7 +160,7 @@ def _value_json(value: Value, ttl_s: float | None) -> Json:
 
 
 async def put(
-    target: Target,
+    target: KeyTarget,
     body: bytes,
     *,
     content_type: str,
@@ -195,7 +195,7 @@ def write_options(
 
 
 async def touch(
-    target: Target, *, ttl_s: float | None, ttl_jitter: float | None, w: Quorum | None
+    target: KeyTarget, *, ttl_s: float | None, ttl_jitter: float | None, w: Quorum | None
 ) -> Exit:
     """Change when the key expires.
 
@@ -208,7 +208,7 @@ async def touch(
 
 
 async def delete(
-    target: Target,
+    target: KeyTarget,
     *,
     context: str | None,
     r: Quorum | None,

@@ -48,7 +48,7 @@ class Types:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Status:
+class BucketTypeStatus:
     """The status of a bucket type.
 
     Attributes:
@@ -203,7 +203,7 @@ async def _status(urls: Sequence[str], name: str, *, as_json: bool) -> Exit:
                 raise
             click.echo(f"{name} is not an existing bucket type", err=True)
             return Exit.NOT_FOUND
-    seen = checked(report, Status)
+    seen = checked(report, BucketTypeStatus)
     if as_json:
         print_json(report)
     else:
@@ -213,7 +213,7 @@ async def _status(urls: Sequence[str], name: str, *, as_json: bool) -> Exit:
     return Exit.DONE if seen.active or (seen.created and not seen.unaware) else Exit.UNSETTLED
 
 
-def _describe(seen: Status) -> str:
+def _describe(seen: BucketTypeStatus) -> str:
     if seen.active:
         return f"{seen.name} is active"
     if not seen.created:

@@ -12,7 +12,7 @@ from dynamo.client.datatypes.operations import Increment, Members
 from dynamo.client.paths import Quorum
 from dynamo.client.sync_client import SyncBucketClient, SyncClient
 from dynamo.commands import key_options as options
-from dynamo.commands.ask import Target, expiry_text, warn_of_stand_ins, write_options
+from dynamo.commands.ask import KeyTarget, expiry_text, warn_of_stand_ins, write_options
 from dynamo.commands.key_options import Command, examples
 from dynamo.commands.printing import Exit, one_line, print_json
 from dynamo.terminal.options import credentials
@@ -26,7 +26,7 @@ def _updates(command: Command) -> Command:
 
 
 @contextmanager
-def _bucket(target: Target) -> Iterator[SyncBucketClient]:
+def _bucket(target: KeyTarget) -> Iterator[SyncBucketClient]:
     with SyncClient(
         target.urls, timeout_s=target.timeout_s, direct=False, **credentials()
     ) as client:
@@ -46,7 +46,7 @@ def _group(kind: str, summary: str, *uses: str) -> click.Group:
     @options.target
     @options.r
     @options.as_json
-    def get(target: Target, r: Quorum | None, as_json: bool) -> None:
+    def get(target: KeyTarget, r: Quorum | None, as_json: bool) -> None:
         """Print the value. The exit status is 4 if the key does not exist."""
         with _bucket(target) as bucket:
             _print(getattr(bucket, kind)(target.key).get(r=r), as_json=as_json)
@@ -93,7 +93,7 @@ counter = _group(
 @counter.command()
 @_updates
 @_amount
-def increment(target: Target, ttl_s: float | None, w: Quorum | None, amount: int) -> None:
+def increment(target: KeyTarget, ttl_s: float | None, w: Quorum | None, amount: int) -> None:
     """Add AMOUNT, 1 by default, and print the sum."""
     with _bucket(target) as bucket:
         click.echo(bucket.counter(target.key).increment(amount, **write_options(w, ttl_s)))
@@ -102,7 +102,7 @@ def increment(target: Target, ttl_s: float | None, w: Quorum | None, amount: int
 @counter.command()
 @_updates
 @_amount
-def decrement(target: Target, ttl_s: float | None, w: Quorum | None, amount: int) -> None:
+def decrement(target: KeyTarget, ttl_s: float | None, w: Quorum | None, amount: int) -> None:
     """Subtract AMOUNT, 1 by default, and print the rest."""
     with _bucket(target) as bucket:
         click.echo(bucket.counter(target.key).increment(-amount, **write_options(w, ttl_s)))
@@ -121,7 +121,7 @@ set_ = _group(
 @set_.command()
 @_updates
 @_members
-def add(target: Target, ttl_s: float | None, w: Quorum | None, members: Sequence[str]) -> None:
+def add(target: KeyTarget, ttl_s: float | None, w: Quorum | None, members: Sequence[str]) -> None:
     """Add members."""
     with _bucket(target) as bucket:
         bucket.set(target.key).add(*members, **write_options(w, ttl_s))
@@ -130,7 +130,9 @@ def add(target: Target, ttl_s: float | None, w: Quorum | None, members: Sequence
 @set_.command()
 @_updates
 @_members
-def remove(target: Target, ttl_s: float | None, w: Quorum | None, members: Sequence[str]) -> None:
+def remove(
+    target: KeyTarget, ttl_s: float | None, w: Quorum | None, members: Sequence[str]
+) -> None:
     """Remove members. One that is missing is no error."""
     with _bucket(target) as bucket:
         bucket.set(target.key).remove(*members, **write_options(w, ttl_s))
@@ -147,7 +149,7 @@ hll = _group(
 @hll.command(name="add")
 @_updates
 @_members
-def count(target: Target, ttl_s: float | None, w: Quorum | None, members: Sequence[str]) -> None:
+def count(target: KeyTarget, ttl_s: float | None, w: Quorum | None, members: Sequence[str]) -> None:
     """Count members; each only once."""
     with _bucket(target) as bucket:
         bucket.hll(target.key).add(*members, **write_options(w, ttl_s))
@@ -174,7 +176,9 @@ map_ = _group(
 @click.option("--add", nargs=2, multiple=True, metavar="FIELD MEMBER", help="Add to a set.")
 @click.option("--remove", nargs=2, multiple=True, metavar="FIELD MEMBER", help="Remove from a set.")
 @click.option("--delete", multiple=True, metavar="FIELD", help="Remove a field.")
-def update(target: Target, ttl_s: float | None, w: Quorum | None, **given: Sequence[Any]) -> None:
+def update(
+    target: KeyTarget, ttl_s: float | None, w: Quorum | None, **given: Sequence[Any]
+) -> None:
     """Change fields, all or none of them.
 
     Each option may be repeated. A FIELD such as `address.city` is a field of a nested map.

@@ -16,7 +16,7 @@ import click
 
 from dynamo.commands.dump_requests import (
     DumpClient,
-    Progress,
+    ProgressLine,
     dump_options,
     retried,
     selection_of,
@@ -24,7 +24,14 @@ from dynamo.commands.dump_requests import (
 )
 from dynamo.commands.key_options import examples
 from dynamo.commands.output_files import is_stream, partial_of, stream, whole_file
-from dynamo.core.dumps.contents import Cursor, DumpStart, Header, Page, PageWanted, Selection
+from dynamo.core.dumps.contents import (
+    DumpCursor,
+    DumpHeader,
+    DumpPage,
+    DumpStart,
+    PageWanted,
+    Selection,
+)
 from dynamo.core.dumps.frames import FIRST_LINES, FrameReader, FrameWriter
 from dynamo.core.reports.wording import many
 from dynamo.errors import BadRequest, CodecError, DynamoError
@@ -35,14 +42,14 @@ from dynamo.terminal.options import STANDARD_OUTPUT, OutputPath, asks_nodes
 class _Written:
     """How far a dump is."""
 
-    header: Header | None = None
+    header: DumpHeader | None = None
     frames: FrameWriter = field(default_factory=FrameWriter)
-    cursor: Cursor = field(default_factory=Cursor)
+    cursor: DumpCursor = field(default_factory=DumpCursor)
     keys: int = 0
     may_lack: bool = False
     has_stale_end: bool = False  # what an earlier run left behind the position of the file
 
-    def count(self, page: Page) -> None:
+    def count(self, page: DumpPage) -> None:
         self.cursor = page.cursor
         self.keys += len(page.keys)
         self.may_lack |= page.may_lack
@@ -97,10 +104,10 @@ def dump(
             write(out, written := _Written())
         to = ""
     if written.may_lack:
-        Progress.say("warning: too few nodes answered, so acknowledged writes may be missing")
+        ProgressLine.say("warning: too few nodes answered, so acknowledged writes may be missing")
     if not written.keys and selection.encoded():
-        Progress.say("warning: no key has this --type, --bucket and --prefix; check the names")
-    Progress.say(f"dumped {many(written.keys, 'key')}{to}", err=file == STANDARD_OUTPUT)
+        ProgressLine.say("warning: no key has this --type, --bucket and --prefix; check the names")
+    ProgressLine.say(f"dumped {many(written.keys, 'key')}{to}", err=file == STANDARD_OUTPUT)
 
 
 def _to_file(
@@ -151,7 +158,7 @@ async def _dump(
 ) -> None:
     """Write what is missing of a dump."""
 
-    async def next_page(has_failed: bool) -> Page:
+    async def next_page(has_failed: bool) -> DumpPage:
         if has_failed:  # other nodes may be behind now, and those of before may have caught up
             behind[:] = (await client.post("/admin/dump", selection, DumpStart)).behind
         wanted = PageWanted(
@@ -163,7 +170,7 @@ async def _dump(
             best_effort=best_effort,
             format=header.format,
         )
-        return await client.post("/admin/dump/pages", wanted, Page)
+        return await client.post("/admin/dump/pages", wanted, DumpPage)
 
     async with DumpClient(await without_older_nodes(urls, "/admin/dump")) as client:
         begun = await client.post("/admin/dump", selection, DumpStart)
@@ -178,7 +185,7 @@ async def _dump(
         if written.header is None:
             written.header, written.frames = header, FrameWriter(FIRST_LINES[header.format])
             out.write(FIRST_LINES[header.format] + written.frames.frame(header))
-        progress = Progress("dumping", header.partitions)
+        progress = ProgressLine("dumping", header.partitions)
         while written.cursor.partition < header.partitions:
             page = await retried(next_page, retry_s)
             out.write(written.frames.frame(page))

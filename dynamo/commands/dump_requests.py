@@ -12,7 +12,7 @@ from dynamo.client.answers import Answer, expect, require_route
 from dynamo.client.client import Client
 from dynamo.client.errors import BadAnswer, RateLimited, Unsupported
 from dynamo.client.paths import name_bytes
-from dynamo.client.requests import Request
+from dynamo.client.requests import ClientRequest
 from dynamo.core.dumps.contents import Selection, decode, encode
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.core.reports.wording import many
@@ -78,13 +78,15 @@ class DumpClient(Client):
     def __init__(self, urls: Sequence[str], login: CredentialOptions | None = None) -> None:
         super().__init__(urls, timeout_s=ANSWER_S_MAX, direct=False, **(login or credentials()))
 
-    async def ask(self, request: Request, feature: str, timeout_s: float | None = None) -> Answer:
+    async def ask(
+        self, request: ClientRequest, feature: str, timeout_s: float | None = None
+    ) -> Answer:
         """The answer of the first node that gives one. Raises `Unsupported` if it is too old."""
         return require_route(await self._shared.exchange(request, timeout_s), feature)
 
     async def post(self, path: str, asked: object, shape: type[_T]) -> _T:
         """The answer of the first node that gives one."""
-        request = Request(method="POST", path=path, body=encode(asked), is_idempotent=True)
+        request = ClientRequest(method="POST", path=path, body=encode(asked), is_idempotent=True)
         answer = await self.ask(request, "dump and restore")
         expect(answer, 200, read=False)
         try:
@@ -99,7 +101,7 @@ async def without_older_nodes(urls: list[str], path: str) -> list[str]:
     async def is_older(url: str) -> bool:
         try:
             async with DumpClient([url]) as client:
-                await client.ask(Request(method="GET", path=path), path, _PROBE_S)
+                await client.ask(ClientRequest(method="GET", path=path), path, _PROBE_S)
         except DynamoError as error:
             return isinstance(error, Unsupported)
         return False
@@ -125,12 +127,12 @@ async def retried(attempt: Callable[[bool], Awaitable[_T]], retry_s: float) -> _
             if is_refused or (failures >= _QUIET_PAUSES and time.monotonic() >= until_s):
                 raise
             if failures >= _QUIET_PAUSES and said != (said := str(error)):
-                Progress.say(f"{said}; trying again for up to {retry_s:g} s")
+                ProgressLine.say(f"{said}; trying again for up to {retry_s:g} s")
         await asyncio.sleep(PAUSES_S[min(failures, len(PAUSES_S) - 1)])
         failures += 1
 
 
-class Progress:
+class ProgressLine:
     """Shows on standard error how far a command is: in one line of a terminal, or every 10 s."""
 
     def __init__(self, what: str, partitions: int) -> None:

@@ -11,7 +11,7 @@ from rich.console import Console
 from dynamo.client.paths import Quorum
 from dynamo.commands import ask
 from dynamo.commands import key_options as options
-from dynamo.commands.ask import Target
+from dynamo.commands.ask import KeyTarget
 from dynamo.commands.key_options import examples
 from dynamo.terminal.console import plain_console
 
@@ -23,7 +23,7 @@ from dynamo.terminal.console import plain_console
 @options.r
 @options.trace
 @options.as_json
-def get(target: Target, r: Quorum | None, trace: Console | None, as_json: bool) -> None:
+def get(target: KeyTarget, r: Quorum | None, trace: Console | None, as_json: bool) -> None:
     """Print the value of a key.
 
     Prints the value of KEY in BUCKET: unchanged to a pipe or a file, and with control characters
@@ -58,7 +58,7 @@ def get(target: Target, r: Quorum | None, trace: Console | None, as_json: bool) 
 @options.w
 @options.trace
 def put(
-    target: Target,
+    target: KeyTarget,
     value: str | None,
     file: BinaryIO | None,
     content_type: str | None,
@@ -103,7 +103,9 @@ def put(
 @options.ttl
 @options.ttl_jitter
 @options.w
-def touch(target: Target, ttl_s: float | None, ttl_jitter: float | None, w: Quorum | None) -> None:
+def touch(
+    target: KeyTarget, ttl_s: float | None, ttl_jitter: float | None, w: Quorum | None
+) -> None:
     """Change when a key expires.
 
     The value of KEY in BUCKET stays as it is. The exit status is 4 if there is none.
@@ -118,7 +120,11 @@ def touch(target: Target, ttl_s: float | None, ttl_jitter: float | None, w: Quor
 @options.w
 @options.trace
 def delete(
-    target: Target, context: str | None, r: Quorum | None, w: Quorum | None, trace: Console | None
+    target: KeyTarget,
+    context: str | None,
+    r: Quorum | None,
+    w: Quorum | None,
+    trace: Console | None,
 ) -> None:
     """Delete a key.
 
@@ -133,7 +139,7 @@ def delete(
 @click.command(epilog=examples("dynamo locate fruit apple"))
 @options.target
 @options.as_json
-def locate(target: Target, as_json: bool) -> None:
+def locate(target: KeyTarget, as_json: bool) -> None:
     """Show which nodes hold a key.
 
     Lists the primaries of KEY in BUCKET, then the nodes that can stand in for them.

@@ -9,7 +9,7 @@ import click
 from rich.console import Console
 
 from dynamo.client.paths import Quorum
-from dynamo.commands.ask import Target
+from dynamo.commands.ask import KeyTarget
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import FiniteRange, asks_nodes, quorum_text
@@ -124,7 +124,7 @@ def timeout(default_s: float) -> Callable[[Command], Command]:
 
 
 def target(command: Command) -> Command:
-    """The arguments BUCKET and KEY and the options that locate them, passed on as one `Target`."""
+    """The arguments BUCKET and KEY and the options that locate them, as one `KeyTarget`."""
 
     @asks_nodes
     @bucket_type
@@ -135,7 +135,7 @@ def target(command: Command) -> Command:
     def with_target(
         urls: list[str], bucket_type: str, timeout_s: float, bucket: str, key: str, **others: object
     ) -> None:
-        where = Target(
+        where = KeyTarget(
             urls=urls, bucket_type=bucket_type, bucket=bucket, key=key, timeout_s=timeout_s
         )
         command(where, **others)

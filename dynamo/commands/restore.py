@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from dynamo.commands.dump_requests import (
     DumpClient,
-    Progress,
+    ProgressLine,
     dump_options,
     retried,
     selection_of,
@@ -23,7 +23,7 @@ from dynamo.commands.key_options import examples
 from dynamo.commands.printing import printable
 from dynamo.commands.transfer.lines import COMPRESSED
 from dynamo.core.cluster.levels import LEVEL_MAX
-from dynamo.core.dumps.contents import PageGiven, Preparation, Prepared, Selection
+from dynamo.core.dumps.contents import PageGiven, Preparation, RestoreNotes, Selection
 from dynamo.core.dumps.frames import FrameReader
 from dynamo.core.dumps.states import Outcome, checked_states
 from dynamo.core.dumps.tries import TriesCheck
@@ -84,7 +84,7 @@ def restore(
         start = 0 if check else file.tell()
         with _reading(file, "Nothing was restored."):
             said = _checked(_reader(file), selection)
-        Progress.say(said, err=not check)
+        ProgressLine.say(said, err=not check)
         if check:
             return
         file.seek(start)
@@ -97,11 +97,11 @@ def restore(
             )
     except (DynamoError, click.ClickException):
         if outcomes:
-            Progress.say(f"stopped after {many(outcomes.total(), 'key')}; it can be run again")
+            ProgressLine.say(f"stopped after {many(outcomes.total(), 'key')}; it can be run again")
         raise
     if may_lack and not file.seekable():  # of a file, the check has said so
-        Progress.say(_MAY_LACK)
-    Progress.say(f"restored {many(outcomes['restored'], 'key')}", err=False)
+        ProgressLine.say(_MAY_LACK)
+    ProgressLine.say(f"restored {many(outcomes['restored'], 'key')}", err=False)
     for outcome, words in _OTHER_OUTCOMES.items():
         if outcomes[outcome]:
             click.echo(many(outcomes[outcome], *words))
@@ -139,7 +139,7 @@ def _checked(reader: FrameReader, selection: Selection) -> str:
         CodecError: it is torn or altered, or has a state that a node would refuse.
     """
     header, keys, prefix, may_lack = reader.header, 0, selection.encoded(), False
-    progress, tries = Progress("checking", header.partitions), TriesCheck()
+    progress, tries = ProgressLine("checking", header.partitions), TriesCheck()
     for page in reader.pages():
         tries.add(page)
         try:
@@ -152,7 +152,7 @@ def _checked(reader: FrameReader, selection: Selection) -> str:
     if prefix and not keys:
         raise CodecError(_NONE_SELECTED)
     if not keys:
-        Progress.say("warning: the dump has no keys")
+        ProgressLine.say("warning: the dump has no keys")
     began_at = datetime.fromtimestamp(header.began_at_ms // 1000, UTC)
     return (
         f"the dump is whole: {many(keys, 'key')} of the cluster {printable(header.origin.name)},"
@@ -183,8 +183,10 @@ async def _restore(
         entries = [entry for entry in header.buckets if selection.includes(entry.name)]
         header = replace(header, selection=selection, buckets=entries)
     async with DumpClient(await without_older_nodes(urls, "/admin/restore")) as client:
-        _report(await client.post("/admin/restore", Preparation(header, keep_properties), Prepared))
-        progress = Progress("restoring", header.partitions)
+        _report(
+            await client.post("/admin/restore", Preparation(header, keep_properties), RestoreNotes)
+        )
+        progress = ProgressLine("restoring", header.partitions)
         for page in reader.pages():
             pairs = zip(page.keys, page.states, strict=True)
             left = {key: state for key, state in pairs if key.startswith(prefix)}
@@ -200,7 +202,7 @@ async def _restore(
     return may_lack
 
 
-def _report(prepared: Prepared) -> None:
+def _report(prepared: RestoreNotes) -> None:
     if prepared.conflicts:
         raise click.ClickException(
             "\n".join(
@@ -213,4 +215,4 @@ def _report(prepared: Prepared) -> None:
             )
         )
     for note in prepared.notes:
-        Progress.say(printable(note))
+        ProgressLine.say(printable(note))

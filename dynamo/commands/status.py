@@ -8,7 +8,7 @@ import click
 import msgspec
 from rich.filesize import decimal
 
-from dynamo.client.reports import HintRoom, checked
+from dynamo.client.reports import HintUsage, checked
 from dynamo.commands import key_options as options
 from dynamo.commands.one_node import POLL_S, one_node
 from dynamo.commands.printing import Exit, print_json, printable, table_of
@@ -32,7 +32,7 @@ class _Seen(NamedTuple):
 
     members: Members
     health: Health | None
-    hint_rooms: Mapping[NodeId, HintRoom | None]
+    hint_rooms: Mapping[NodeId, HintUsage | None]
 
     @property
     def exit(self) -> Exit:
@@ -93,7 +93,7 @@ async def _ask(urls: Sequence[str]) -> _Seen:
         try:
             reports = await asyncio.gather(asked.client.health(), asked.client.each("stats"))
         except DynamoError:
-            own = checked(await asked.client.stats(), HintRoom)
+            own = checked(await asked.client.stats(), HintUsage)
             return _Seen(asked.members, None, {asked.members.node: own})
     health = checked(reports[0], Health)
     if asked.is_old:
@@ -103,7 +103,7 @@ async def _ask(urls: Sequence[str]) -> _Seen:
             can_wait="Unknown. Ask a node that is upgraded.",
         )
         health = msgspec.structs.replace(health, verdict=verdict)
-    return _Seen(asked.members, health, checked(reports[1], dict[NodeId, HintRoom | None]))
+    return _Seen(asked.members, health, checked(reports[1], dict[NodeId, HintUsage | None]))
 
 
 def _print_json(seen: _Seen) -> None:
@@ -179,7 +179,7 @@ def _state(member: Member, one: NodeHealth | None, seen: _Seen) -> str:
     return verdict.troubles.get(one.node, "no report" if one.vitals is None else usual)
 
 
-def _figures(vitals: Vitals | None, room: HintRoom | None) -> tuple[str, str, str]:
+def _figures(vitals: Vitals | None, room: HintUsage | None) -> tuple[str, str, str]:
     """Data, free space and hints."""
     if vitals is None:
         return _UNKNOWN, _UNKNOWN, _UNKNOWN

@@ -105,7 +105,7 @@ class BulkSibling(Struct, omit_defaults=True, gc=False):
     deleted: bool = False
 
 
-class Result(Struct, omit_defaults=True, gc=False):
+class BulkResult(Struct, omit_defaults=True, gc=False):
     """What became of one key. Status and fields are those of the answer to a single request.
 
     Attributes:
@@ -131,7 +131,7 @@ class Results(Struct):
     """The body of an answer: how many keys have an `error`, and a result for each, in order."""
 
     failed: int
-    results: list[Result]
+    results: list[BulkResult]
 
 
 def text_or_binary(data: bytes) -> tuple[str | None, bytes | None]:
@@ -151,7 +151,7 @@ def sibling_of(value: Value, left_ms: int | None = None) -> BulkSibling:
 
 
 def fields_of(value: Value) -> _Fields:
-    """A value that is no tombstone, as arguments of a `BulkSibling` or, after the key, of an item."""
+    """A live value, as arguments of a `BulkSibling` or, after the key, of an item."""
     return (
         *text_or_binary(value.body),
         value.content_type,

@@ -29,7 +29,7 @@ class Gauge(NamedTuple):
     read: Callable[[], float]
 
 
-class Buckets(NamedTuple):
+class HistogramBuckets(NamedTuple):
     """All values since the start, counted by size.
 
     Attributes:
@@ -56,7 +56,7 @@ class Histogram(NamedTuple):
 
     name: str
     help: str
-    read: Callable[[], Buckets]
+    read: Callable[[], HistogramBuckets]
     recent_name: str
     recent: Callable[[], Mapping[str, int]]
 

@@ -44,7 +44,7 @@ _HASH_BYTES = 8
 _MARK = struct.Struct(f">{_HASH_BYTES}sBH")
 
 
-class Mark(NamedTuple):
+class SessionEntry(NamedTuple):
     """What a session knows of one key.
 
     Attributes:
@@ -58,7 +58,7 @@ class Mark(NamedTuple):
     primaries: int
     home: bytes = b""
 
-    def join(self, other: "Mark") -> "Mark":
+    def join(self, other: "SessionEntry") -> "SessionEntry":
         """The mark of a session that knows both."""
         if self.context == other.context:
             if self.home != other.home:
@@ -67,29 +67,31 @@ class Mark(NamedTuple):
         both = join_contexts(self.context, other.context)
         is_short = isinstance(self.context, Heads) or isinstance(other.context, Heads)
         home = self.home if self.home == other.home else b""
-        return Mark(Heads(both) if is_short else both, min(self.primaries, other.primaries), home)
+        return SessionEntry(
+            Heads(both) if is_short else both, min(self.primaries, other.primaries), home
+        )
 
 
-class Session:
+class SessionState:
     """The marks of one client, which its requests bring up to date. Keys are encoded."""
 
     def __init__(self) -> None:
-        self._marks: dict[bytes, Mark] = {}
+        self._marks: dict[bytes, SessionEntry] = {}
 
-    def mark(self, key: bytes) -> Mark | None:
+    def mark(self, key: bytes) -> SessionEntry | None:
         """What the session knows of a key."""
         return self._marks.get(_hash(key))
 
     def covering(self, key: bytes, context: Context) -> Context:
         """A context that also covers what the session knows of a key."""
         mark = self.mark(key)
-        return context if mark is None else mark.join(Mark(context, 0)).context
+        return context if mark is None else mark.join(SessionEntry(context, 0)).context
 
     def read(self, key: bytes, clock: Clock, primaries: int, home: bytes = b"") -> None:
         """The client is shown a state that has everything of its mark that still exists."""
         before = self._marks.pop(_hash(key), None)
         if clock.entries:
-            mark = Mark(_context_of(clock), primaries, home)
+            mark = SessionEntry(_context_of(clock), primaries, home)
             if before is not None and before.context == mark.context:
                 mark = mark.join(before)
             self._marks[_hash(key)] = mark
@@ -97,7 +99,7 @@ class Session:
     def wrote(self, key: bytes, clock: Clock, primaries: int, home: bytes = b"") -> None:
         """A write of the client has left its coordinator with a state of this clock."""
         before = self._marks.pop(_hash(key), None)
-        mark = Mark(_context_of(clock), primaries, home)
+        mark = SessionEntry(_context_of(clock), primaries, home)
         if before is not None and not clock.has_seen(before.context):
             mark = mark.join(before)
         self._marks[_hash(key)] = mark
@@ -120,7 +122,7 @@ class Session:
         return base64.urlsafe_b64encode(whole).rstrip(b"=").decode()
 
     @classmethod
-    def of(cls, tokens: str) -> "Session":
+    def of(cls, tokens: str) -> "SessionState":
         """The session of a token, or of several that are separated by commas.
 
         Raises:
@@ -153,7 +155,7 @@ def _context_of(clock: Clock) -> Context:
     return Heads({actor: seen for actor, (seen, gone) in entries if seen > gone})
 
 
-def _marks_in(token: str) -> list[tuple[bytes, Mark]]:
+def _marks_in(token: str) -> list[tuple[bytes, SessionEntry]]:
     data = base64.b64decode(token + "=" * (-len(token) % 4), b"-_", validate=True)
     version, count = data[:2]
     marks, at, home_bytes = [], 2, _HOME_BYTES_OF_VERSION.get(version, 0)
@@ -161,7 +163,7 @@ def _marks_in(token: str) -> list[tuple[bytes, Mark]]:
         name, primaries, size_bytes = _MARK.unpack_from(data, at)
         end = at + _MARK.size + size_bytes
         context, home = decode_context(data[end - size_bytes : end]), data[end : end + home_bytes]
-        marks.append((name, Mark(context, primaries, b"" if home == _NO_HOME else home)))
+        marks.append((name, SessionEntry(context, primaries, b"" if home == _NO_HOME else home)))
         at = end + home_bytes
     if version not in _HOME_BYTES_OF_VERSION or at != len(data):
         raise CodecError("a token of another version or length")

@@ -13,7 +13,7 @@ from dynamo.core.needs import Need, Sets, Slots, needs_of
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 
 
-class Verdict(enum.Enum):
+class QuorumVerdict(enum.Enum):
     """What the replies so far decide."""
 
     PENDING = "pending"
@@ -70,7 +70,7 @@ class Tally:
         return not self._waiting
 
     @property
-    def verdict(self) -> Verdict:
+    def verdict(self) -> QuorumVerdict:
         """What the replies so far decide."""
         return self._verdict(self._needs)
 
@@ -80,7 +80,9 @@ class Tally:
         Args:
             before_sending: nothing was sent yet, so count the nodes that could be asked.
         """
-        lost = next((n for n in self._needs if self._verdict([n]) is Verdict.LOST), self._needs[0])
+        lost = next(
+            (n for n in self._needs if self._verdict([n]) is QuorumVerdict.LOST), self._needs[0]
+        )
         for need in self._needs:
             nodes = self._waiting | self.good if before_sending else self._answered(need)
             got = self._count(need, nodes)
@@ -88,13 +90,13 @@ class Tally:
                 break
         return Shortfall(need.what, need.count, got)
 
-    def _verdict(self, needs: Iterable[Need]) -> Verdict:
-        verdict = Verdict.MET
+    def _verdict(self, needs: Iterable[Need]) -> QuorumVerdict:
+        verdict = QuorumVerdict.MET
         for need in needs:
             if self._count(need, self._sure(need)) < need.count:
                 if self._count(need, self._possible(need)) < need.count:
-                    return Verdict.LOST
-                verdict = Verdict.PENDING
+                    return QuorumVerdict.LOST
+                verdict = QuorumVerdict.PENDING
         return verdict
 
     def _answered(self, _need: Need) -> Set[NodeId]:
@@ -158,21 +160,21 @@ class ReadTally(Tally):
         self._failed.add(node)
 
     @property
-    def verdict(self) -> Verdict:
+    def verdict(self) -> QuorumVerdict:
         """What the replies so far decide."""
         judged, others = self._verdict(self._of_judges), self._verdict(self._others)
-        if judged is Verdict.PENDING and self._quorum.basic_quorum:
+        if judged is QuorumVerdict.PENDING and self._quorum.basic_quorum:
             against = self._not_found() | self._in(self._judges, self._failed)
             if len(against) > (len(self._judges or ()) or self._quorum.n) // 2:
-                judged = Verdict.LOST
-        if others is Verdict.MET or (judged is Verdict.LOST and not self._is_denied()):
+                judged = QuorumVerdict.LOST
+        if others is QuorumVerdict.MET or (judged is QuorumVerdict.LOST and not self._is_denied()):
             return judged
         return others
 
     @property
     def may_be_not_found(self) -> bool:
         """Whether a lost read means "not found" if the nodes with the key hold only tombstones."""
-        return self._is_denied() and self._verdict(self._others) is Verdict.MET
+        return self._is_denied() and self._verdict(self._others) is QuorumVerdict.MET
 
     @property
     def only_not_found(self) -> bool:

@@ -2,11 +2,11 @@
 
 import binascii
 
-from dynamo.api.logins import Credentials
+from dynamo.api.logins import LoginCredentials
 from dynamo.http.request import Headers
 
 
-def credentials_in(headers: Headers) -> Credentials | None:
+def credentials_in(headers: Headers) -> LoginCredentials | None:
     """None without the header, or with a malformed one. The password may have colons."""
     scheme, _, encoded = headers.get("Authorization", "").partition(" ")
     try:
@@ -16,4 +16,4 @@ def credentials_in(headers: Headers) -> Credentials | None:
     except ValueError:
         return None
     is_basic = scheme.lower() == "basic" and colon
-    return Credentials(user.decode("utf-8", "replace"), password) if is_basic else None
+    return LoginCredentials(user.decode("utf-8", "replace"), password) if is_basic else None

@@ -1,6 +1,6 @@
 """What happens to every request: admission, handler, errors, limits.
 
-A connection reads a `Request`, calls `admit` and `handle`, awaits `answer`, and sends what that
+A connection reads a `HttpRequest`, calls `admit` and `handle`, awaits `answer`, and sends what that
 returns. If the request is one job, it begins that instead, and calls `answer_now` at its end.
 """
 
@@ -19,8 +19,8 @@ from dynamo.http.negotiation import takes_gzip
 from dynamo.http.paths import is_data_path
 from dynamo.http.pending import PendingReply
 from dynamo.http.render import http_date
-from dynamo.http.reply import Reply, Stream, at_once, text
-from dynamo.http.request import Headers, Request
+from dynamo.http.reply import HttpReply, Stream, at_once, text
+from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.router import Router
 
 log = logging.getLogger(__name__)
@@ -61,7 +61,7 @@ class Dispatcher:
         self._compressor = Compressor()
         self._date_s = -1
         self._date_lines = ""
-        self._refusals: dict[tuple[str, bool], Reply] = {}
+        self._refusals: dict[tuple[str, bool], HttpReply] = {}
 
     def _own_figures(self) -> tuple[Figure, ...]:
         return (
@@ -102,14 +102,16 @@ class Dispatcher:
 
     # -- answers ---------------------------------------------------------------------------------
 
-    def handle(self, request: Request) -> Awaitable[Reply | Stream]:
+    def handle(self, request: HttpRequest) -> Awaitable[HttpReply | Stream]:
         """Call the handler of a request that was admitted."""
         try:
             return self._router.reply(request)
         except Exception as error:
             return at_once(self._failed(request, error))
 
-    def answer_now(self, request: Request, ended: PendingReply) -> Reply | Awaitable[Reply]:
+    def answer_now(
+        self, request: HttpRequest, ended: PendingReply
+    ) -> HttpReply | Awaitable[HttpReply]:
         """The answer to a job that has ended, if it is a small one; else what `answer` takes."""
         job = ended.job
         if job.size_bytes > AT_ONCE_BYTES_MAX or job.return_state:
@@ -123,15 +125,15 @@ class Dispatcher:
         self.admission.end()
         return reply
 
-    def _failed(self, request: Request, error: Exception) -> Reply:
+    def _failed(self, request: HttpRequest, error: Exception) -> HttpReply:
         reply = self.error_reply(error, request.method)
         error.__traceback__ = None  # its frames hold the value, and the future of the error
         is_script = reply.status == 401 and request.headers.get("X-Requested-With")
         return without_challenge(reply) if is_script else reply
 
     async def answer(
-        self, request: Request, handled: Awaitable[Reply | Stream]
-    ) -> tuple[Reply | Stream, OnSent | None]:
+        self, request: HttpRequest, handled: Awaitable[HttpReply | Stream]
+    ) -> tuple[HttpReply | Stream, OnSent | None]:
         """The answer that `handle` has promised, and what to call once it is sent."""
         try:
             try:
@@ -140,7 +142,7 @@ class Dispatcher:
                 reply = self._failed(request, error)
             del handled  # it may hold the value
             if (
-                type(reply) is Reply
+                type(reply) is HttpReply
                 and (size := len(reply.body)) > LARGE_BYTES
                 and request.method != "HEAD"
             ):
@@ -155,8 +157,8 @@ class Dispatcher:
             self.admission.end()
 
     async def _large_answer(
-        self, request: Request, reply: Reply | Stream, size: int
-    ) -> tuple[Reply | Stream, OnSent | None]:
+        self, request: HttpRequest, reply: HttpReply | Stream, size: int
+    ) -> tuple[HttpReply | Stream, OnSent | None]:
         """Compress an answer for which `size` bytes are reserved, and release what that saves."""
         try:
             if request.derived[_takes_gzip]:
@@ -164,13 +166,13 @@ class Dispatcher:
         except BaseException:
             self.large_answers.release(size)
             raise
-        sent_bytes = len(reply.body) if type(reply) is Reply else 0
+        sent_bytes = len(reply.body) if type(reply) is HttpReply else 0
         self.large_answers.release(size - sent_bytes)
         return reply, partial(self.large_answers.release, sent_bytes)
 
     async def _large_answer_later(
-        self, request: Request, size: int
-    ) -> tuple[Reply | Stream, OnSent | None]:
+        self, request: HttpRequest, size: int
+    ) -> tuple[HttpReply | Stream, OnSent | None]:
         """Wait until `size` bytes are free, then read again. A write is never done twice."""
         try:
             if request.method in WRITING:
@@ -180,7 +182,7 @@ class Dispatcher:
             return self.error_reply(error, request.method), None
         try:
             reply = await self._router.reply(request)
-            if type(reply) is Reply and len(reply.body) > size:
+            if type(reply) is HttpReply and len(reply.body) > size:
                 self.large_answers.grow(size, len(reply.body))
                 size = len(reply.body)
         except Exception as error:
@@ -190,7 +192,7 @@ class Dispatcher:
             raise
         return await self._large_answer(request, reply, size)
 
-    def error_reply(self, error: Exception, method: str) -> Reply:
+    def error_reply(self, error: Exception, method: str) -> HttpReply:
         """The answer to a request that ended with `error`, which is counted and logged."""
         if not isinstance(error, DynamoError):
             log.error("a handler failed", exc_info=error, extra={"method": method})
@@ -213,7 +215,7 @@ class Dispatcher:
         """The epoch of the node's placement."""
         return self._api.epoch
 
-    def common_lines(self, request: Request | None) -> str:
+    def common_lines(self, request: HttpRequest | None) -> str:
         """The header lines that any answer to this request has; None for one that was not read."""
         now_s = self._api.wall_ms() // 1000
         if now_s != self._date_s:
@@ -228,7 +230,7 @@ class Dispatcher:
 
     # -- admission -------------------------------------------------------------------------------
 
-    def admit(self, request: Request) -> Reply | None:
+    def admit(self, request: HttpRequest) -> HttpReply | None:
         """Refuse a request; or return None, and then `admission.end` must follow in the end."""
         admission = self.admission
         if admission.is_closed and (admission.is_full or is_data_path(request.raw_path)):
@@ -237,7 +239,7 @@ class Dispatcher:
         admission.begin()
         return None
 
-    def refuse(self, method: str) -> Reply:
+    def refuse(self, method: str) -> HttpReply:
         """Count a request that is not admitted, and return its answer."""
         is_full = self.admission.is_full
         self._requests += 1
@@ -250,7 +252,7 @@ class Dispatcher:
             refusal = self._refusals[method, is_full] = self._refusal(method)
         return refusal
 
-    def _refusal(self, method: str) -> Reply:
+    def _refusal(self, method: str) -> HttpReply:
         if self.admission.is_full:
             reason = f"{self.admission.in_flight_max} requests are in flight, which is the limit\n"
         else:

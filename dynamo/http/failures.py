@@ -43,7 +43,7 @@ from dynamo.errors import (
     UnknownBucketType,
     UnknownUser,
 )
-from dynamo.http.reply import HTML, PLAIN, RETRY, Reply, receipt_line, text
+from dynamo.http.reply import HTML, PLAIN, RETRY, HttpReply, receipt_line, text
 
 WRITING: Final = frozenset({"PUT", "POST", "DELETE"})
 
@@ -60,7 +60,7 @@ _NEEDS_TLS: Final = (
 )
 
 
-def reply_to(error: DynamoError, method: str) -> Reply:
+def reply_to(error: DynamoError, method: str) -> HttpReply:
     """The answer to a request that ended with `error`."""
     said = f"{error}\n"
     if isinstance(error, QuorumError) and error.reason:
@@ -93,24 +93,26 @@ def reply_to(error: DynamoError, method: str) -> Reply:
     return failed(method, text(500, f"Error:\n{said}"), error)
 
 
-def _access_refused(error: AccessRefused) -> Reply:
+def _access_refused(error: AccessRefused) -> HttpReply:
     """The answer in Riak's status and words; it has no rate limits."""
     match error:
         case InsecureConnection():
             return text(426, _NEEDS_TLS)
         case NotLoggedIn():
-            return Reply(401, PLAIN + _CHALLENGE, f"{error}\n".encode())
+            return HttpReply(401, PLAIN + _CHALLENGE, f"{error}\n".encode())
         case TooManyRequests(retry_after_s=wait_s):
-            return Reply(429, f"{PLAIN}Retry-After: {math.ceil(wait_s)}\r\n", f"{error}\n".encode())
+            return HttpReply(
+                429, f"{PLAIN}Retry-After: {math.ceil(wait_s)}\r\n", f"{error}\n".encode()
+            )
     return text(403, str(error))
 
 
-def without_challenge(reply: Reply) -> Reply:
+def without_challenge(reply: HttpReply) -> HttpReply:
     """A 401 for a page that asks for the login itself: a browser shows no dialog for it."""
     return reply._replace(head=reply.head.replace(_CHALLENGE, ""))
 
 
-def failed(method: str, reply: Reply, error: DynamoError | None) -> Reply:
+def failed(method: str, reply: HttpReply, error: DynamoError | None) -> HttpReply:
     """`reply` with the headers that tell a client whether and when to try again."""
     head = reply.head
     body = reply.body

@@ -13,7 +13,7 @@ import msgspec
 from dynamo.core.buckets.properties import NO_OPTIONS, Count, RequestOptions
 from dynamo.core.buckets.property_rules import COUNT_MAX, QUORUM_WORDS
 from dynamo.core.lifetimes import ALLOWED, lifetime_errors
-from dynamo.core.session_tokens import Session
+from dynamo.core.session_tokens import SessionState
 from dynamo.errors import BadRequest, DeadlineExceeded
 from dynamo.http.paths import decode
 
@@ -66,7 +66,7 @@ class Parameters(msgspec.Struct, frozen=True):
     trace: bool = False
     return_value: bool = False
     include_context: bool = True
-    session: Session | None = None
+    session: SessionState | None = None
 
     def check_without_ttl(self) -> None:
         """Check that a request which sets no expiry was not given one.

@@ -28,7 +28,7 @@ class Style(enum.IntEnum):
     TYPES = enum.auto()
 
 
-class Target(msgspec.Struct, frozen=True):
+class PathNames(msgspec.Struct, frozen=True):
     """The names in a path; those that it lacks are empty."""
 
     style: Style = Style.BUCKETS
@@ -51,7 +51,7 @@ _FIELDS: Final = {
     "{folder}": "bucket",
     "{file}": "key",
 }
-"""The names that a template may have, and where each is found in a `Target`."""
+"""The names that a template may have, and where each is found in a `PathNames`."""
 
 _CACHED_CHARS_MAX: Final = 512
 
@@ -67,7 +67,7 @@ class Paths(Generic[_T]):
         # All keys of a bucket have one parent, which is so matched and decoded only once.
         self._cached_below = lru_cache(maxsize=1024)(self._below)
 
-    def resolve(self, path: str) -> tuple[_T, Target] | None:
+    def resolve(self, path: str) -> tuple[_T, PathNames] | None:
         """What belongs to a path, and the names in it; None if no template fits.
 
         Args:
@@ -79,14 +79,16 @@ class Paths(Generic[_T]):
         below = self._cached_below if len(parent) <= _CACHED_CHARS_MAX else self._below
         for part, found, target in below(parent):
             if part == "{key}":
-                return found, Target(target.style, target.bucket_type, target.bucket, decode(last))
+                return found, PathNames(
+                    target.style, target.bucket_type, target.bucket, decode(last)
+                )
             if part in _FIELDS:
                 return found, replace(target, **{_FIELDS[part]: decode(last)})
             if part == last:
                 return found, target
         return None
 
-    def _below(self, parent: str) -> list[tuple[str, _T, Target]]:
+    def _below(self, parent: str) -> list[tuple[str, _T, PathNames]]:
         """The templates with one part more than a path: that part, and the names so far."""
         given = [part for part in parent.split("/") if part]
         fitting = []
@@ -96,7 +98,7 @@ class Paths(Generic[_T]):
             pairs = [*zip(parts, given, strict=False)]
             if all(part in _FIELDS or part == word for part, word in pairs):
                 names = {_FIELDS[part]: decode(word) for part, word in pairs if part in _FIELDS}
-                fitting.append((parts[-1], found, Target(_style_of(parts), **names)))
+                fitting.append((parts[-1], found, PathNames(_style_of(parts), **names)))
         return fitting
 
 

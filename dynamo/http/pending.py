@@ -6,7 +6,7 @@ from typing import Any, TypeVar
 from msgspec import Struct
 
 from dynamo.api.keys import Job, Work
-from dynamo.http.reply import Reply
+from dynamo.http.reply import HttpReply
 
 _T = TypeVar("_T")
 
@@ -15,16 +15,16 @@ class PendingReply(Struct):
     """A job that has not begun, and what makes the answer of its result. It can be awaited too."""
 
     job: Job[Any]
-    render: Callable[[Any], Reply]
+    render: Callable[[Any], HttpReply]
 
-    def __await__(self) -> Generator[Any, None, Reply]:
+    def __await__(self) -> Generator[Any, None, HttpReply]:
         return self.render((yield from self.job.__await__()))
 
 
-def rendered(work: Work[_T], render: Callable[[_T], Reply]) -> Awaitable[Reply]:
+def rendered(work: Work[_T], render: Callable[[_T], HttpReply]) -> Awaitable[HttpReply]:
     """The answer that `render` makes of a result."""
     return PendingReply(work, render) if isinstance(work, Job) else _in_task(work, render)
 
 
-async def _in_task(work: Awaitable[_T], render: Callable[[_T], Reply]) -> Reply:
+async def _in_task(work: Awaitable[_T], render: Callable[[_T], HttpReply]) -> HttpReply:
     return render(await work)

@@ -10,7 +10,7 @@ import mmh3
 
 from dynamo.core.ids import Dot
 from dynamo.core.values import Link, Value
-from dynamo.http.paths import Style, Target
+from dynamo.http.paths import PathNames, Style
 
 _DIGITS: Final = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 DRAWN_BITS: Final = 161
@@ -79,7 +79,7 @@ def quote(name: bytes) -> str:
     return quote_plus(name)
 
 
-def location(target: Target) -> str:
+def location(target: PathNames) -> str:
     """The path of an object, in the style of the request's path."""
     path = _path(target.style, target.bucket, target.key)
     if target.style is Style.TYPES:
@@ -99,7 +99,7 @@ def _link_up(style: Style, bucket: bytes) -> str:
     return f'Link: </{prefix}/{quote(bucket)}>; rel="up"'
 
 
-def link_line(target: Target, links: Iterable[Link]) -> str:
+def link_line(target: PathNames, links: Iterable[Link]) -> str:
     """The `Link` header line of a value, without its line end: the bucket's link, then its own.
 
     Links have no bucket type, so their paths are those of the default type.
@@ -113,7 +113,7 @@ def link_line(target: Target, links: Iterable[Link]) -> str:
 # -- values --------------------------------------------------------------------------------------
 
 
-def value_lines(value: Value, target: Target) -> str:
+def value_lines(value: Value, target: PathNames) -> str:
     """The header lines about a value, without ETag, time and context."""
     if value.deleted:
         return (
@@ -149,7 +149,7 @@ def siblings_text(dots: Iterable[Dot]) -> bytes:
 
 
 def siblings_multipart(
-    siblings: Iterable[tuple[Dot, Value]], target: Target, boundary: str, now_ms: int = 0
+    siblings: Iterable[tuple[Dot, Value]], target: PathNames, boundary: str, now_ms: int = 0
 ) -> bytes:
     """Siblings as `multipart/mixed`: one part for each.
 

@@ -9,7 +9,7 @@ from http import HTTPStatus
 from typing import Final, NamedTuple
 
 
-class Reply(NamedTuple):
+class HttpReply(NamedTuple):
     """A whole answer.
 
     Attributes:
@@ -40,21 +40,21 @@ JSON = "Content-Type: application/json\r\n"
 RETRY = "Retry-After: 1\r\n"
 
 
-def text(status: int, said: str) -> Reply:
+def text(status: int, said: str) -> HttpReply:
     """An answer in plain text."""
-    return Reply(status, PLAIN, said.encode("utf-8", "surrogateescape"))
+    return HttpReply(status, PLAIN, said.encode("utf-8", "surrogateescape"))
 
 
-def page(status: int, head: str = "") -> Reply:
+def page(status: int, head: str = "") -> HttpReply:
     """An HTML page with the phrase of the status."""
     phrase = HTTPStatus(status).phrase
     body = (
         f"<html><head><title>{status} {phrase}</title></head><body><h1>{phrase}</h1></body></html>"
     )
-    return Reply(status, HTML + head, body.encode())
+    return HttpReply(status, HTML + head, body.encode())
 
 
-async def at_once(reply: Reply) -> Reply:
+async def at_once(reply: HttpReply) -> HttpReply:
     """An answer that is known already, for a caller that awaits one."""
     return reply
 
@@ -64,7 +64,7 @@ def receipt_line(receipt: str) -> str:
     return f"X-Dynamo-Replicas: {receipt}\r\n"
 
 
-def by_stand_ins(reply: Reply) -> Reply:
+def by_stand_ins(reply: HttpReply) -> HttpReply:
     """`reply` with the header that says that only stand-ins answered the read."""
     return reply._replace(head=f"{reply.head}X-Dynamo-Primaries: 0\r\n")
 
@@ -84,5 +84,5 @@ NOT_IMPLEMENTED = page(501)
 NOT_FOUND = text(404, "not found\n")
 
 # They have a content type without a body, because Riak's clients read that header always.
-DELETED = Reply(204, HTML + VARY)
-CHANGED = Reply(204, JSON + VARY)
+DELETED = HttpReply(204, HTML + VARY)
+CHANGED = HttpReply(204, JSON + VARY)

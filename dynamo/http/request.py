@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 import msgspec
 
-from dynamo.api.logins import Origin
+from dynamo.api.logins import ConnectionOrigin
 
 T = TypeVar("T")
 
@@ -16,7 +16,7 @@ VARYING: Final = frozenset(
 )
 """The headers that differ from one request of a client to the next."""
 
-_UNKNOWN: Final = Origin("", is_local=False, is_encrypted=False)
+_UNKNOWN: Final = ConnectionOrigin("", is_local=False, is_encrypted=False)
 
 
 class Derived(dict[Callable[[Headers], object], object]):
@@ -59,7 +59,7 @@ class Body(Protocol):
         ...
 
 
-class Request(msgspec.Struct):
+class HttpRequest(msgspec.Struct):
     """One request.
 
     Attributes:
@@ -82,4 +82,4 @@ class Request(msgspec.Struct):
     keeps_alive: bool = True
     is_http_1_0: bool = False
     large_head_bytes: int = 0
-    origin: Origin = _UNKNOWN
+    origin: ConnectionOrigin = _UNKNOWN

@@ -13,10 +13,10 @@ from dynamo.http.credentials import credentials_in
 from dynamo.http.description import document_bytes
 from dynamo.http.failures import WRITING
 from dynamo.http.paths import Paths, split_query
-from dynamo.http.reply import NO_PATH, NOT_IMPLEMENTED, Reply, Stream, at_once, page, text
-from dynamo.http.request import Request
+from dynamo.http.reply import NO_PATH, NOT_IMPLEMENTED, HttpReply, Stream, at_once, page, text
+from dynamo.http.request import HttpRequest
 from dynamo.http.resources.resources import Handler, Resources
-from dynamo.http.routes.route import Route
+from dynamo.http.routes.route import HttpRoute
 from dynamo.http.routes.table import ROUTES
 from dynamo.version import VERSION
 
@@ -32,13 +32,13 @@ class Router:
         self._logins = api.logins
         self._guard = partial(refusal, hosts=hosts_of(api.config))
         resources = Resources(api, figures, partial(document_bytes, VERSION))
-        by_path: dict[str, dict[str, tuple[Route, Handler]]] = {}
+        by_path: dict[str, dict[str, tuple[HttpRoute, Handler]]] = {}
         for route in ROUTES:
             handled = dict.fromkeys(route.methods, (route, route.handler(resources)))
             by_path.setdefault(route.path, {}).update(handled)
         self._paths = Paths(by_path)
 
-    def reply(self, request: Request) -> Awaitable[Reply | Stream]:
+    def reply(self, request: HttpRequest) -> Awaitable[HttpReply | Stream]:
         """Answer a request, or say why there is no handler for it.
 
         Raises:
@@ -71,14 +71,14 @@ class Router:
                     return _after(check, partial(handler, request, target, query))
         return handler(request, target, query)
 
-    def takes(self, request: Request, parameter: str) -> bool:
+    def takes(self, request: HttpRequest, parameter: str) -> bool:
         """Whether any route at the path of a request has this parameter."""
         found = self._paths.resolve(split_query(request.raw_path)[0])
         return bool(found and any(parameter in route.parameters for route, _ in found[0].values()))
 
 
 async def _after(
-    check: Awaitable[None], handle: Callable[[], Awaitable[Reply | Stream]]
-) -> Reply | Stream:
+    check: Awaitable[None], handle: Callable[[], Awaitable[HttpReply | Stream]]
+) -> HttpReply | Stream:
     await check
     return await handle()

@@ -14,7 +14,7 @@ from dynamo.core.siblings import Context
 from dynamo.core.values import Link, Value, make_value
 from dynamo.errors import BadRequest, CodecError
 from dynamo.http.parameters import WHOLE_NUMBER
-from dynamo.http.paths import Style, Target, decode
+from dynamo.http.paths import PathNames, Style, decode
 
 Headers = Mapping[str, str]
 """Names without regard to case; `items()` may have a name more than once."""
@@ -161,7 +161,7 @@ def indexes_of(lines: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
     return tuple(entries)
 
 
-def links_of(lines: Iterable[str], target: Target) -> tuple[Link, ...]:
+def links_of(lines: Iterable[str], target: PathNames) -> tuple[Link, ...]:
     """The links in `Link` headers, without the link to the value's own bucket.
 
     Raises:
@@ -180,6 +180,6 @@ def links_of(lines: Iterable[str], target: Target) -> tuple[Link, ...]:
     return tuple(links)
 
 
-def _bad_link(target: Target) -> BadRequest:
+def _bad_link(target: PathNames) -> BadRequest:
     form = "/riak/BUCKET/KEY" if target.style is Style.OLD else "/buckets/BUCKET/keys/KEY"
     return BadRequest(f'Invalid Link header. Links must be of the form\n<{form}>; riaktag="TAG"')

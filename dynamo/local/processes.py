@@ -23,7 +23,7 @@ REMOVED_STATUS: Final = 3
 _PORTS: Final = ("http_port", "rpc_port", "redis_port", "link_port")
 
 
-class Process(NamedTuple):
+class MachineProcess(NamedTuple):
     """One of the processes of a machine; the first has the number 1."""
 
     number: int

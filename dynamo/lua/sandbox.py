@@ -16,11 +16,11 @@ from lupa import lua51
 
 from dynamo.core.commands.replies import (
     Failure,
-    Members,
     NoArray,
     Reply,
     Scored,
-    Status,
+    SetReply,
+    StatusReply,
     float_text,
     unsupported,
 )
@@ -206,7 +206,7 @@ class Sandbox:
                 return float(reply)
             case None | NoArray():
                 return False
-            case Status(text):
+            case StatusReply(text):
                 return table({b"ok": text})
             case Failure():
                 return table({b"err": _bytes(reply)})
@@ -214,7 +214,7 @@ class Sandbox:
                 return float_text(reply)
             case Scored(pairs):
                 reply = [one for pair in pairs for one in pair]
-            case Members(members):
+            case SetReply(members):
                 reply = members
             case Mapping():
                 reply = [one for pair in reply.items() for one in pair]

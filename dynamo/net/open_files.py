@@ -4,7 +4,7 @@ import sys
 from typing import NamedTuple
 
 
-class Share(NamedTuple):
+class ClientFileBudget(NamedTuple):
     """The open files reserved for clients; the others are for peers and the disk.
 
     Attributes:
@@ -16,15 +16,15 @@ class Share(NamedTuple):
     backlog: int
 
 
-CLIENTS_MOST = Share(connections_max=8192, backlog=1024)
+CLIENTS_MOST = ClientFileBudget(connections_max=8192, backlog=1024)
 """An idle connection costs 8 KiB, and up to 4 KiB more for the last data read from it."""
 
 FILES_WANTED = 10 * 1024
 
 
-def client_share(files: int) -> Share:
+def client_share(files: int) -> ClientFileBudget:
     """The clients' share of a number of open files: 80 % for connections, 10 % for the backlog."""
-    return Share(
+    return ClientFileBudget(
         connections_max=min(CLIENTS_MOST.connections_max, max(files * 8 // 10, 1)),
         backlog=min(CLIENTS_MOST.backlog, max(files // 10, 1)),
     )

@@ -46,14 +46,14 @@ from dynamo.node.membership.bucket_types import BucketTypes
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
-from dynamo.node.membership.gate import Gate
+from dynamo.node.membership.gate import MembershipGate
 from dynamo.node.membership.joining import ClusterJoiner
-from dynamo.node.membership.marks import Marks
+from dynamo.node.membership.marks import LineageTracker
 from dynamo.node.membership.own_record import OwnRecord
 from dynamo.node.membership.publishing import Publisher
 from dynamo.node.membership.redis_addresses import RedisAddresses
 from dynamo.node.membership.removal import Removal
-from dynamo.node.membership.restore import Restore
+from dynamo.node.membership.restore import BackupCheck
 from dynamo.node.membership.upgrade import Upgrade
 from dynamo.node.membership.users import UserPublisher
 from dynamo.node.membership.witnesses import Witnesses
@@ -63,13 +63,13 @@ from dynamo.node.ordering.terms import Terms
 from dynamo.node.part import Part
 from dynamo.node.peers.dispatch import Dispatch
 from dynamo.node.peers.epochs import Epochs
-from dynamo.node.peers.large_states import Transfer
+from dynamo.node.peers.large_states import LargeStateTransfer
 from dynamo.node.peers.links import Links
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, PutBatches
 from dynamo.node.placement.planner import Planner
 from dynamo.node.pubsub.broker import Broker
-from dynamo.node.regions.link import Link
-from dynamo.node.regions.regions import Regions
+from dynamo.node.regions.link import RegionLink
+from dynamo.node.regions.regions import RegionReplication
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.replica.batches import BatchAnswers
 from dynamo.node.replica.replica import Replica
@@ -89,7 +89,7 @@ from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
 from dynamo.node.stats import Stats
 from dynamo.node.stores import Stores
-from dynamo.node.sync.divergence import Divergence
+from dynamo.node.sync.divergence import DivergenceChecker
 from dynamo.node.tasks import Tasks
 from dynamo.node.waiting.wait_queues import WaitQueues
 from dynamo.node.waiting.waiters import Waiters
@@ -192,7 +192,7 @@ class Assembly(ABC):
         self.modes = UpdateModes(self.view, level_lock, self.stores.objects.minter.renew)
         self.terms = self._make_terms(level_lock, lambda *request: self.dispatch.send(*request))
         self.replica = self._make_replica()
-        self._marks = Marks(
+        self._marks = LineageTracker(
             self.view,
             engine,
             lineage,
@@ -200,7 +200,7 @@ class Assembly(ABC):
             lambda *request: self.dispatch.send(*request),
             is_accepted=lambda: self._restore.is_accepted,
         )
-        self.gate = Gate(
+        self.gate = MembershipGate(
             self.view,
             engine,
             level_lock,
@@ -343,7 +343,7 @@ class Assembly(ABC):
         """Whether this node accepts requests."""
 
     @property
-    def divergence(self) -> Divergence:
+    def divergence(self) -> DivergenceChecker:
         """Reports whether all replicas are equal."""
         return self.maintenance.divergence
 
@@ -418,8 +418,8 @@ class Assembly(ABC):
             frame_bytes_max=frame_bytes_max,
         )
 
-    def _make_transfer(self) -> Transfer:
-        return Transfer(
+    def _make_transfer(self) -> LargeStateTransfer:
+        return LargeStateTransfer(
             self._epochs.send,
             self.replica.get,
             self.replica.put,
@@ -475,8 +475,8 @@ class Assembly(ABC):
             acceptor=self.terms.acceptor,
         )
 
-    def _make_restore(self, backup: Backup | None) -> Restore:
-        return Restore(
+    def _make_restore(self, backup: Backup | None) -> BackupCheck:
+        return BackupCheck(
             self.view,
             self.stores.refill,
             self.links.gossip,
@@ -623,14 +623,14 @@ class Assembly(ABC):
 
     def _make_regions(
         self, wire: RegionWire, publisher: Publisher, frame_bytes_max: int
-    ) -> Regions:
+    ) -> RegionReplication:
         def unfit() -> str:
             # Without witnesses, this node's disk may be from the past.
             is_fit = self.serving and self.witnesses.are_enough
             return "" if is_fit else f"{self.view.me} is starting or stopping"
 
         config = self.config
-        link = Link(
+        link = RegionLink(
             self.view,
             wire,
             self.rng,
@@ -658,7 +658,7 @@ class Assembly(ABC):
             bytes_per_s_max=config.link_bytes_per_s_max,
         )
         self.upgrade.on_prepared.append(around.link.reconnect)
-        return Regions(
+        return RegionReplication(
             around,
             wire,
             self._memory,

@@ -15,7 +15,7 @@ from typing import Final
 
 from dynamo.config import NodeConfig
 from dynamo.core.cluster.placement import NAME, Seat, SeatState
-from dynamo.core.moves.survey import OBSTACLE_CHARS_MAX, Progress
+from dynamo.core.moves.survey import OBSTACLE_CHARS_MAX, MoveProgress
 from dynamo.core.moves.transitions import founded
 from dynamo.errors import OutcomeUnknown
 from dynamo.node.host import Host
@@ -34,7 +34,7 @@ from dynamo.node.placement.voter import Voter
 from dynamo.node.stores import Stores
 from dynamo.node.sync.copy_budget import CopyBudget
 from dynamo.node.sync.new_replicas import IncomingMoves
-from dynamo.node.sync.pace import Pace, RefillMeter
+from dynamo.node.sync.pace import MoveMeter, RefillMeter
 from dynamo.node.sync.partition_copier import PartitionCopier
 from dynamo.node.sync.partition_pages import Inventory
 from dynamo.node.sync.refilling import Refiller
@@ -111,7 +111,7 @@ class Elasticity:
             send,
             call_timeout_s=timeout_s,
         )
-        self._pace = Pace(engine, clock_s)
+        self._pace = MoveMeter(engine, clock_s)
         self.copying = IncomingMoves(view, copier, self._pace)
         self.leaving = Decommissioner(
             view,
@@ -152,12 +152,12 @@ class Elasticity:
         """Whether the settings ask for a seat that older programs could not read."""
         return self._view.level < self._seat.level
 
-    def _progress(self) -> Progress:
+    def _progress(self) -> MoveProgress:
         self.voter.store_id()
         seat, copying, size = self._seat, self.copying, self._engine.size
         if self._awaits_level:
             seat = Seat(max(seat.weight, 1), seat.zone, state=SeatState.WAITS)
-        return Progress(
+        return MoveProgress(
             epoch=self._view.ring.epoch,
             seat=seat._replace(voter=self.voter.id),
             awaits_level=self._awaits_level,

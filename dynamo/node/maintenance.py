@@ -26,18 +26,18 @@ from dynamo.node.space.victims import Victims
 from dynamo.node.stores import Stores
 from dynamo.node.sync.anti_entropy import AntiEntropy
 from dynamo.node.sync.comparison import TreeAnswers
-from dynamo.node.sync.divergence import Divergence
+from dynamo.node.sync.divergence import DivergenceChecker
 from dynamo.node.sync.orphans import Orphans
 from dynamo.node.sync.pulling import StatePuller
 from dynamo.node.tasks import Tasks
 from dynamo.node.tombstones.answers import TombstoneAnswers
-from dynamo.node.tombstones.collector import Tombstones
+from dynamo.node.tombstones.collector import TombstoneCollector
 from dynamo.node.tombstones.expired import Expired
 from dynamo.node.tombstones.questions import Questions
-from dynamo.node.tombstones.rounds import Rounds
+from dynamo.node.tombstones.rounds import ClockRounds
 from dynamo.storage.tombstones import KeyList
 
-_Collector = TypeVar("_Collector", bound=Tombstones)
+_Collector = TypeVar("_Collector", bound=TombstoneCollector)
 
 
 class Maintenance:
@@ -158,7 +158,7 @@ class Maintenance:
         )
         upkeep = ChunkUpkeep(view, stores.objects, send, self.pacer, call_timeout_s=call_timeout_s)
         self.scrubbing.on_object.append(upkeep.check)
-        rounds = Rounds(
+        rounds = ClockRounds(
             view,
             send,
             is_needed=lambda: stores.deleted.held > 0 or stores.deleted.expiring.held > 0,
@@ -181,9 +181,11 @@ class Maintenance:
                 collects=config.tombstone_collection,
             )
 
-        self.tombstones = collector(Tombstones, stores.deleted)
+        self.tombstones = collector(TombstoneCollector, stores.deleted)
         self.expired = collector(Expired, stores.deleted.expiring)
-        self.divergence = Divergence(view, stores.trees, send, rng, call_timeout_s=call_timeout_s)
+        self.divergence = DivergenceChecker(
+            view, stores.trees, send, rng, call_timeout_s=call_timeout_s
+        )
         tombstone_answers = TombstoneAnswers(
             view,
             stores.objects,

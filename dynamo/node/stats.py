@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Annotated, get_type_hints
 
-from dynamo.core.figures import Buckets, Count, Figure, Gauge, Histogram
+from dynamo.core.figures import Count, Figure, Gauge, Histogram, HistogramBuckets
 from dynamo.core.siblings import Siblings
 
 WINDOW_S = 60
@@ -175,11 +175,11 @@ class Distribution:
             at = end
         values.clear()
 
-    def buckets(self) -> Buckets:
+    def buckets(self) -> HistogramBuckets:
         """The distribution since the start."""
         self._flush()
         up_to = tuple(zip(self._bounds, self._up_to, strict=True))
-        return Buckets(up_to, self._count, self._total)
+        return HistogramBuckets(up_to, self._count, self._total)
 
     def recent(self) -> dict[str, int]:
         """Mean and percentiles of the last minute; zeros without values."""

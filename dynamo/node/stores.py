@@ -25,7 +25,7 @@ from dynamo.storage.objects import ObjectStore
 from dynamo.storage.promises import PromiseStore
 from dynamo.storage.terms import TermIndex
 from dynamo.storage.tombstones import TombstoneStore
-from dynamo.storage.trees import Trees
+from dynamo.storage.trees import MerkleTrees
 
 _DEFAULT_BUCKET = Bucket(DEFAULT_BUCKET_TYPE, b"")
 _OF_REDIS = b"%c%b" % (len(REDIS_TYPE), REDIS_TYPE)
@@ -79,7 +79,7 @@ class Stores(Part):
             process=rng.getrandbits(63),
         )
         self.deleted = TombstoneStore(engine, partition_of, wall_ms, on_gone=self.watch.removed)
-        self.trees = Trees(engine, view.ring.partitions, partition_of, self._n_of)
+        self.trees = MerkleTrees(engine, view.ring.partitions, partition_of, self._n_of)
         self.terms = TermIndex(engine)
         self.promises = PromiseStore(engine, view.ring.partitions, _OF_REDIS)
         companions = self.deleted, self.trees, self.terms, self.promises

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from dynamo.core.commands.command import Plan, Row, Words
+from dynamo.core.commands.command import CommandPlan, CommandSpec, Words
 from dynamo.core.ids import Bucket
 from dynamo.core.users.rates import Rates
 
@@ -17,7 +17,7 @@ SLOW_COMMANDS_MAX: Final = 128
 SLOW_PER_S_MAX = 128
 """Under overload all commands are slow, and to keep each would add a tenth to a GET."""
 
-Call: TypeAlias = tuple[Row[Any], Words, Plan | None]
+Call: TypeAlias = tuple[CommandSpec[Any], Words, CommandPlan | None]
 """A command that was run, and its plan if it has one."""
 
 

@@ -15,8 +15,8 @@ from dynamo.api.api import Api
 from dynamo.api.logins import origin_of
 from dynamo.core.ids import Address
 from dynamo.resp.commands import subscriptions
-from dynamo.resp.commands.command import Backlog, Client, Socket, Totals
-from dynamo.resp.session import Session
+from dynamo.resp.commands.command import ConnectionBacklog, RedisClient, Socket, Totals
+from dynamo.resp.session import RedisSession
 
 log = logging.getLogger(__name__)
 
@@ -36,7 +36,7 @@ _NO_ROOM: Final = b"-TRYAGAIN the command had no effect: too much input waits at
 _BROKEN: Final = b"-ERR outcome unknown: internal error\r\n"
 
 
-class Clients(Protocol):
+class ConnectionRegistry(Protocol):
     """The connections of all doors, which share the open files and are drained together."""
 
     tasks: set[asyncio.Task[None]]
@@ -46,25 +46,25 @@ class Clients(Protocol):
     def open(self) -> Iterable[object]:
         """The connections."""
 
-    def add(self, client: "Connection") -> bool:
+    def add(self, client: "RedisConnection") -> bool:
         """Take a new connection; False if there is no room."""
 
-    def remove(self, client: "Connection") -> None:
+    def remove(self, client: "RedisConnection") -> None:
         """Forget one that has ended."""
 
 
-class Connection(asyncio.Protocol):
-    """Feeds a `Session`, and sends its replies."""
+class RedisConnection(asyncio.Protocol):
+    """Feeds a `RedisSession`, and sends its replies."""
 
-    client: Client
+    client: RedisClient
     _transport: asyncio.Transport
 
-    def __init__(self, api: Api, clients: Clients, totals: Totals) -> None:
+    def __init__(self, api: Api, clients: ConnectionRegistry, totals: Totals) -> None:
         self._api = api
         self._clients = clients
         self._totals = totals
         self._loop = asyncio.get_running_loop()
-        self._session: Session | None = None  # None once no more input is taken
+        self._session: RedisSession | None = None  # None once no more input is taken
         self._task: asyncio.Task[None] | None = None
         self._woken: asyncio.Future[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -84,7 +84,7 @@ class Connection(asyncio.Protocol):
             return
         self._totals.made += 1
         now_s = self._api.stopwatch_s()
-        self.client = client = Client(
+        self.client = client = RedisClient(
             self._api,
             origin_of(transport),
             self._api.answer_memory(),
@@ -95,7 +95,7 @@ class Connection(asyncio.Protocol):
             outlet=self,
             on_wait=self._on_wait,
         )
-        self._session = Session(client)
+        self._session = RedisSession(client)
         self._task = self._loop.create_task(self._serve(self._session, client))
         self._clients.tasks.add(self._task)
         self._task.add_done_callback(self._clients.tasks.discard)
@@ -179,7 +179,7 @@ class Connection(asyncio.Protocol):
 
     # -- serving ---------------------------------------------------------------------------------
 
-    async def _serve(self, session: Session, client: Client) -> None:
+    async def _serve(self, session: RedisSession, client: RedisClient) -> None:
         self._totals.clients[client.number] = client, partial(self._backlog, session)
         try:
             while not (self._is_broken or self._transport.is_closing()):
@@ -212,7 +212,7 @@ class Connection(asyncio.Protocol):
             self._session = None
             self._close()
 
-    async def _answer(self, session: Session) -> None:
+    async def _answer(self, session: RedisSession) -> None:
         """Run one batch, and wait until the client takes its replies."""
         before = session.commands
         replies = await session.answer()
@@ -235,7 +235,7 @@ class Connection(asyncio.Protocol):
             self._regulate(session)
             await asyncio.sleep(0)  # commands without keys never let other clients in
 
-    async def _wait(self, session: Session) -> None:
+    async def _wait(self, session: RedisSession) -> None:
         """Wait for the client, which has a deadline if it holds memory or has not logged in."""
         self._regulate(session)
         if self._is_over_limit and not self._is_blocked:
@@ -275,13 +275,13 @@ class Connection(asyncio.Protocol):
 
     write = _send
 
-    def _backlog(self, session: Session) -> Backlog:
+    def _backlog(self, session: RedisSession) -> ConnectionBacklog:
         transport = self._transport
         output_bytes = 0 if transport.is_closing() else transport.get_write_buffer_size()
         output_bytes += self.client.mailbox.size_bytes if self.client.mailbox else 0
-        return Backlog(session.held_bytes, output_bytes, session.queued)
+        return ConnectionBacklog(session.held_bytes, output_bytes, session.queued)
 
-    def _regulate(self, session: Session) -> None:
+    def _regulate(self, session: RedisSession) -> None:
         """Count the input that waits, and stop or resume reading."""
         held_bytes = session.held_bytes
         is_large = held_bytes > FREE_BYTES

@@ -13,7 +13,7 @@ from typing import Final
 from dynamo.api.api import Api
 from dynamo.core.ids import Address, Bucket, NodeId
 from dynamo.resp.commands import sentinel, subscriptions
-from dynamo.resp.connection import Connection
+from dynamo.resp.connection import RedisConnection
 
 log = logging.getLogger(__name__)
 
@@ -24,10 +24,10 @@ REPEAT_LOOKS: Final = 6
 and a node that is being cut off may name itself just before it notices."""
 
 
-class Failover:
+class SentinelFailover:
     """Watches which nodes take clients, and tells or closes the connections of this one."""
 
-    def __init__(self, api: Api, connections: Callable[[], Iterable[Connection]]) -> None:
+    def __init__(self, api: Api, connections: Callable[[], Iterable[RedisConnection]]) -> None:
         self._readiness = api.readiness
         self._connections = connections
         self._timer: asyncio.TimerHandle | None = None

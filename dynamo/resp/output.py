@@ -8,11 +8,11 @@ from collections.abc import Iterable, Sequence
 from itertools import chain
 from typing import Final
 
-from dynamo.core.commands.command import Plan
+from dynamo.core.commands.command import CommandPlan
 from dynamo.core.commands.replies import Reply, encode
 from dynamo.errors import BadRequest, DynamoError, OutcomeUnknown
 from dynamo.resp import plans
-from dynamo.resp.commands.command import Client
+from dynamo.resp.commands.command import RedisClient
 
 REPLY_STEPS_MAX: Final = 2**22
 """The work for one reply, also for that of an EXEC; see `Pace`."""
@@ -21,8 +21,10 @@ _SMALL_BYTES: Final = 256  # a reply that is sent even if there is no room for a
 _COPIED_BYTES_PER_STEP: Final = 1024
 
 
-async def encoded(client: Client, batch: Sequence[Plan], replies: Iterable[Reply]) -> bytearray:
-    """The bytes of the replies. In `Client.memory` they take the place of the values read."""
+async def encoded(
+    client: RedisClient, batch: Sequence[CommandPlan], replies: Iterable[Reply]
+) -> bytearray:
+    """The bytes of the replies. In `RedisClient.memory` they take the place of the values read."""
     output, memory, pace = bytearray(), client.memory, client.pace
     published = client.published
     for plan, reply in zip(batch, replies, strict=True):

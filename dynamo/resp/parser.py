@@ -28,7 +28,7 @@ _ESCAPE: Final = re.compile(rb"\\(x[0-9a-fA-F]{2}|.)", re.DOTALL)
 _ESCAPED: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
 
 
-class Limits(NamedTuple):
+class CommandLimits(NamedTuple):
     """The bounds of one command.
 
     Attributes:
@@ -50,7 +50,8 @@ class Parser:
     """Takes bytes as they arrive, and gives out one command at a time.
 
     Attributes:
-        command_bytes: of the command that is being read or was given out last, as `Limits` counts.
+        command_bytes: of the command that is being read or was given out last, as `CommandLimits`
+            counts.
     """
 
     def __init__(self) -> None:
@@ -81,7 +82,7 @@ class Parser:
             self._chunks.append(data)
         self._chunks_bytes += len(data)
 
-    def take(self, limits: Limits) -> list[bytes] | None:
+    def take(self, limits: CommandLimits) -> list[bytes] | None:
         """The words of the next command, none for an empty one; None if it is not complete.
 
         Raises:
@@ -99,7 +100,7 @@ class Parser:
                 return words
         return None
 
-    def _short(self, limits: Limits) -> list[bytes] | None:
+    def _short(self, limits: CommandLimits) -> list[bytes] | None:
         """What `_parse` returns for a short command that is complete and has no CRLF in a word."""
         at = self._at
         head, _, rest = self._data[at : at + _SHORT_BYTES].partition(b"\r\n")
@@ -117,7 +118,7 @@ class Parser:
         self._at, self.command_bytes = at + len(head) + 2 + len(rest) - len(unread), size_bytes
         return words
 
-    def _parse(self, limits: Limits) -> list[bytes] | None:
+    def _parse(self, limits: CommandLimits) -> list[bytes] | None:
         data = self._data
         if not self._words_left:
             self.command_bytes = 0
@@ -168,7 +169,7 @@ class Parser:
             raise Malformed(f"invalid {what} length")
         return number, end + 2
 
-    def _inline(self, limits: Limits) -> list[bytes] | None:
+    def _inline(self, limits: CommandLimits) -> list[bytes] | None:
         data, at = self._data, self._at
         if data.startswith(b"\0\0", at):  # the hello of a node, which has no line end
             raise Malformed("this port is for Redis clients, not for nodes")

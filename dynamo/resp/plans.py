@@ -5,16 +5,16 @@ from itertools import accumulate
 
 from dynamo.api.announcements import AnnouncementOrder
 from dynamo.api.operations import Done, Step, failure_of, is_read
-from dynamo.core.commands.command import Plan
+from dynamo.core.commands.command import CommandPlan
 from dynamo.core.commands.replies import Failure, Lazy, Reply
 from dynamo.core.datatypes.operations import Operation, Outcome, Script, announces
 from dynamo.core.ids import Key
 from dynamo.errors import DynamoError, QuorumError
-from dynamo.resp.commands.command import TIMEOUT_S, Client
+from dynamo.resp.commands.command import TIMEOUT_S, RedisClient
 from dynamo.resp.failures import reply_to
 
 
-async def run(client: Client, plans: Sequence[Plan]) -> Iterable[Reply]:
+async def run(client: RedisClient, plans: Sequence[CommandPlan]) -> Iterable[Reply]:
     """The reply to each plan, rendered when it is taken. Its steps for one key are one update."""
     of_plans = [_jobs(plan) for plan in plans]
     jobs = [job for some in of_plans for job in some]
@@ -27,7 +27,10 @@ async def run(client: Client, plans: Sequence[Plan]) -> Iterable[Reply]:
 
 
 def _replies(
-    client: Client, plans: Sequence[Plan], of_plans: Sequence[Sequence[Step]], rest: Iterator[Done]
+    client: RedisClient,
+    plans: Sequence[CommandPlan],
+    of_plans: Sequence[Sequence[Step]],
+    rest: Iterator[Done],
 ) -> Iterator[Reply]:
     """A message is published when its reply is rendered, and so after all earlier jobs."""
     for plan, jobs in zip(plans, of_plans, strict=True):
@@ -38,7 +41,7 @@ def _replies(
     client.has_failed_write = False
 
 
-def joined(plans: Sequence[Plan]) -> Plan:
+def joined(plans: Sequence[CommandPlan]) -> CommandPlan:
     """The plan of an EXEC, whose reply has those of all plans, or is one error if a key fails."""
 
     def render(outcomes: Sequence[Outcome]) -> Reply:
@@ -46,15 +49,15 @@ def joined(plans: Sequence[Plan]) -> Plan:
         return Lazy(len(plans), (plan.render([next(rest) for _ in plan.steps]) for plan in plans))
 
     steps = [step for plan in plans for step in plan.steps]
-    return Plan(steps, render)
+    return CommandPlan(steps, render)
 
 
-def writes(plan: Plan) -> bool:
+def writes(plan: CommandPlan) -> bool:
     """Whether a plan may change a key."""
     return not is_read([operation for _, operation in plan.steps])
 
 
-def failure(client: Client, error: Failure | DynamoError) -> Failure:
+def failure(client: RedisClient, error: Failure | DynamoError) -> Failure:
     """The reply to a command that raised an error."""
     if isinstance(error, Failure):
         return error.with_traceback(None)
@@ -65,7 +68,7 @@ def failure(client: Client, error: Failure | DynamoError) -> Failure:
     return reply_to(error)
 
 
-def _jobs(plan: Plan) -> list[Step]:
+def _jobs(plan: CommandPlan) -> list[Step]:
     """The keys of a MULTI announce in the order of their last pushes, or else last scripts."""
     by_key: dict[Key, list[Operation]] = {}
     for key, operation in plan.steps:
@@ -78,7 +81,9 @@ def _jobs(plan: Plan) -> list[Step]:
     return list(by_key.items())
 
 
-def reply_of(client: Client, plan: Plan, jobs: Sequence[Step], done: Sequence[Done]) -> Reply:
+def reply_of(
+    client: RedisClient, plan: CommandPlan, jobs: Sequence[Step], done: Sequence[Done]
+) -> Reply:
     """The reply to a plan whose jobs have ended so."""
     if len(done) == 1 and not isinstance(done[0], DynamoError):
         return plan.render(done[0])

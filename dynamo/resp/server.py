@@ -1,4 +1,4 @@
-"""The Redis port of a node: listens, and gives each client a `Connection`."""
+"""The Redis port of a node: listens, and gives each client a `RedisConnection`."""
 
 import asyncio
 
@@ -7,8 +7,8 @@ from dynamo.core.figures import Count, Gauge
 from dynamo.net.listener import Listener
 from dynamo.net.ports import redis_port
 from dynamo.resp.commands.command import Totals
-from dynamo.resp.connection import Clients, Connection
-from dynamo.resp.failover import Failover
+from dynamo.resp.connection import ConnectionRegistry, RedisConnection
+from dynamo.resp.failover import SentinelFailover
 
 
 class RespServer:
@@ -18,7 +18,7 @@ class RespServer:
         totals: of its connections.
     """
 
-    def __init__(self, api: Api, clients: Clients, backlog: int) -> None:
+    def __init__(self, api: Api, clients: ConnectionRegistry, backlog: int) -> None:
         """Called on the running loop; `start` listens.
 
         Args:
@@ -28,11 +28,11 @@ class RespServer:
         """
         self.totals = totals = Totals(started_s=asyncio.get_running_loop().time())
         self._readiness = api.readiness
-        self._failover = Failover(
-            api, lambda: [one for one in clients.open if isinstance(one, Connection)]
+        self._failover = SentinelFailover(
+            api, lambda: [one for one in clients.open if isinstance(one, RedisConnection)]
         )
         self._port = redis_port(api.config)
-        self._listener = Listener(lambda: Connection(api, clients, totals), backlog, api.tls)
+        self._listener = Listener(lambda: RedisConnection(api, clients, totals), backlog, api.tls)
         api.admin.statistics.add(
             [
                 Gauge("redis_connections", "connections of Redis clients", lambda: totals.open),

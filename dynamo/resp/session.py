@@ -13,17 +13,17 @@ from typing import Final
 
 from dynamo.api.databases import DATABASES
 from dynamo.api.keys import Job
-from dynamo.core.commands.command import Plan, Words, ready
-from dynamo.core.commands.replies import OK, Failure, Reply, Status, short, unsupported
+from dynamo.core.commands.command import CommandPlan, Words, ready
+from dynamo.core.commands.replies import OK, Failure, Reply, StatusReply, short, unsupported
 from dynamo.core.datatypes.operations import Outcome
 from dynamo.core.users.permissions import ANY, OF_CLUSTER, Permission, Scope
 from dynamo.errors import DynamoError, NotReady, Overloaded, TooManyRequests
 from dynamo.resp import output, plans
 from dynamo.resp.activity import Call
 from dynamo.resp.commands import slowlog, subscriptions, watching
-from dynamo.resp.commands.command import TIMEOUT_S, Client
+from dynamo.resp.commands.command import TIMEOUT_S, RedisClient
 from dynamo.resp.commands.table import Command, find
-from dynamo.resp.parser import Limits, Malformed, Parser
+from dynamo.resp.parser import CommandLimits, Malformed, Parser
 from dynamo.resp.transaction import Transaction
 
 BATCH_MAX: Final = 64
@@ -32,7 +32,7 @@ BATCH_MAX: Final = 64
 WORDS_MAX: Final = 2**16
 """Of a command, and of all commands of a MULTI together."""
 
-BEFORE_LOGIN: Final = Limits(words_max=10, bytes_max=4096, line_bytes_max=4096)
+BEFORE_LOGIN: Final = CommandLimits(words_max=10, bytes_max=4096, line_bytes_max=4096)
 """Enough for HELLO with a user, a password and a name."""
 
 _LINE_BYTES_MAX: Final = 64 * 1024
@@ -42,11 +42,11 @@ _OF_HTTP: Final = (b"post", b"host:")
 
 _FOR_LOAD: Final = (Overloaded, TooManyRequests)
 _WRITES: Final = frozenset({Permission.PUT, Permission.DELETE})
-_QUEUED: Final = Status(b"QUEUED")
+_QUEUED: Final = StatusReply(b"QUEUED")
 _ALL_DATABASES: Final = (DATABASES[0].bucket_type, b"")
 
 
-class Session:
+class RedisSession:
     """Answers what a client sends.
 
     Attributes:
@@ -54,7 +54,7 @@ class Session:
         is_stopping: commands are refused, since the node shuts down.
     """
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: RedisClient) -> None:
         self.commands = 0
         self.is_stopping = False
         self._client = client
@@ -62,11 +62,11 @@ class Session:
         self._checks_logins = self._logins.applies_to(())
         self._parser = Parser()
         self.feed = self._parser.feed
-        self._limits = Limits(WORDS_MAX, client.api.config.object_bytes_max, _LINE_BYTES_MAX)
+        self._limits = CommandLimits(WORDS_MAX, client.api.config.object_bytes_max, _LINE_BYTES_MAX)
         self._transaction: Transaction | None = None
         self._put_back: Words | None = None  # has to wait for the batch before it
         self._operations = client.api.operations
-        self._batch: list[Plan] = []
+        self._batch: list[CommandPlan] = []
         self._batch_bytes = 0
         self._stopwatch_s = client.api.stopwatch_s
         self._activity = client.totals.activity
@@ -139,7 +139,7 @@ class Session:
         return data
 
     async def answer(self) -> bytearray:
-        """Run the next batch of commands. Returns their replies, which `Client.memory` holds."""
+        """Run the next batch. Returns its replies, which `RedisClient.memory` holds."""
         client, batch = self._client, self._batch
         if not self.is_begun:
             self._collect()
@@ -276,7 +276,7 @@ class Session:
 
     # -- MULTI -----------------------------------------------------------------------------------
 
-    def _plan(self, command: Command, words: Words) -> Plan:
+    def _plan(self, command: Command, words: Words) -> CommandPlan:
         transaction, watched = self._transaction, self._client.watched
         if command.plan is not None and transaction is None:
             plan = command.plan(self._client, words)

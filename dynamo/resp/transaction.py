@@ -2,14 +2,14 @@
 
 from dataclasses import dataclass, field
 
-from dynamo.core.commands.command import Plan, Words, ready
+from dynamo.core.commands.command import CommandPlan, Words, ready
 from dynamo.core.commands.replies import Failure, unsupported
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import DynamoError
 from dynamo.resp import plans
-from dynamo.resp.commands.command import Client
+from dynamo.resp.commands.command import RedisClient
 from dynamo.resp.commands.table import Command
-from dynamo.resp.parser import Limits
+from dynamo.resp.parser import CommandLimits
 
 
 @dataclass(slots=True)
@@ -22,7 +22,7 @@ class Transaction:
     size_bytes: int = 0
     is_aborted: bool = False
 
-    def add(self, command: Command, words: Words, size_bytes: int, limits: Limits) -> None:
+    def add(self, command: Command, words: Words, size_bytes: int, limits: CommandLimits) -> None:
         """Queue a command. Raises a `Failure` if all together exceed the limits of one."""
         self.words += len(words)
         self.size_bytes += size_bytes
@@ -33,7 +33,7 @@ class Transaction:
         self.queued.append((command, words))
         self.needs.update(command.needs_for(words))
 
-    def plan(self, client: Client) -> Plan:
+    def plan(self, client: RedisClient) -> CommandPlan:
         """The plan of its EXEC. Raises a `Failure` if it is aborted."""
         if self.is_aborted:
             raise Failure("EXECABORT Transaction discarded because of previous errors.")

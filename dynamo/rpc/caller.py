@@ -23,11 +23,11 @@ from dynamo.errors import (
     ProtocolError,
     RequestError,
 )
-from dynamo.rpc.connection import Connection, Connections
+from dynamo.rpc.connection import PeerConnection, PeerConnections
 from dynamo.rpc.failures import to_error
 from dynamo.rpc.frames import FRAME_BYTES_MAX, Body, Encoder, parse_reply
-from dynamo.rpc.handshake import HANDSHAKE_S_MAX, Greeter, Process
-from dynamo.rpc.instances import Claim, Instances
+from dynamo.rpc.handshake import HANDSHAKE_S_MAX, Greeter, PeerProcess
+from dynamo.rpc.instances import Instances, NodeIdHolder
 from dynamo.rpc.messages.base import Failed, GoAway, R, Reply, Request
 
 log = logging.getLogger(__name__)
@@ -59,8 +59,8 @@ class PeersLimits:
     dial_timeout_s: float = HANDSHAKE_S_MAX
 
 
-class CallerOwner(Connections):
-    """The state that all `Caller`s of a node share.
+class CallerOwner(PeerConnections):
+    """The state that all `OutgoingConnection`s of a node share.
 
     Attributes:
         requests_out: number of calls sent.
@@ -83,12 +83,12 @@ class CallerOwner(Connections):
         self.requests_out = 0
         self.replies_late = 0
 
-    def lost(self, caller: "Caller") -> None:
+    def lost(self, caller: "OutgoingConnection") -> None:
         """The connection of `caller` has ended. Its open calls fail after this."""
         raise NotImplementedError
 
 
-class Caller(Connection):
+class OutgoingConnection(PeerConnection):
     """A connection that this node dialled.
 
     Attributes:
@@ -117,7 +117,7 @@ class Caller(Connection):
         self._hello_s = 0.0
         self._peer_stops = False
         self._level_max = 1
-        self._claim: Claim | None = None
+        self._claim: NodeIdHolder | None = None
 
     # -- handshake --
 
@@ -141,12 +141,12 @@ class Caller(Connection):
         else:
             self._end_handshake(None)
 
-    def _admit(self, process: Process, now_s: float) -> None:
+    def _admit(self, process: PeerProcess, now_s: float) -> None:
         took_s = now_s - self._hello_s
         if took_s > HANDSHAKE_S_MAX:
             # This process itself must have been paused, else the dial would have timed out.
             raise PeerUnreachable(f"{self.node} at {self.address} greeted after {took_s:.3g} s")
-        claim = Claim(node=self.node, process=process, heard_s=now_s, end=self.abort)
+        claim = NodeIdHolder(node=self.node, process=process, heard_s=now_s, end=self.abort)
         rival = self._caller_owner.instances.enter(claim)
         if rival is not None:
             raise HandshakeRefused(

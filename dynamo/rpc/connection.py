@@ -44,7 +44,7 @@ class PeerWarnings:
         log.warning(message, extra={"peer": peer, "address": address, "reason": reason})
 
 
-class Connections:
+class PeerConnections:
     """All connections that this node dialled, or all that peers dialled, and their counters.
 
     Attributes:
@@ -65,18 +65,18 @@ class Connections:
         self.proven_by = proven_uri
         # A dict keeps the order, so that a simulation closes connections in the same order each
         # time.
-        self._open: dict[Connection, None] = {}
+        self._open: dict[PeerConnection, None] = {}
 
     @property
     def connections(self) -> int:
         """The number of open connections, including unfinished handshakes."""
         return len(self._open)
 
-    def opened(self, connection: "Connection") -> None:
+    def opened(self, connection: "PeerConnection") -> None:
         """Add `connection`, which has got its transport."""
         self._open[connection] = None
 
-    def ended(self, connection: "Connection") -> None:
+    def ended(self, connection: "PeerConnection") -> None:
         """Remove `connection`, which has lost its transport."""
         self._open.pop(connection, None)
 
@@ -91,14 +91,14 @@ class Connections:
         await all_lost(connections)
 
 
-async def all_lost(connections: Iterable["Connection"]) -> None:
+async def all_lost(connections: Iterable["PeerConnection"]) -> None:
     """Wait until the connections are gone, at most `CLOSE_GRACE_S`."""
     waiting = [connection.lost for connection in connections if not connection.lost.done()]
     if waiting:
         await asyncio.wait(waiting, timeout=CLOSE_GRACE_S)
 
 
-class Connection(asyncio.Protocol):
+class PeerConnection(asyncio.Protocol):
     """Base of both ends of a connection.
 
     Attributes:
@@ -108,7 +108,7 @@ class Connection(asyncio.Protocol):
     """
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, owner: Connections, frame_bytes_max: int
+        self, loop: asyncio.AbstractEventLoop, owner: PeerConnections, frame_bytes_max: int
     ) -> None:
         self._loop = loop
         self._owner = owner

@@ -11,8 +11,8 @@
 Each is the first frame of its direction. The version and the first three parts of an answer never
 change place, so that any two versions can tell each other why they cannot talk. Whatever is new
 goes into the map `extras`, which release 0.1.0 neither sends nor reads. It has the fields of
-`Program`, and the encoded `MembershipStatement` by which the `Gate` judges the other end. A refusal has it
-only if the gate refused. A reason names both nodes, because both log it.
+`Program`, and the encoded `MembershipStatement` by which the `HandshakeGate` judges the other end.
+A refusal has it only if the gate refused. A reason names both nodes, because both log it.
 
 Starts distinguish two processes with one node id (`instances.py`), and a detached clone from its
 original (`core/cluster/lineage.py`). They are all that release 0.1.0 can be judged by, so nobody
@@ -30,7 +30,7 @@ import msgspec
 
 from dynamo.config import BUCKET_SETTINGS
 from dynamo.core.cluster.levels import Program
-from dynamo.core.cluster.lineage import Lineage, Mark, is_of_original
+from dynamo.core.cluster.lineage import Lineage, LineagePoint, is_of_original
 from dynamo.core.cluster.membership import MemberRecord, MemberState
 from dynamo.core.cluster.standing import MembershipStatement
 from dynamo.core.ids import NodeId, is_node_id
@@ -52,7 +52,7 @@ _SHOWN_CHARS = 120
 _SET_TLS = 'set [node] certs_dir, and peer_tls to "offer" or "require",'
 
 
-class Gate(Protocol):
+class HandshakeGate(Protocol):
     """Decides which nodes belong to the cluster (`node/membership/gate.py`)."""
 
     def standing(self, peer: NodeId) -> MembershipStatement | None:
@@ -84,7 +84,7 @@ class Identity:
     lineage: Lineage
     address: str
     record_of: Callable[[NodeId], MemberRecord | None]
-    gate: Gate
+    gate: HandshakeGate
     program: Callable[[], Program] = Program
     requires_tls: bool = False
 
@@ -99,7 +99,7 @@ class Identity:
     def hello(self, wanted: NodeId) -> bytes:
         return hello(self, wanted)
 
-    def check_answer(self, body: Body, wanted: NodeId, proven: str | None) -> "Process":
+    def check_answer(self, body: Body, wanted: NodeId, proven: str | None) -> "PeerProcess":
         return check_answer(self, body, wanted, proven)
 
     def judge(self, body: Body, proven: str | None) -> "Judgement":
@@ -109,7 +109,7 @@ class Identity:
         return welcome(self, self.last_start_of(node), standing)
 
 
-class Process(NamedTuple):
+class PeerProcess(NamedTuple):
     """Identifies the process at the other end; see `Identity` for the address."""
 
     start: bytes
@@ -133,7 +133,7 @@ class Judgement(NamedTuple):
     node: NodeId | None
     refusal: str
     incompatible: bool = False
-    process: Process | None = None
+    process: PeerProcess | None = None
     name_taken_at: str = ""
     standing: MembershipStatement | None = None
 
@@ -153,7 +153,7 @@ class Greeter(Protocol):
 
     def hello(self, wanted: NodeId) -> bytes: ...
 
-    def check_answer(self, body: Body, wanted: NodeId, proven: str | None) -> Process: ...
+    def check_answer(self, body: Body, wanted: NodeId, proven: str | None) -> PeerProcess: ...
 
     def judge(self, body: Body, proven: str | None) -> Judgement: ...
 
@@ -223,7 +223,9 @@ def judge(me: Identity, body: Body, proven: str | None = None) -> Judgement:
         return Judgement(node, _other_data_refusal(me.node_id, known_by=node))
     if node == me.node_id:
         return Judgement(node, f"{node} runs already at {me.address}", name_taken_at=me.address)
-    return _admit(me, node, Process(start, _printable(address), _program_in(more), theirs), proven)
+    return _admit(
+        me, node, PeerProcess(start, _printable(address), _program_in(more), theirs), proven
+    )
 
 
 def certificate_refusal(me: Identity, node: str, proven: str | None) -> str:
@@ -233,7 +235,7 @@ def certificate_refusal(me: Identity, node: str, proven: str | None) -> str:
     return f"the certificate of {_shown(proven or 'no node')} was shown in the name of {node}"
 
 
-def _admit(me: Identity, node: NodeId, process: Process, proven: str | None) -> Judgement:
+def _admit(me: Identity, node: NodeId, process: PeerProcess, proven: str | None) -> Judgement:
     mine = me.gate.standing(node)
     if refusal := me.gate.judge(node, process.standing, is_answer=False):
         return Judgement(node, refusal, standing=mine)
@@ -269,7 +271,7 @@ def _program_in(more: list[object]) -> Program:
     return Program()
 
 
-def _program_refusal(me: Identity, node: NodeId, process: Process, proven: str | None) -> str:
+def _program_refusal(me: Identity, node: NodeId, process: PeerProcess, proven: str | None) -> str:
     """Why one of two nodes is too old for the other, or only pretends to be; "" if neither."""
     if process.standing is None and (proven is not None or process.program != Program()):
         return f"{node} is newer than version 0.1.0, but has not told {me.node_id} its standing"
@@ -341,7 +343,9 @@ def refuse(
     return frame(msgpack.packb((PROTOCOL_VERSION, False, *why)))
 
 
-def check_answer(me: Identity, body: Body, wanted: NodeId, proven: str | None = None) -> Process:
+def check_answer(
+    me: Identity, body: Body, wanted: NodeId, proven: str | None = None
+) -> PeerProcess:
     """Check the answer to a hello, and return the listening process. `proven` is as for `judge`.
 
     Raises:
@@ -356,7 +360,7 @@ def check_answer(me: Identity, body: Body, wanted: NodeId, proven: str | None = 
             raise ProtocolError("an answer to a hello has three parts")
     of_another_version = version != PROTOCOL_VERSION
     my_start = more[2] if len(more) > 2 and isinstance(more[2], bytes) else b""
-    outdated = me.lineage.is_behind(Mark(my_start))
+    outdated = me.lineage.is_behind(LineagePoint(my_start))
     theirs = None if of_another_version else _standing_in(more[3:])
     is_judged = text == wanted if welcomed else theirs is not None
     refusal = me.gate.judge(wanted, theirs, is_answer=True) if is_judged else ""
@@ -377,7 +381,7 @@ def check_answer(me: Identity, body: Body, wanted: NodeId, proven: str | None = 
         raise HandshakeRefused(refusal, outdated=outdated)
     match more:
         case [bytes(start), str(address), bytes(), *extras]:
-            process = Process(start, _printable(address), _program_in(extras), theirs)
+            process = PeerProcess(start, _printable(address), _program_in(extras), theirs)
             if refusal := _program_refusal(me, wanted, process, proven):
                 raise HandshakeRefused(refusal, incompatible=True)
             return process

@@ -12,14 +12,14 @@ from typing import Final
 
 from dynamo.core.cluster.levels import Program
 from dynamo.core.ids import NodeId
-from dynamo.rpc.handshake import Process
+from dynamo.rpc.handshake import PeerProcess
 
 SEEN_S: Final = 10.0
 """How long a duplicate is reported after its last attempt to connect; it makes one every second."""
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
-class Claim:
+class NodeIdHolder:
     """The claim of the process at the other end of one connection to be a certain node.
 
     Attributes:
@@ -30,7 +30,7 @@ class Claim:
     """
 
     node: NodeId
-    process: Process
+    process: PeerProcess
     heard_s: float
     end: Callable[[], None]
 
@@ -46,14 +46,14 @@ class Instances:
     def __init__(self, silence_s: float) -> None:
         self.silence_s = silence_s
         self.on_enter: list[Callable[[Program], None]] = []
-        self._claims: dict[NodeId, dict[Claim, None]] = {}
+        self._claims: dict[NodeId, dict[NodeIdHolder, None]] = {}
         self._duplicates: dict[NodeId, tuple[str, float]] = {}
 
     def nodes(self) -> Set[NodeId]:
         """The nodes with a connection to or from this one."""
         return self._claims.keys()
 
-    def enter(self, claim: Claim) -> Claim | None:
+    def enter(self, claim: NodeIdHolder) -> NodeIdHolder | None:
         """Register a new connection, unless another process holds the node id.
 
         Returns:
@@ -81,13 +81,13 @@ class Instances:
         """End the connections of programs that do not know a level."""
         self.end(lambda claim: claim.process.program.can < level)
 
-    def end(self, is_refused: Callable[[Claim], bool]) -> None:
+    def end(self, is_refused: Callable[[NodeIdHolder], bool]) -> None:
         """End the connections that are not wanted any more."""
         for claim in [claim for claims in self._claims.values() for claim in claims]:
             if is_refused(claim):
                 claim.end()
 
-    def leave(self, claim: Claim) -> None:
+    def leave(self, claim: NodeIdHolder) -> None:
         """Remove the claim of a connection that ended."""
         known = self._claims.get(claim.node, {})
         known.pop(claim, None)

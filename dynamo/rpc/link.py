@@ -6,7 +6,7 @@ from typing import Protocol
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import PeerError, PeerUnreachable
-from dynamo.rpc.caller import Caller
+from dynamo.rpc.caller import OutgoingConnection
 
 log = logging.getLogger(__name__)
 
@@ -19,16 +19,16 @@ within the maximum plus the time of a dial; one that stays away costs one dial a
 class Dialler(Protocol):
     """What a link needs of its owner."""
 
-    async def dial(self, node: NodeId) -> Caller: ...
+    async def dial(self, node: NodeId) -> OutgoingConnection: ...
 
-    def add_caller(self, caller: Caller) -> None: ...
+    def add_caller(self, caller: OutgoingConnection) -> None: ...
 
     def dial_failed(self, node: NodeId, error: PeerError) -> None: ...
 
     def pause_s(self, redial_s: float) -> float: ...
 
 
-class Link:
+class PeerLink:
     """Keeps up the connection to one peer in a task of its own.
 
     Attributes:

@@ -16,10 +16,10 @@ from functools import partial
 
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import DynamoError, HandshakeRefused, PeerError, PeerUnreachable
-from dynamo.rpc.caller import Caller, CallerOwner, OnReply, PeersLimits
+from dynamo.rpc.caller import CallerOwner, OnReply, OutgoingConnection, PeersLimits
 from dynamo.rpc.handshake import Greeter
 from dynamo.rpc.instances import Instances
-from dynamo.rpc.link import Link
+from dynamo.rpc.link import PeerLink
 from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.wire import Wire
 
@@ -73,8 +73,8 @@ class Peers(CallerOwner):
         self._on_lost = on_lost
         self._wanted: set[NodeId] = set()
         self._dialled: dict[NodeId, Address] = {}
-        self._callers: dict[NodeId, Caller] = {}
-        self._links: dict[NodeId, Link] = {}
+        self._callers: dict[NodeId, OutgoingConnection] = {}
+        self._links: dict[NodeId, PeerLink] = {}
         # The tasks of all links, including dropped ones that are about to end. A dict keeps the
         # order, so that a simulation ends them in the same order each time.
         self._tasks: dict[asyncio.Task[None], NodeId] = {}
@@ -181,11 +181,11 @@ class Peers(CallerOwner):
 
     # -- links --
 
-    def _link(self, node: NodeId) -> Link | None:
+    def _link(self, node: NodeId) -> PeerLink | None:
         """The link to a wanted node, created if necessary; None for other nodes."""
         link = self._links.get(node)
         if link is None and node in self._wanted and not self.closed:
-            link = self._links[node] = Link(self, node)
+            link = self._links[node] = PeerLink(self, node)
             self._tasks[link.task] = node
             link.task.add_done_callback(self._link_ended)
         return link
@@ -206,7 +206,7 @@ class Peers(CallerOwner):
             return PeerUnreachable(f"no connection to {node} is wanted")
         return copy(link.failure)
 
-    async def dial(self, node: NodeId) -> Caller:
+    async def dial(self, node: NodeId) -> OutgoingConnection:
         """Dial `node` and complete the handshake.
 
         Raises:
@@ -220,9 +220,9 @@ class Peers(CallerOwner):
         self._dialled[node] = address
         return await self.connect_to(node, address)
 
-    async def connect_to(self, node: NodeId, address: Address) -> Caller:
+    async def connect_to(self, node: NodeId, address: Address) -> OutgoingConnection:
         """Like `dial`, at a given address."""
-        caller = Caller(asyncio.get_running_loop(), self, node)
+        caller = OutgoingConnection(asyncio.get_running_loop(), self, node)
         timeout_s = self.limits.dial_timeout_s
         try:
             async with asyncio.timeout(timeout_s):
@@ -249,7 +249,7 @@ class Peers(CallerOwner):
             raise PeerUnreachable(f"{node} at {address} hung up after the handshake")
         return caller
 
-    async def _open_connection(self, caller: Caller, address: Address) -> None:
+    async def _open_connection(self, caller: OutgoingConnection, address: Address) -> None:
         try:
             await self._wire.dial(address, lambda: caller)
         except asyncio.CancelledError:
@@ -257,13 +257,13 @@ class Peers(CallerOwner):
                 caller.connection_lost(None)
             raise
 
-    def add_caller(self, caller: Caller) -> None:
+    def add_caller(self, caller: OutgoingConnection) -> None:
         """Use `caller` for all calls to its node from now on."""
         self._callers[caller.node] = caller
         caller.announced = True
         self._tell(self._on_connected, caller.node)
 
-    def lost(self, caller: Caller) -> None:
+    def lost(self, caller: OutgoingConnection) -> None:
         if self._callers.get(caller.node) is caller:
             del self._callers[caller.node]
         if caller.announced:

@@ -15,14 +15,14 @@ from typing import Any
 
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import BadRequest, DynamoError, NotReady, ProtocolError, RequestError
-from dynamo.rpc.connection import Connection, Connections, all_lost
+from dynamo.rpc.connection import PeerConnection, PeerConnections, all_lost
 from dynamo.rpc.failures import to_failed
 from dynamo.rpc.frames import FRAME_BYTES_MAX, Body, Encoder, parse_request
 from dynamo.rpc.handshake import Greeter, refuse
-from dynamo.rpc.instances import Claim, Instances
+from dynamo.rpc.instances import Instances, NodeIdHolder
 from dynamo.rpc.messages.base import GoAway, Reply, Request
 from dynamo.rpc.transit import Transit
-from dynamo.rpc.wire import Listener, Wire
+from dynamo.rpc.wire import ListeningPort, Wire
 
 log = logging.getLogger(__name__)
 
@@ -60,7 +60,7 @@ class ServerLimits:
 DEFAULT_LIMITS = ServerLimits()
 
 
-class Server(Connections):
+class RpcServer(PeerConnections):
     """Listens for peers and passes their requests to a handler.
 
     Attributes:
@@ -89,7 +89,7 @@ class Server(Connections):
         self.requests_expired = 0
         self.refused = 0
         self._wire = wire
-        self._listener: Listener | None = None
+        self._listener: ListeningPort | None = None
         self._in_use: dict[NodeId, _PeerConnection] = {}
 
     async def start(self, address: Address) -> None:
@@ -138,16 +138,16 @@ class Server(Connections):
             del self._in_use[node]
 
 
-class _PeerConnection(Connection):
+class _PeerConnection(PeerConnection):
     """One connection that a peer dialled."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, server: Server) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, server: RpcServer) -> None:
         super().__init__(loop, server, server.limits.frame_bytes_max)
         self._server = server
         self._in_flight_max = server.limits.requests_in_flight_max
         # Bytes left for replies before the next flush. The last reply may exceed it.
         self._room_bytes = server.limits.reply_buffer_bytes_max
-        self._claim: Claim | None = None
+        self._claim: NodeIdHolder | None = None
         self._transit = Transit(0.0)
         self._handshake_timer: asyncio.TimerHandle | None = None
         self._has_sent_request = False
@@ -184,7 +184,7 @@ class _PeerConnection(Connection):
         if self._handshake_timer is not None:
             self._handshake_timer.cancel()
         if node is not None and process is not None:
-            claim = Claim(node=node, process=process, heard_s=now_s, end=self.abort)
+            claim = NodeIdHolder(node=node, process=process, heard_s=now_s, end=self.abort)
             rival = self._server.instances.enter(claim)
             if rival is None:
                 self._claim = claim

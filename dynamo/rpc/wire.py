@@ -21,7 +21,7 @@ BACKLOG = 1024
 ProtocolFactory = Callable[[], asyncio.Protocol]
 
 
-class Listener(Protocol):
+class ListeningPort(Protocol):
     """An open listening port."""
 
     def close(self) -> None:
@@ -40,7 +40,7 @@ class Wire(Protocol):
         """
         ...
 
-    async def listen(self, address: Address, factory: ProtocolFactory) -> Listener:
+    async def listen(self, address: Address, factory: ProtocolFactory) -> ListeningPort:
         """Accept connections, each with a protocol of its own.
 
         Raises:
@@ -70,7 +70,7 @@ class TcpWire:
                 return
         await connect(last, address.port)
 
-    async def listen(self, address: Address, factory: ProtocolFactory) -> Listener:
+    async def listen(self, address: Address, factory: ProtocolFactory) -> ListeningPort:
         tls = partial(self._context, is_server=True) if self._certificates else None
         port = PortListener(factory, BACKLOG, tls)
         await port.open(address)

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from itertools import compress
 from typing import NamedTuple
 
-from dynamo.core.queries.query import Query
+from dynamo.core.queries.query import RangeQuery
 from dynamo.core.queries.rows import KEYS, name_in
 from dynamo.storage.engine import KEY_BYTES_MAX, Engine, Table
 from dynamo.storage.records import (
@@ -42,7 +42,7 @@ class Candidate(NamedTuple):
 
 
 def candidates(
-    engine: Engine, query: Query, partitions: Sequence[int], expected: int
+    engine: Engine, query: RangeQuery, partitions: Sequence[int], expected: int
 ) -> Iterator[Candidate]:
     """All durable candidates by their stems, read as they are taken; terms of any partition.
 
@@ -65,7 +65,7 @@ def candidates(
     return heapq.merge(*(_within(engine, query, row_at, *one, each) for one in ranges))
 
 
-def _bounds(query: Query, prefix: bytes, kept_bytes: int) -> tuple[bytes, bytes]:
+def _bounds(query: RangeQuery, prefix: bytes, kept_bytes: int) -> tuple[bytes, bytes]:
     """Between which the places of a query's rows are, if so much of a place is in order."""
     end = prefix + query.stop
     stop = end if query.stop and len(end) <= kept_bytes else after_prefix(end[:kept_bytes])
@@ -73,7 +73,7 @@ def _bounds(query: Query, prefix: bytes, kept_bytes: int) -> tuple[bytes, bytes]
 
 
 def _within(
-    engine: Engine, query: Query, row_at: int, start: bytes, stop: bytes, expected: int
+    engine: Engine, query: RangeQuery, row_at: int, start: bytes, stop: bytes, expected: int
 ) -> Iterator[Candidate]:
     table = Table.OBJECTS if query.field == KEYS else Table.TERMS
     count = min(expected + 2, _PLACES_AT_ONCE_MAX)

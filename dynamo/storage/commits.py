@@ -38,7 +38,7 @@ def added_bytes(batch: Batch, get: Callable[[Table, bytes], bytes | None]) -> in
     )
 
 
-class Commit(msgspec.Struct):
+class QueuedCommit(msgspec.Struct):
     """One call of `Engine.commit`."""
 
     batch: Batch
@@ -60,7 +60,7 @@ class CommitQueue:
         self._batches = 0
         self._bytes_written = 0
         self._bytes_max = bytes_max
-        self._gathered: list[Commit] = []
+        self._gathered: list[QueuedCommit] = []
 
     def __bool__(self) -> bool:
         return bool(self._gathered)
@@ -86,9 +86,9 @@ class CommitQueue:
                 f"{self.queued_bytes} bytes wait for the disk, the most is {self._bytes_max}"
             )
         self.queued_bytes += size
-        self._gathered.append(Commit(batch, on_commit, size))
+        self._gathered.append(QueuedCommit(batch, on_commit, size))
 
-    def take(self, bytes_max: int = sys.maxsize) -> list[Commit]:
+    def take(self, bytes_max: int = sys.maxsize) -> list[QueuedCommit]:
         """The next group: all that has gathered, up to the commit that exceeds `bytes_max`."""
         group, self._gathered = self._gathered, []
         if self.queued_bytes > bytes_max:
@@ -99,7 +99,7 @@ class CommitQueue:
                     return group[:taken]
         return group
 
-    def end(self, group: Sequence[Commit], errors: Sequence[StorageError | None]) -> None:
+    def end(self, group: Sequence[QueuedCommit], errors: Sequence[StorageError | None]) -> None:
         """Tell the outcome to each commit of a group, in order."""
         self._groups += None in errors
         for commit, error in zip(group, errors, strict=True):

@@ -11,7 +11,7 @@ UNREAD: Final = b"unread"
 """Instead of the state of an object that is removed without being read."""
 
 
-class Change(msgspec.Struct, gc=False):
+class ObjectChange(msgspec.Struct, gc=False):
     """The change of one object.
 
     Attributes:
@@ -32,7 +32,7 @@ class Change(msgspec.Struct, gc=False):
 class Companion(Protocol):
     """A table whose changes are stored in the same batch as those of the objects."""
 
-    def along(self, changes: Sequence[Change], batch: list[Operation]) -> Callable[[], None]:
+    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
         """Add to the batch what has to be stored with these changes of different keys.
 
         The batch may be refused, so nothing else may follow yet. The result is called at once if

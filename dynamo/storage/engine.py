@@ -30,7 +30,7 @@ class Table(enum.StrEnum):
 
 
 # The log stores operations as msgspec encodes them: tags and fields are part of the stored format.
-class Put(msgspec.Struct, tag="P", array_like=True, frozen=True, gc=False):
+class PutRow(msgspec.Struct, tag="P", array_like=True, frozen=True, gc=False):
     """Set `key` to `value`."""
 
     table: Table
@@ -38,7 +38,7 @@ class Put(msgspec.Struct, tag="P", array_like=True, frozen=True, gc=False):
     value: bytes
 
 
-class Delete(msgspec.Struct, tag="D", array_like=True, frozen=True, gc=False):
+class DeleteRow(msgspec.Struct, tag="D", array_like=True, frozen=True, gc=False):
     """Remove `key`, which may be absent."""
 
     table: Table
@@ -46,7 +46,7 @@ class Delete(msgspec.Struct, tag="D", array_like=True, frozen=True, gc=False):
     value: ClassVar[None] = None
 
 
-Operation = Put | Delete
+Operation = PutRow | DeleteRow
 
 Batch = Sequence[Operation]
 """Operations that are stored together, as a list or a tuple."""

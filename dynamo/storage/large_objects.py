@@ -16,8 +16,8 @@ from typing import Final
 from dynamo.core.codec import clock_of
 from dynamo.core.merkle import digest_of
 from dynamo.errors import Corrupted, Overloaded, StorageError
-from dynamo.storage.companions import Change
-from dynamo.storage.engine import Delete, Engine, Operation, Put, Table
+from dynamo.storage.companions import ObjectChange
+from dynamo.storage.engine import DeleteRow, Engine, Operation, PutRow, Table
 from dynamo.storage.records import after_prefix, place_of, seal, unseal
 from dynamo.storage.tree_index import TreeIndex
 
@@ -82,7 +82,7 @@ class LargeObjects:
                 self._engine.commit([_head_for(key, state)], lambda _error: None)
                 self._note(key, state)
 
-    def along(self, changes: Sequence[Change], batch: list[Operation]) -> Callable[[], None]:
+    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
         """Add the heads of the objects that are or were large to their batch."""
         large = [
             change
@@ -94,7 +94,7 @@ class LargeObjects:
         batch += [_head_for(change.key, change.after) for change in large]
         return partial(self._queued, large)
 
-    def _queued(self, changes: list[Change]) -> None:
+    def _queued(self, changes: list[ObjectChange]) -> None:
         for change in changes:
             self._note(change.key, change.after)
 
@@ -122,8 +122,8 @@ def _nothing() -> None:
 def _head_for(key: bytes, state: bytes) -> Operation:
     place = place_of(_PREFIX, key)
     if len(state) < LARGE_BYTES_MIN:
-        return Delete(_TABLE, place)
-    return Put(_TABLE, place, seal(place, key, _head_of(state)))
+        return DeleteRow(_TABLE, place)
+    return PutRow(_TABLE, place, seal(place, key, _head_of(state)))
 
 
 def _head_of(state: bytes) -> bytes:

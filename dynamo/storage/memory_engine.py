@@ -19,8 +19,8 @@ from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from dynamo.errors import CommitFailed, NoRoom, StorageError
-from dynamo.storage.commits import Commit, CommitQueue, added_bytes
-from dynamo.storage.engine import CommitCounts, OnCommit, Operation, Put, Size, Table
+from dynamo.storage.commits import CommitQueue, QueuedCommit, added_bytes
+from dynamo.storage.engine import CommitCounts, OnCommit, Operation, PutRow, Size, Table
 
 _T = TypeVar("_T")
 
@@ -112,7 +112,7 @@ class Disk:
         keys, values = self._keys[operation.table], self._values[operation.table]
         key = operation.key
         self.held_bytes -= len(values.get(key, b""))
-        if isinstance(operation, Put):
+        if isinstance(operation, PutRow):
             self.held_bytes += len(operation.value)
             if key not in values:
                 insort(keys, key)
@@ -160,7 +160,7 @@ class MemoryEngine:
         self._delay_s = delay_s
         self._queue = CommitQueue(queued_bytes_max)
         self._next_step: asyncio.Handle | None = None  # None: no group is under way
-        self._under_way: list[Commit] = []
+        self._under_way: list[QueuedCommit] = []
         self._faults: deque[Fault | None] = deque()  # one per batch to come
         self._failure: CommitFailed | None = None
         self._is_closing = False
@@ -292,7 +292,7 @@ class MemoryEngine:
         else:
             self._end_group(group)
 
-    def _end_group(self, group: Sequence[Commit]) -> None:
+    def _end_group(self, group: Sequence[QueuedCommit]) -> None:
         errors = self._store(group)
         if self._failure is None:
             self._under_way = []
@@ -304,7 +304,7 @@ class MemoryEngine:
                 self._idle.set_result(None)
         self._queue.end(group, errors)
 
-    def _store(self, group: Sequence[Commit]) -> list[StorageError | None]:
+    def _store(self, group: Sequence[QueuedCommit]) -> list[StorageError | None]:
         faults = [self._faults.popleft() if self._faults else None for _ in group]
         if Fault.FLUSH in faults:
             self._failure = CommitFailed("the disk failed to flush")

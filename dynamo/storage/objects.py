@@ -34,9 +34,9 @@ from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.errors import NoRoom, StorageError
 from dynamo.storage.chunks.store import ChunkStore
 from dynamo.storage.collected import RecentlyCollected
-from dynamo.storage.companions import UNREAD, Change, Companion
+from dynamo.storage.companions import UNREAD, Companion, ObjectChange
 from dynamo.storage.dropped import DroppedBuckets
-from dynamo.storage.engine import Delete, Engine, OnCommit, Operation, Put, Table
+from dynamo.storage.engine import DeleteRow, Engine, OnCommit, Operation, PutRow, Table
 from dynamo.storage.free_space import FreeSpace
 from dynamo.storage.object_reader import ObjectReader
 from dynamo.storage.records import PARTITION_BYTES, next_place, seal
@@ -136,18 +136,18 @@ class ObjectStore(ObjectReader):
 
     def after_newest(self, key: bytes, on_done: OnCommit) -> None:
         """Call `on_done`, never at once, when the commit of the newest state has ended."""
-        self._commit([Change(self._place(key), key, b"", b"")], on_done, {})
+        self._commit([ObjectChange(self._place(key), key, b"", b"")], on_done, {})
 
     # -- changes ---------------------------------------------------------------------------------
 
-    def _change_of(self, key: bytes, page: dict[bytes, Change]) -> Change:
+    def _change_of(self, key: bytes, page: dict[bytes, ObjectChange]) -> ObjectChange:
         """The change of a key in a page. A new one changes nothing yet."""
         change = page.get(key)
         if change is None:
             place = self._place(key)
             pending = self._pending.get(place)
             held = (self._committed(place) or b"") if pending is None else pending[0]
-            change = page[key] = Change(place, key, held, held)
+            change = page[key] = ObjectChange(place, key, held, held)
         return change
 
     def merge(self, key: bytes, incoming: bytes, on_done: OnCommit) -> None:
@@ -170,7 +170,7 @@ class ObjectStore(ObjectReader):
         if len(states) >= _RANGE_KEYS_MIN and (new := self._new_range(states)):
             self._commit(new, on_done, {})
             return
-        page: dict[bytes, Change] = {}
+        page: dict[bytes, ObjectChange] = {}
         awaited: _Awaited = {}
         held_bytes = 0
         for key, incoming in states:
@@ -184,7 +184,7 @@ class ObjectStore(ObjectReader):
             held_bytes += len(held)
         self._commit(page.values(), on_done, awaited)
 
-    def _new_range(self, states: Sequence[tuple[bytes, bytes]]) -> list[Change] | None:
+    def _new_range(self, states: Sequence[tuple[bytes, bytes]]) -> list[ObjectChange] | None:
         """The changes for a range of which nothing is here, as in a copy. One seek shows that."""
         if self._partition_of(states[0][0]) != self._partition_of(states[-1][0]):
             return None
@@ -196,7 +196,7 @@ class ObjectStore(ObjectReader):
         ):
             return None
         return [
-            Change(place, key, b"", self._first(key, state))
+            ObjectChange(place, key, b"", self._first(key, state))
             for place, (key, state) in by_place.items()
         ]
 
@@ -243,7 +243,7 @@ class ObjectStore(ObjectReader):
             Overloaded: too much waits for the disk; nothing was stored.
             StorageError: the disk cannot be read; nothing was stored, nor if an update raises.
         """
-        page: dict[bytes, Change] = {}
+        page: dict[bytes, ObjectChange] = {}
         states: list[bytes] = []
         size_bytes = 0
         for key, update in writes:
@@ -308,7 +308,7 @@ class ObjectStore(ObjectReader):
         for key, digest in digests.items():
             if (place := self._place(key)) not in self._pending:
                 self._dropped.add(place, key)
-                changes.append(Change(place, key, UNREAD, b"", digest))
+                changes.append(ObjectChange(place, key, UNREAD, b"", digest))
         self._commit(changes, on_done, {})
         return len(changes)
 
@@ -316,7 +316,7 @@ class ObjectStore(ObjectReader):
         """As `drop`, for the lost records in a range of places that no replica will mend."""
         lost = self._lost[bisect_left(self._lost, start) : bisect_left(self._lost, stop)]
         # Their digests are unknown, and so is a long key. The doubt has the index put right.
-        changes = [Change(place, place[PARTITION_BYTES:], UNREAD, b"", 1) for place in lost]
+        changes = [ObjectChange(place, place[PARTITION_BYTES:], UNREAD, b"", 1) for place in lost]
         self._commit(changes, on_done, {})
         for place in lost:
             self._in_doubt(place)
@@ -335,7 +335,7 @@ class ObjectStore(ObjectReader):
             Overloaded: too much waits for the disk; some may be removed anyway.
             StorageError: the disk cannot be read; likewise.
         """
-        page: dict[bytes, Change] = {}
+        page: dict[bytes, ObjectChange] = {}
         awaited: _Awaited = {}
         kept, held_bytes, now_s = [], 0, asyncio.get_running_loop().time()
         # A removal needs free space too, and on a full disk only a small one may find it.
@@ -373,7 +373,7 @@ class ObjectStore(ObjectReader):
                 self.get(key)  # finds it lost
             on_done(error)
 
-        self._engine.commit([Put(_TABLE, self._place(key), b"lost")], stored)
+        self._engine.commit([PutRow(_TABLE, self._place(key), b"lost")], stored)
 
     def _is_collected(self, key: bytes, state: bytes) -> bool:
         if self._collected.is_empty or death_ms(state) is None:
@@ -382,7 +382,7 @@ class ObjectStore(ObjectReader):
 
     # -- commits ---------------------------------------------------------------------------------
 
-    def _commit(self, page: Iterable[Change], on_done: OnCommit, awaited: _Awaited) -> None:
+    def _commit(self, page: Iterable[ObjectChange], on_done: OnCommit, awaited: _Awaited) -> None:
         """Queue a page, and call `on_done` when it and the `awaited` commits have ended."""
         self._queue(page, awaited)
         if not awaited:
@@ -392,19 +392,19 @@ class ObjectStore(ObjectReader):
         for followers in awaited.values():
             followers.append(on_done)
 
-    def _queue(self, page: Iterable[Change], awaited: _Awaited) -> None:
+    def _queue(self, page: Iterable[ObjectChange], awaited: _Awaited) -> None:
         """Queue the changes as one commit. Await it, and the pending ones of unchanged keys."""
         pending = self._pending
-        changes: list[Change] = []
+        changes: list[ObjectChange] = []
         batch: list[Operation] = []
         for change in page:
             place, after = change.place, change.after
             if after is not change.before:
                 changes.append(change)
                 batch.append(
-                    Put(_TABLE, place, seal(place, change.key, after))
+                    PutRow(_TABLE, place, seal(place, change.key, after))
                     if after
-                    else Delete(_TABLE, place)
+                    else DeleteRow(_TABLE, place)
                 )
             elif (earlier := pending.get(place)) is not None:
                 awaited[id(earlier[1])] = earlier[1]
@@ -420,7 +420,7 @@ class ObjectStore(ObjectReader):
             awaited[id(followers)] = followers
 
     def _ended(
-        self, changes: list[Change], followers: list[OnCommit], error: StorageError | None
+        self, changes: list[ObjectChange], followers: list[OnCommit], error: StorageError | None
     ) -> None:
         pending = self._pending
         self.chunks.ended(changes, error)

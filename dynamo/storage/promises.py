@@ -15,8 +15,8 @@ from typing import Final
 from dynamo.core.codec import are_all_stamped, stamps_in
 from dynamo.core.stamps import INSTANT_US_MAX, highest, instant_of
 from dynamo.errors import StorageError
-from dynamo.storage.companions import Change
-from dynamo.storage.engine import Engine, OnCommit, Operation, Put, Table
+from dynamo.storage.companions import ObjectChange
+from dynamo.storage.engine import Engine, OnCommit, Operation, PutRow, Table
 
 _FLOOR: Final = b"floor"
 _TERM: Final = b"term/%d"
@@ -66,7 +66,7 @@ class PromiseStore:
                     self._durable_terms[partition] = term
             on_done(error)
 
-        rows = [Put(Table.META, _TERM % one, term) for one, term in terms.items()]
+        rows = [PutRow(Table.META, _TERM % one, term) for one, term in terms.items()]
         self._engine.commit([*rows, _floor_row(floor_us)], stored)
         self._raise_floor(floor_us)
         for partition, term in terms.items():
@@ -77,7 +77,7 @@ class PromiseStore:
 
     # -- as a companion --------------------------------------------------------------------------
 
-    def along(self, changes: Sequence[Change], batch: list[Operation]) -> Callable[[], None]:
+    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
         """Store the floor with the changes that drop a stamp."""
         lost_us = 0
         for change in changes:
@@ -99,8 +99,8 @@ class PromiseStore:
         """A floor that is higher than needed does no harm."""
 
 
-def _floor_row(floor_us: int) -> Put:
-    return Put(Table.META, _FLOOR, floor_us.to_bytes(8))
+def _floor_row(floor_us: int) -> PutRow:
+    return PutRow(Table.META, _FLOOR, floor_us.to_bytes(8))
 
 
 def _nothing() -> None:

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from dynamo.storage.engine import OnCommit
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import PARTITION_BYTES, after_prefix, next_place
-from dynamo.storage.trees import Trees
+from dynamo.storage.trees import MerkleTrees
 
 DROP_KEYS_MAX: Final = 256
 """To drop so many takes the event loop about 1.5 ms."""
@@ -41,7 +41,9 @@ class DroppedPage(NamedTuple):
     rest: Range | None
 
 
-def drop_page(objects: ObjectStore, trees: Trees, places: Range, on_done: OnCommit) -> DroppedPage:
+def drop_page(
+    objects: ObjectStore, trees: MerkleTrees, places: Range, on_done: OnCommit
+) -> DroppedPage:
     """Drop the first durable objects of a range within one partition.
 
     `on_done` is called once they are durably gone.

@@ -21,8 +21,16 @@ import msgspec
 from dynamo.core.codec import index_entries
 from dynamo.core.ids import generation_prefix
 from dynamo.core.queries.rows import row_start
-from dynamo.storage.companions import UNREAD, Change
-from dynamo.storage.engine import KEY_BYTES_MAX, Delete, Engine, OnCommit, Operation, Put, Table
+from dynamo.storage.companions import UNREAD, ObjectChange
+from dynamo.storage.engine import (
+    KEY_BYTES_MAX,
+    DeleteRow,
+    Engine,
+    OnCommit,
+    Operation,
+    PutRow,
+    Table,
+)
 from dynamo.storage.records import place_of
 
 _TABLE: Final = Table.TERMS
@@ -48,7 +56,7 @@ class TermIndex:
         self.is_kept = self.is_complete = engine.get(Table.META, _COMPLETE_MARK) is not None
         self._is_used = bool(engine.keys(_TABLE, b"", None, 1))
 
-    def along(self, changes: Sequence[Change], batch: list[Operation]) -> Callable[[], None]:
+    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
         """Add the changes of the entries to their batch."""
         if self.is_kept:
             for change in changes:
@@ -58,7 +66,7 @@ class TermIndex:
         return _nothing
 
     def _follow(
-        self, change: Change, after: Sequence[tuple[bytes, bytes]], batch: list[Operation]
+        self, change: ObjectChange, after: Sequence[tuple[bytes, bytes]], batch: list[Operation]
     ) -> None:
         former: Sequence[bytes] = ()
         if change.before is UNREAD:
@@ -73,13 +81,13 @@ class TermIndex:
     ) -> None:
         if former:
             kept = set(places)
-            batch += [Delete(_TABLE, place) for place in former if place not in kept]
+            batch += [DeleteRow(_TABLE, place) for place in former if place not in kept]
         if not places:
-            batch.append(Delete(_TABLE, _list_place(owner)))
+            batch.append(DeleteRow(_TABLE, _list_place(owner)))
             return
         self._is_used = True
-        batch += [Put(_TABLE, place, _value(place, owner)) for place in places]
-        batch.append(Put(_TABLE, _list_place(owner), _encode_places(places)))
+        batch += [PutRow(_TABLE, place, _value(place, owner)) for place in places]
+        batch.append(PutRow(_TABLE, _list_place(owner), _encode_places(places)))
 
     def _listed(self, owner: bytes) -> list[bytes]:
         """The places of an object's durable entries; none if their list is damaged."""
@@ -128,7 +136,7 @@ class TermIndex:
         Raises:
             Overloaded: too much waits for the disk.
         """
-        self._engine.commit([Delete(_TABLE, place) for place in places], lambda _error: None)
+        self._engine.commit([DeleteRow(_TABLE, place) for place in places], lambda _error: None)
 
     def mark_complete(self, on_done: OnCommit) -> None:
         """Note on the disk that every object has its entries.
@@ -136,7 +144,7 @@ class TermIndex:
         Raises:
             Overloaded: too much waits for the disk.
         """
-        self._engine.commit([Put(Table.META, _COMPLETE_MARK, b"1")], on_done)
+        self._engine.commit([PutRow(Table.META, _COMPLETE_MARK, b"1")], on_done)
 
 
 @lru_cache(maxsize=256)

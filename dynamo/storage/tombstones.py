@@ -23,8 +23,16 @@ from typing import NamedTuple
 
 from dynamo.core.chunks.heads import whole_bytes
 from dynamo.core.deaths import death_ms
-from dynamo.storage.companions import UNREAD, Change
-from dynamo.storage.engine import KEY_BYTES_MAX, Delete, Engine, OnCommit, Operation, Put, Table
+from dynamo.storage.companions import UNREAD, ObjectChange
+from dynamo.storage.engine import (
+    KEY_BYTES_MAX,
+    DeleteRow,
+    Engine,
+    OnCommit,
+    Operation,
+    PutRow,
+    Table,
+)
 from dynamo.storage.records import PARTITION_BYTES, after_prefix, partition_prefix, place_of
 
 _TIME_BYTES = 8
@@ -167,18 +175,18 @@ class KeyList:
         """Whether a state with this `death_ms` belongs in this list."""
         return (at_ms > 0) is (self._table is Table.EXPIRIES)
 
-    def put(self, place: bytes, key: bytes, facts: bytes) -> Put:
+    def put(self, place: bytes, key: bytes, facts: bytes) -> PutRow:
         """The operation that stores an entry."""
-        return Put(self._table, place, facts + key if len(place) == KEY_BYTES_MAX else facts)
+        return PutRow(self._table, place, facts + key if len(place) == KEY_BYTES_MAX else facts)
 
-    def delete(self, key: bytes) -> Delete:
+    def delete(self, key: bytes) -> DeleteRow:
         """The operation that removes an entry."""
-        return Delete(self._table, self._place(key))
+        return DeleteRow(self._table, self._place(key))
 
-    def deletes_at(self, places: Sequence[bytes]) -> list[Delete]:
+    def deletes_at(self, places: Sequence[bytes]) -> list[DeleteRow]:
         """The operations that remove the durable entries of the objects at some places."""
         entries = self._engine.get_all(self._table, places) if self.held else ()
-        return [Delete(self._table, place) for place in compress(places, entries)]
+        return [DeleteRow(self._table, place) for place in compress(places, entries)]
 
     def _decoded(self, place: bytes, entry: bytes) -> Tombstone | None:
         """None if the entry is damaged."""
@@ -222,7 +230,7 @@ class TombstoneStore(KeyList):
         self._wall_ms = wall_ms
         self._on_gone = on_gone
 
-    def along(self, changes: Sequence[Change], batch: list[Operation]) -> Callable[[], None]:
+    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
         """Add the changes of the entries to their batch."""
         gone: list[tuple[bytes, KeyList | None]] = []  # places, with the list that each enters
         unread: list[bytes] = []

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from dynamo.core.merkle import digest_of, position_of
 from dynamo.errors import Corrupted
-from dynamo.storage.engine import KEY_BYTES_MAX, Delete, Engine, Operation, Put, Table
+from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, Engine, Operation, PutRow, Table
 from dynamo.storage.records import (
     CUT_BYTES,
     PARTITION_BYTES,
@@ -35,7 +35,7 @@ _prefix = struct.Struct(">HI").pack
 _clock_bytes = struct.Struct(">I").unpack_from
 
 
-class Entry(NamedTuple):
+class TreeEntry(NamedTuple):
     """An entry of the index.
 
     Attributes:
@@ -73,7 +73,7 @@ class TreeIndex:
 
     def page(
         self, partition: int, after: bytes, limit: int, bytes_max: int = sys.maxsize
-    ) -> tuple[list[Entry], bool]:
+    ) -> tuple[list[TreeEntry], bool]:
         """Durable entries of a partition behind a place, and whether more follow.
 
         Args:
@@ -94,7 +94,7 @@ class TreeIndex:
 
     def span(
         self, partition: int, first: int, last: int, after: bytes, limit: int
-    ) -> tuple[list[Entry], bool]:
+    ) -> tuple[list[TreeEntry], bool]:
         """Durable entries at positions from `first` to `last`, behind the place `after`.
 
         Raises:
@@ -159,7 +159,7 @@ class TreeIndex:
             return record is state
         return _entry(place, record).digest == state_digest(key, state)
 
-    def _scan(self, start: bytes, stop: bytes | None, limit: int) -> tuple[list[Entry], bool]:
+    def _scan(self, start: bytes, stop: bytes | None, limit: int) -> tuple[list[TreeEntry], bool]:
         rows = self._engine.scan(_TABLE, start, stop, limit + 2)
         entries = [_entry(place, record) for place, record in rows if place != start]
         return entries[:limit], len(entries) > limit
@@ -182,8 +182,8 @@ def state_digest(key: bytes, state: bytes | None) -> int:
 def entry_for(place: bytes, key: bytes, digest: int) -> Operation:
     """Stores the entry of a key at its place, or removes it if `digest` is 0."""
     if not digest:
-        return Delete(_TABLE, place)
-    return Put(_TABLE, place, seal(place, key, digest.to_bytes(_DIGEST_BYTES, "big")))
+        return DeleteRow(_TABLE, place)
+    return PutRow(_TABLE, place, seal(place, key, digest.to_bytes(_DIGEST_BYTES, "big")))
 
 
 def _digest(place: bytes, record: bytes | None) -> int:
@@ -193,9 +193,11 @@ def _digest(place: bytes, record: bytes | None) -> int:
         return 0
 
 
-def _entry(place: bytes, record: bytes) -> Entry:
+def _entry(place: bytes, record: bytes) -> TreeEntry:
     try:
         key, digest = unseal(place, _PREFIX_BYTES, record)
     except Corrupted:
-        return Entry(place, place[_PREFIX_BYTES:] if len(place) < KEY_BYTES_MAX else None, None)
-    return tuple.__new__(Entry, (place, key, int.from_bytes(digest)))  # twice as fast as `Entry`
+        return TreeEntry(place, place[_PREFIX_BYTES:] if len(place) < KEY_BYTES_MAX else None, None)
+    return tuple.__new__(
+        TreeEntry, (place, key, int.from_bytes(digest))
+    )  # twice as fast as `TreeEntry`

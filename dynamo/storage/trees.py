@@ -21,10 +21,18 @@ from functools import partial
 
 from dynamo.core.ids import Bucket
 from dynamo.core.merkle import HashTree, leaves_of, position_of
-from dynamo.storage.companions import Change
-from dynamo.storage.engine import KEY_BYTES_MAX, Delete, Engine, OnCommit, Operation, Put, Table
+from dynamo.storage.companions import ObjectChange
+from dynamo.storage.engine import (
+    KEY_BYTES_MAX,
+    DeleteRow,
+    Engine,
+    OnCommit,
+    Operation,
+    PutRow,
+    Table,
+)
 from dynamo.storage.records import PARTITION_BYTES, partition_prefix
-from dynamo.storage.tree_index import Entry, TreeIndex, entry_for, place_in, state_digest
+from dynamo.storage.tree_index import TreeEntry, TreeIndex, entry_for, place_in, state_digest
 
 _COMPLETE_MARK = b"trees"
 _COMPLETE_VERSION = b"1"
@@ -68,7 +76,7 @@ class _Load:
         self.changed: dict[bytes, tuple[bytes, int, int]] = {}
 
 
-class Trees:
+class MerkleTrees:
     """The trees of one node, a `Companion` of its objects. Keys are encoded.
 
     Attributes:
@@ -115,7 +123,7 @@ class Trees:
 
     # -- in step with the objects ----------------------------------------------------------------
 
-    def along(self, changes: Sequence[Change], batch: list[Operation]) -> Callable[[], None]:
+    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
         """Add the entries of these changes to their batch."""
         toggles: list[_Toggle] = []
         for change in changes:
@@ -286,13 +294,13 @@ class Trees:
         self._engine.commit((entry_for(self.index.place(key), key, digest),), on_done)
         self.unload([partition])
 
-    def remove(self, entry: Entry, on_done: OnCommit) -> None:
+    def remove(self, entry: TreeEntry, on_done: OnCommit) -> None:
         """Remove an unreadable entry whose key is unknown.
 
         Raises:
             Overloaded: too much waits for the disk.
         """
-        self._engine.commit((Delete(Table.TREES, entry.place),), on_done)
+        self._engine.commit((DeleteRow(Table.TREES, entry.place),), on_done)
         self.unload([entry.partition])
 
     def mark_complete(self, on_done: OnCommit) -> None:
@@ -301,7 +309,7 @@ class Trees:
         Raises:
             Overloaded: too much waits for the disk.
         """
-        self._engine.commit((Put(Table.META, _COMPLETE_MARK, _COMPLETE_VERSION),), on_done)
+        self._engine.commit((PutRow(Table.META, _COMPLETE_MARK, _COMPLETE_VERSION),), on_done)
         self.complete = True
 
     def take_doubts(self) -> dict[int, list[bytes] | None]:

@@ -10,7 +10,7 @@ import sys
 from collections import Counter
 from dataclasses import replace
 
-from dynamo.rpc.caller import Caller
+from dynamo.rpc.caller import OutgoingConnection
 from tests.benchmarks.figures import tell
 from tests.planted.replacing import replaced
 from tests.simulation.support.scenario import in_world
@@ -31,7 +31,7 @@ def requests_at_rest(nodes, *, settle_s=20, for_s=20):
     async def rest(world):
         await world.start_all()
         await asyncio.sleep(settle_s)
-        with replaced(Caller, "send", counting):
+        with replaced(OutgoingConnection, "send", counting):
             await asyncio.sleep(for_s)
 
     options = Options(nodes=nodes, seeds=nodes, partitions=256)

@@ -22,7 +22,7 @@ from dynamo.storage.disk.lmdb_store import LmdbStore, LogMark
 from dynamo.storage.disk.log.frames import encode_body
 from dynamo.storage.disk.log.log_files import LogWriter, create_log
 from dynamo.storage.disk.log.logged_store import LogLimits
-from dynamo.storage.engine import Put, Table
+from dynamo.storage.engine import PutRow, Table
 from tests.benchmarks.figures import memory_mb, tell
 from tests.unit.storage.engines import committed
 
@@ -30,7 +30,7 @@ from tests.unit.storage.engines import committed
 def new_objects(count, value_bytes):
     """The writes of so many objects in 256 partitions, each with its entry for the trees."""
     return [
-        Put(table, b"\0" + random.randbytes(25), bytes(size))
+        PutRow(table, b"\0" + random.randbytes(25), bytes(size))
         for _ in range(count)
         for table, size in ((Table.OBJECTS, value_bytes), (Table.TREES, 16))
     ]

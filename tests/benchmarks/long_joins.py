@@ -15,7 +15,7 @@ from dynamo.core.chunks.chunk import decode_chunk
 from dynamo.core.chunks.forest import Forest, Unfinished
 from dynamo.core.chunks.heads import roots_in
 from dynamo.core.codec import encode_value
-from dynamo.core.datatypes.content import Content, Kind, Node
+from dynamo.core.datatypes.content import Content, ContentNode, Kind
 from dynamo.core.datatypes.members.chunked import ChunkedMembers
 from dynamo.core.datatypes.operations import AddScores, Delete, Ranks, Trim, Update
 from dynamo.core.datatypes.updates import Moment, state_after_update
@@ -39,7 +39,7 @@ def raising(numbers):
 class MeasuredKey:
     def __init__(self, members):
         spool = spooled(scores(range(at, at + 1000)) for at in range(0, members, 1000))
-        root = Node((), ChunkedMembers(Kind.ZSET, spool.build(Dot(FIRST, 1), 0)))
+        root = ContentNode((), ChunkedMembers(Kind.ZSET, spool.build(Dot(FIRST, 1), 0)))
         head = to_value(Version({FIRST: 1}, [Content(Kind.ZSET, root)], 3), 0)
         self.state, self.chunks = EMPTY.write(FIRST, encode_value(head), {}, 0), {}
 

@@ -14,8 +14,8 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from dynamo.bench.plan import Node, Plan
-from dynamo.bench.run import Environment, run
+from dynamo.bench.plan import BenchPlan, NodeAddress
+from dynamo.bench.run import BenchEnvironment, run
 from dynamo.credentials import find_credentials
 from dynamo.local.cluster import LocalCluster
 from tests.cluster.harness import free_base_port
@@ -36,8 +36,8 @@ async def plan_for(cluster):
             password = (await admin.users.add("bench")).password
             await admin.users.grant("bench", ["riak_kv.get", "riak_kv.put"], "default", "bench")
         login |= {"user": "bench", "password": password, "login_file": None}
-    return Plan(
-        nodes=(Node.parse(cluster.urls[0]),),
+    return BenchPlan(
+        nodes=(NodeAddress.parse(cluster.urls[0]),),
         bucket_type="default",
         bucket="bench",
         connections=16,
@@ -59,7 +59,7 @@ async def plan_for(cluster):
 
 
 async def cpu_us(cluster, plan):
-    env = Environment(
+    env = BenchEnvironment(
         now_s=time.perf_counter, own_cpu_s=time.process_time, progress=lambda *_: None
     )
     summary = await run(plan, env, tuple(node.pid for node in cluster.nodes.values()))

@@ -19,7 +19,7 @@ from dynamo.local.node_process import ProcessState
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.log.logged_store import LogLimits
-from dynamo.storage.engine import Put, Table
+from dynamo.storage.engine import PutRow, Table
 from tests.cluster.harness import dynamo, eventually, free_base_port
 from tests.unit.storage.engines import committed
 
@@ -135,12 +135,14 @@ async def test_nodes_start_on_a_full_disk_and_go_on_when_there_is_room(tmp_path:
 async def test_a_disk_that_others_fill_takes_what_the_log_has_acknowledged(tmp_path: Path) -> None:
     async with small_disk(tmp_path, "-t tmpfs -o size=32m none") as disk:
         engine = LmdbEngine(disk.path, log_limits=LogLimits(2**21, 1000, rest_s=3600))
-        assert await committed(engine, Put(Table.OBJECTS, b"logged", bytes(1_900_000))) is None
+        assert await committed(engine, PutRow(Table.OBJECTS, b"logged", bytes(1_900_000))) is None
         assert list(disk.path.glob("log.*"))
         disk.fill()
-        assert isinstance(await committed(engine, Put(Table.OBJECTS, b"k", bytes(2**24))), NoRoom)
+        assert isinstance(
+            await committed(engine, PutRow(Table.OBJECTS, b"k", bytes(2**24))), NoRoom
+        )
         assert not list(disk.path.glob("log.*"))
-        assert await committed(engine, Put(Table.OBJECTS, b"k", b"small")) is None
+        assert await committed(engine, PutRow(Table.OBJECTS, b"k", b"small")) is None
         assert engine.count(Table.OBJECTS) == 2
         await engine.close()
 
@@ -169,9 +171,9 @@ async def test_on_a_disk_that_others_have_filled_votes_are_stored_and_data_is_no
         reserve.keep(disk.path, partitions=256)
         for epoch in range(20):
             disk.fill()
-            vote = Put(Table.META, b"votes", bytes([epoch]) * 100_000)
+            vote = PutRow(Table.META, b"votes", bytes([epoch]) * 100_000)
             assert await committed(engine, vote) is None
-            assert isinstance(await committed(engine, Put(Table.OBJECTS, b"k", b"v")), NoRoom)
+            assert isinstance(await committed(engine, PutRow(Table.OBJECTS, b"k", b"v")), NoRoom)
         await engine.close()
 
 

@@ -28,7 +28,7 @@ from dynamo.core.siblings import EMPTY, Context, Heads, Siblings
 from dynamo.errors import QuorumError
 from dynamo.node.calls import DONE
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.peers.large_states import Transfer
+from dynamo.node.peers.large_states import LargeStateTransfer
 from dynamo.node.repair import handoff
 from dynamo.node.replica.batches import BatchAnswers
 from dynamo.node.replica.replica import Replica
@@ -41,7 +41,7 @@ from dynamo.node.requests.writes.whole_contexts import WholeContexts
 from dynamo.node.requests.writes.write_pages import WritePages
 from dynamo.node.stores import Stores
 from dynamo.node.sync import comparison
-from dynamo.node.tombstones.collector import Tombstones
+from dynamo.node.tombstones.collector import TombstoneCollector
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.engine import OnCommit
 from dynamo.storage.hints.hints import HintStore
@@ -193,7 +193,7 @@ def forgets_tombstones_early() -> Iterator[None]:
     """A node forgets a deleted key soon after it has stored the tombstone, whoever else has it."""
 
     def wrong(_: Wrong) -> Wrong:
-        async def step(it: Tombstones) -> None:
+        async def step(it: TombstoneCollector) -> None:
             for partition in it._store.partitions():
                 for key, *_ in it._store.page(partition, b"", 1000)[0]:
                     state = it._objects.newest(key)
@@ -203,7 +203,7 @@ def forgets_tombstones_early() -> Iterator[None]:
 
         return step
 
-    with replaced(Tombstones, "step", wrong):
+    with replaced(TombstoneCollector, "step", wrong):
         yield
 
 
@@ -362,7 +362,7 @@ def sends_large_states_whole() -> Iterator[None]:
     def wrong(_: Wrong) -> Wrong:
         return lambda transfer, state: True
 
-    with replaced(Transfer, "fits", wrong):
+    with replaced(LargeStateTransfer, "fits", wrong):
         yield
 
 

@@ -15,12 +15,12 @@ from zlib import crc32
 from dynamo.core import conflicts
 from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Siblings
-from dynamo.core.tally import ReadTally, Verdict
+from dynamo.core.tally import QuorumVerdict, ReadTally
 from dynamo.http.resources.object_writes import ObjectWrites
 from dynamo.node.repair.handoff import Handoff
 from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.coordinator import Coordinator
-from dynamo.node.requests.reads.latencies import Latencies
+from dynamo.node.requests.reads.latencies import PeerLatencies
 from dynamo.node.requests.writes import write_pages
 from dynamo.node.requests.writes.version_generator import Store
 from dynamo.node.requests.writes.write import Write
@@ -43,16 +43,16 @@ def answers_reads_from_one_replica() -> Iterator[None]:
     """R is asked for, and the first answer is given (MongoDB, Elasticsearch: stale primaries)."""
 
     def wrong(right: Any) -> Any:
-        def verdict(tally: ReadTally) -> Verdict:
-            said: Verdict = right.fget(tally)
-            return Verdict.MET if said is Verdict.PENDING and tally.good else said
+        def verdict(tally: ReadTally) -> QuorumVerdict:
+            said: QuorumVerdict = right.fget(tally)
+            return QuorumVerdict.MET if said is QuorumVerdict.PENDING and tally.good else said
 
         return property(verdict)
 
     def wrong_choice(right: Wrong) -> Wrong:
         return lambda it, slots, needed: right(it, slots, needed) and right(it, slots, 1)
 
-    with replaced(ReadTally, "verdict", wrong), replaced(Latencies, "choose", wrong_choice):
+    with replaced(ReadTally, "verdict", wrong), replaced(PeerLatencies, "choose", wrong_choice):
         yield
 
 

@@ -42,7 +42,7 @@ def undo_shares_members():
 
 def resumes_another_join():
     """A join goes on from an earlier one, whatever the siblings have seen since."""
-    return replaced(trees.Trees, "_rule", lambda _: lambda _trees: ())
+    return replaced(trees.SiblingTrees, "_rule", lambda _: lambda _trees: ())
 
 
 def large_keys_record_no_resets():
@@ -87,11 +87,11 @@ def shared_members_have_no_holders():
                 for name, node in roots[0].children.items()
                 if all(root.children.get(name) == node for root in roots)
             ]
-            shared = trees.Node((), {name: roots[0].children[name] for name in names})
+            shared = trees.ContentNode((), {name: roots[0].children[name] for name in names})
             rest = [trees.without(root, shared) for root in self._roots]
-            others = trees.Trees(self._seen, self._owners, rest, self._kinds)
+            others = trees.SiblingTrees(self._seen, self._owners, rest, self._kinds)
             return joined._replace(holders=right(others, chosen, hidden).holders or joined.holders)
 
         return join
 
-    return replaced(trees.Trees, "join", wrong)
+    return replaced(trees.SiblingTrees, "join", wrong)

@@ -9,7 +9,7 @@ from dynamo.core.datatypes import join, updates
 from dynamo.core.datatypes.content import Kind, Run
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.merging import deletes, lives
-from dynamo.core.datatypes.merging.overlay import Overlay
+from dynamo.core.datatypes.merging.overlay import ContentOverlay
 from dynamo.core.datatypes.merging.resets import ResetFinder
 from dynamo.core.siblings import EMPTY
 from dynamo.node.requests.updates import updater
@@ -169,7 +169,9 @@ def overlap_is_one_life() -> Iterator[None]:
 @contextmanager
 def any_update_extends() -> Iterator[None]:
     """An update stores all lives that it shows as one."""
-    with replaced(Overlay, "apart", lambda _: lambda _self, content, _: [content] * bool(content)):
+    with replaced(
+        ContentOverlay, "apart", lambda _: lambda _self, content, _: [content] * bool(content)
+    ):
         yield
 
 

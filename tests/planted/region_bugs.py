@@ -12,11 +12,11 @@ from dynamo.core.regions.facts import Inner, RegionFacts
 from dynamo.node.regions.marks import RollbackGuard
 from dynamo.node.regions.pauses import Pauses
 from dynamo.node.regions.proof import SharedQuestions, SharedRounds
-from dynamo.node.regions.regions import Regions
+from dynamo.node.regions.regions import RegionReplication
 from dynamo.node.regions.relay import Relay
 from dynamo.node.regions.sending.comparing import RegionAntiEntropy
 from dynamo.node.regions.sending.outbox import Outbox
-from dynamo.node.regions.sending.pieces import Transfer
+from dynamo.node.regions.sending.pieces import PieceTransfer
 from dynamo.node.regions.sending.window import Lane
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.tombstones import answers
@@ -42,7 +42,7 @@ def _instead(owner, name, wrong):
 
 def local_proof():
     """Each region collects by the proof of one cluster."""
-    return _instead(Regions, "_proof_of", lambda regions, key: None)
+    return _instead(RegionReplication, "_proof_of", lambda regions, key: None)
 
 
 def expired_locally():
@@ -55,7 +55,7 @@ def expired_locally():
 
         return proof_of
 
-    return replaced(Regions, "_proof_of", wrong)
+    return replaced(RegionReplication, "_proof_of", wrong)
 
 
 def grace_period():
@@ -251,4 +251,4 @@ def pieces_of_any_age():
             transfer._region, piece, Lane.LARGE, len(piece.data)
         )
 
-    return _instead(Transfer, "_send", send)
+    return _instead(PieceTransfer, "_send", send)

@@ -1,6 +1,6 @@
 """Mistakes on the path of a request. They are planted as the bugs of `bugs.py` are."""
 
-from dynamo.api.objects import Objects, Stored
+from dynamo.api.objects import Objects, PutResult
 from dynamo.core.datatypes.merging import trees
 from dynamo.errors import DynamoError, QuorumError
 from dynamo.node.requests.job import Reason
@@ -39,7 +39,7 @@ def bulk_writes_hide_failures():
         async def put_many(*arguments):
             results = await right(*arguments)
             return [
-                Stored() if isinstance(one, QuorumError) and not one.definite else one
+                PutResult() if isinstance(one, QuorumError) and not one.definite else one
                 for one in results
             ]
 

@@ -11,13 +11,13 @@ from msgspec.structs import replace as replace_fields
 from dynamo.config import ClusterConfig
 from dynamo.core.chunks.heads import roots_of
 from dynamo.core.datatypes import updates
-from dynamo.core.dumps.contents import Cursor, PageWanted, Selection
+from dynamo.core.dumps.contents import DumpCursor, PageWanted, Selection
 from dynamo.core.dumps.tries import TriesCheck
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.moves.changes import Changes
 from dynamo.errors import BadRequest, CodecError, NotReady
 from dynamo.node.chunks import dumps
-from dynamo.storage.engine import Delete, Table
+from dynamo.storage.engine import DeleteRow, Table
 from tests.planted import chunk_storage_bugs as bugs
 from tests.simulation.regions.globe import on_globe
 from tests.simulation.support.chunks import ALL, lasting_wrong_chunks, small_chunks
@@ -261,7 +261,7 @@ def test_damaged_chunks_are_replaced(found_by):
         rows, node = rows_at(world, "n2"), world.node("n2")
         roots = roots_of(node.stores.objects.get(encode_key(KEY)))
         rot(world, "n2", {*rows[::10], *(row for row in rows if row[-16:] in roots)})
-        world.machines["n2"].disk.apply(Delete(Table.CHUNKS, rows[1]))
+        world.machines["n2"].disk.apply(DeleteRow(Table.CHUNKS, rows[1]))
         if found_by == "a read":
             assert not any(await values(world, "n2"))
         elif found_by == "scrubbing":
@@ -372,7 +372,7 @@ def test_no_dump_leaves_members_out_silently():
             selection=Selection(),
             bucket_types=[b"redis"],
             behind=[],
-            cursor=Cursor(world.node("n1").ring.partition_of(encode_key(KEY))),
+            cursor=DumpCursor(world.node("n1").ring.partition_of(encode_key(KEY))),
         )
         with pytest.raises(BadRequest):
             await world.ask("n1", lambda api: api.dumps.page(of_format_1))

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from dynamo.node.membership.gate import Gate
+from dynamo.node.membership.gate import MembershipGate
 from tests.simulation.support.accidents import ROLLBACKS, STRANGER
 from tests.simulation.support.plans import draw
 from tests.simulation.support.sides import BOTH_SIDES
@@ -37,8 +37,8 @@ def test_an_accident_does_harm_only_without_the_gate(kind, monkeypatch):
             continue
         plan = replace(plan, accidents=[kind])
         with monkeypatch.context() as planted:
-            planted.setattr(Gate, "judge", lambda *_, **__: "")
-            planted.setattr(Gate, "is_refused", lambda *_: False)
+            planted.setattr(MembershipGate, "judge", lambda *_, **__: "")
+            planted.setattr(MembershipGate, "is_refused", lambda *_: False)
             if not goes_wrong(seed, plan):
                 continue
         result = follow(seed, plan)

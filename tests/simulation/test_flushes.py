@@ -12,13 +12,13 @@ from dynamo.core.ids import KEY_BYTES_MAX, Bucket, Key, encode_bucket
 from dynamo.core.queries.query import of_terms
 from dynamo.core.queries.rows import name_in
 from dynamo.core.quorum import Conflicts, ReadQuorum
-from dynamo.core.session_tokens import Session
+from dynamo.core.session_tokens import SessionState
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, NotReady
 from dynamo.node.coverage import counting
 from dynamo.node.generations import flusher
 from dynamo.node.membership.gossip import Gossip
-from dynamo.node.sync.partition_copier import Cursor
+from dynamo.node.sync.partition_copier import CopyCursor
 from dynamo.storage.engine import Table
 from tests.planted import flush_bugs
 from tests.planted.replacing import replaced
@@ -141,7 +141,7 @@ def test_it_lists_no_flushed_bucket():
 def test_a_node_that_copies_a_partition_learns_its_flushes():
     async def ask(world):
         def copy(node):
-            return node.elasticity.copying._copier.copy(0, "n1", Cursor(), lambda: True, int)
+            return node.elasticity.copying._copier.copy(0, "n1", CopyCursor(), lambda: True, int)
 
         await world.call("n3", copy)
         assert world.node("n3").view.generations.known
@@ -270,7 +270,7 @@ def test_indexes_and_sessions_follow_and_other_buckets_stay():
             )
             return [name_in(query.field, row) for row in rows]
 
-        session, other, long = Session(), Bucket(b"default", b"fruits"), b"x" * KEY_BYTES_MAX
+        session, other, long = SessionState(), Bucket(b"default", b"fruits"), b"x" * KEY_BYTES_MAX
         await put(world, b"apple", session=session)
         await put(world, b"apple", other)
         await flush(world)

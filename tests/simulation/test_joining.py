@@ -15,7 +15,7 @@ from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import BadRequest, NotReady, Overloaded
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.node import Node
-from dynamo.node.requests.coordinator import Written
+from dynamo.node.requests.coordinator import WriteResult
 from dynamo.rpc.messages.membership import GossipExchange, GossipFacts
 from dynamo.storage.memory_engine import Fault
 from tests.simulation.support.asking import get, key_of, put, seen_in
@@ -138,7 +138,7 @@ def test_a_node_that_was_away_while_others_came_loses_no_write_when_it_returns(s
         await world.calm()
         await until(lambda: not any(hints(world, key) for key in keys), within_s=10)
         for key, outcome in zip(keys, written, strict=True):
-            if isinstance(outcome, Written):
+            if isinstance(outcome, WriteResult):
                 state = await get(world, "n1", key, ReadQuorum(n=3, r=3))
                 assert seen_in(state).values == {"x"}
 

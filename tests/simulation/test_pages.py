@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from dynamo.api import objects
-from dynamo.api.objects import Put
+from dynamo.api.objects import ObjectPut
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Increment, Update
@@ -34,7 +34,7 @@ def cluster(nodes, **settings):
 
 
 async def put_many(world, keys, quorum, text=None, timeout_s=10.0):
-    puts = [Put(key.key, Value(body=text or key.key)) for key in keys]
+    puts = [ObjectPut(key.key, Value(body=text or key.key)) for key in keys]
     asked = RequestOptions(w=quorum.w)
     done = await world.ask("n1", lambda api: api.objects.put_many(BUCKET, puts, asked, timeout_s))
     return [one if isinstance(one, Exception) else None for one in done]

@@ -10,7 +10,7 @@ from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Increment, Update
-from dynamo.core.dumps.contents import Cursor, PageWanted, Selection
+from dynamo.core.dumps.contents import DumpCursor, PageWanted, Selection
 from dynamo.core.ids import Key
 from dynamo.core.values import Value
 from dynamo.errors import NotReady
@@ -328,7 +328,7 @@ def test_a_dump_leaves_out_no_key_by_a_clock_that_is_in_doubt():
             selection=Selection(),
             bucket_types=types,
             behind=begun.behind,
-            cursor=Cursor(),
+            cursor=DumpCursor(),
             best_effort=False,
         )
         page = await world.ask("n1", lambda api: api.dumps.page(wanted))

@@ -9,7 +9,7 @@ import pytest
 from dynamo.core.ids import Key, NodeId, encode_key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.errors import QuorumError
-from dynamo.storage.engine import Delete, Put, Table
+from dynamo.storage.engine import DeleteRow, PutRow, Table
 from dynamo.storage.records import place_of
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import (
@@ -158,8 +158,8 @@ def test_a_record_whose_key_rots_costs_no_write() -> None:
         disk, place = world.machines[first].disk, place_of_key(world, key)
         record = disk.get(Table.OBJECTS, place)
         assert record is not None
-        disk.apply(Delete(Table.OBJECTS, place))
-        disk.apply(Put(Table.OBJECTS, place[:-1] + bytes([place[-1] ^ 1]), record))
+        disk.apply(DeleteRow(Table.OBJECTS, place))
+        disk.apply(PutRow(Table.OBJECTS, place[:-1] + bytes([place[-1] ^ 1]), record))
         await put(world, first, key, "b", WriteQuorum(n=3, w=3))
         state = await get(world, second, key, ReadQuorum(n=3, r=3))
         assert seen_in(state).values == {"a", "b"}

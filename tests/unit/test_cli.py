@@ -12,7 +12,7 @@ from click.testing import CliRunner, Result
 from rich.console import Console
 
 from dynamo.cli import main
-from dynamo.commands.ask import Target
+from dynamo.commands.ask import KeyTarget
 from dynamo.commands.printing import Exit
 
 COMMANDS = (
@@ -45,15 +45,15 @@ def run(*arguments: str, stdin: bytes | None = None) -> Result:
 
 
 @pytest.fixture
-def asked(monkeypatch: pytest.MonkeyPatch) -> list[tuple[Target, dict[str, object]]]:
+def asked(monkeypatch: pytest.MonkeyPatch) -> list[tuple[KeyTarget, dict[str, object]]]:
     """The calls of `dynamo.commands.ask`, without a cluster."""
-    calls: list[tuple[Target, dict[str, object]]] = []
+    calls: list[tuple[KeyTarget, dict[str, object]]] = []
 
-    async def put(target: Target, body: bytes, **how: object) -> Exit:
+    async def put(target: KeyTarget, body: bytes, **how: object) -> Exit:
         calls.append((target, {"body": body, **how}))
         return Exit.DONE
 
-    async def get(target: Target, **how: object) -> Exit:
+    async def get(target: KeyTarget, **how: object) -> Exit:
         calls.append((target, how))
         return Exit.SIBLINGS
 
@@ -188,7 +188,7 @@ def test_the_outcome_is_the_exit_status(asked: list[object]) -> None:
 
 
 def test_a_key_is_asked_for_where_and_as_it_was_said(
-    asked: list[tuple[Target, dict[str, object]]],
+    asked: list[tuple[KeyTarget, dict[str, object]]],
 ) -> None:
     run("get", "--node", "h:1,g:0", "--node", "http://i:2", "--type", "t", "-r", "2", "b", "k")
     (target, how) = asked[0]
@@ -201,7 +201,7 @@ def test_a_key_is_asked_for_where_and_as_it_was_said(
     "command", [("get", "b", "k"), ("put", "b", "k", "v"), ("delete", "b", "k")]
 )
 def test_a_receipt_is_asked_for_where_it_does_not_mix_with_the_value(
-    asked: list[tuple[Target, dict[str, object]]], command: tuple[str, ...]
+    asked: list[tuple[KeyTarget, dict[str, object]]], command: tuple[str, ...]
 ) -> None:
     run(*command, "--trace")
     trace = asked[0][1]["trace"]
@@ -210,7 +210,7 @@ def test_a_receipt_is_asked_for_where_it_does_not_mix_with_the_value(
 
 
 def test_the_environment_may_name_the_nodes(
-    asked: list[tuple[Target, dict[str, object]]], monkeypatch: pytest.MonkeyPatch
+    asked: list[tuple[KeyTarget, dict[str, object]]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DYNAMO_NODES", "h:1 http://i:2")
     run("get", "b", "k")
@@ -218,7 +218,7 @@ def test_the_environment_may_name_the_nodes(
 
 
 def test_a_value_on_the_command_line_is_text(
-    asked: list[tuple[Target, dict[str, object]]],
+    asked: list[tuple[KeyTarget, dict[str, object]]],
 ) -> None:
     run("put", "b", "k", "grün", "-w", "all", "--context", "AA==")
     assert asked[0][1] == {
@@ -234,7 +234,7 @@ def test_a_value_on_the_command_line_is_text(
 
 
 def test_a_value_may_come_from_standard_input(
-    asked: list[tuple[Target, dict[str, object]]],
+    asked: list[tuple[KeyTarget, dict[str, object]]],
 ) -> None:
     run("put", "b", "k", "-", stdin=b"\xff\n")
     assert asked[0][1]["body"] == b"\xff\n"
@@ -250,7 +250,7 @@ def test_a_value_may_come_from_standard_input(
     ],
 )
 def test_a_file_has_the_type_that_its_name_says(
-    asked: list[tuple[Target, dict[str, object]]],
+    asked: list[tuple[KeyTarget, dict[str, object]]],
     tmp_path: Path,
     name: str,
     options: tuple[str, ...],

@@ -9,7 +9,7 @@ from dynamo import OutOfSpace, QuorumError
 from dynamo.client.answers import Answer, failure
 from dynamo.client.network.endpoints import Endpoints
 from dynamo.client.network.failover import Failover
-from dynamo.client.requests import Request
+from dynamo.client.requests import ClientRequest
 from dynamo.errors import out_of_space
 from dynamo.http import failures as http
 from dynamo.resp import failures as resp
@@ -58,7 +58,7 @@ def test_the_client_asks_no_other_endpoint(definite):
 
     async def main():
         failover = Failover(Endpoints(["http://a", "http://b"], rest_s=1.0), ping)
-        request = Request(method="PUT", path="/", is_idempotent=True)
+        request = ClientRequest(method="PUT", path="/", is_idempotent=True)
         with pytest.raises(OutOfSpace):
             await failover.first(request, asyncio.get_running_loop().time() + 5, ask)
         await failover.close()

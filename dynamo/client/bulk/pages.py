@@ -18,8 +18,8 @@ from dynamo.client.bucket_requests import BucketRequests
 from dynamo.client.errors import BadAnswer, BulkError, RateLimited, Refused, Unreachable
 from dynamo.client.options import KeyOptions, parameters_of
 from dynamo.client.paths import Name, bucket_path, name_bytes
-from dynamo.client.requests import Request, checked_timeout_s
-from dynamo.core.bulk import BYTES_MAX, KEYS_MAX, Result, Results, from_json
+from dynamo.client.requests import ClientRequest, checked_timeout_s
+from dynamo.core.bulk import BYTES_MAX, KEYS_MAX, BulkResult, Results, from_json
 from dynamo.core.ids import check_key
 from dynamo.errors import BadRequest, DynamoError
 
@@ -31,7 +31,7 @@ _Given = TypeVar("_Given")
 _Done = TypeVar("_Done")
 
 
-class Entry(Struct, Generic[_Given], frozen=True):
+class BulkEntry(Struct, Generic[_Given], frozen=True):
     """One key: its place among the caller's, what the caller gave, its name, and its JSON."""
 
     place: int
@@ -41,7 +41,7 @@ class Entry(Struct, Generic[_Given], frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Operation(Generic[_Given, _Done]):
+class BulkOperation(Generic[_Given, _Done]):
     """What differs between reads, writes and deletes.
 
     Attributes:
@@ -54,17 +54,17 @@ class Operation(Generic[_Given, _Done]):
     name: Literal["get", "put", "delete"]
     kind: type[KeyOptions]
     encode: Callable[[_Given], tuple[bytes, bytes]]
-    decode: Callable[[Result], _Done]
+    decode: Callable[[BulkResult], _Done]
     alone: Callable[[_Given], Awaitable[_Done]]
 
 
-class Pages(Generic[_Given, _Done]):
+class BulkCall(Generic[_Given, _Done]):
     """The requests of one call, such as `put_many`."""
 
     def __init__(
         self,
         requests: BucketRequests,
-        operation: Operation[_Given, _Done],
+        operation: BulkOperation[_Given, _Done],
         given: Iterable[_Given],
         options: KeyOptions,
     ) -> None:
@@ -100,20 +100,20 @@ class Pages(Generic[_Given, _Done]):
             raise BulkError(results, is_read=self._is_read)
         return results
 
-    async def each(self) -> AsyncIterator[tuple[Entry[_Given], _Done | DynamoError]]:
+    async def each(self) -> AsyncIterator[tuple[BulkEntry[_Given], _Done | DynamoError]]:
         """Each key with its result, as they come. Only one answer is held at a time.
 
         Raises:
             Refused: the first request was rejected as a whole, so nothing was done.
         """
-        page: list[Entry[_Given]] = []
+        page: list[BulkEntry[_Given]] = []
         names: set[bytes] = set()  # of writes: a retry must not reorder those of one key
         size_bytes = 0
         for place, given in enumerate(self._given):
             try:
-                entry = Entry(place, given, *self._operation.encode(given))
+                entry = BulkEntry(place, given, *self._operation.encode(given))
             except BadRequest as error:
-                yield Entry(place, given), error
+                yield BulkEntry(place, given), error
                 continue
             size_bytes += len(entry.item) + 1
             if size_bytes > _PAGE_BYTES_MAX or len(page) == KEYS_MAX or entry.name in names:
@@ -127,8 +127,8 @@ class Pages(Generic[_Given, _Done]):
             yield done
 
     async def _send(
-        self, page: list[Entry[_Given]]
-    ) -> AsyncIterator[tuple[Entry[_Given], _Done | DynamoError]]:
+        self, page: list[BulkEntry[_Given]]
+    ) -> AsyncIterator[tuple[BulkEntry[_Given], _Done | DynamoError]]:
         """The results of a page, which takes further requests if keys fail or do not fit."""
         if page and len(page[0].item) >= _PAGE_BYTES_MAX:
             yield await self._alone(page.pop())
@@ -162,7 +162,7 @@ class Pages(Generic[_Given, _Done]):
             if len(page) > len(failed):  # large values: ask for little more than has just fitted
                 left_s, at_once = self._timeout_s, 2 * (len(asked) - len(left_out))
 
-    def _decoded(self, result: Result) -> _Done | DynamoError:
+    def _decoded(self, result: BulkResult) -> _Done | DynamoError:
         if result.error is not None:
             return error_of(result, is_read=self._is_read)
         try:
@@ -170,9 +170,11 @@ class Pages(Generic[_Given, _Done]):
         except DynamoError as error:
             return error
 
-    async def _exchange(self, page: Sequence[Entry[_Given]], timeout_s: float) -> list[Result]:
+    async def _exchange(
+        self, page: Sequence[BulkEntry[_Given]], timeout_s: float
+    ) -> list[BulkResult]:
         self._check_no_failure()
-        request = Request(
+        request = ClientRequest(
             method="POST",
             path=self._path,
             options=self._parameters,
@@ -190,7 +192,9 @@ class Pages(Generic[_Given, _Done]):
             raise BadAnswer(f"{len(results)} results for {len(page)} keys", definite=self._is_read)
         return results
 
-    async def _alone(self, entry: Entry[_Given]) -> tuple[Entry[_Given], _Done | DynamoError]:
+    async def _alone(
+        self, entry: BulkEntry[_Given]
+    ) -> tuple[BulkEntry[_Given], _Done | DynamoError]:
         self._is_begun = True
         try:
             self._check_no_failure()
@@ -208,7 +212,7 @@ def key_bytes(key: Name) -> bytes:
     return check_key(name_bytes(key))
 
 
-def error_of(result: Result, *, is_read: bool) -> DynamoError:
+def error_of(result: BulkResult, *, is_read: bool) -> DynamoError:
     """The error that a single request with this result would raise."""
     said = result.error or ""
     if result.status == 429:

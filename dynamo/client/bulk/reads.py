@@ -4,12 +4,12 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
 
 from dynamo.client.bucket_requests import BucketRequests
-from dynamo.client.bulk.pages import Operation, Pages, key_bytes
+from dynamo.client.bulk.pages import BulkCall, BulkOperation, key_bytes
 from dynamo.client.codecs import Codec, T
 from dynamo.client.options import ReadOptions
 from dynamo.client.paths import Name
 from dynamo.client.values import Context, Found, Resolver
-from dynamo.core.bulk import BulkSibling, Item, Result, text_or_binary, to_json, value_of
+from dynamo.core.bulk import BulkResult, BulkSibling, Item, text_or_binary, to_json, value_of
 from dynamo.core.values import Value
 
 _Key = TypeVar("_Key", bound=Name)
@@ -22,10 +22,10 @@ def read_pages(
     codec: Codec[T],
     resolve: Resolver[T] | None,
     get: Callable[..., Awaitable[Found[T]]],
-) -> Pages[_Key, Found[T]]:
+) -> BulkCall[_Key, Found[T]]:
     """The requests that read these keys; `get` reads one."""
 
-    def decode(result: Result) -> Found[T]:
+    def decode(result: BulkResult) -> Found[T]:
         siblings = result.values or ()
         return Found(
             siblings=tuple(map(_value_of, siblings)),
@@ -36,10 +36,10 @@ def read_pages(
             codec=codec,
         )
 
-    operation: Operation[_Key, Found[T]] = Operation(
+    operation: BulkOperation[_Key, Found[T]] = BulkOperation(
         "get", ReadOptions, _encode, decode, lambda key: get(key, **options)
     )
-    return Pages(requests, operation, keys, options)
+    return BulkCall(requests, operation, keys, options)
 
 
 def _encode(key: Name) -> tuple[bytes, bytes]:

@@ -5,13 +5,13 @@ from typing import Any, NamedTuple
 
 from dynamo.client.answers import only_stand_ins
 from dynamo.client.bucket_requests import BucketRequests
-from dynamo.client.bulk.pages import Operation, Pages, key_bytes
+from dynamo.client.bulk.pages import BulkCall, BulkOperation, key_bytes
 from dynamo.client.codecs import Codec, encoded
 from dynamo.client.indexes import Indexes, indexed
 from dynamo.client.options import DeleteOptions, PutOptions
 from dynamo.client.paths import Name
 from dynamo.client.values import Context
-from dynamo.core.bulk import DeleteItem, PutItem, Result, fields_of, text_or_binary, to_json
+from dynamo.core.bulk import BulkResult, DeleteItem, PutItem, fields_of, text_or_binary, to_json
 from dynamo.core.lifetimes import lifetime_errors
 from dynamo.errors import BadRequest
 
@@ -59,17 +59,17 @@ async def put_many(
         own = options if ttl_s is None else {**options, "ttl_s": ttl_s}
         return put(key, value, context=context, indexes=indexes, **own)
 
-    operation = Operation("put", PutOptions, encode, lambda _: None, alone)
+    operation = BulkOperation("put", PutOptions, encode, lambda _: None, alone)
     writes = values.items() if isinstance(values, Mapping) else values
-    await Pages(requests, operation, writes, options).run()
+    await BulkCall(requests, operation, writes, options).run()
 
 
 async def delete_many(
     requests: BucketRequests, keys: Iterable[_Delete], options: DeleteOptions
 ) -> list[bool]:
     """See `BucketClient.delete_many`."""
-    operation = Operation("delete", DeleteOptions, _encode_delete, _was_there, _too_large)
-    return await Pages(requests, operation, keys, options).run()
+    operation = BulkOperation("delete", DeleteOptions, _encode_delete, _was_there, _too_large)
+    return await BulkCall(requests, operation, keys, options).run()
 
 
 def _as_put(given: object) -> Put:
@@ -94,7 +94,7 @@ def _encode_delete(given: _Delete) -> tuple[bytes, bytes]:
     return name, to_json(DeleteItem(*text_or_binary(name), _token(context)))
 
 
-def _was_there(result: Result) -> bool:
+def _was_there(result: BulkResult) -> bool:
     if result.primaries == 0:
         raise only_stand_ins()
     return result.status == 204

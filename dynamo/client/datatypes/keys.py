@@ -39,7 +39,7 @@ from dynamo.client.errors import BadAnswer, Refused
 from dynamo.client.headers import read_ttl_s
 from dynamo.client.options import KeyOptions, ReadOptions, UpdateOptions, check_options, only
 from dynamo.client.paths import Name, Option, key_path
-from dynamo.client.requests import Request
+from dynamo.client.requests import ClientRequest
 from dynamo.client.values import Context
 from dynamo.core.datatypes.content import FIELD_KINDS
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
@@ -98,11 +98,11 @@ class DataTypeKey(Generic[_V]):
         return await self._get([], options)
 
     async def _get(self, query: list[Option], options: KeyOptions) -> Fetched[_V]:
-        request = Request(method="GET", path=self._path, options=query)
+        request = ClientRequest(method="GET", path=self._path, options=query)
         return self._fetched(await self._ask(request, options, ReadOptions), read=True)
 
     async def _update(self, operation: Json, options: KeyOptions, *, returns: bool) -> Answer:
-        request = Request(
+        request = ClientRequest(
             method="POST",
             path=self._path,
             options=[("returnvalue" if self._is_plain else "returnbody", returns or None)],
@@ -135,7 +135,9 @@ class DataTypeKey(Generic[_V]):
             raise only_stand_ins()
         return seen
 
-    async def _ask(self, request: Request, options: KeyOptions, kind: type[KeyOptions]) -> Answer:
+    async def _ask(
+        self, request: ClientRequest, options: KeyOptions, kind: type[KeyOptions]
+    ) -> Answer:
         answer = await self._requests.ask(self._key, request, options, kind)
         if answer.status in (403, 404) and answer.body.startswith(b"Bucket datatype"):
             raise self._needs_type("the bucket's type has no datatype")

@@ -20,7 +20,7 @@ from dynamo.client.errors import Unreachable
 from dynamo.client.network.threads import unpatched
 from dynamo.client.network.transport import Transport
 from dynamo.client.network.worker import Call, Work, Worker, new_loop
-from dynamo.client.requests import Request, checked_timeout_s
+from dynamo.client.requests import ClientRequest, checked_timeout_s
 from dynamo.errors import BadRequest
 
 _R = TypeVar("_R")
@@ -75,7 +75,7 @@ class BlockingConnections:
     async def close(self) -> None:
         self._process().close()
 
-    async def exchange(self, request: Request, timeout_s: float) -> Answer:
+    async def exchange(self, request: ClientRequest, timeout_s: float) -> Answer:
         def work(transport: Transport) -> Awaitable[Answer]:
             return transport.exchange(request, timeout_s)
 
@@ -89,7 +89,7 @@ class BlockingConnections:
         with asyncio.Runner(loop_factory=new_loop) as runner:
             return runner.run(self._alone(work))
 
-    async def stream(self, request: Request, timeout_s: float) -> AsyncIterator[bytes]:
+    async def stream(self, request: ClientRequest, timeout_s: float) -> AsyncIterator[bytes]:
         async def opened(transport: Transport) -> AsyncIterator[bytes]:
             return transport.stream(request, timeout_s)
 

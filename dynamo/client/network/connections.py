@@ -15,7 +15,7 @@ from typing import Protocol, TypeVar
 
 from dynamo.client.answers import Answer
 from dynamo.client.network.transport import Transport
-from dynamo.client.requests import Request
+from dynamo.client.requests import ClientRequest
 from dynamo.errors import BadRequest
 
 _R = TypeVar("_R")
@@ -36,10 +36,10 @@ class Connections(Protocol):
     async def close(self) -> None:
         """Close the connections, whoever uses them."""
 
-    async def exchange(self, request: Request, timeout_s: float) -> Answer:
+    async def exchange(self, request: ClientRequest, timeout_s: float) -> Answer:
         """See `Transport.exchange`."""
 
-    def stream(self, request: Request, timeout_s: float) -> AsyncIterator[bytes]:
+    def stream(self, request: ClientRequest, timeout_s: float) -> AsyncIterator[bytes]:
         """See `Transport.stream`."""
 
     async def wait(self, future: Future[_R], timeout_s: float) -> _R:
@@ -79,10 +79,10 @@ class LoopConnections:
             del self._by_loop[asyncio.get_running_loop()]
             await opened.transport.close()
 
-    async def exchange(self, request: Request, timeout_s: float) -> Answer:
+    async def exchange(self, request: ClientRequest, timeout_s: float) -> Answer:
         return await self._opened().transport.exchange(request, timeout_s)
 
-    def stream(self, request: Request, timeout_s: float) -> AsyncIterator[bytes]:
+    def stream(self, request: ClientRequest, timeout_s: float) -> AsyncIterator[bytes]:
         return self._opened().transport.stream(request, timeout_s)
 
     async def wait(self, future: Future[_R], timeout_s: float) -> _R:

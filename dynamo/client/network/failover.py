@@ -16,7 +16,7 @@ from typing import TypeVar
 
 from dynamo.client.errors import Lost, NoAnswer, Unreachable
 from dynamo.client.network.endpoints import Endpoints
-from dynamo.client.requests import Attempt, Request
+from dynamo.client.requests import Attempt, ClientRequest
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, OutOfSpace, QuorumError
 
 PATIENCE_S = 0.4
@@ -49,7 +49,7 @@ class Failover:
 
     async def first(
         self,
-        request: Request,
+        request: ClientRequest,
         deadline_s: float,
         ask: Callable[[Attempt], Coroutine[None, None, _T]],
         preferred: Sequence[str] = (),
@@ -88,7 +88,7 @@ class Failover:
 
     async def _ask_with_pings(
         self,
-        request: Request,
+        request: ClientRequest,
         deadline_s: float,
         ask: Callable[[Attempt], Coroutine[None, None, _T]],
         urls: Sequence[str],

@@ -19,7 +19,7 @@ from dynamo.client.network.failover import Failover
 from dynamo.client.network.names import NameResolver
 from dynamo.client.network.routing import ClientRouter
 from dynamo.client.paths import Option, query_text
-from dynamo.client.requests import Attempt, Request, checked_timeout_s
+from dynamo.client.requests import Attempt, ClientRequest, checked_timeout_s
 from dynamo.core.cluster.routing_table import RoutingTable, decode_table
 from dynamo.core.lifetimes import TTL_S_MIN
 from dynamo.credentials import Credentials
@@ -77,7 +77,7 @@ class Transport:
         await self._pings.close()
         await self._session.close()
 
-    async def exchange(self, request: Request, timeout_s: float) -> Answer:
+    async def exchange(self, request: ClientRequest, timeout_s: float) -> Answer:
         """The first answer with a status below 500 from any endpoint.
 
         Raises:
@@ -93,12 +93,12 @@ class Transport:
         ask = partial(self._routed, request)
         return await self._failover.first(request, deadline_s, ask, primaries)
 
-    async def _whole(self, request: Request, attempt: Attempt) -> Answer:
+    async def _whole(self, request: ClientRequest, attempt: Attempt) -> Answer:
         with _translate_errors(request, attempt.url):
             async with asyncio.timeout(attempt.answer_s):
                 return await _read(await self._open(request, attempt), read=request.is_read)
 
-    async def _routed(self, request: Request, attempt: Attempt) -> Answer:
+    async def _routed(self, request: ClientRequest, attempt: Attempt) -> Answer:
         try:
             answer = await self._whole(request, attempt)
         except DynamoError:
@@ -109,10 +109,10 @@ class Transport:
 
     async def _placement(self, url: str) -> RoutingTable:
         attempt = Attempt(url=url, dial_s=_PLACEMENT_S_MAX, answer_s=_PLACEMENT_S_MAX)
-        answer = await self._whole(Request(method="GET", path="/admin/placement"), attempt)
+        answer = await self._whole(ClientRequest(method="GET", path="/admin/placement"), attempt)
         return decode_table(json_object(answer))
 
-    async def stream(self, request: Request, timeout_s: float) -> AsyncIterator[bytes]:
+    async def stream(self, request: ClientRequest, timeout_s: float) -> AsyncIterator[bytes]:
         """The chunks of the first body with status 200 from any endpoint.
 
         Raises:
@@ -150,7 +150,7 @@ class Transport:
         except (aiohttp.ClientError, OSError, RuntimeError):  # the last: the client was closed
             return False
 
-    async def _open(self, request: Request, attempt: Attempt) -> aiohttp.ClientResponse:
+    async def _open(self, request: ClientRequest, attempt: Attempt) -> aiohttp.ClientResponse:
         """Send the request and wait for the headers of the answer."""
         if self._session.closed:
             raise Unreachable("the client was closed before the request was sent")
@@ -169,7 +169,7 @@ class Transport:
         )
 
 
-def _time_left(request: Request) -> list[Option]:
+def _time_left(request: ClientRequest) -> list[Option]:
     """The options that let a value expire at the request's instant, if they are sent now."""
     if request.expires_at_s is None:
         return []
@@ -199,7 +199,7 @@ async def _send_once(
 
 
 @contextmanager
-def _translate_errors(request: Request, url: str) -> Iterator[None]:
+def _translate_errors(request: ClientRequest, url: str) -> Iterator[None]:
     """Translate aiohttp's errors to those of this client."""
     read = request.is_read
     try:

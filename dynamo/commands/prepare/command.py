@@ -9,10 +9,10 @@ from typing import Final, TypeVar
 
 import click
 
-from dynamo.commands.prepare.directory import Written, create, opened, update
+from dynamo.commands.prepare.directory import WrittenFiles, create, opened, update
 from dynamo.commands.prepare.site import (
     PORTS,
-    Site,
+    Deployment,
     Wish,
     changed,
     founded,
@@ -131,7 +131,7 @@ def prepare(
         )
 
 
-def _new_site(directory: Path, wish: Wish) -> Site:
+def _new_site(directory: Path, wish: Wish) -> Deployment:
     name, usual = Path(os.path.abspath(directory)).name, ClusterConfig().partitions
     site = founded(name, wish, usual)
     if "partitions" in wish.fixed:
@@ -144,13 +144,13 @@ def _new_site(directory: Path, wish: Wish) -> Site:
     return founded(name, wish, click.prompt("Partitions", usual, value_proc=_partitions, err=True))
 
 
-def _nodes(site: Site, nodes: Sequence[str], directory: Path = Path()) -> Iterator[str]:
+def _nodes(site: Deployment, nodes: Sequence[str], directory: Path = Path()) -> Iterator[str]:
     for node in nodes:
         machine = site.nodes[node]
         yield f"  {directory / node}: for {machine.host}{machine.zone and f' in {machine.zone}'}"
 
 
-def _founding(directory: Path, site: Site) -> Iterator[str]:
+def _founding(directory: Path, site: Deployment) -> Iterator[str]:
     yield f"The cluster {site.name} is prepared, with {site.fixed['partitions']} partitions."
     yield from _nodes(site, [*site.nodes], directory)
     yield f"  {directory / 'logins'}: for the users {', '.join(USERS)}"
@@ -160,7 +160,9 @@ def _founding(directory: Path, site: Site) -> Iterator[str]:
     yield f"Keep {directory} safe, and off the nodes: its ca.key and logins open the cluster."
 
 
-def _changes(directory: Path, before: Site, site: Site, written: Written) -> Iterator[str]:
+def _changes(
+    directory: Path, before: Deployment, site: Deployment, written: WrittenFiles
+) -> Iterator[str]:
     yield f"The cluster {site.name} has the nodes {', '.join(site.nodes)}."
     yield from _nodes(site, written.nodes, directory)
     if written.files:
@@ -173,7 +175,7 @@ def _changes(directory: Path, before: Site, site: Site, written: Written) -> Ite
         yield "Nothing has changed."
 
 
-def _steps(directory: Path, site: Site, written: Written, *, is_new: bool) -> list[str]:
+def _steps(directory: Path, site: Deployment, written: WrittenFiles, *, is_new: bool) -> list[str]:
     def path(*names: str) -> str:
         return shlex.quote(str(directory.joinpath(*names)))
 

@@ -21,7 +21,7 @@ from typing import Final
 
 import msgspec
 
-from dynamo.commands.prepare.site import Site, checked
+from dynamo.commands.prepare.site import Deployment, checked
 from dynamo.commands.prepare.texts import INSTALL, SETTINGS_FILE, USERS, node_files, shared_files
 from dynamo.config import ClusterConfig
 from dynamo.core.users.passwords import GENERATED_BYTES, generated
@@ -39,7 +39,7 @@ _SCRIPT_MODE: Final = 0o700
 
 
 @dataclass
-class Written:
+class WrittenFiles:
     """What a run has written.
 
     Attributes:
@@ -54,7 +54,7 @@ class Written:
 
 
 @contextmanager
-def opened(directory: Path) -> Iterator[Site | None]:
+def opened(directory: Path) -> Iterator[Deployment | None]:
     """The cluster in a directory, locked against other runs; None if it is absent or empty."""
     if not directory.exists():
         yield None
@@ -68,7 +68,7 @@ def opened(directory: Path) -> Iterator[Site | None]:
         yield _read_site(directory) if any(directory.iterdir()) else None
 
 
-def _read_site(directory: Path) -> Site:
+def _read_site(directory: Path) -> Deployment:
     if not (path := directory / SITE_FILE).exists():
         raise ConfigError(
             f"{directory} exists, but `dynamo prepare` did not make it: it has no {SITE_FILE}."
@@ -76,12 +76,12 @@ def _read_site(directory: Path) -> Site:
         )
     try:
         with path.open("rb") as file:
-            return checked(msgspec.json.decode(read_text(file), type=Site))
+            return checked(msgspec.json.decode(read_text(file), type=Deployment))
     except (msgspec.DecodeError, NotText, ConfigError) as error:
         raise ConfigError(f"{path} is damaged ({error}): restore it") from error
 
 
-def create(directory: Path, site: Site) -> Written:
+def create(directory: Path, site: Deployment) -> WrittenFiles:
     """Make the directory of a new cluster. Raises `ConfigError` and `OSError`."""
     cluster = ClusterConfig(name=site.name, partitions=site.fixed["partitions"])
     is_there = directory.exists()  # it may be a mount point, a link or the shell's own
@@ -99,7 +99,7 @@ def create(directory: Path, site: Site) -> Written:
     return written
 
 
-def update(directory: Path, before: Site, site: Site) -> Written:
+def update(directory: Path, before: Deployment, site: Deployment) -> WrittenFiles:
     """Add the folders of new nodes, and renew the shared files. Raises as `create`."""
     old = [node for node in site.nodes if node in before.nodes]
     new = [node for node in site.nodes if node not in before.nodes]
@@ -133,7 +133,7 @@ def _move_all(paths: list[str], draft: Path, directory: Path) -> None:
         undo.pop_all()
 
 
-def _cluster_of(directory: Path, nodes: list[str], site: Site) -> ClusterConfig:
+def _cluster_of(directory: Path, nodes: list[str], site: Deployment) -> ClusterConfig:
     """The `[cluster]` settings in the folders of these nodes, which a user may have edited."""
     paths = [path for node in nodes if (path := directory / node / SETTINGS_FILE).exists()]
     found = [load(path).cluster for path in paths]
@@ -143,7 +143,7 @@ def _cluster_of(directory: Path, nodes: list[str], site: Site) -> ClusterConfig:
     return found[0] if found else ClusterConfig(name=site.name, partitions=site.fixed["partitions"])
 
 
-def _require_balancers(directory: Path, site: Site, nodes: list[str]) -> None:
+def _require_balancers(directory: Path, site: Deployment, nodes: list[str]) -> None:
     """Clients check the address of a load balancer against the certificate of whichever node."""
     lacking = []
     for node in nodes:
@@ -161,14 +161,14 @@ def _require_balancers(directory: Path, site: Site, nodes: list[str]) -> None:
 def _fill(
     draft: Path,
     directory: Path,
-    site: Site,
+    site: Deployment,
     cluster: ClusterConfig,
     *,
     new: list[str],
     seeds: list[str],
-) -> Written:
+) -> WrittenFiles:
     """Write to a draft what the directory lacks."""
-    written = Written(new)
+    written = WrittenFiles(new)
     try:
         authority = Authority(draft, site.name, datetime.now(UTC))
     except ConfigError as error:  # the user knows the originals of its files

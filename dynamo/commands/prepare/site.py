@@ -28,7 +28,7 @@ class Machine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     zone: str = ""
 
 
-class Site(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class Deployment(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """All that the runs so far were told.
 
     Attributes:
@@ -88,7 +88,7 @@ def parse_machine(text: str) -> Machine:
     return Machine(parse_host(host), zone)
 
 
-def checked(site: Site) -> Site:
+def checked(site: Deployment) -> Deployment:
     """A site from a file, which a user may have edited. Raises `ConfigError`."""
     if not site.nodes or site.fixed.keys() != {"partitions", *PORTS}:
         raise ConfigError("it lacks nodes, ports or partitions")
@@ -105,7 +105,7 @@ def checked(site: Site) -> Site:
     return replace(site, nodes=nodes, balancers=tuple(map(parse_host, site.balancers)))
 
 
-def founded(name: str, wish: Wish, partitions: int) -> Site:
+def founded(name: str, wish: Wish, partitions: int) -> Deployment:
     """A new cluster; `partitions` counts unless the wish has them. Raises `ConfigError`."""
     if not is_node_id(name) or re.fullmatch(r"[\d.]+", name):
         raise ConfigError(
@@ -120,10 +120,10 @@ def founded(name: str, wish: Wish, partitions: int) -> Site:
     fixed = {"partitions": partitions, **PORTS, **wish.fixed}
     if len({fixed[port] for port in PORTS}) < len(PORTS):
         raise ConfigError(f"the ports must differ: {_options({p: fixed[p] for p in PORTS})}")
-    return changed(Site(name=name, fixed=fixed), wish)
+    return changed(Deployment(name=name, fixed=fixed), wish)
 
 
-def changed(site: Site, wish: Wish) -> Site:
+def changed(site: Deployment, wish: Wish) -> Deployment:
     """A cluster after a wish. What it has already may be repeated or left out.
 
     Raises:

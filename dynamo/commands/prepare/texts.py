@@ -7,7 +7,7 @@ from dataclasses import fields
 from pathlib import Path
 from typing import Final
 
-from dynamo.commands.prepare.site import PORTS, Site
+from dynamo.commands.prepare.site import PORTS, Deployment
 from dynamo.commands.samples import sample
 from dynamo.config import ClusterConfig
 from dynamo.core.ids import Address
@@ -24,7 +24,7 @@ USERS: Final = ("admin", "app", "prometheus", "dump")
 
 
 def node_files(
-    site: Site, node: str, cluster: ClusterConfig, seeds: Sequence[str]
+    site: Deployment, node: str, cluster: ClusterConfig, seeds: Sequence[str]
 ) -> dict[str, str]:
     """By name, the files in the folder of a node, besides its certificates."""
     machine, defaults = site.nodes[node], ClusterConfig()
@@ -55,7 +55,7 @@ def node_files(
     }
 
 
-def shared_files(site: Site, directory: Path) -> dict[str, str]:
+def shared_files(site: Deployment, directory: Path) -> dict[str, str]:
     """By path in the absolute `directory`, the files that belong to no node and hold no secret."""
     addresses = [str(_address(site, node, "http_port")) for node in site.nodes]
     variables = {
@@ -82,11 +82,11 @@ def shared_files(site: Site, directory: Path) -> dict[str, str]:
     return {path: it for path, it in files.items() if site.balancers or "haproxy" not in path}
 
 
-def _address(site: Site, node: str, port: str) -> Address:
+def _address(site: Deployment, node: str, port: str) -> Address:
     return Address(site.nodes[node].host, site.fixed[port])
 
 
-def _haproxy(site: Site) -> str:
+def _haproxy(site: Deployment) -> str:
     """The sample, with each of its lines for n1 once for every node."""
     ports = {str(default): site.fixed[port] for port, default in PORTS.items()}
     has_ipv6 = any(":" in host for host in site.balancers)
@@ -106,11 +106,11 @@ def _haproxy(site: Site) -> str:
     return re.sub(r"( +server n1\S* )10\.0\.0\.1:(\d+)(.*\n)", for_all, text)
 
 
-def _prometheus(site: Site) -> str:
+def _prometheus(site: Deployment) -> str:
     """The sample, with the nodes in a file of their own, so that this one can be edited freely."""
     start = _titled(sample("prometheus.yml"), site).partition("static_configs:")[0]
     return f"{start}file_sd_configs:\n      - files: [dynamo-nodes.yml]\n"
 
 
-def _titled(text: str, site: Site) -> str:
+def _titled(text: str, site: Deployment) -> str:
     return re.sub(r"the three .*?deployment\.md", f"the cluster {site.name}", text, count=1)

@@ -16,7 +16,7 @@ from dynamo.client.paths import Quorum, name_bytes
 from dynamo.client.sync_client import SyncClient
 from dynamo.commands import key_options as options
 from dynamo.commands.ask import write_options
-from dynamo.commands.dump_requests import Progress, retry_option
+from dynamo.commands.dump_requests import ProgressLine, retry_option
 from dynamo.commands.key_options import examples
 from dynamo.commands.output_files import is_stream
 from dynamo.commands.transfer.destination import Destination
@@ -24,11 +24,11 @@ from dynamo.commands.transfer.exporting import list_into, may_have_ttl, read_lis
 from dynamo.commands.transfer.files import created, errors_of, opened, read_entries
 from dynamo.commands.transfer.importing import Done, Importer
 from dynamo.commands.transfer.json_lines import line_of
-from dynamo.commands.transfer.large_keys import LargeKeys, is_large
+from dynamo.commands.transfer.large_keys import LargeKeyTransfer, is_large
 from dynamo.commands.transfer.lines import BadLine
-from dynamo.commands.transfer.records import Entry, Layout, Record, in_parts, records_of
+from dynamo.commands.transfer.records import ImportEntry, Layout, Record, in_parts, records_of
 from dynamo.commands.transfer.requests import Requests
-from dynamo.commands.transfer.summary import Summary
+from dynamo.commands.transfer.summary import TransferSummary
 from dynamo.commands.transfer.tables import header_row, row_of
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.ids import Bucket
@@ -188,7 +188,9 @@ def import_(
         requests = Requests(urls, Bucket(name_bytes(bucket_type), name_bytes(name)))
         destination = Destination(bucket, requests, as_objects=objects)
         if name_bytes(bucket_type) == REDIS_TYPE and not (destination.is_redis or objects):
-            Progress.say("warning: Redis clients cannot read this bucket, only databases 0 to 15")
+            ProgressLine.say(
+                "warning: Redis clients cannot read this bucket, only databases 0 to 15"
+            )
         storable, read = destination.storable, partial(read, is_redis=destination.is_redis)
         total = None
         if file.seekable():
@@ -196,14 +198,14 @@ def import_(
             file.seek(start)
             total = _checked(storable(read(file, lambda _: None)), file, size_bytes)
             file.seek(start)
-        summary = Summary(destination.ttl_s if ttl_s is None else 0)
-        _import(importer(bucket, requests), storable(read(file, Progress.say)), summary, total)
+        summary = TransferSummary(destination.ttl_s if ttl_s is None else 0)
+        _import(importer(bucket, requests), storable(read(file, ProgressLine.say)), summary, total)
 
 
 def _import(
-    importer: Importer, entries: Iterable[Entry], summary: Summary, total: int | None
+    importer: Importer, entries: Iterable[ImportEntry], summary: TransferSummary, total: int | None
 ) -> None:
-    progress = Progress("importing", total or 1)
+    progress = ProgressLine("importing", total or 1)
 
     def tell(page: list[Done]) -> bool:
         before = summary.total
@@ -211,20 +213,20 @@ def _import(
         if total is not None:
             progress.at(summary.total, summary.total)
         elif before // _PIPE_STEP < summary.total // _PIPE_STEP:  # its end is not known
-            Progress.say(f"importing: {many(summary.total, 'key')}")
+            ProgressLine.say(f"importing: {many(summary.total, 'key')}")
         return goes_on
 
     try:
         importer.run(entries, tell)
     finally:
         for line in summary.lines():
-            Progress.say(line, err=False)
+            ProgressLine.say(line, err=False)
     if summary.failed:
         raise click.ClickException(summary.failure())
 
 
-def _checked(entries: Iterable[Entry], file: io.BufferedReader, size_bytes: int) -> int:
-    count, progress = 0, Progress("checking", size_bytes or 1)
+def _checked(entries: Iterable[ImportEntry], file: io.BufferedReader, size_bytes: int) -> int:
+    count, progress = 0, ProgressLine("checking", size_bytes or 1)
     try:
         for count, _ in enumerate(entries, start=1):
             if not count % 1000:
@@ -287,22 +289,22 @@ def export(
         _client(urls) as client,
     ):
         bucket = client.bucket(name, bucket_type=bucket_type)
-        progress = Progress("exporting", list_into(spool, bucket, prefix))
+        progress = ProgressLine("exporting", list_into(spool, bucket, prefix))
         database = _database(urls, named := Bucket(name_bytes(bucket_type), name_bytes(name)))
         records = partial(records_of, says_never=may_have_ttl(bucket), is_redis=bool(database))
         file.write(head)
         for key, found in read_listed(spool, bucket, database, retry_s):
             its = records(key, found, time.time())
             if is_large(found):
-                large = LargeKeys(database or Requests(urls, named), retry_s)
+                large = LargeKeyTransfer(database or Requests(urls, named), retry_s)
                 its = in_parts(its, large.parts(key, is_redis=bool(database)))
             file.writelines(map(render, its))
             keys += bool(found.siblings)
             conflicts += len(found.siblings) > 1
             progress.at(keys, keys)
-    Progress.say(f"exported {many(keys, 'key')}", err=path == STANDARD_OUTPUT)
+    ProgressLine.say(f"exported {many(keys, 'key')}", err=path == STANDARD_OUTPUT)
     if conflicts:
-        Progress.say(
+        ProgressLine.say(
             f"{many(conflicts, 'key has', 'keys have')} siblings, each in a record of its own"
         )
 

@@ -11,7 +11,7 @@ from dynamo.client.sync_client import SyncBucketClient
 from dynamo.commands.transfer import redis_values
 from dynamo.commands.transfer.instants import instant_text
 from dynamo.commands.transfer.lines import BadLine
-from dynamo.commands.transfer.records import Entry, ImportedValue
+from dynamo.commands.transfer.records import ImportedValue, ImportEntry
 from dynamo.commands.transfer.requests import Requests
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.datatypes.updates import MEMBERS_MAX
@@ -56,7 +56,7 @@ class Destination:
         self.is_redis = bool(limits and limits.is_redis_database and not as_objects)
         self.ttl_s = 0 if self.is_redis else lifetime_of(properties).ttl_s
 
-    def storable(self, entries: Iterable[Entry]) -> Iterator[Entry]:
+    def storable(self, entries: Iterable[ImportEntry]) -> Iterator[ImportEntry]:
         """The entries as they will be stored.
 
         Raises:

@@ -12,7 +12,7 @@ from dynamo.client.errors import Denied
 from dynamo.client.paths import name_bytes
 from dynamo.client.sync_client import SyncBucketClient
 from dynamo.client.values import Found
-from dynamo.commands.dump_requests import Progress
+from dynamo.commands.dump_requests import ProgressLine
 from dynamo.commands.printing import one_line
 from dynamo.commands.transfer.redis_values import as_value, may_be_inexact
 from dynamo.commands.transfer.requests import Requests
@@ -35,7 +35,7 @@ def list_into(spool: IO[bytes], bucket: SyncBucketClient, prefix: str | None = N
         spool.write(f"{name_bytes(key).hex()}\n".encode())
         count += 1
         if not count % 100_000:
-            Progress.say(f"listing: {many(count, 'key')}")
+            ProgressLine.say(f"listing: {many(count, 'key')}")
     spool.seek(0)
     return count
 

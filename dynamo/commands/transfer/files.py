@@ -14,7 +14,7 @@ import click
 from dynamo.commands.output_files import is_stream, partial_of, stream, whole_file
 from dynamo.commands.transfer.json_lines import read_json_lines
 from dynamo.commands.transfer.lines import lines_of
-from dynamo.commands.transfer.records import Entry, Layout, entries_of
+from dynamo.commands.transfer.records import ImportEntry, Layout, entries_of
 from dynamo.commands.transfer.tables import read_table
 
 
@@ -27,7 +27,7 @@ def read_entries(
     layout: Layout | None,
     columns: list[str] | None = None,
     is_redis: bool = False,
-) -> Iterator[Entry]:
+) -> Iterator[ImportEntry]:
     """The entries of a file in this format; if None, in the one that its first line suggests.
 
     `is_redis` says that they are for Redis clients, who have no null.

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from dynamo.commands.transfer.lines import BadLine, Line
-from dynamo.commands.transfer.rows import CELLS_MAX, BadRow, Dialect, Row, row_from
+from dynamo.commands.transfer.rows import CELLS_MAX, BadRow, Dialect, TableRow, row_from
 
 SEPARATORS: Final = ",;\t|"
 TITLE_LINES_MAX: Final = 50
@@ -21,7 +21,7 @@ _AHEAD_CHARS_MAX: Final = 4 * 2**20
 _QUOTED: Final = re.compile('"[^"]*"')
 
 
-class Header(NamedTuple):
+class HeaderRow(NamedTuple):
     """A header row.
 
     Attributes:
@@ -46,7 +46,7 @@ def labels(names: Sequence[str]) -> list[str]:
 
 def find_header(
     lines: Iterator[Line], wanted: Sequence[str], note: Callable[[str], None], advice: str
-) -> tuple[Header, Iterator[Line]]:
+) -> tuple[HeaderRow, Iterator[Line]]:
     """The header, and the lines below it.
 
     Raises:
@@ -58,7 +58,7 @@ def find_header(
         for row, dialect, count in ahead.rows(place):
             names = [cell.strip() for cell in row.cells]
             if any(names) and {*map(plain, wanted)} <= {*map(plain, labels(names))}:
-                fitting.append((Header(number, names, dialect), count))
+                fitting.append((HeaderRow(number, names, dialect), count))
         if fitting:
             if titles:
                 note(f"the header is in line {number}; the text above it is skipped")
@@ -74,7 +74,7 @@ def find_header(
     )
 
 
-def given_header(lines: Iterator[Line], names: Sequence[str]) -> tuple[Header, Iterator[Line]]:
+def given_header(lines: Iterator[Line], names: Sequence[str]) -> tuple[HeaderRow, Iterator[Line]]:
     """A header for a file without one, and all its lines. The first row shows the separator.
 
     Raises:
@@ -86,7 +86,7 @@ def given_header(lines: Iterator[Line], names: Sequence[str]) -> tuple[Header, I
     if not fitting or (len(fitting) > 1 and len(names) > 1):
         cause = f"both {fitting[0]!r} and {fitting[1]!r}" if fitting else "no separator"
         raise BadLine(number, f"with {cause} it has the {len(names)} cells that --columns names")
-    return Header(number, [*names], Dialect(fitting[0])), ahead.rest(0)
+    return HeaderRow(number, [*names], Dialect(fitting[0])), ahead.rest(0)
 
 
 class _Ahead:
@@ -106,7 +106,7 @@ class _Ahead:
                 self._chars += len(line[1])
             yield self._kept[place]
 
-    def rows(self, start: int) -> Iterator[tuple[Row, Dialect, int]]:
+    def rows(self, start: int) -> Iterator[tuple[TableRow, Dialect, int]]:
         """The row that begins here by each separator that gives one, and its number of lines."""
         for separator in SEPARATORS:
             lines = self.lines(start)

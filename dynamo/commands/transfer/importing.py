@@ -20,8 +20,8 @@ from dynamo.client.options import PutOptions
 from dynamo.client.paths import name_bytes
 from dynamo.client.sync_client import SyncBucketClient
 from dynamo.client.values import Context, Found
-from dynamo.commands.transfer.large_keys import LargeKeys
-from dynamo.commands.transfer.records import Entry, ImportedValue
+from dynamo.commands.transfer.large_keys import LargeKeyTransfer
+from dynamo.commands.transfer.records import ImportedValue, ImportEntry
 from dynamo.commands.transfer.redis_values import as_shown
 from dynamo.commands.transfer.requests import Requests
 from dynamo.commands.transfer.retries import each_of, patiently
@@ -40,7 +40,7 @@ PAGES_AT_ONCE: Final = 4
 _NOTHING_SEEN: Final = Context(encode_context({}))
 
 
-class Outcome(enum.Enum):
+class ImportOutcome(enum.Enum):
     """What became of an entry."""
 
     NEW = enum.auto()
@@ -51,7 +51,7 @@ class Outcome(enum.Enum):
     EXPIRED = enum.auto()
 
 
-Done = tuple[Entry, Outcome | DynamoError]
+Done = tuple[ImportEntry, ImportOutcome | DynamoError]
 
 
 class Importer:
@@ -75,11 +75,11 @@ class Importer:
         self._delete = each_of(
             partial(bucket.delete_many, w=options.get("w"), dw=options.get("dw"))
         )
-        self.large = LargeKeys(requests, retry_s)
+        self.large = LargeKeyTransfer(requests, retry_s)
         self._replaces = replaces
         self._retry_s = retry_s
 
-    def run(self, entries: Iterable[Entry], tell: Callable[[list[Done]], bool]) -> None:
+    def run(self, entries: Iterable[ImportEntry], tell: Callable[[list[Done]], bool]) -> None:
         """Import, and `tell` the outcomes of each page, in order, until that returns False.
 
         All pages that were begun are told, also if `entries` raises.
@@ -98,8 +98,8 @@ class Importer:
                 for _, outcomes in at_work:
                     tell(outcomes.result())
 
-    def _store(self, page: dict[bytes, Entry]) -> list[Done]:
-        outcomes: dict[bytes, Outcome | DynamoError] = {}
+    def _store(self, page: dict[bytes, ImportEntry]) -> list[Done]:
+        outcomes: dict[bytes, ImportOutcome | DynamoError] = {}
         puts: list[tuple[int, Put]] = []
         exact_puts: list[tuple[int, Put]] = []
         for_redis: list[bytes] = []
@@ -114,7 +114,11 @@ class Importer:
                 outcomes[key] = self._store_large(key, siblings[0], found)
                 continue
             outcomes[key] = self._outcome(siblings, found)
-            if outcomes[key] not in (Outcome.NEW, Outcome.REPLACED, Outcome.RESOLVED):
+            if outcomes[key] not in (
+                ImportOutcome.NEW,
+                ImportOutcome.REPLACED,
+                ImportOutcome.RESOLVED,
+            ):
                 continue
             for turn, sibling in enumerate(siblings):  # one context for all keeps them concurrent
                 if sibling.value.deleted:
@@ -137,8 +141,8 @@ class Importer:
         )
         for key, stored in patiently(store, for_redis, self._retry_s):
             if stored is not True:
-                outcomes[key] = stored or Outcome.KEPT
-        deletes = [one for one in deletes if isinstance(outcomes[one[0]], Outcome)]
+                outcomes[key] = stored or ImportOutcome.KEPT
+        deletes = [one for one in deletes if isinstance(outcomes[one[0]], ImportOutcome)]
         for (key, _), error in patiently(self._delete, deletes, self._retry_s):
             if isinstance(error, DynamoError):
                 outcomes[key] = error
@@ -146,11 +150,15 @@ class Importer:
 
     def _store_large(
         self, key: bytes, sibling: ImportedValue, found: Found
-    ) -> Outcome | DynamoError:
+    ) -> ImportOutcome | DynamoError:
         assert sibling.large is not None
         try:
             if found.siblings and not self._replaces:
-                return Outcome.EQUAL if self.large.holds(key, sibling.large) else Outcome.KEPT
+                return (
+                    ImportOutcome.EQUAL
+                    if self.large.holds(key, sibling.large)
+                    else ImportOutcome.KEPT
+                )
             self.large.store(key, sibling.large, found, self._left_s(sibling))
         except DynamoError as error:
             return error
@@ -168,20 +176,20 @@ class Importer:
             sibling.redis, left_ms, self._replaces, isinstance(sibling.redis, Elements)
         )
 
-    def _outcome(self, siblings: Sequence[ImportedValue], found: Found) -> Outcome:
+    def _outcome(self, siblings: Sequence[ImportedValue], found: Found) -> ImportOutcome:
         if all(sibling.value.deleted for sibling in siblings):
-            return Outcome.EXPIRED
+            return ImportOutcome.EXPIRED
         if not found.siblings:
-            return Outcome.NEW
+            return ImportOutcome.NEW
         if self._replaces:
-            return Outcome.REPLACED if len(found.siblings) == 1 else Outcome.RESOLVED
+            return ImportOutcome.REPLACED if len(found.siblings) == 1 else ImportOutcome.RESOLVED
         is_equal = _bodies(found.siblings) == _bodies(map(_as_read, siblings))
-        return Outcome.EQUAL if is_equal else Outcome.KEPT
+        return ImportOutcome.EQUAL if is_equal else ImportOutcome.KEPT
 
 
-def pages_of(entries: Iterable[Entry]) -> Iterator[dict[bytes, Entry]]:
+def pages_of(entries: Iterable[ImportEntry]) -> Iterator[dict[bytes, ImportEntry]]:
     """Pages with distinct keys. If `entries` raises, the entries before that are in one too."""
-    page: dict[bytes, Entry] = {}
+    page: dict[bytes, ImportEntry] = {}
     size_bytes = 0
     try:
         for entry in entries:

@@ -13,7 +13,7 @@ import msgspec
 from dynamo.client.answers import expect, is_not_found
 from dynamo.client.errors import BadAnswer, Denied
 from dynamo.client.paths import key_path
-from dynamo.client.requests import Request
+from dynamo.client.requests import ClientRequest
 from dynamo.client.values import Found
 from dynamo.commands.dump_requests import DumpClient, retried
 from dynamo.commands.transfer.redis_values import as_value
@@ -22,10 +22,10 @@ from dynamo.commands.transfer.spooled import SpooledCollection, spooled
 from dynamo.core.chunks.heads import roots_in
 from dynamo.core.codec import decode_context, encode_siblings, encode_value
 from dynamo.core.datatypes.as_objects import SUMMARY_TYPE
-from dynamo.core.datatypes.content import Content, ExpiryDot, Node
+from dynamo.core.datatypes.content import Content, ContentNode, ExpiryDot
 from dynamo.core.datatypes.members.chunked import ChunkedMembers
 from dynamo.core.datatypes.versions import Version, to_value
-from dynamo.core.dumps.contents import PAGE_KEYS_MAX, Origin, PageGiven, TriePiece
+from dynamo.core.dumps.contents import PAGE_KEYS_MAX, DumpOrigin, PageGiven, TriePiece
 from dynamo.core.expiry import NEVER_MS
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot, Key, encode_key
 from dynamo.core.siblings import EMPTY
@@ -34,7 +34,7 @@ from dynamo.core.values import Value
 from dynamo.errors import BadRequest, NotPresent
 
 _PIECE_BYTES: Final = 2**20
-_NO_CLUSTER: Final = Origin("", 0)
+_NO_CLUSTER: Final = DumpOrigin("", 0)
 
 
 class _DatatypePage(msgspec.Struct):
@@ -51,7 +51,7 @@ def is_large(found: Found) -> bool:
     return any(value.content_type == SUMMARY_TYPE for value in found.siblings)
 
 
-class LargeKeys:
+class LargeKeyTransfer:
     """Of one bucket. Each request is repeated for up to `retry_s`."""
 
     def __init__(self, requests: Requests, retry_s: float) -> None:
@@ -89,7 +89,7 @@ class LargeKeys:
         """Replace what a read has found. It is one write of an actor that never writes again."""
         dot, now_ms = Dot(Actor(secrets.token_bytes(ACTOR_BYTES)), 1), self._requests.cluster_ms()
         members = ChunkedMembers(collection.kind, collection.build(dot, now_ms))
-        life = Content(collection.kind, Node((), members), now_ms)
+        life = Content(collection.kind, ContentNode((), members), now_ms)
         if ttl_s:
             life.expires_at_ms = min(now_ms + round(1000 * ttl_s), NEVER_MS)
             life.named_by = ExpiryDot(*dot, now_ms)
@@ -132,7 +132,7 @@ class LargeKeys:
 
         async def ask(continuation: str, _has_failed: bool) -> _P:
             options = [("sloppy_quorum", False), ("continuation", continuation)]
-            request = Request(method="GET", path=path, options=options)
+            request = ClientRequest(method="GET", path=path, options=options)
             if is_not_found(answer := await client.ask(request, "large collections")):
                 raise NotPresent("the key is gone")
             expect(answer, 200, read=True)

@@ -78,7 +78,7 @@ class ImportedValue(msgspec.Struct, frozen=True):
     large: SpooledCollection | None = None
 
 
-class Entry(msgspec.Struct, frozen=True):
+class ImportEntry(msgspec.Struct, frozen=True):
     """All that a file has for a key, from this line on. The line is 0 for a key of a server."""
 
     line: int
@@ -86,13 +86,13 @@ class Entry(msgspec.Struct, frozen=True):
     siblings: list[ImportedValue]
 
 
-def entries_of(records: Iterable[tuple[int, Record]]) -> Iterator[Entry]:
+def entries_of(records: Iterable[tuple[int, Record]]) -> Iterator[ImportEntry]:
     """Check records, and join those that are siblings.
 
     Raises:
         BadLine: one cannot be stored, or siblings are missing.
     """
-    entry, count, size_bytes = Entry(0, b"", []), 0, 0
+    entry, count, size_bytes = ImportEntry(0, b"", []), 0, 0
     rest = iter(records)
     for line, record in rest:
         try:
@@ -102,7 +102,7 @@ def entries_of(records: Iterable[tuple[int, Record]]) -> Iterator[Entry]:
         if record.parts > 1:
             sibling = replace(sibling, large=_all_parts(line, record, rest))
         if len(entry.siblings) == count:
-            entry, count, size_bytes = Entry(line, key, []), record.siblings, 0
+            entry, count, size_bytes = ImportEntry(line, key, []), record.siblings, 0
         elif (key, record.siblings) != (entry.key, count):
             break
         entry.siblings.append(sibling)

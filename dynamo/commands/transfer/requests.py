@@ -14,7 +14,7 @@ from dynamo.client.answers import expect, is_not_found
 from dynamo.client.bulk.pages import error_of
 from dynamo.client.errors import BadAnswer, Lost, Unreachable, Unsupported
 from dynamo.client.paths import Quorum, bucket_path, key_path
-from dynamo.client.requests import Request
+from dynamo.client.requests import ClientRequest
 from dynamo.commands.dump_requests import DumpClient, without_older_nodes
 from dynamo.core.bulk import Results
 from dynamo.core.dumps.contents import decode, encode
@@ -56,7 +56,7 @@ class Requests:
 
         async def ask() -> Limits:
             async with self.client() as client:
-                answer = await client.ask(Request(method="GET", path=self._limits_path), "")
+                answer = await client.ask(ClientRequest(method="GET", path=self._limits_path), "")
             expect(answer, 200, read=True)
             return msgspec.json.decode(answer.body, type=Limits)
 
@@ -72,7 +72,7 @@ class Requests:
 
         async def read(client: DumpClient, key: bytes) -> RedisKey | None:
             options = [("sloppy_quorum", False)]
-            request = Request(method="GET", path=self._path_of(key), options=options)
+            request = ClientRequest(method="GET", path=self._path_of(key), options=options)
             answer = await client.ask(request, _FEATURE)
             if is_not_found(answer):
                 return None
@@ -108,7 +108,9 @@ class Requests:
         self, client: DumpClient, page: list[tuple[bytes, Raw]], w: Quorum | None
     ) -> list[tuple[bytes, bool | DynamoError]]:
         path, options = f"{bucket_path(self.bucket)}/redis", [("w", w), ("dw", w)]
-        request = Request(method="POST", path=path, options=options, body=encode(RedisPage(page)))
+        request = ClientRequest(
+            method="POST", path=path, options=options, body=encode(RedisPage(page))
+        )
         answer = await client.ask(request, _FEATURE)
         expect(answer, 200, read=False)
         try:

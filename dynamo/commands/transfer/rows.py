@@ -34,7 +34,7 @@ class Dialect(NamedTuple):
     is_padded: bool = False
 
 
-class Row(NamedTuple):
+class TableRow(NamedTuple):
     """The cells of a row, its first and last line, and whether a line end follows it."""
 
     line: int
@@ -43,7 +43,7 @@ class Row(NamedTuple):
     is_ended: bool
 
 
-def row_from(first: Line, more: Iterator[Line], dialect: Dialect) -> Row:
+def row_from(first: Line, more: Iterator[Line], dialect: Dialect) -> TableRow:
     """The row that begins with a line. It takes from `more` while a quoted cell goes on.
 
     Raises:
@@ -78,7 +78,7 @@ def row_from(first: Line, more: Iterator[Line], dialect: Dialect) -> Row:
         at = end + 1
     if len(cells) > CELLS_MAX:
         raise BadRow(f"a row has at most {CELLS_MAX} cells")
-    return Row(first[0], last, cells, text.endswith(("\n", "\r")))
+    return TableRow(first[0], last, cells, text.endswith(("\n", "\r")))
 
 
 def _quoted(line: Line, at: int, more: Iterator[Line], chars_max: int) -> tuple[str, Line, int]:

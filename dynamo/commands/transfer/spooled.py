@@ -16,7 +16,7 @@ from dynamo.core.chunks.edits import edited
 from dynamo.core.chunks.forest import Forest
 from dynamo.core.chunks.heads import Tries
 from dynamo.core.chunks.trie import Trie
-from dynamo.core.datatypes.content import POSITION_BYTES, Kind, Mark, Node, Score, Text
+from dynamo.core.datatypes.content import POSITION_BYTES, ContentNode, Kind, Presence, Score, Text
 from dynamo.core.datatypes.lists import FIRST_POSITION
 from dynamo.core.datatypes.members.chunked import HASH_BYTES, ChunkedMembers, score_in, sortable
 from dynamo.core.datatypes.versions import pack
@@ -93,10 +93,12 @@ class SpooledCollection:
     def build(self, dot: Dot, now_ms: int) -> Tries:
         """Make the chunks of one update that adds all members."""
 
-        def node(value: bytes) -> Node:
+        def node(value: bytes) -> ContentNode:
             if self.kind is Kind.ZSET:
-                return Node((Score(*dot, score_in(value)),))
-            return Node((Mark(*dot) if self.kind is Kind.SET else Text(*dot, now_ms, value),))
+                return ContentNode((Score(*dot, score_in(value)),))
+            return ContentNode(
+                (Presence(*dot) if self.kind is Kind.SET else Text(*dot, now_ms, value),)
+            )
 
         members, index = (
             self._trie((key, pack(node(value))) for key, value in self._members()),

@@ -5,15 +5,15 @@ from collections.abc import Iterator
 from typing import Final
 
 from dynamo.commands.printing import one_line
-from dynamo.commands.transfer.importing import Done, Outcome
+from dynamo.commands.transfer.importing import Done, ImportOutcome
 from dynamo.core.reports.wording import many
 from dynamo.errors import DynamoError
 
 _NAMED_MAX: Final = 5
-_WRITTEN: Final = (Outcome.NEW, Outcome.REPLACED, Outcome.RESOLVED)
+_WRITTEN: Final = (ImportOutcome.NEW, ImportOutcome.REPLACED, ImportOutcome.RESOLVED)
 
 
-class Summary:
+class TransferSummary:
     """Counts outcomes.
 
     Attributes:
@@ -25,9 +25,11 @@ class Summary:
         """`bucket_ttl_s` is what a value without an expiry gets from its bucket; 0 for none."""
         self._bucket_ttl_s, self._given_ttl = bucket_ttl_s, 0
         self.total = self.failed = 0
-        self._counts = Counter[Outcome]()
+        self._counts = Counter[ImportOutcome]()
         self._with_siblings = 0
-        self._first: dict[Outcome, list[int | str]] = {outcome: [] for outcome in Outcome}
+        self._first: dict[ImportOutcome, list[int | str]] = {
+            outcome: [] for outcome in ImportOutcome
+        }
         self._errors: list[str] = []
 
     def add(self, page: list[Done]) -> bool:
@@ -58,10 +60,11 @@ class Summary:
         """The number of keys that were written, and a line for each other thing that happened."""
         counts = self._counts
         yield f"imported {many(sum(counts[outcome] for outcome in _WRITTEN), 'key')}"
-        if replaced := counts[Outcome.REPLACED] + counts[Outcome.RESOLVED]:
+        if replaced := counts[ImportOutcome.REPLACED] + counts[ImportOutcome.RESOLVED]:
             yield f"{many(replaced, 'key')} had a value, which is replaced"
-        if resolved := counts[Outcome.RESOLVED]:
-            yield f"{many(resolved, 'key')} of these had siblings: {self._where(Outcome.RESOLVED)}"
+        if resolved := counts[ImportOutcome.RESOLVED]:
+            where = self._where(ImportOutcome.RESOLVED)
+            yield f"{many(resolved, 'key')} of these had siblings: {where}"
         if self._with_siblings:
             yield f"{many(self._with_siblings, 'key has', 'keys have')} siblings, as in the file"
         if self._given_ttl:
@@ -69,23 +72,24 @@ class Summary:
                 f"{many(self._given_ttl, 'key')} had no expiry, and got the bucket's ttl_s of"
                 f" {self._bucket_ttl_s:g}; with --ttl 0 such keys never expire"
             )
-        if counts[Outcome.EQUAL]:
-            yield f"skipped {many(counts[Outcome.EQUAL], 'key')} with the same value"
-        if counts[Outcome.KEPT]:
+        if counts[ImportOutcome.EQUAL]:
+            yield f"skipped {many(counts[ImportOutcome.EQUAL], 'key')} with the same value"
+        if counts[ImportOutcome.KEPT]:
             yield (
-                f"skipped {many(counts[Outcome.KEPT], 'key')} with another value, which --replace"
-                f" would overwrite: {self._where(Outcome.KEPT)}"
+                f"skipped {many(counts[ImportOutcome.KEPT], 'key')} with another value,"
+                " which --replace"
+                f" would overwrite: {self._where(ImportOutcome.KEPT)}"
             )
-        if counts[Outcome.EXPIRED]:
-            where = self._where(Outcome.EXPIRED)
-            yield f"skipped {many(counts[Outcome.EXPIRED], 'expired key')}: {where}"
+        if counts[ImportOutcome.EXPIRED]:
+            where = self._where(ImportOutcome.EXPIRED)
+            yield f"skipped {many(counts[ImportOutcome.EXPIRED], 'expired key')}: {where}"
 
     def failure(self) -> str:
         """Why the import stopped."""
         stopped = f"{many(self.failed, 'key')} failed. Remove the cause, and run the import again."
         return "\n".join([stopped, *self._errors])
 
-    def _where(self, outcome: Outcome) -> str:
+    def _where(self, outcome: ImportOutcome) -> str:
         first, count = self._first[outcome], self._counts[outcome]
         places = ", ".join(map(str, first)) + (", ..." if count > len(first) else "")
         if isinstance(first[0], str):

@@ -13,7 +13,7 @@ from msgspec.json import Decoder
 
 from dynamo.commands.transfer.headers import (
     SEPARATORS,
-    Header,
+    HeaderRow,
     find_header,
     given_header,
     labels,
@@ -22,7 +22,7 @@ from dynamo.commands.transfer.headers import (
 from dynamo.commands.transfer.json_lines import SHORT_CHARS_MAX, record_fields
 from dynamo.commands.transfer.lines import BadLine, Line
 from dynamo.commands.transfer.records import JSON_TYPE, OTHER_LAYOUT, Layout, Record
-from dynamo.commands.transfer.rows import BadRow, Row, row_from
+from dynamo.commands.transfer.rows import BadRow, TableRow, row_from
 from dynamo.core.bulk import from_json, to_json
 
 COLUMNS: Final = ("key", "value", "content_type", "expires_at", "siblings", "more")
@@ -115,7 +115,7 @@ def read_table(
             raise BadLine(number, error) from None
 
 
-def _column_names(header: Header, layout: Layout | None, wanted: Sequence[str]) -> list[str]:
+def _column_names(header: HeaderRow, layout: Layout | None, wanted: Sequence[str]) -> list[str]:
     seen: set[str] = set()
     for name, written in zip(map(plain, labels(header.names)), header.names, strict=False):
         if name in seen:
@@ -132,7 +132,9 @@ def _column_names(header: Header, layout: Layout | None, wanted: Sequence[str]) 
     return labels(header.names) if layout else [*map(plain, labels(header.names))]
 
 
-def _data_rows(lines: Iterator[Line], header: Header, width: int, note: Note) -> Iterator[Row]:
+def _data_rows(
+    lines: Iterator[Line], header: HeaderRow, width: int, note: Note
+) -> Iterator[TableRow]:
     """The rows but empty ones, repeated headers, and what a database's shell prints around them."""
     is_first, has_rule, repeats = True, False, 0
     for line in lines:
@@ -177,7 +179,7 @@ def _is_rule(texts: list[str]) -> bool:
     )
 
 
-def _without_totals(rows: Iterable[Row]) -> Iterator[Row]:
+def _without_totals(rows: Iterable[TableRow]) -> Iterator[TableRow]:
     """The rows, unless the last has a label such as "Total", empty cells, and else only numbers."""
     held = None
     for row in rows:

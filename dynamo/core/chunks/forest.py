@@ -67,7 +67,7 @@ class Unfinished(NotReady):
 
 
 @dataclass(slots=True)
-class Progress:
+class RewriteProgress:
     """How far a collection has been made from others.
 
     Attributes:
@@ -108,7 +108,7 @@ class Forest:
         self.refusal = refusal
         self.made: dict[ChunkId, tuple[bytes, TrieChunk]] = {}
         self.steps = self._long_steps = 0
-        self.progress: dict[Hashable, Progress] = {}
+        self.progress: dict[Hashable, RewriteProgress] = {}
         self.searched: dict[bytes, dict[ChunkId, bool]] = {}
         self.has_paused = self.has_resumed = False
         self._calls: Counter[Hashable] | None = None
@@ -159,7 +159,7 @@ class Forest:
         """Whether it is time for a pause."""
         return self.steps > SLICE_STEPS
 
-    def run(self, work: Iterator[None], progress: Progress) -> None:
+    def run(self, work: Iterator[None], progress: RewriteProgress) -> None:
         """Exhaust `work`, which yields wherever it can pause, or else raise `Unfinished`."""
         # Inputs that change by more than a slice in every attempt must not keep it from ending.
         start = self.steps - self._long_steps

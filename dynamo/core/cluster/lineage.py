@@ -50,7 +50,7 @@ ORIGINALS_MAX: Final = 16
 """The most originals remembered; a copy of a copy has two. The oldest are dropped."""
 
 
-class Mark(NamedTuple):
+class LineagePoint(NamedTuple):
     """A point in the history of a directory.
 
     Attributes:
@@ -81,7 +81,7 @@ class Lineage:
     originals: tuple[bytes, ...] = ()
     starts: tuple[bytes, ...] = ()
     ticks: Mapping[bytes, int] = field(default_factory=dict)
-    seen: Mapping[NodeId, Mark] = field(default_factory=dict)
+    seen: Mapping[NodeId, LineagePoint] = field(default_factory=dict)
     knows_originals: bool = False
     shut_out: str = ""
 
@@ -91,9 +91,9 @@ class Lineage:
         return self.directory + self.starts[-1]
 
     @property
-    def mark(self) -> Mark:
+    def mark(self) -> LineagePoint:
         """The last mark."""
-        return Mark(self.last_start, self.ticks.get(self.starts[-1], 0))
+        return LineagePoint(self.last_start, self.ticks.get(self.starts[-1], 0))
 
     @property
     def is_just_detached(self) -> bool:
@@ -120,12 +120,12 @@ class Lineage:
         """Whether a start of this node that others remember was on a copy of this directory."""
         return start[:ID_BYTES] == self.directory and start[ID_BYTES:] not in self.starts
 
-    def is_other(self, mark: Mark) -> bool:
+    def is_other(self, mark: LineagePoint) -> bool:
         """Whether a remembered mark of this node is of another directory."""
         directory, number = mark.start[:ID_BYTES], mark.start[ID_BYTES:]
         return directory != self.directory and number not in (b"", _FORGOTTEN)
 
-    def is_behind(self, mark: Mark) -> bool:
+    def is_behind(self, mark: LineagePoint) -> bool:
         """Whether a node that remembers this mark knows a state that this directory never had."""
         directory, number = mark.start[:ID_BYTES], mark.start[ID_BYTES:]
         if directory != self.directory or number == _FORGOTTEN:

@@ -112,7 +112,7 @@ _Port = Annotated[int, msgspec.Meta(ge=0, le=65535)]
 _Token = Annotated[int, msgspec.Meta(ge=0)]
 
 
-class _Body(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+class _PackedMember(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     """A member record in msgpack. Those of format 2 have no start."""
 
     incarnation: Annotated[int, msgspec.Meta(ge=1, le=INCARNATION_MAX)]
@@ -133,7 +133,7 @@ def decode_member(fact: Fact) -> MemberRecord:
     """
     try:
         node_id = fact.name[1:].decode("ascii")
-        body = msgspec.msgpack.decode(fact.body, type=_Body)
+        body = msgspec.msgpack.decode(fact.body, type=_PackedMember)
     except (msgspec.DecodeError, UnicodeError) as error:
         raise CodecError(f"not a member record: {error}") from error
     if not is_node_id(node_id) or fact.version != _version(body.incarnation, body.state):

@@ -41,7 +41,7 @@ import msgspec
 
 from dynamo.core.cluster.facts import PLACEMENT, Fact
 from dynamo.core.cluster.replica_counts import Counts, ReplicaCount
-from dynamo.core.cluster.zones import Site, sites_of
+from dynamo.core.cluster.zones import FailureDomains, sites_of
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.core.quorum import N_MAX
 from dynamo.errors import CodecError
@@ -172,7 +172,7 @@ class Placement:
         return frozenset(n for n, seat in self.members.items() if seat.has_share)
 
     @cached_property
-    def sites(self) -> Mapping[NodeId, Site]:
+    def sites(self) -> Mapping[NodeId, FailureDomains]:
         """The zone and the machine of each member. Nodes with a share set a machine's zone."""
         dealt = sites_of({node: self.members[node] for node in self.staying})
         by_machine = {site.machine: site for site in dealt.values()}
@@ -239,7 +239,7 @@ class Placement:
     @cached_property
     def _fact(self) -> Fact:
         numbers = {node: number for number, node in enumerate(sorted(self.members))}
-        body = _Body(
+        body = _PackedPlacement(
             members=sorted(self.members.items()),
             replicas=[[numbers[node] for node in nodes] for nodes in self.replicas],
             targets={p: [numbers[node] for node in self.targets[p]] for p in sorted(self.targets)},
@@ -276,7 +276,7 @@ _N = Annotated[int, msgspec.Meta(ge=1, le=N_MAX)]
 _Nodes = Annotated[list[_Number], msgspec.Meta(min_length=1, max_length=N_MAX)]
 
 
-class _Body(msgspec.Struct, array_like=True, kw_only=True):
+class _PackedPlacement(msgspec.Struct, array_like=True, kw_only=True):
     """A placement in msgpack. Nodes are numbered by their place in `members`."""
 
     members: Annotated[list[tuple[NodeId, Seat]], COUNTED]
@@ -298,7 +298,7 @@ def decode_placement(fact: Fact) -> Placement:
     """
     try:
         has_grown, age, epoch = _VERSION.unpack(fact.version)
-        body = msgspec.msgpack.decode(fact.body, type=_Body)
+        body = msgspec.msgpack.decode(fact.body, type=_PackedPlacement)
         node_at = [node for node, _ in body.members].__getitem__
         placement = Placement(
             epoch=epoch,

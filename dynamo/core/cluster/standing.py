@@ -37,7 +37,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from dynamo.core.cluster.lineage import Mark
+from dynamo.core.cluster.lineage import LineagePoint
 from dynamo.core.ids import NodeId
 
 NAMES_MAX: Final = 256
@@ -75,7 +75,7 @@ class MembershipStatement(msgspec.Struct, frozen=True, kw_only=True, omit_defaul
     side_size: int = 1
     side_lowest: str = ""
     your_disk: bytes = b""
-    your_marks: tuple[Mark, ...] = ()
+    your_marks: tuple[LineagePoint, ...] = ()
     you_are_removed: bool = False
 
 

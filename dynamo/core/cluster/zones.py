@@ -14,7 +14,7 @@ from dynamo.core.ids import NodeId
 _Node = TypeVar("_Node")
 
 
-class Site(NamedTuple):
+class FailureDomains(NamedTuple):
     """The failure domains of a node."""
 
     zone: str
@@ -31,21 +31,21 @@ class Located(Protocol):
     def machine(self) -> str: ...
 
 
-def sites_of(members: Mapping[NodeId, Located]) -> dict[NodeId, Site]:
+def sites_of(members: Mapping[NodeId, Located]) -> dict[NodeId, FailureDomains]:
     """The site of each member, in the order of their ids.
 
     A node that names no machine is on the one with its own name. A machine is in the zone of its
     node with the lowest id.
     """
-    sites: dict[NodeId, Site] = {}
-    by_machine: dict[str, Site] = {}
+    sites: dict[NodeId, FailureDomains] = {}
+    by_machine: dict[str, FailureDomains] = {}
     for node in sorted(members):
         machine = members[node].machine or node
-        sites[node] = by_machine.setdefault(machine, Site(members[node].zone, machine))
+        sites[node] = by_machine.setdefault(machine, FailureDomains(members[node].zone, machine))
     return sites
 
 
-def spread(walk: Sequence[_Node], site_of: Callable[[_Node], Site]) -> list[_Node]:
+def spread(walk: Sequence[_Node], site_of: Callable[[_Node], FailureDomains]) -> list[_Node]:
     """Reorder a walk so that its first nodes are on as many machines and zones as possible.
 
     The nodes of each round keep the order of the walk.
@@ -61,7 +61,7 @@ def spread(walk: Sequence[_Node], site_of: Callable[[_Node], Site]) -> list[_Nod
     return sorted(walk, key=rounds.__getitem__)
 
 
-class Rounds(NamedTuple):
+class DomainCopies(NamedTuple):
     """How many copies of a partition `spread` gives to the domains of one level.
 
     Attributes:
@@ -73,7 +73,7 @@ class Rounds(NamedTuple):
     last: int
 
     @classmethod
-    def of(cls, sizes: Sequence[int], copies: int) -> "Rounds":
+    def of(cls, sizes: Sequence[int], copies: int) -> "DomainCopies":
         """The rounds for this many copies, in domains that have so many places."""
         assert 0 < copies <= sum(sizes), f"{copies} copies in {sum(sizes)} places"
         most = 1
@@ -106,20 +106,20 @@ class SpreadRule:
         zones: how the last of these rounds is spread over zones.
     """
 
-    def __init__(self, sites: Iterable[Site], copies: int) -> None:
+    def __init__(self, sites: Iterable[FailureDomains], copies: int) -> None:
         """The rule for this many copies on nodes with these sites, at most one for each node."""
         sizes = Counter(sites)
-        self.machines = Rounds.of([*sizes.values()], copies)
+        self.machines = DomainCopies.of([*sizes.values()], copies)
         self._in_last_round = Counter(
             site.zone for site, size in sizes.items() if size >= self.machines.most
         )
-        self.zones = Rounds.of([*self._in_last_round.values()], self.machines.last)
+        self.zones = DomainCopies.of([*self._in_last_round.values()], self.machines.last)
 
     def last_round_of(self, zone: str) -> tuple[int, int]:
         """The fewest and the most copies that a zone gets in the last round over machines."""
         return self.zones.bounds(self._in_last_round[zone])
 
-    def has_room(self, site: Site, taken: Sequence[Site]) -> bool:
+    def has_room(self, site: FailureDomains, taken: Sequence[FailureDomains]) -> bool:
         """Whether a site may get a copy besides those at the sites `taken`."""
         machines = self.machines
         if not machines.has_room(site, taken):

@@ -7,7 +7,7 @@ from operator import itemgetter
 from dynamo.core.commands.command import (
     SYNTAX,
     Caller,
-    Plan,
+    CommandPlan,
     Planner,
     Words,
     count_to_pop,
@@ -21,8 +21,8 @@ from dynamo.core.commands.command import (
     selecting,
 )
 from dynamo.core.commands.keys import cursor_of, scan_options
-from dynamo.core.commands.replies import OK, Failure, Members, Reply, Scored, float_text
-from dynamo.core.datatypes.content import Kind, Node
+from dynamo.core.commands.replies import OK, Failure, Reply, Scored, SetReply, float_text
+from dynamo.core.datatypes.content import ContentNode, Kind
 from dynamo.core.datatypes.members.queries import AtRandom, ByName, FromCursor, InRange, Selected
 from dynamo.core.datatypes.operations import (
     Add,
@@ -36,10 +36,12 @@ from dynamo.core.datatypes.operations import (
 )
 
 
-def of_named(kind: Kind, show: Callable[[Node | None], Reply], *, many: bool = False) -> Planner:
+def of_named(
+    kind: Kind, show: Callable[[ContentNode | None], Reply], *, many: bool = False
+) -> Planner:
     """A command that shows something of the member after its key, or of each of `many`."""
 
-    def plan(caller: Caller, words: Words) -> Plan:
+    def plan(caller: Caller, words: Words) -> CommandPlan:
         def render(selected: Selected) -> Reply:
             found = dict(selected.members)
             return [show(found.get(name)) for name in names] if many else show(found.get(names[0]))
@@ -50,7 +52,7 @@ def of_named(kind: Kind, show: Callable[[Node | None], Reply], *, many: bool = F
     return plan
 
 
-def _of_all(kind: Kind, show: Callable[[list[tuple[bytes, Node]]], Reply]) -> Planner:
+def _of_all(kind: Kind, show: Callable[[list[tuple[bytes, ContentNode]]], Reply]) -> Planner:
     def render(selected: Selected) -> Reply:
         return show(sorted(selected.members, key=itemgetter(0)))
 
@@ -62,7 +64,7 @@ def size(kind: Kind) -> Planner:
     return reading(kind, lambda root, _: len(root.children))
 
 
-def _text(field: Node | None) -> bytes | None:
+def _text(field: ContentNode | None) -> bytes | None:
     return None if field is None else field.text
 
 
@@ -77,27 +79,27 @@ hlen = size(Kind.HASH)
 
 sismember = of_named(Kind.SET, bool)
 smismember = of_named(Kind.SET, bool, many=True)
-smembers = _of_all(Kind.SET, lambda members: Members([name for name, _ in members]))
+smembers = _of_all(Kind.SET, lambda members: SetReply([name for name, _ in members]))
 scard = size(Kind.SET)
 
 
-def hset(caller: Caller, words: Words) -> Plan:
+def hset(caller: Caller, words: Words) -> CommandPlan:
     """HSET key field value [field value ...]."""
     return on_key(caller, words[1], Assign(Kind.HASH, pairs(words, 2)), number_of)
 
 
-def hmset(caller: Caller, words: Words) -> Plan:
+def hmset(caller: Caller, words: Words) -> CommandPlan:
     """HMSET key field value [field value ...]."""
     return on_key(caller, words[1], Assign(Kind.HASH, pairs(words, 2)), lambda _: OK)
 
 
-def hsetnx(caller: Caller, words: Words) -> Plan:
+def hsetnx(caller: Caller, words: Words) -> CommandPlan:
     """HSETNX key field value."""
     assign = Assign(Kind.HASH, pairs(words, 2), only_if_missing=True)
     return on_key(caller, words[1], assign, number_of)
 
 
-def hincrby(caller: Caller, words: Words) -> Plan:
+def hincrby(caller: Caller, words: Words) -> CommandPlan:
     """HINCRBY key field amount."""
     plan = on_key(caller, words[1], Increment(Kind.HASH, integer(words[3]), (words[2],)), number_of)
 
@@ -106,20 +108,20 @@ def hincrby(caller: Caller, words: Words) -> Plan:
             return Failure("ERR hash value is not an integer")
         return plan.render(outcomes)
 
-    return Plan(plan.steps, render)
+    return CommandPlan(plan.steps, render)
 
 
-def sadd(caller: Caller, words: Words) -> Plan:
+def sadd(caller: Caller, words: Words) -> CommandPlan:
     """SADD key member [member ...]."""
     return on_key(caller, words[1], Add(Kind.SET, tuple(words[2:])), number_of)
 
 
-def spop(caller: Caller, words: Words) -> Plan:
+def spop(caller: Caller, words: Words) -> CommandPlan:
     """SPOP key [count]."""
 
     def render(outcome: Outcome) -> Reply:
         names = [] if (found := outcome.found) is None else sorted(found.root.children)
-        return Members(names) if len(words) > 2 else next(iter(names), None)
+        return SetReply(names) if len(words) > 2 else next(iter(names), None)
 
     return on_key(caller, words[1], Pop(Kind.SET, count_to_pop(words)), render)
 
@@ -132,7 +134,7 @@ def remove(kind: Kind) -> Planner:
 def scan(kind: Kind) -> Planner:
     """HSCAN key cursor [MATCH pattern] [COUNT n], SSCAN and ZSCAN."""
 
-    def plan(caller: Caller, words: Words) -> Plan:
+    def plan(caller: Caller, words: Words) -> CommandPlan:
         cursor = cursor_of(words[2])
         try:
             options = scan_options(caller, words[3:], takes_type=False)
@@ -160,7 +162,7 @@ def scan(kind: Kind) -> Planner:
 def at_random(kind: Kind, option: bytes | None = None) -> Planner:
     """SRANDMEMBER key [count]; HRANDFIELD and ZRANDMEMBER, whose `option` adds the values."""
 
-    def plan(caller: Caller, words: Words) -> Plan:
+    def plan(caller: Caller, words: Words) -> CommandPlan:
         if option is None and len(words) > 3:
             raise Failure(SYNTAX)
         count = integer(words[2]) if len(words) > 2 else 1
@@ -183,16 +185,16 @@ def combined(combine: Callable[[set[bytes], set[bytes]], set[bytes]]) -> Planner
     """SUNION key [key ...], SINTER and SDIFF. Each key is read by itself."""
     query = InRange(Kind.SET)
 
-    def plan(caller: Caller, words: Words) -> Plan:
+    def plan(caller: Caller, words: Words) -> CommandPlan:
         def render(outcomes: Sequence[Outcome]) -> Reply:
             sets = []
             for outcome in outcomes:
                 if isinstance(selected := selected_in(caller, outcome, query), Failure):
                     return selected
                 sets.append(set(selected.names))
-            return Members(sorted(reduce(combine, sets)))
+            return SetReply(sorted(reduce(combine, sets)))
 
         names = words[1], *dict.fromkeys(words[2:])
-        return Plan([(caller.key(name), Look(query)) for name in names], render)
+        return CommandPlan([(caller.key(name), Look(query)) for name in names], render)
 
     return plan

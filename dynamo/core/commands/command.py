@@ -6,7 +6,7 @@ from typing import Final, Generic, Protocol, TypeAlias, TypeVar
 from msgspec import Struct
 
 from dynamo.core.commands.replies import Failure, Reply, unsupported
-from dynamo.core.datatypes.content import Kind, Node, parse_number
+from dynamo.core.datatypes.content import ContentNode, Kind, parse_number
 from dynamo.core.datatypes.members.queries import TOO_MANY, MemberQuery, Selected
 from dynamo.core.datatypes.members.selecting import select
 from dynamo.core.datatypes.operations import LOOK, Look, Operation, Outcome, Refusal, Result
@@ -44,7 +44,7 @@ class Caller(Protocol):
         """A new number of at most 63 bits, from which a command draws members."""
 
 
-class Plan(Struct, frozen=True):
+class CommandPlan(Struct, frozen=True):
     """A command as operations on keys, which a pipeline or a MULTI can run with those of others.
 
     Attributes:
@@ -59,12 +59,12 @@ class Plan(Struct, frozen=True):
 Words: TypeAlias = Sequence[bytes]
 """A command's name and its arguments."""
 
-Planner: TypeAlias = Callable[[Caller, Words], Plan]
+Planner: TypeAlias = Callable[[Caller, Words], CommandPlan]
 
 _Caller = TypeVar("_Caller", bound=Caller)
 
 
-class Row(Struct, Generic[_Caller], frozen=True):
+class CommandSpec(Struct, Generic[_Caller], frozen=True):
     """A command in a table.
 
     Attributes:
@@ -81,7 +81,7 @@ class Row(Struct, Generic[_Caller], frozen=True):
     name: str
     arity: int
     needs: tuple[Permission, ...] | None
-    plan: Callable[[_Caller, Words], Plan] | None = None
+    plan: Callable[[_Caller, Words], CommandPlan] | None = None
     reads_with: tuple[Set[bytes], int] | None = None
     keys: tuple[int, int, int] | None = None
     key_count_at: int = 0
@@ -101,14 +101,14 @@ class Row(Struct, Generic[_Caller], frozen=True):
         return needs if is_blind else (*needs, Permission.GET)
 
 
-def ready(reply: Reply) -> Plan:
+def ready(reply: Reply) -> CommandPlan:
     """The plan of a command that needs no key."""
-    return Plan((), lambda _: reply)
+    return CommandPlan((), lambda _: reply)
 
 
 def on_key(
     caller: Caller, name: bytes, operation: Operation, render: Callable[[Outcome], Reply]
-) -> Plan:
+) -> CommandPlan:
     """The plan of one operation. If that is refused, the reply is Redis's error."""
 
     def rendered(outcomes: Sequence[Outcome]) -> Reply:
@@ -116,7 +116,7 @@ def on_key(
         _count_decoding(caller, outcome)
         return render(outcome) if outcome.refusal is None else Failure(_REFUSALS[outcome.refusal])
 
-    return Plan([(caller.key(name), operation)], rendered)
+    return CommandPlan([(caller.key(name), operation)], rendered)
 
 
 def _count_decoding(caller: Caller, outcome: Outcome) -> None:
@@ -129,32 +129,32 @@ def number_of(outcome: Outcome) -> Reply:
     return outcome.number
 
 
-def reading(kind: Kind, render: Callable[[Node, Words], Reply]) -> Planner:
+def reading(kind: Kind, render: Callable[[ContentNode, Words], Reply]) -> Planner:
     """A command that shows the root of a key of this kind. A missing key is an empty one."""
 
-    def plan(caller: Caller, words: Words) -> Plan:
+    def plan(caller: Caller, words: Words) -> CommandPlan:
         def rendered(outcomes: Sequence[Outcome]) -> Reply:
             _count_decoding(caller, outcomes[0])
             found = outcomes[0].found
             if found is not None and found.kind is not kind:
                 return Failure(_WRONG_TYPE)
-            return render(Node() if found is None else found.root, words)
+            return render(ContentNode() if found is None else found.root, words)
 
-        return Plan([(caller.key(words[1]), LOOK)], rendered)
+        return CommandPlan([(caller.key(words[1]), LOOK)], rendered)
 
     return plan
 
 
 def selecting(
     caller: Caller, name: bytes, query: MemberQuery, render: Callable[[Selected], Reply]
-) -> Plan:
+) -> CommandPlan:
     """The plan of a command that shows members. A missing key is an empty one."""
 
     def rendered(outcomes: Sequence[Outcome]) -> Reply:
         selected = selected_in(caller, outcomes[0], query)
         return selected if isinstance(selected, Failure) else render(selected)
 
-    return Plan([(caller.key(name), Look(query))], rendered)
+    return CommandPlan([(caller.key(name), Look(query))], rendered)
 
 
 def selected_in(caller: Caller, outcome: Outcome, query: MemberQuery) -> Selected | Failure:
@@ -162,7 +162,7 @@ def selected_in(caller: Caller, outcome: Outcome, query: MemberQuery) -> Selecte
     _count_decoding(caller, outcome)
     if (selected := outcome.answer_to(query)) is None:
         if (found := outcome.found) is None:
-            return select(Node(), Kind.SET, query)
+            return select(ContentNode(), Kind.SET, query)
         if found.kind is not query.kind:
             return Failure(_WRONG_TYPE)
         selected = select(found.root, found.kind, query)

@@ -4,7 +4,7 @@ from typing import Final, Literal, NamedTuple
 
 from dynamo.core.commands.command import (
     Caller,
-    Plan,
+    CommandPlan,
     Planner,
     Words,
     integer,
@@ -56,7 +56,7 @@ PXAT: Final = Scale(1, is_from_now=False)
 def expire(scale: Scale) -> Planner:
     """EXPIRE key time [NX | XX | GT | LT], and its relatives."""
 
-    def plan(caller: Caller, words: Words) -> Plan:
+    def plan(caller: Caller, words: Words) -> CommandPlan:
         for word in words[3:]:
             if word.upper() not in _CONDITIONS:
                 raise Failure(f"ERR Unsupported option {quoted(word)}")
@@ -72,7 +72,7 @@ def expire(scale: Scale) -> Planner:
     return plan
 
 
-def persist(caller: Caller, words: Words) -> Plan:
+def persist(caller: Caller, words: Words) -> CommandPlan:
     """PERSIST key."""
     return on_key(caller, words[1], Touch(None, ("expiring",)), number_of)
 
@@ -80,7 +80,7 @@ def persist(caller: Caller, words: Words) -> Plan:
 def ttl(scale: Scale) -> Planner:
     """TTL key, and its relatives: -2 if it is missing, -1 if it never expires."""
 
-    def plan(caller: Caller, words: Words) -> Plan:
+    def plan(caller: Caller, words: Words) -> CommandPlan:
         def render(outcome: Outcome) -> Reply:
             found = outcome.found
             if found is None or found.expires_at_ms is None:
@@ -95,7 +95,7 @@ def ttl(scale: Scale) -> Planner:
     return plan
 
 
-def time(caller: Caller, _: Words) -> Plan:
+def time(caller: Caller, _: Words) -> CommandPlan:
     """TIME: the cluster's, by which keys expire."""
     seconds, milliseconds = divmod(caller.now_ms(), 1000)
     return ready([b"%d" % seconds, b"%d" % (milliseconds * 1000)])

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from operator import attrgetter
 from typing import Final
 
-from dynamo.core.commands.command import Caller, Plan, Words, on_key
+from dynamo.core.commands.command import Caller, CommandPlan, Words, on_key
 from dynamo.core.commands.replies import Failure, Reply
 from dynamo.core.datatypes import float_texts
 from dynamo.core.datatypes.content import Kind
@@ -45,12 +45,12 @@ def _float(found: re.Match[bytes]) -> float:
         return -math.inf if found[0].startswith(b"-") else math.inf
 
 
-def incrbyfloat(caller: Caller, words: Words) -> Plan:
+def incrbyfloat(caller: Caller, words: Words) -> CommandPlan:
     """INCRBYFLOAT key amount."""
     return _adding(caller, words[1], AddFloat(Kind.STRING, words[2]), _INVALID)
 
 
-def hincrbyfloat(caller: Caller, words: Words) -> Plan:
+def hincrbyfloat(caller: Caller, words: Words) -> CommandPlan:
     """HINCRBYFLOAT key field amount."""
     if not float_texts.is_float(words[3]):
         raise Failure(_INVALID)
@@ -60,7 +60,7 @@ def hincrbyfloat(caller: Caller, words: Words) -> Plan:
     return _adding(caller, words[1], adding, "ERR hash value is not a float")
 
 
-def _adding(caller: Caller, name: bytes, adding: AddFloat, no_float: str) -> Plan:
+def _adding(caller: Caller, name: bytes, adding: AddFloat, no_float: str) -> CommandPlan:
     plan = on_key(caller, name, adding, attrgetter("packed"))
 
     def render(outcomes: Sequence[Outcome]) -> Reply:
@@ -71,4 +71,4 @@ def _adding(caller: Caller, name: bytes, adding: AddFloat, no_float: str) -> Pla
                 return Failure("ERR increment would produce NaN or Infinity")
         return plan.render(outcomes)
 
-    return Plan(plan.steps, render)
+    return CommandPlan(plan.steps, render)

@@ -3,9 +3,9 @@
 import re
 from typing import NamedTuple
 
-from dynamo.core.commands.command import SYNTAX, Caller, Plan, Words, integer, on_key
+from dynamo.core.commands.command import SYNTAX, Caller, CommandPlan, Words, integer, on_key
 from dynamo.core.commands.patterns import Pattern
-from dynamo.core.commands.replies import Failure, Reply, Status, quoted, unsupported
+from dynamo.core.commands.replies import Failure, Reply, StatusReply, quoted, unsupported
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.members.chunked import ChunkedMembers
 from dynamo.core.datatypes.operations import LOOK, Delete, Outcome
@@ -20,29 +20,29 @@ class ScanOptions(NamedTuple):
     kind: str | None
 
 
-def delete(caller: Caller, words: Words) -> Plan:
+def delete(caller: Caller, words: Words) -> CommandPlan:
     """DEL key [key ...], and UNLINK."""
     steps = [(caller.key(name), Delete()) for name in words[1:]]
-    return Plan(steps, lambda outcomes: sum(one.number for one in outcomes))
+    return CommandPlan(steps, lambda outcomes: sum(one.number for one in outcomes))
 
 
-def exists(caller: Caller, words: Words) -> Plan:
+def exists(caller: Caller, words: Words) -> CommandPlan:
     """EXISTS key [key ...]."""
     steps = [(caller.key(name), LOOK) for name in words[1:]]
-    return Plan(steps, lambda outcomes: sum(one.found is not None for one in outcomes))
+    return CommandPlan(steps, lambda outcomes: sum(one.found is not None for one in outcomes))
 
 
-def type_(caller: Caller, words: Words) -> Plan:
+def type_(caller: Caller, words: Words) -> CommandPlan:
     """TYPE key."""
 
     def render(outcome: Outcome) -> Reply:
         found = outcome.found
-        return Status(b"none" if found is None else found.kind.encode())
+        return StatusReply(b"none" if found is None else found.kind.encode())
 
     return on_key(caller, words[1], LOOK, render)
 
 
-def memory_usage(caller: Caller, words: Words) -> Plan:
+def memory_usage(caller: Caller, words: Words) -> CommandPlan:
     """MEMORY USAGE key [SAMPLES count]: the bytes of its name and content, at one replica."""
     has_samples = len(words) == 5 and words[3].upper() == b"SAMPLES" and integer(words[4]) >= 0
     if len(words) > 3 and not has_samples:

@@ -6,7 +6,7 @@ from dynamo.core.commands.command import (
     NOT_AN_INTEGER,
     SYNTAX,
     Caller,
-    Plan,
+    CommandPlan,
     Planner,
     Words,
     count_to_pop,
@@ -44,7 +44,7 @@ _pop_none = reading(Kind.LIST, lambda root, _: [] if root.exists else NO_ARRAY)
 def push(*, at_end: bool, only_if_present: bool = False) -> Planner:
     """LPUSH key element [element ...], and RPUSH, LPUSHX and RPUSHX."""
 
-    def plan(caller: Caller, words: Words) -> Plan:
+    def plan(caller: Caller, words: Words) -> CommandPlan:
         pushing = PushElements(tuple(words[2:]), at_end, "present" if only_if_present else None)
         return on_key(caller, words[1], pushing, number_of)
 
@@ -54,7 +54,7 @@ def push(*, at_end: bool, only_if_present: bool = False) -> Planner:
 def pop(*, from_end: bool) -> Planner:
     """LPOP key [count], and RPOP."""
 
-    def plan(caller: Caller, words: Words) -> Plan:
+    def plan(caller: Caller, words: Words) -> CommandPlan:
         if len(words) > 3:
             raise wrong_count(words[0].lower().decode())
         if not (count := count_to_pop(words)):
@@ -69,13 +69,13 @@ def pop(*, from_end: bool) -> Planner:
     return plan
 
 
-def lrange(caller: Caller, words: Words) -> Plan:
+def lrange(caller: Caller, words: Words) -> CommandPlan:
     """LRANGE key start stop."""
     query = InRange(Kind.LIST, Ranks(integer(words[2]), integer(words[3])))
     return selecting(caller, words[1], query, _texts)
 
 
-def lindex(caller: Caller, words: Words) -> Plan:
+def lindex(caller: Caller, words: Words) -> CommandPlan:
     """LINDEX key index."""
     if (index := parse_number(words[2])) is None:
         return if_present(Kind.LIST, Failure(NOT_AN_INTEGER), None)(caller, words)
@@ -87,7 +87,7 @@ def _texts(selected: Selected) -> list[bytes]:
     return [element.text for _, element in selected.members]
 
 
-def lpos(caller: Caller, words: Words) -> Plan:
+def lpos(caller: Caller, words: Words) -> CommandPlan:
     """LPOS key element [RANK rank] [COUNT count] [MAXLEN length]."""
     said = _lpos_options(words[3:])
     rank, count = said.get(b"RANK", 1), said.get(b"COUNT", 1)
@@ -118,7 +118,7 @@ def _lpos_options(words: Words) -> dict[bytes, int]:
     return said
 
 
-def lset(caller: Caller, words: Words) -> Plan:
+def lset(caller: Caller, words: Words) -> CommandPlan:
     """LSET key index element."""
     if (index := parse_number(words[2])) is None:
         return if_present(Kind.LIST, Failure(NOT_AN_INTEGER), Failure(_NO_KEY))(caller, words)
@@ -131,19 +131,19 @@ def lset(caller: Caller, words: Words) -> Plan:
     return on_key(caller, words[1], SetElement(index, words[3]), render)
 
 
-def linsert(caller: Caller, words: Words) -> Plan:
+def linsert(caller: Caller, words: Words) -> CommandPlan:
     """LINSERT key BEFORE | AFTER pivot element."""
     if (side := words[2].upper()) not in (b"BEFORE", b"AFTER"):
         raise Failure(SYNTAX)
     return on_key(caller, words[1], InsertElement(words[4], words[3], side == b"AFTER"), number_of)
 
 
-def lrem(caller: Caller, words: Words) -> Plan:
+def lrem(caller: Caller, words: Words) -> CommandPlan:
     """LREM key count element."""
     return on_key(caller, words[1], RemoveElements(words[3], integer(words[2])), number_of)
 
 
-def ltrim(caller: Caller, words: Words) -> Plan:
+def ltrim(caller: Caller, words: Words) -> CommandPlan:
     """LTRIM key start stop."""
     keeping = KeepElements(Ranks(integer(words[2]), integer(words[3])))
     return on_key(caller, words[1], keeping, lambda _: OK)

@@ -6,7 +6,15 @@ from functools import partial
 from typing import Final, NamedTuple, TypeAlias
 
 from dynamo.core.commands import floats
-from dynamo.core.commands.command import SYNTAX, Caller, Plan, Row, Words, integer, on_key
+from dynamo.core.commands.command import (
+    SYNTAX,
+    Caller,
+    CommandPlan,
+    CommandSpec,
+    Words,
+    integer,
+    on_key,
+)
 from dynamo.core.commands.replies import NO_ARRAY, Failure, Reply, unsupported
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Operation, Outcome, Pop, Rotate
@@ -35,7 +43,7 @@ class PopRequest(NamedTuple):
     wait_s: float = 0.0
     missing: Reply = NO_ARRAY
 
-    def plan(self, caller: Caller, key: Key) -> Plan:
+    def plan(self, caller: Caller, key: Key) -> CommandPlan:
         """The plan of one attempt."""
 
         def render(outcome: Outcome) -> Reply:
@@ -146,7 +154,7 @@ def _wait_s(word: bytes) -> float:
     return wait_s or math.inf
 
 
-def _at_once(parse: PopParser, caller: Caller, words: Words) -> Plan:
+def _at_once(parse: PopParser, caller: Caller, words: Words) -> CommandPlan:
     """As in Redis, nothing waits inside a MULTI or a script."""
     request = parse(caller, words)
     if len(request.keys) > 1:
@@ -175,6 +183,8 @@ _NEEDS: Final = (Permission.GET, Permission.PUT)
 
 PARSERS: Final = {name: parse for name, _, parse, _, _ in _TABLE}
 ROWS: Final = tuple(
-    Row[Caller](name, arity, _NEEDS, partial(_at_once, parse), keys=keys, key_count_at=count_at)
+    CommandSpec[Caller](
+        name, arity, _NEEDS, partial(_at_once, parse), keys=keys, key_count_at=count_at
+    )
     for name, arity, parse, keys, count_at in _TABLE
 )

@@ -18,7 +18,7 @@ class Failure(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Status:
+class StatusReply:
     """A simple string."""
 
     text: bytes
@@ -32,7 +32,7 @@ class Prose:
 
 
 @dataclass(frozen=True, slots=True)
-class Members:
+class SetReply:
     """A set."""
 
     members: Sequence[bytes]
@@ -80,11 +80,11 @@ class Encoded:
 
 
 Reply: TypeAlias = (
-    "bytes | int | Status | Failure | Prose | Members | Lazy | Push | Several | Sequence[Reply]"
-    " | float | Scored | Mapping[bytes, Reply] | Encoded | NoArray | None"
+    "bytes | int | StatusReply | Failure | Prose | SetReply | Lazy | Push | Several"
+    " | Sequence[Reply] | float | Scored | Mapping[bytes, Reply] | Encoded | NoArray | None"
 )
 
-OK: Final = Status(b"OK")
+OK: Final = StatusReply(b"OK")
 NO_ARRAY: Final = NoArray()
 
 
@@ -135,7 +135,7 @@ def _begin(reply: Reply, protocol: int, pieces: list[bytes]) -> Iterable[Reply]:
                 pieces.append(b"$%d\r\n%b\r\n" % (len(reply), reply))
             else:
                 pieces += (b"$%d\r\n" % len(reply), reply, b"\r\n")
-        case Status():
+        case StatusReply():
             pieces.append(b"+%b\r\n" % reply.text)
         case int():
             pieces.append(b":%d\r\n" % reply)
@@ -152,7 +152,7 @@ def _begin(reply: Reply, protocol: int, pieces: list[bytes]) -> Iterable[Reply]:
             pieces.append(b"=%d\r\ntxt:%b\r\n" % (len(text) + 4, text))
         case Prose(text):
             return (text,)
-        case Members(members):
+        case SetReply(members):
             pieces.append((b"~%d\r\n" if protocol == 3 else b"*%d\r\n") % len(members))
             return members
         case float() if protocol == 3:

@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterable
 from typing import Final, Protocol, TypeAlias
 
 from dynamo.core.commands.channels import Audience, ScriptChannels
-from dynamo.core.commands.command import Caller, Row, Words
+from dynamo.core.commands.command import Caller, CommandSpec, Words
 from dynamo.core.commands.replies import Failure, Reply, encode, quoted, unsupported
 from dynamo.core.commands.table import ON_KEYS
 from dynamo.core.datatypes.draft import Draft
@@ -172,7 +172,7 @@ class _Caller:
             return failure.with_traceback(None)
         return plan.render([self._apply(operation, row.name) for _, operation in plan.steps])
 
-    def _require_grants(self, row: Row[Caller], words: Words) -> None:
+    def _require_grants(self, row: CommandSpec[Caller], words: Words) -> None:
         for permission in row.needs_for(words):
             if self._script.is_read_only and permission is not Permission.GET:
                 raise Failure("ERR Write commands are not allowed from read-only scripts.")

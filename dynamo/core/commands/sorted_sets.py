@@ -7,7 +7,7 @@ from dynamo.core.commands import collections, floats
 from dynamo.core.commands.command import (
     SYNTAX,
     Caller,
-    Plan,
+    CommandPlan,
     Planner,
     Words,
     count_to_pop,
@@ -17,7 +17,7 @@ from dynamo.core.commands.command import (
     selecting,
 )
 from dynamo.core.commands.replies import Failure, Reply, Scored
-from dynamo.core.datatypes.content import Kind, Node
+from dynamo.core.datatypes.content import ContentNode, Kind
 from dynamo.core.datatypes.members.queries import InRange, MemberSpan, NameSpan, RankOf, Selected
 from dynamo.core.datatypes.operations import AddScores, Outcome, Pop, Ranks, Trim
 
@@ -27,7 +27,7 @@ _OF_ZADD: Final = (b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR")
 _BY: Final[dict[bytes, _By]] = {b"BYSCORE": "score", b"BYLEX": "name"}
 
 
-def _score(member: Node | None) -> float | None:
+def _score(member: ContentNode | None) -> float | None:
     return None if member is None else member.score
 
 
@@ -36,7 +36,7 @@ zscore = collections.of_named(Kind.ZSET, _score)
 zmscore = collections.of_named(Kind.ZSET, _score, many=True)
 
 
-def zadd(caller: Caller, words: Words) -> Plan:
+def zadd(caller: Caller, words: Words) -> CommandPlan:
     """ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...], and ZINCRBY."""
     start = next((at for at in range(2, len(words)) if words[at].upper() not in _OF_ZADD), None)
     if start is None or (len(words) - start) % 2:
@@ -63,12 +63,12 @@ def zadd(caller: Caller, words: Words) -> Plan:
     return on_key(caller, words[1], adding, new_score if increments else number_of)
 
 
-def zremrangebyrank(caller: Caller, words: Words) -> Plan:
+def zremrangebyrank(caller: Caller, words: Words) -> CommandPlan:
     """ZREMRANGEBYRANK key start stop."""
     return on_key(caller, words[1], Trim(Ranks(integer(words[2]), integer(words[3]))), number_of)
 
 
-def zremrangebyscore(caller: Caller, words: Words) -> Plan:
+def zremrangebyscore(caller: Caller, words: Words) -> CommandPlan:
     """ZREMRANGEBYSCORE key min max."""
     return on_key(caller, words[1], Trim(floats.scores(words[2], words[3])), number_of)
 
@@ -76,7 +76,7 @@ def zremrangebyscore(caller: Caller, words: Words) -> Plan:
 def zpop(*, takes_highest: bool) -> Planner:
     """ZPOPMIN key [count], and ZPOPMAX."""
 
-    def plan(caller: Caller, words: Words) -> Plan:
+    def plan(caller: Caller, words: Words) -> CommandPlan:
         def render(outcome: Outcome) -> Reply:
             ranking = [] if (found := outcome.found) is None else found.root.ranking
             if len(words) == 2:  # no pair, also in RESP3
@@ -102,7 +102,7 @@ def zrank(*, is_reversed: bool) -> Planner:
 def zcount(by: _By) -> Planner:
     """ZCOUNT key min max, and ZLEXCOUNT."""
 
-    def plan(caller: Caller, words: Words) -> Plan:
+    def plan(caller: Caller, words: Words) -> CommandPlan:
         query = InRange(Kind.ZSET, _span(by, words[2], words[3]), count=0)
         return selecting(caller, words[1], query, lambda selected: selected.number)
 
@@ -115,7 +115,7 @@ def zrange(by: _By | None = None, *, is_reversed: bool | None = None) -> Planner
     Its older forms, such as ZREVRANGEBYSCORE, have the first two options in their names.
     """
 
-    def plan(caller: Caller, words: Words) -> Plan:
+    def plan(caller: Caller, words: Words) -> CommandPlan:
         its_by, reverses, shows_scores, offset, count = by, is_reversed, False, 0, -1
         rest = list(reversed(words[4:]))
         while rest:

@@ -6,7 +6,7 @@ from typing import Final, Literal
 from dynamo.core.commands.command import (
     SYNTAX,
     Caller,
-    Plan,
+    CommandPlan,
     Planner,
     Words,
     if_present,
@@ -18,7 +18,7 @@ from dynamo.core.commands.command import (
 )
 from dynamo.core.commands.expiry import EX, EXAT, PX, PXAT, Expiry, Scale
 from dynamo.core.commands.replies import OK, Failure, Reply, unsupported
-from dynamo.core.datatypes.content import NUMBERS, Kind, Node
+from dynamo.core.datatypes.content import NUMBERS, ContentNode, Kind
 from dynamo.core.datatypes.operations import (
     LOOK,
     Append,
@@ -46,7 +46,7 @@ get = reading(Kind.STRING, lambda string, _: string.text if string.exists else N
 strlen = reading(Kind.STRING, lambda string, _: len(string.text))
 
 
-def set_(caller: Caller, words: Words) -> Plan:
+def set_(caller: Caller, words: Words) -> CommandPlan:
     """SET key value [NX | XX | IFEQ old] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]."""
     chosen, given = _options(words[3:], _OF_SET)
     at_ms, ttl_ms = _expiry(caller, words, chosen, given.get("expiry"))
@@ -65,7 +65,7 @@ def set_(caller: Caller, words: Words) -> Plan:
 def setex(scale: Scale) -> Planner:
     """SETEX key time value, and PSETEX."""
 
-    def plan(caller: Caller, words: Words) -> Plan:
+    def plan(caller: Caller, words: Words) -> CommandPlan:
         at_ms, ttl_ms = scale.expiry(caller, words, words[2])
         setting = SetText(words[3], expires_at_ms=at_ms, ttl_ms=ttl_ms)
         return on_key(caller, words[1], setting, _ok_if_set)
@@ -73,22 +73,22 @@ def setex(scale: Scale) -> Planner:
     return plan
 
 
-def setnx(caller: Caller, words: Words) -> Plan:
+def setnx(caller: Caller, words: Words) -> CommandPlan:
     """SETNX key value."""
     return on_key(caller, words[1], SetText(words[2], only_if="missing"), number_of)
 
 
-def getset(caller: Caller, words: Words) -> Plan:
+def getset(caller: Caller, words: Words) -> CommandPlan:
     """GETSET key value."""
     return on_key(caller, words[1], SetText(words[2], returns_old=True), _text_of)
 
 
-def getdel(caller: Caller, words: Words) -> Plan:
+def getdel(caller: Caller, words: Words) -> CommandPlan:
     """GETDEL key."""
     return on_key(caller, words[1], Take(), _text_of)
 
 
-def getex(caller: Caller, words: Words) -> Plan:
+def getex(caller: Caller, words: Words) -> CommandPlan:
     """GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]."""
     chosen, given = _options(words[2:], _OF_GETEX)
     if not chosen:
@@ -101,24 +101,24 @@ def getex(caller: Caller, words: Words) -> Plan:
     return on_key(caller, words[1], touch, _text_of)
 
 
-def append(caller: Caller, words: Words) -> Plan:
+def append(caller: Caller, words: Words) -> CommandPlan:
     """APPEND key value."""
     return on_key(caller, words[1], Append(words[2]), number_of)
 
 
-def mget(caller: Caller, words: Words) -> Plan:
+def mget(caller: Caller, words: Words) -> CommandPlan:
     """MGET key [key ...]. A key of another kind counts as missing."""
     steps = [(caller.key(name), LOOK) for name in words[1:]]
-    return Plan(steps, lambda outcomes: list(map(_text_of, outcomes)))
+    return CommandPlan(steps, lambda outcomes: list(map(_text_of, outcomes)))
 
 
-def mset(caller: Caller, words: Words) -> Plan:
+def mset(caller: Caller, words: Words) -> CommandPlan:
     """MSET key value [key value ...]."""
     steps = [(caller.key(name), SetText(text)) for name, text in pairs(words, 1).items()]
-    return Plan(steps, lambda _: OK)
+    return CommandPlan(steps, lambda _: OK)
 
 
-def msetnx(caller: Caller, words: Words) -> Plan:
+def msetnx(caller: Caller, words: Words) -> CommandPlan:
     """MSETNX key value."""
     (name, text), *others = pairs(words, 1).items()
     if others:
@@ -126,11 +126,11 @@ def msetnx(caller: Caller, words: Words) -> Plan:
     return on_key(caller, name, SetText(text, only_if="missing"), number_of)
 
 
-def getrange(caller: Caller, words: Words) -> Plan:
+def getrange(caller: Caller, words: Words) -> CommandPlan:
     """GETRANGE key start end."""
     start, end = integer(words[2]), integer(words[3])
 
-    def render(string: Node, _: Words) -> Reply:
+    def render(string: ContentNode, _: Words) -> Reply:
         text = string.text
         first, last = (max(at + len(text), 0) if at < 0 else at for at in (start, end))
         return b"" if end < start < 0 else text[first : last + 1]
@@ -141,7 +141,7 @@ def getrange(caller: Caller, words: Words) -> Plan:
 def increment(sign: int) -> Planner:
     """INCR key, and INCRBY key amount; with the sign -1, DECR and DECRBY."""
 
-    def plan(caller: Caller, words: Words) -> Plan:
+    def plan(caller: Caller, words: Words) -> CommandPlan:
         by = sign * (integer(words[2]) if len(words) > 2 else 1)
         if by not in NUMBERS:
             raise Failure("ERR decrement would overflow")

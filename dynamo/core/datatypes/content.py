@@ -3,7 +3,7 @@
     kind                 its node has
     string, register     a `Text`; a string also has the `Run`s of its increments
     counter              a `Run` for each actor that incremented it
-    set, gset            a child for each member, with a `Mark` for each add
+    set, gset            a child for each member, with a `Presence` for each add
     flag                 one such member while it is enabled
     hash                 a child for each field, which is a string
     zset                 a child for each member, with `Score`s and the `FloatRun`s of increments
@@ -11,7 +11,8 @@
     map                  a child for each field, whose name ends in its kind: `visits_counter`
     hll                  a `Sketch`
 
-A node exists while it has an entry or a child. So an empty set, map or flag has a `Mark` itself.
+A node exists while it has an entry or a child. So an empty set, map or flag has a `Presence`
+itself.
 """
 
 import enum
@@ -71,7 +72,7 @@ class _Entry(Struct, frozen=True, array_like=True, gc=False):
     counter: int
 
 
-class Mark(_Entry, frozen=True, tag=0):
+class Presence(_Entry, frozen=True, tag=0):
     """Says that its node exists."""
 
 
@@ -126,7 +127,7 @@ class FloatRun(_Entry, frozen=True, tag=6):
     parts: Annotated[tuple[_Finite, ...], Meta(max_length=64)]  # 40 cover all exponents
 
 
-Entry: TypeAlias = Mark | Text | Claim | Run | Sketch | Score | FloatRun
+Entry: TypeAlias = Presence | Text | Claim | Run | Sketch | Score | FloatRun
 
 Dots: TypeAlias = Container[tuple[Actor, int]]
 
@@ -135,11 +136,11 @@ Ending: TypeAlias = Callable[[tuple[bytes, ...]], Dots]
 
 Shown: TypeAlias = "bytes | int | float | bool | list[bytes] | dict[bytes, Shown]"
 
-Children: TypeAlias = MutableMapping[bytes, "Node"]
+Children: TypeAlias = MutableMapping[bytes, "ContentNode"]
 """A `dict`, or for the root of a large collection `members/chunked.py`."""
 
 
-class Node(Struct, array_like=True, omit_defaults=True, gc=False):
+class ContentNode(Struct, array_like=True, omit_defaults=True, gc=False):
     """A key, a field or a member."""
 
     entries: tuple[Entry, ...] = ()
@@ -203,7 +204,7 @@ class Node(Struct, array_like=True, omit_defaults=True, gc=False):
         """Those of all entries, at any depth."""
         return {(one.actor, one.counter) for node in (self, *self.below()) for one in node.entries}
 
-    def below(self) -> Iterator["Node"]:
+    def below(self) -> Iterator["ContentNode"]:
         """All members and fields, at any depth."""
         for child in self.children.values():
             yield child
@@ -253,7 +254,7 @@ class Content(Struct, array_like=True, gc=False):
     """
 
     kind: Kind
-    root: Node
+    root: ContentNode
     created_at_ms: int = 0
     expires_at_ms: int | None = None
     named_by: ExpiryDot | None = None

@@ -10,16 +10,16 @@ from dynamo.core.datatypes import float_texts, hyperloglog
 from dynamo.core.datatypes.content import (
     Claim,
     Content,
+    ContentNode,
     Entry,
     ExpiryDot,
     FloatRun,
     Kind,
-    Mark,
-    Node,
+    Presence,
     Score,
     Sketch,
 )
-from dynamo.core.datatypes.editor import PLAIN_OBJECT, Refused
+from dynamo.core.datatypes.editor import PLAIN_OBJECT, OperationRefused
 from dynamo.core.datatypes.lists import ListEditor
 from dynamo.core.datatypes.members.chunked import is_chunked, maybe_claimed
 from dynamo.core.datatypes.members.queries import MemberQuery
@@ -96,7 +96,7 @@ class Draft(ListEditor):
             )
         try:
             return self._apply(operation)
-        except Refused as refused:
+        except OperationRefused as refused:
             return Result(0, b"", *refused.args)
 
     def _apply(self, operation: Operation) -> Result:
@@ -115,8 +115,10 @@ class Draft(ListEditor):
                 old = self._packed_string()
                 return Result(self._delete(), old) if old else Result()
             case Add(kind, members, path):
-                added = Mark(*self.dot)
-                return Result(self._put(kind, path, {name: Node((added,)) for name in members}))
+                added = Presence(*self.dot)
+                return Result(
+                    self._put(kind, path, {name: ContentNode((added,)) for name in members})
+                )
             case Assign():
                 return Result(self._assign(operation))
             case Remove():
@@ -141,10 +143,10 @@ class Draft(ListEditor):
                 return Result(0, self._add_float(operation))
             case CheckVersion(expected):
                 if expected not in (None, version := self.version()):
-                    raise Refused(Refusal.CHANGED, "the key has changed")
+                    raise OperationRefused(Refusal.CHANGED, "the key has changed")
                 return Result(version)
             case Keep(kind, path):
-                self._make(kind, path).entries = (Mark(*self.dot),)
+                self._make(kind, path).entries = (Presence(*self.dot),)
             case Observe(members, precision):
                 self._observe(members, precision)
             case Restore(content):
@@ -169,7 +171,7 @@ class Draft(ListEditor):
     def _delete(self) -> int:
         existed = self.content is not None
         if self._context is not None and self.content and self.content.kind is Kind.OBJECT:
-            raise Refused(Refusal.WRONG_KIND, PLAIN_OBJECT)  # it has no entries to spare
+            raise OperationRefused(Refusal.WRONG_KIND, PLAIN_OBJECT)  # it has no entries to spare
         self.is_changed |= existed or bool(self.expired) or self.moment.deletes_win
         self.expired = [life for life in self.expired if self._spares(life.root)]
         if self.content is None or not self._spares(self.content.root):
@@ -184,7 +186,9 @@ class Draft(ListEditor):
         is_claim = setting.only_if == "missing" and not self.moment.is_ordered
         if is_claim and at_ms is not None and at_ms <= self.moment.now_ms:
             return Result(0, packed)  # it would store nothing, so any number of clients would win
-        root = Node((self._text(setting.text, old.root if old else Node(), is_claim=is_claim),))
+        root = ContentNode(
+            (self._text(setting.text, old.root if old else ContentNode(), is_claim=is_claim),)
+        )
         if not (is_claim or self.claims_texts):
             self.expired = []
         if not setting.keeps_expiry:
@@ -200,32 +204,34 @@ class Draft(ListEditor):
         node = self._find(adding.kind, adding.path)
         old = node.text if node.exists else b"0"
         if not (float_texts.is_float(old) and float_texts.is_float(adding.by)):
-            raise Refused(Refusal.NOT_A_NUMBER, "the value is not a float")
+            raise OperationRefused(Refusal.NOT_A_NUMBER, "the value is not a float")
         if (total := float_texts.added(old, adding.by)) is None:
-            raise Refused(Refusal.OVERFLOW, "the sum is not finite")
+            raise OperationRefused(Refusal.OVERFLOW, "the sum is not finite")
         self._make(adding.kind, adding.path).entries = (self._text(total, node),)
         return total
 
     def _restore(self, content: Content) -> None:
         if content.kind is Kind.OBJECT:
-            raise Refused(Refusal.WRONG_KIND, PLAIN_OBJECT)
+            raise OperationRefused(Refusal.WRONG_KIND, PLAIN_OBJECT)
         self.expired = []
         self._replace(content.kind, self._copy(content.root), content.expires_at_ms)
 
-    def _copy(self, node: Node) -> Node:
+    def _copy(self, node: ContentNode) -> ContentNode:
         """A node of another key, whose dots mean nothing here, under the dot of this update."""
         entries: tuple[Entry, ...] = ()
         if sketches := [entry.registers for entry in node.entries if type(entry) is Sketch]:
             entries = (Sketch(*self.dot, hyperloglog.union(sketches)),)
         elif any(isinstance(entry, Score | FloatRun) for entry in node.entries):
             entries = (Score(*self.dot, node.score),)
-        elif any(type(entry) is not Mark for entry in node.entries):
-            entries = (self._text(node.text, Node()),)
+        elif any(type(entry) is not Presence for entry in node.entries):
+            entries = (self._text(node.text, ContentNode()),)
         elif node.entries:
-            entries = (Mark(*self.dot),)
-        return Node(entries, {name: self._copy(child) for name, child in node.children.items()})
+            entries = (Presence(*self.dot),)
+        return ContentNode(
+            entries, {name: self._copy(child) for name, child in node.children.items()}
+        )
 
-    def _replace(self, kind: Kind, root: Node, expires_at_ms: int | None) -> None:
+    def _replace(self, kind: Kind, root: ContentNode, expires_at_ms: int | None) -> None:
         self._expire(self._begin(kind, root), expires_at_ms)
 
     def _touch(self, touch: Touch) -> Result:
@@ -234,7 +240,7 @@ class Draft(ListEditor):
         if self.content is None:
             return Result()
         if self.content.kind is Kind.OBJECT:
-            raise Refused(Refusal.WRONG_KIND, PLAIN_OBJECT)
+            raise OperationRefused(Refusal.WRONG_KIND, PLAIN_OBJECT)
         at_ms = self._instant_ms(touch)
         old, new = self.content.end_ms, math.inf if at_ms is None else at_ms
         holds = {
@@ -283,7 +289,7 @@ class Draft(ListEditor):
 
     def _drop_rivals(self, life: Content, name: bytes | None, winner: Content) -> None:
         """Remove from a key or field this region's pending claims; all, if it ended before."""
-        node = life.root if name is None else life.root.children.get(name, Node())
+        node = life.root if name is None else life.root.children.get(name, ContentNode())
         rivals = [one for one in node.entries if is_pending(one) and self.is_own_claim(one)]
         node.entries = tuple(one for one in node.entries if one not in rivals)
         if life.end_ms <= winner.began_ms:

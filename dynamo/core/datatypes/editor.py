@@ -10,10 +10,10 @@ from dynamo.core.datatypes.content import (
     NUMBERS,
     Claim,
     Content,
+    ContentNode,
     Ending,
     Entry,
     Kind,
-    Node,
     Run,
     Sketch,
     Text,
@@ -43,7 +43,7 @@ from dynamo.errors import BadRequest
 PLAIN_OBJECT = "the key holds a plain object; delete it first, or use another key"
 
 
-class Refused(Exception):
+class OperationRefused(Exception):
     """Has the `Refusal` and the reason as its arguments."""
 
 
@@ -73,7 +73,7 @@ class Editor:
     ) -> None:
         """Begin with `content` and `expired`, which are changed in place.
 
-        `context` is that of the `Update`, and `ending` that of the `Overlay`.
+        `context` is that of the `Update`, and `ending` that of the `ContentOverlay`.
         """
         self.content = content
         self.expired = expired
@@ -90,7 +90,9 @@ class Editor:
         node = self._find(kind, path)
         number = node.number
         if number is None:
-            raise Refused(Refusal.NOT_A_NUMBER, "the value is not a whole number of 64 bits")
+            raise OperationRefused(
+                Refusal.NOT_A_NUMBER, "the value is not a whole number of 64 bits"
+            )
         # A run can span twice the range of a value, so a full one is followed by a new one.
         lasting = self._lasting(node, path)
         runs = [one for one in lasting if type(one) is Run and one.actor == self.dot.actor]
@@ -98,7 +100,9 @@ class Editor:
             runs.append(Run(*self.dot, 0, 0))
         run = next((one for one in runs if one.total + by in NUMBERS), None)
         if number + by not in NUMBERS or run is None:
-            raise Refused(Refusal.OVERFLOW, f"{number} + {by} does not fit a counter of 64 bits")
+            raise OperationRefused(
+                Refusal.OVERFLOW, f"{number} + {by} does not fit a counter of 64 bits"
+            )
         others = [entry for entry in node.entries if entry is not run]
         longer = Run(run.actor, run.counter, run.changes + 1, run.total + by)
         self._make(kind, path).entries = (*others, longer)
@@ -107,7 +111,9 @@ class Editor:
     def _assign(self, assign: Assign) -> int:
         old, is_claim = self._find(assign.kind, assign.path).children, assign.only_if_missing
         fields = {
-            name: Node((self._text(text, old.get(name) or Node(), is_claim=is_claim),))
+            name: ContentNode(
+                (self._text(text, old.get(name) or ContentNode(), is_claim=is_claim),)
+            )
             for name, text in assign.texts.items()
             if not (is_claim and name in old)
         }
@@ -115,7 +121,7 @@ class Editor:
             self._remove_expired(assign.kind, assign.path, fields)
         return self._put(assign.kind, assign.path, fields)
 
-    def _text(self, text: bytes, old: Node, *, is_claim: bool = False) -> Text:
+    def _text(self, text: bytes, old: ContentNode, *, is_claim: bool = False) -> Text:
         """A text that is later than the one it replaces, and so than those which that one hid."""
         times_ms = [entry.time_ms + 1 for entry in old.entries if isinstance(entry, Text)]
         is_claim = (is_claim or self.claims_texts) and not self.moment.is_ordered
@@ -125,7 +131,7 @@ class Editor:
         at_ms = self.moment.read_at_ms if made is Claim else self.moment.now_ms
         return made(*self.dot, max([at_ms, *times_ms]), text)
 
-    def _put(self, kind: Kind, path: Path, new: dict[bytes, Node]) -> int:
+    def _put(self, kind: Kind, path: Path, new: dict[bytes, ContentNode]) -> int:
         """Replace children. Returns how many did not exist."""
         old = self._find(kind, path).children
         count = sum(name not in old for name in new)
@@ -141,7 +147,7 @@ class Editor:
         others = (entry for entry in node.entries if entry is not first)
         node.entries = (replace(first, registers=registers), *others)
 
-    def _lasting(self, node: Node, path: Path = ()) -> list[Entry]:
+    def _lasting(self, node: ContentNode, path: Path = ()) -> list[Entry]:
         """The entries that an update may continue, since they last as long as the key does."""
         ending = self._ending(path)
         return [one for one in node.entries if (one.actor, one.counter) not in ending]
@@ -151,7 +157,7 @@ class Editor:
         for name in remove.names if remove.must_exist else ():
             if name not in children:
                 shown = name.decode(errors="replace")
-                raise Refused(Refusal.NOT_PRESENT, f"{shown!r:.80} is not present")
+                raise OperationRefused(Refusal.NOT_PRESENT, f"{shown!r:.80} is not present")
         present = [name for name in dict.fromkeys(remove.names) if name in children]
         self._remove_expired(remove.kind, remove.path, remove.names)
         if self.content is not None:
@@ -167,7 +173,7 @@ class Editor:
                 self._remove_from(life.root, path, names)
         self.expired = [life for life in self.expired if life.root.exists]
 
-    def _remove_from(self, node: Node, path: Path, names: Iterable[bytes]) -> None:
+    def _remove_from(self, node: ContentNode, path: Path, names: Iterable[bytes]) -> None:
         """Remove children of the node at a path, and the nodes on it of which nothing is left."""
         if path:
             if (child := node.children.get(path[0])) is not None:
@@ -181,7 +187,7 @@ class Editor:
                 if not self._spares(node.children[name]):
                     del node.children[name]
 
-    def _spares(self, node: Node) -> bool:
+    def _spares(self, node: ContentNode) -> bool:
         """Remove from a node what the context covers. Returns whether anything must be left."""
         return self._context is not None and _spare(node, self._context)
 
@@ -217,7 +223,7 @@ class Editor:
         packed = sorted_sets.packed(pop.kind, members)
         return Result(self._remove_ranks(pop.kind, order, ranks), packed)
 
-    def _order(self, root: Node, kind: Kind) -> MemberOrder:
+    def _order(self, root: ContentNode, kind: Kind) -> MemberOrder:
         self.ranked += BATCH_MEMBERS if is_chunked(root) else len(root.children)
         return order_of(root, kind)
 
@@ -233,7 +239,7 @@ class Editor:
         self._remove(Remove(kind, ()))  # drops the lives that are empty now
         return len(ranks)
 
-    def _cut(self, root: Node, order: MemberOrder, ranks: range) -> bool:
+    def _cut(self, root: ContentNode, order: MemberOrder, ranks: range) -> bool:
         """Remove a span if that is long work. Returns whether it was."""
         if (
             len(ranks) <= BATCH_MEMBERS
@@ -246,20 +252,22 @@ class Editor:
 
     # -- nodes -----------------------------------------------------------------------------------
 
-    def _find(self, kind: Kind, path: Path = ()) -> Node:
+    def _find(self, kind: Kind, path: Path = ()) -> ContentNode:
         """The node at a path; an empty one if it is missing."""
         if self.content is None:
-            return Node()
+            return ContentNode()
         if self.content.kind is Kind.OBJECT:
-            raise Refused(Refusal.WRONG_KIND, PLAIN_OBJECT)
+            raise OperationRefused(Refusal.WRONG_KIND, PLAIN_OBJECT)
         if self.content.kind is not kind:
-            raise Refused(Refusal.WRONG_KIND, f"the key holds a {self.content.kind}, not a {kind}")
+            raise OperationRefused(
+                Refusal.WRONG_KIND, f"the key holds a {self.content.kind}, not a {kind}"
+            )
         node = self.content.root
         for name in path:
-            node = node.children.get(name) or Node()
+            node = node.children.get(name) or ContentNode()
         return node
 
-    def _begin(self, kind: Kind, root: Node) -> Content:
+    def _begin(self, kind: Kind, root: ContentNode) -> Content:
         """A new life, later than the one that it replaces and than the end of the expired ones."""
         after_ms = [life.expires_at_ms or 0 for life in self.expired]
         if self.content is not None:
@@ -267,18 +275,18 @@ class Editor:
         self.content = Content(kind, root, max([self.moment.now_ms, *after_ms]))
         return self.content
 
-    def _make(self, kind: Kind, path: Path = ()) -> Node:
+    def _make(self, kind: Kind, path: Path = ()) -> ContentNode:
         """The node at a path, for the caller to put something into."""
         if self.content is None:
-            self._begin(kind, Node())
+            self._begin(kind, ContentNode())
         node = self._find(kind)
         for name in path:
-            node = node.children.setdefault(name, Node())
+            node = node.children.setdefault(name, ContentNode())
         self.is_changed = True
         return node
 
 
-def _spare(node: Node, context: Context) -> bool:
+def _spare(node: ContentNode, context: Context) -> bool:
     """Remove from a node all that a context covers. Returns whether anything is left."""
     node.entries = tuple(entry for entry in node.entries if not has_removed(context, entry))
     if type(children := node.children) is ChunkedMembers:
@@ -290,8 +298,8 @@ def _spare(node: Node, context: Context) -> bool:
     return node.exists
 
 
-def _nothing_left(_node: Node, _other: Node) -> Node:
-    return Node()
+def _nothing_left(_node: ContentNode, _other: ContentNode) -> ContentNode:
+    return ContentNode()
 
 
 def _nothing_ends(_path: Path) -> tuple[()]:

@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dynamo.core import expiry
 from dynamo.core.chunks.forest import Forest
 from dynamo.core.codec import decode_value
-from dynamo.core.datatypes.content import Content, Kind, Node
+from dynamo.core.datatypes.content import Content, ContentNode, Kind
 from dynamo.core.datatypes.merging.deletes import without_ended
 from dynamo.core.datatypes.merging.lives import Lives
 from dynamo.core.datatypes.merging.overlay import as_one, shown_of
@@ -95,7 +95,7 @@ def object_in(values: Sequence[Value], now_ms: int) -> Content | None:
     ends = [one.expires_at_ms for one in values if not one.datatype_state and one.is_alive(now_ms)]
     if not ends:
         return None
-    return Content(Kind.OBJECT, Node(), 0, None if None in ends else max(filter(None, ends)))
+    return Content(Kind.OBJECT, ContentNode(), 0, None if None in ends else max(filter(None, ends)))
 
 
 def join(versions: Sequence[Version], now_ms: int) -> Content | None:

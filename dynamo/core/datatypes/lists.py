@@ -10,7 +10,7 @@ update may change a list. Any update can read, expire or delete it.
 from collections.abc import Sequence
 from typing import Final
 
-from dynamo.core.datatypes.content import POSITION_BYTES, Kind, Node, Text
+from dynamo.core.datatypes.content import POSITION_BYTES, ContentNode, Kind, Text
 from dynamo.core.datatypes.editor import Editor
 from dynamo.core.datatypes.members.order import MemberOrder
 from dynamo.core.datatypes.members.queries import SELECTED_MAX, EqualTo, Ranks
@@ -84,7 +84,7 @@ class ListEditor(Editor):
         self._push([element.text], at_end=rotate.to_end)
         return Result(self._remove(Remove(Kind.LIST, (name,))), packed(Kind.LIST, {name: element}))
 
-    def _insert(self, root: Node, insert: InsertElement) -> int:
+    def _insert(self, root: ContentNode, insert: InsertElement) -> int:
         if not (found := equal_elements(root, EqualTo(Kind.LIST, insert.pivot, count=1))):
             return -1
         order, rank = self._list_order(), found[0].rank + insert.is_after
@@ -92,7 +92,7 @@ class ListEditor(Editor):
             return self._push([insert.text], at_end=rank > 0)
         return len(order) + self._store({between(*order.names(rank - 1, rank + 1)): insert.text})
 
-    def _remove_equal(self, root: Node, text: bytes, count: int) -> int:
+    def _remove_equal(self, root: ContentNode, text: bytes, count: int) -> int:
         found = equal_elements(root, EqualTo(Kind.LIST, text, count < 0, abs(count) or None))
         if len(found) > SELECTED_MAX:
             raise BadRequest(f"one command removes at most {SELECTED_MAX} elements; give a count")
@@ -105,7 +105,7 @@ class ListEditor(Editor):
         self._remove_ranks(Kind.LIST, self._list_order(), range(kept.start))
 
     def _store(self, texts: dict[bytes, bytes]) -> int:
-        nodes = {name: Node((Text(*self.dot, 0, text),)) for name, text in texts.items()}
+        nodes = {name: ContentNode((Text(*self.dot, 0, text),)) for name, text in texts.items()}
         return self._put(Kind.LIST, (), nodes)
 
     def _list_order(self) -> MemberOrder:

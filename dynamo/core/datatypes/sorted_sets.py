@@ -12,11 +12,11 @@ import mmh3
 
 from dynamo.core.datatypes.content import (
     Content,
+    ContentNode,
     Dots,
     Ending,
     FloatRun,
     Kind,
-    Node,
     Score,
     exact_parts,
 )
@@ -32,10 +32,10 @@ from dynamo.core.ids import Dot
 
 
 def with_scores(
-    members: Mapping[bytes, Node], adding: AddScores, dot: Dot, ending: Ending
-) -> tuple[dict[bytes, Node], Result]:
+    members: Mapping[bytes, ContentNode], adding: AddScores, dot: Dot, ending: Ending
+) -> tuple[dict[bytes, ContentNode], Result]:
     """The members that an operation adds or changes, and its result. No `ending` run goes on."""
-    new: dict[bytes, Node] = {}
+    new: dict[bytes, ContentNode] = {}
     count = 0
     for name, given in adding.scores:
         old = new.get(name) or members.get(name)
@@ -50,8 +50,8 @@ def with_scores(
         count += before is None or (adding.counts_changed and score != before)
         moved = None
         if adding.increments:
-            moved = _incremented(old or Node(), score, dot, ending((name,)))
-        new[name] = moved or Node((Score(*dot, score, adding.only_to == "lower"),))
+            moved = _incremented(old or ContentNode(), score, dot, ending((name,)))
+        new[name] = moved or ContentNode((Score(*dot, score, adding.only_to == "lower"),))
     return new, Result(count, packed(Kind.ZSET, new) if adding.increments else b"")
 
 
@@ -65,15 +65,15 @@ def to_pop(size: int, pop: Pop, dot: Dot) -> range:
     return range(first, first + count)
 
 
-def drawn(root: Node, count: int, dot: Dot) -> list[bytes]:
+def drawn(root: ContentNode, count: int, dot: Dot) -> list[bytes]:
     """The members that a pop takes from a small set, by a hash of the update's dot."""
     seed = mmh3.hash(repr(dot), signed=False)
     return sorted(root.children, key=lambda name: mmh3.hash(name, seed))[:count]
 
 
-def packed(kind: Kind, members: dict[bytes, Node]) -> bytes:
+def packed(kind: Kind, members: dict[bytes, ContentNode]) -> bytes:
     """Some members for `Result.packed`."""
-    return pack(Content(kind, Node((), members))) if members else b""
+    return pack(Content(kind, ContentNode((), members))) if members else b""
 
 
 def _may_move(before: float, score: float, adding: AddScores) -> bool:
@@ -82,12 +82,12 @@ def _may_move(before: float, score: float, adding: AddScores) -> bool:
     return score > before if adding.only_to == "higher" else score < before
 
 
-def _incremented(member: Node, score: float, dot: Dot, ending: Dots) -> Node | None:
+def _incremented(member: ContentNode, score: float, dot: Dot, ending: Dots) -> ContentNode | None:
     """The member with this score by the actor's run; None if the distance is not finite."""
     runs = (one for one in member.entries if type(one) is FloatRun and one.actor == dot.actor)
     run = next((one for one in runs if (one.actor, one.counter) not in ending), None)
     run = run or FloatRun(*dot, 0, ())
-    others = Node(tuple(entry for entry in member.entries if entry is not run))
+    others = ContentNode(tuple(entry for entry in member.entries if entry is not run))
     if (parts := exact_parts([score, *(-term for term in others.score_terms)])) is None:
         return None
-    return Node((*others.entries, FloatRun(run.actor, run.counter, run.changes + 1, parts)))
+    return ContentNode((*others.entries, FloatRun(run.actor, run.counter, run.changes + 1, parts)))

@@ -26,7 +26,7 @@ from dynamo.core.datatypes.join import content_of, lives_of, object_in, values_o
 from dynamo.core.datatypes.members import forms
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, decode_member, is_chunked
 from dynamo.core.datatypes.merging import deletes, resets
-from dynamo.core.datatypes.merging.overlay import Overlay, shown_of
+from dynamo.core.datatypes.merging.overlay import ContentOverlay, shown_of
 from dynamo.core.datatypes.moment import Moment
 from dynamo.core.datatypes.operations import (
     Append,
@@ -182,14 +182,14 @@ class _Found:
     Attributes:
         moment: with the level whose rules the key follows.
         content: what is shown; the update changes it in place.
-        ending: see `Overlay`.
+        ending: see `ContentOverlay`.
         expired: all other lives.
         named: the context of a delete that wins.
     """
 
     ending: Ending | None = None
     named: Context = MappingProxyType({})
-    _overlay: Overlay | None = None
+    _overlay: ContentOverlay | None = None
     _has_expired = False
     _resetting: resets.ResetFinder | None = None
 
@@ -217,7 +217,7 @@ class _Found:
             shown = [plain]
         self.content = shown[0] if shown else None
         if len(shown) > 1:
-            self._overlay = overlay = Overlay(shown)
+            self._overlay = overlay = ContentOverlay(shown)
             self.content, self.ending = overlay.content, overlay.ending
 
     @property

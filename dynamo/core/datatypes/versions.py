@@ -25,7 +25,7 @@ import msgspec
 from dynamo.core.chunks.forest import Forest
 from dynamo.core.chunks.heads import CHUNKED, Tries, head_body, split_head
 from dynamo.core.codec import STAMPED
-from dynamo.core.datatypes.content import Content, FloatRun, Node, Run
+from dynamo.core.datatypes.content import Content, ContentNode, FloatRun, Run
 from dynamo.core.datatypes.members.chunked import ChunkedMembers
 from dynamo.core.ids import Actor
 from dynamo.core.siblings import Context
@@ -223,7 +223,7 @@ def copy_of(life: Content) -> Content:
     """One that no change of the original reaches."""
     if type(children := life.root.children) is not ChunkedMembers:
         return _unpack_content(pack(life))
-    return msgspec.structs.replace(life, root=Node(life.root.entries, children.copy()))
+    return msgspec.structs.replace(life, root=ContentNode(life.root.entries, children.copy()))
 
 
 def _pack_head(lives: Sequence[Content]) -> bytes:
@@ -232,7 +232,7 @@ def _pack_head(lives: Sequence[Content]) -> bytes:
     for at, life in enumerate(lives):
         if type(children := life.root.children) is ChunkedMembers:
             tries[at] = children.tries
-            rest[at] = msgspec.structs.replace(life, root=Node(life.root.entries))
+            rest[at] = msgspec.structs.replace(life, root=ContentNode(life.root.entries))
     return head_body(tries, pack(rest))
 
 

@@ -13,7 +13,7 @@ from dynamo.core.buckets.property_book import PropertyBook
 from dynamo.core.buckets.property_rules import QUORUMS, QUORUMS_FROM_0, coerced
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.cluster.fact_json import from_body, to_text
-from dynamo.core.dumps.contents import BucketEntry, Header, Selection
+from dynamo.core.dumps.contents import BucketEntry, DumpHeader, Selection
 from dynamo.core.ids import Bucket
 from dynamo.errors import BadRequest, CodecError
 
@@ -23,7 +23,7 @@ _OF_THE_CLUSTER: Final = ("active", "claimant")
 _DECISIVE: Final = frozenset({"allow_mult", "last_write_wins", "write_once", "datatype"})
 
 
-class Plan(NamedTuple):
+class RestorePlan(NamedTuple):
     """What to do before the first key is restored.
 
     Attributes:
@@ -60,8 +60,8 @@ def entries_of(book: PropertyBook, selection: Selection) -> list[BucketEntry]:
 
 
 def plan(
-    header: Header, book: PropertyBook, *, nodes: int, n_val: int, keep_properties: bool
-) -> Plan:
+    header: DumpHeader, book: PropertyBook, *, nodes: int, n_val: int, keep_properties: bool
+) -> RestorePlan:
     """Compare the entries of a dump with a cluster.
 
     Args:
@@ -76,7 +76,7 @@ def plan(
     """
     dumped = {entry.name: _given(entry) for entry in header.buckets}
     here = selected(book, header.selection)
-    made = Plan({}, [], [])
+    made = RestorePlan({}, [], [])
     for name in sorted({*dumped, *here}):
         its_type = Bucket(name.bucket_type, b"")
         if its_type not in dumped:
@@ -105,7 +105,7 @@ def _given(entry: BucketEntry) -> Given:
     return good
 
 
-def _make(name: Bucket, given: Given, n_val: object, nodes: int, made: Plan) -> None:
+def _make(name: Bucket, given: Given, n_val: object, nodes: int, made: RestorePlan) -> None:
     """Plan to set properties, with no more replicas than nodes and no quorum above that."""
     wanted = given.get("n_val", n_val)
     assert isinstance(wanted, int), "properties are checked"
@@ -121,7 +121,9 @@ def _make(name: Bucket, given: Given, n_val: object, nodes: int, made: Plan) -> 
     made.notes.append(f"{_shown(name)} {done}{how}")
 
 
-def _compare(name: Bucket, dumped: Given, known: Properties, made: Plan, accepts: bool) -> None:
+def _compare(
+    name: Bucket, dumped: Given, known: Properties, made: RestorePlan, accepts: bool
+) -> None:
     here = known.everything
     for one in sorted({*dumped, *here}.difference(_OF_THE_CLUSTER)):
         theirs, ours = (to_text(side.get(one)).decode() for side in (dumped, here))

@@ -62,7 +62,7 @@ class Selection(Struct, frozen=True):
         return is_of_type and (not bucket.bucket or self.bucket in (b"", bucket.bucket))
 
 
-class Origin(Struct, frozen=True):
+class DumpOrigin(Struct, frozen=True):
     """A cluster, by its name and the time of its founding."""
 
     name: str
@@ -87,7 +87,7 @@ class BucketEntry(Struct, frozen=True):
         return Bucket(self.bucket_type, self.bucket)
 
 
-class Header(Struct, frozen=True, kw_only=True):
+class DumpHeader(Struct, frozen=True, kw_only=True):
     """What comes before the keys.
 
     Attributes:
@@ -95,7 +95,7 @@ class Header(Struct, frozen=True, kw_only=True):
         n_val: what a new type of the cluster has unless it asks for another number.
     """
 
-    origin: Origin
+    origin: DumpOrigin
     began_at_ms: Annotated[int, Meta(ge=0, le=2**47)]
     level: int
     partitions: Annotated[int, Meta(ge=1, le=PARTITIONS_MAX)]
@@ -140,7 +140,7 @@ class OpenKey(Struct, frozen=True):
         check_encoded_key(self.key)
 
 
-class Cursor(Struct, frozen=True):
+class DumpCursor(Struct, frozen=True):
     """How far a dump is: all partitions before this one, and this one up to an encoded key.
 
     Attributes:
@@ -153,14 +153,16 @@ class Cursor(Struct, frozen=True):
     open: OpenKey | None = None
     restarts: Annotated[int, Meta(ge=0, le=255)] = 0
 
-    def reopened(self) -> "Page | None":
+    def reopened(self) -> "DumpPage | None":
         """A page with only the head of the open key; None if there is none."""
         if self.open is None:
             return None
-        return Page([self.open.key], [self.open.state], Cursor(self.partition, self.open.key))
+        return DumpPage(
+            [self.open.key], [self.open.state], DumpCursor(self.partition, self.open.key)
+        )
 
 
-class Page(Struct, frozen=True):
+class DumpPage(Struct, frozen=True):
     """Encoded keys with their encoded states.
 
     Attributes:
@@ -171,7 +173,7 @@ class Page(Struct, frozen=True):
 
     keys: _Column
     states: _Column
-    cursor: Cursor
+    cursor: DumpCursor
     may_lack: bool = False
     pieces: _Pieces = field(default_factory=list)
 
@@ -179,10 +181,12 @@ class Page(Struct, frozen=True):
         if len(self.keys) != len(self.states):
             raise ValueError("a page has a state for each key")
 
-    def followed_by(self, more: "Page") -> "Page":
+    def followed_by(self, more: "DumpPage") -> "DumpPage":
         """This page and the next as one."""
         may_lack, pieces = self.may_lack or more.may_lack, self.pieces + more.pieces
-        return Page(self.keys + more.keys, self.states + more.states, more.cursor, may_lack, pieces)
+        return DumpPage(
+            self.keys + more.keys, self.states + more.states, more.cursor, may_lack, pieces
+        )
 
 
 class DumpStart(Struct, frozen=True):
@@ -192,7 +196,7 @@ class DumpStart(Struct, frozen=True):
         behind: the nodes that did not answer, or that hints still wait for.
     """
 
-    header: Header
+    header: DumpHeader
     behind: list[NodeId]
 
 
@@ -206,11 +210,11 @@ class PageWanted(Struct, frozen=True, kw_only=True):
         format: of the dump.
     """
 
-    origin: Origin
+    origin: DumpOrigin
     selection: Selection
     bucket_types: list[bytes]
     behind: list[NodeId]
-    cursor: Cursor
+    cursor: DumpCursor
     best_effort: bool = False
     format: int = 1
 
@@ -222,11 +226,11 @@ class Preparation(Struct, frozen=True):
         keep_properties: only make missing types, and accept what else differs.
     """
 
-    header: Header
+    header: DumpHeader
     keep_properties: bool = False
 
 
-class Prepared(Struct, frozen=True):
+class RestoreNotes(Struct, frozen=True):
     """Sentences about types and properties. With any conflict, nothing was changed."""
 
     notes: list[str]
@@ -238,10 +242,10 @@ class PageGiven(Struct, frozen=True):
 
     Attributes:
         undelete: also those that the cluster knows as deleted.
-        pieces: as in `Page`.
+        pieces: as in `DumpPage`.
     """
 
-    origin: Origin
+    origin: DumpOrigin
     keys: _Column
     states: _Column
     undelete: bool = False

@@ -9,7 +9,7 @@ from typing import Final
 
 from dynamo.core.codec import entries_in, split_value
 from dynamo.core.datatypes import hyperloglog
-from dynamo.core.datatypes.content import Kind, Node, Sketch
+from dynamo.core.datatypes.content import ContentNode, Kind, Sketch
 from dynamo.core.datatypes.join import versions_of
 from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.packed_items import items_in
@@ -75,7 +75,7 @@ def check_join(values: Sequence[Value]) -> None:
         steps += len(versions) * (1 + len(dots)) + max(len(beginnings) - 1, 0) * len(nodes)
         if steps > JOIN_STEPS_MAX:
             raise CodecError(f"its {len(versions)} siblings have too many members to be merged")
-        children: dict[bytes, list[Node]] = {}
+        children: dict[bytes, list[ContentNode]] = {}
         for node in nodes:
             for name, child in () if is_chunked(node) else node.children.items():
                 children.setdefault(name, []).append(child)

@@ -12,7 +12,7 @@ import zlib
 from collections.abc import Callable, Iterator
 from typing import Final, TypeVar
 
-from dynamo.core.dumps.contents import ENCODED_BYTES_MAX, Header, Page, decode, encode
+from dynamo.core.dumps.contents import ENCODED_BYTES_MAX, DumpHeader, DumpPage, decode, encode
 from dynamo.errors import BadRequest, CodecError
 
 _T = TypeVar("_T")
@@ -33,7 +33,7 @@ class FrameWriter:
     def __init__(self, checksum: bytes = FIRST_LINE) -> None:
         self._checksum = checksum
 
-    def frame(self, content: Header | Page) -> bytes:
+    def frame(self, content: DumpHeader | DumpPage) -> bytes:
         """The next frame.
 
         Raises:
@@ -71,13 +71,13 @@ class FrameReader:
         if line not in FIRST_LINES.values():
             raise CodecError(f"its format, {line[len(_NAME) :]!r}, is not known to this version")
         self.offset, self.checksum = len(line), line
-        self.header = self._next(Header)
+        self.header = self._next(DumpHeader)
 
-    def pages(self) -> Iterator[Page]:
+    def pages(self) -> Iterator[DumpPage]:
         """All pages. Only if this ends without an error, the dump is whole."""
         partition = 0
         while partition < self.header.partitions:
-            page = self._next(Page)
+            page = self._next(DumpPage)
             partition = page.cursor.partition
             yield page
         if self._read(1):

@@ -9,7 +9,7 @@ from typing import Final
 
 from dynamo.core.chunks.chunk import ChunkId, InnerChunk, decode_chunk, id_of
 from dynamo.core.chunks.heads import roots_of
-from dynamo.core.dumps.contents import AWAITED_MAX, Page
+from dynamo.core.dumps.contents import AWAITED_MAX, DumpPage
 from dynamo.errors import CodecError
 
 _OUT_OF_ORDER: Final = "the chunks of a large collection do not belong together"
@@ -39,7 +39,7 @@ class TriesCheck:
         self._name: tuple[bytes, ...] = ()
         self._awaited: list[ChunkId] = []
 
-    def add(self, page: Page) -> None:
+    def add(self, page: DumpPage) -> None:
         """Check the next page. Raises `CodecError`."""
         whole = set()
         for piece in page.pieces:

@@ -9,7 +9,7 @@ from math import ceil, floor
 from operator import add, gt, lt
 from typing import NamedTuple
 
-from dynamo.core.cluster.zones import Site, SpreadRule, spread
+from dynamo.core.cluster.zones import FailureDomains, SpreadRule, spread
 
 _ROUNDING = 1e-6
 """A share this close to a whole number is that number."""
@@ -50,7 +50,7 @@ class _Domain(NamedTuple):
 
 
 def fair_shares(
-    weights: Sequence[int], sites: Sequence[Site], partitions: int, copies: int
+    weights: Sequence[int], sites: Sequence[FailureDomains], partitions: int, copies: int
 ) -> list[float]:
     """The number of partitions that each node should hold.
 
@@ -65,7 +65,7 @@ def fair_shares(
         copies: of each partition, at most one for each node.
     """
     rule = SpreadRule(sites, copies)
-    nodes: dict[Site, list[_Domain]] = {}
+    nodes: dict[FailureDomains, list[_Domain]] = {}
     for node, (weight, site) in enumerate(zip(weights, sites, strict=True)):
         nodes.setdefault(site, []).append(_Domain(0, partitions, node=node, weight=weight))
     machines: dict[str, list[_Domain]] = {}
@@ -109,7 +109,7 @@ class Prefix:
     """
 
     def __init__(
-        self, rows: list[list[int]], weights: Sequence[int], sites: Sequence[Site], k: int
+        self, rows: list[list[int]], weights: Sequence[int], sites: Sequence[FailureDomains], k: int
     ) -> None:
         self.rows = rows
         self.k = k

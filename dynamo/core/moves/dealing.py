@@ -41,7 +41,7 @@ _Place = tuple[int, int]
 """A partition, and a position in its row."""
 
 
-class Share(NamedTuple):
+class MemberLoad(NamedTuple):
     """What a member takes of the load.
 
     Attributes:
@@ -55,7 +55,9 @@ class Share(NamedTuple):
     machine: str = ""
 
 
-def deal(now: Sequence[Replicas], members: Mapping[NodeId, Share], copies: int) -> list[Replicas]:
+def deal(
+    now: Sequence[Replicas], members: Mapping[NodeId, MemberLoad], copies: int
+) -> list[Replicas]:
     """Who should hold each partition, given who holds it now.
 
     Every partition gets `copies` members, or all if there are fewer. They are on as many machines

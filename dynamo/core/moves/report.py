@@ -12,9 +12,15 @@ from typing import Final, Literal
 import msgspec
 
 from dynamo.core.cluster.placement import Placement, SeatState
-from dynamo.core.cluster.zones import Site
+from dynamo.core.cluster.zones import FailureDomains
 from dynamo.core.ids import NodeId
-from dynamo.core.moves.survey import Progress, Survey, copy_bytes, measured_bytes_per_s, sources_of
+from dynamo.core.moves.survey import (
+    MoveProgress,
+    Survey,
+    copy_bytes,
+    measured_bytes_per_s,
+    sources_of,
+)
 
 ASSUMED_BYTES_PER_S: Final = 5_000_000
 """The pace of one node in a preview, until a node has measured its own."""
@@ -162,7 +168,7 @@ def status_of(survey: Survey, *, resize_due: bool = False) -> MoveStatus:
     )
 
 
-def preview_of(plan: str, after: Placement, told: Mapping[NodeId, Progress]) -> Preview:
+def preview_of(plan: str, after: Placement, told: Mapping[NodeId, MoveProgress]) -> Preview:
     """What it means if `after` is decided."""
     incoming, each_bytes = _incoming(after), copy_bytes(after, told)
     measured = measured_bytes_per_s(told)
@@ -181,7 +187,7 @@ def preview_of(plan: str, after: Placement, told: Mapping[NodeId, Progress]) -> 
     )
 
 
-def shares_of(placement: Placement, told: Mapping[NodeId, Progress]) -> list[NodeShare]:
+def shares_of(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> list[NodeShare]:
     """The part of each member."""
     now = Counter(node for nodes in placement.replicas for node in nodes)
     then = Counter(node for nodes in placement.wanted for node in nodes)
@@ -209,12 +215,12 @@ def shares_of(placement: Placement, told: Mapping[NodeId, Progress]) -> list[Nod
     ]
 
 
-def without_live_copy(placement: Placement, told: Mapping[NodeId, Progress]) -> int:
+def without_live_copy(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> int:
     """The number of partitions in which only dead members are known to have some keys."""
     return sum(bool(nodes) and nodes <= placement.gone for nodes in _holders(placement, told))
 
 
-def _holders(placement: Placement, told: Mapping[NodeId, Progress]) -> list[set[NodeId]]:
+def _holders(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> list[set[NodeId]]:
     """For each partition, who has the keys with the fewest copies left. Lost disks do not count."""
     refilling = {node for node, said in told.items() if said.refills}
     return [
@@ -292,7 +298,7 @@ def _zones_shared(placement: Placement) -> list[int]:
     ]
 
 
-def _risks(after: Placement, told: Mapping[NodeId, Progress]) -> list[str]:
+def _risks(after: Placement, told: Mapping[NodeId, MoveProgress]) -> list[str]:
     risks = []
     if dead := after.gone & after.voters:
         names = ", ".join(sorted(dead))
@@ -316,7 +322,7 @@ def _notes(after: Placement) -> list[str]:
     """Says so if new nodes take nothing from the nodes of other zones or machines."""
     moves = after.targets.items()
     givers = {node for p, new in moves for node in after.replicas[p] if node not in new}
-    for level in Site._fields:
+    for level in FailureDomains._fields:
         domain_of = {node: getattr(after.sites[node], level) for node in after.staying}
         domains = {*domain_of.values()}
         joined = {domain_of[node] for node in after.joiners}

@@ -20,7 +20,7 @@ OBSTACLE_CHARS_MAX: Final = 200
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Progress:
+class MoveProgress:
     """What one node tells.
 
     Attributes:
@@ -59,32 +59,32 @@ class Progress:
     room_bytes: Annotated[int, msgspec.Meta(ge=0)] = 0
 
 
-def encode_progress(progress: Progress) -> bytes:
+def encode_progress(progress: MoveProgress) -> bytes:
     """A node's progress in msgpack."""
     told = {field.name: getattr(progress, field.name) for field in fields(progress)}
     told |= {"seat": progress.seat.packed(), "failing": sorted(progress.failing)}
     return msgspec.msgpack.encode(told)
 
 
-def decode_progress(data: bytes) -> Progress:
+def decode_progress(data: bytes) -> MoveProgress:
     """The inverse of `encode_progress`.
 
     Raises:
         CodecError: malformed.
     """
     try:
-        return msgspec.msgpack.decode(data, type=Progress)
+        return msgspec.msgpack.decode(data, type=MoveProgress)
     except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
         raise CodecError(f"not a node's progress: {error}") from error
 
 
-def copy_bytes(placement: Placement, told: Mapping[NodeId, Progress]) -> int:
+def copy_bytes(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> int:
     """The size of one copy, by the median node: some may hold leftovers, or have lost a disk."""
     now = Counter(node for nodes in placement.replicas for node in nodes if node in told)
     return median_low([told[node].held_bytes // copies for node, copies in now.items()] or [0])
 
 
-def measured_bytes_per_s(told: Mapping[NodeId, Progress]) -> int:
+def measured_bytes_per_s(told: Mapping[NodeId, MoveProgress]) -> int:
     """The pace of the median node among those that have measured theirs; 0 if none has."""
     return median_low([*filter(None, (said.copy_bytes_per_s for said in told.values()))] or [0])
 
@@ -112,7 +112,7 @@ class Survey:
     """
 
     placement: Placement
-    told: Mapping[NodeId, Progress]
+    told: Mapping[NodeId, MoveProgress]
     removed: Set[NodeId] = frozenset()
 
     @property

@@ -16,7 +16,7 @@ from types import MappingProxyType
 from dynamo.core.cluster.placement import Placement, Replicas, Seat, SeatState, first
 from dynamo.core.cluster.replica_counts import Counts, settled
 from dynamo.core.ids import NodeId
-from dynamo.core.moves.dealing import Share, deal
+from dynamo.core.moves.dealing import MemberLoad, deal
 
 Members = Mapping[NodeId, Seat]
 
@@ -141,9 +141,9 @@ def given_up(placement: Placement) -> Placement:
     return moved(placement, members, [nodes[: placement.n_max] for nodes in placement.replicas])
 
 
-def _shares(members: Members) -> dict[NodeId, Share]:
+def _shares(members: Members) -> dict[NodeId, MemberLoad]:
     return {
-        node: Share(seat.weight, seat.zone, seat.machine)
+        node: MemberLoad(seat.weight, seat.zone, seat.machine)
         for node, seat in members.items()
         if seat.has_share
     }

@@ -13,7 +13,7 @@ from typing import Final
 
 from dynamo.core.cluster.placement import Placement
 from dynamo.core.ids import NodeId
-from dynamo.core.moves.survey import Progress, Survey, copy_bytes, sources_of
+from dynamo.core.moves.survey import MoveProgress, Survey, copy_bytes, sources_of
 
 WAVE_BYTES_MAX: Final = 128 * 2**20
 """Each wave needs an epoch. To copy so much takes longer than that, also without clients."""
@@ -50,7 +50,7 @@ def in_waves(after: Placement, survey: Survey, bytes_max: int) -> Placement:
     return replace(after, queued=frozenset(queued), changed=changed)
 
 
-def _can_end(placement: Placement, partition: int, told: Mapping[NodeId, Progress]) -> bool:
+def _can_end(placement: Placement, partition: int, told: Mapping[NodeId, MoveProgress]) -> bool:
     """Whether each new replica can compare with each old one."""
     old = {*sources_of(placement, partition)}
     return old <= told.keys() and all(

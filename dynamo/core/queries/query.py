@@ -14,7 +14,7 @@ from dynamo.errors import BadRequest
 _CHECKSUM_BYTES: Final = 4
 
 
-class Query(NamedTuple):
+class RangeQuery(NamedTuple):
     """Asks for the rows from `start` to before `stop`.
 
     Attributes:
@@ -36,7 +36,7 @@ class Query(NamedTuple):
         """A text with which any node goes on behind a row."""
         return urlsafe_b64encode(last_row + self._checksum(last_row)).decode()
 
-    def resumed(self, continuation: str) -> "Query":
+    def resumed(self, continuation: str) -> "RangeQuery":
         """The rest of this query.
 
         Raises:
@@ -58,13 +58,15 @@ class Query(NamedTuple):
         return zlib.crc32(self.bucket + self.field + row).to_bytes(_CHECKSUM_BYTES)
 
 
-def of_prefix(bucket: Bucket, prefix: bytes) -> Query:
+def of_prefix(bucket: Bucket, prefix: bytes) -> RangeQuery:
     """The query for the keys that begin with a prefix."""
     stem = prefix.rstrip(b"\xff")
-    return Query(encode_bucket(bucket), KEYS, prefix, stem and stem[:-1] + bytes([stem[-1] + 1]))
+    return RangeQuery(
+        encode_bucket(bucket), KEYS, prefix, stem and stem[:-1] + bytes([stem[-1] + 1])
+    )
 
 
-def of_terms(bucket: Bucket, field: bytes, first: bytes, last: bytes) -> Query:
+def of_terms(bucket: Bucket, field: bytes, first: bytes, last: bytes) -> RangeQuery:
     """The query for the terms from `first` to `last`, also of Riak's fields `$key` and `$bucket`.
 
     Raises:
@@ -72,16 +74,16 @@ def of_terms(bucket: Bucket, field: bytes, first: bytes, last: bytes) -> Query:
     """
     encoded, field = encode_bucket(bucket), field.lower()
     if field == b"$bucket":
-        return Query(encoded)
+        return RangeQuery(encoded)
     if field == b"$key":
-        return Query(encoded, KEYS, first, last + b"\0")
+        return RangeQuery(encoded, KEYS, first, last + b"\0")
     if not field.endswith((b"_bin", b"_int")):
         raise BadRequest(f"Invalid query: {{unknown_field_type,{_quoted(field)}}}")
     start, end = row_start(field, first), row_start(field, last)
     if start is None or end is None:
         wrong = _quoted(last if start else first)
         raise BadRequest(f"Invalid query: {{field_parsing_failed,{{{_quoted(field)},{wrong}}}}}")
-    return Query(encoded, field, start, end[:-1] + b"\1")
+    return RangeQuery(encoded, field, start, end[:-1] + b"\1")
 
 
 def _quoted(text: bytes) -> str:

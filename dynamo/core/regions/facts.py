@@ -31,7 +31,7 @@ _TOUCH_ACTORS: Final = 2**36
 """The actor of a touch is that of its process plus the number of a write (`core/touches.py`)."""
 
 
-class Marks(msgspec.Struct, frozen=True):
+class RollbackCounters(msgspec.Struct, frozen=True):
     """The marks that a region knows.
 
     Attributes:
@@ -87,8 +87,13 @@ def join_region_facts(one: Fact, other: Fact) -> Fact:
     if one.name == NAME:
         return join_books(decode_as(one.body, Book), decode_as(other.body, Book)).to_fact()
     if one.name == MARKS:
-        ours, theirs = decode_as(one.body, Marks), decode_as(other.body, Marks)
-        return Marks(max(ours.own, theirs.own), united(ours.stored, theirs.stored, max)).to_fact()
+        ours, theirs = (
+            decode_as(one.body, RollbackCounters),
+            decode_as(other.body, RollbackCounters),
+        )
+        return RollbackCounters(
+            max(ours.own, theirs.own), united(ours.stored, theirs.stored, max)
+        ).to_fact()
     return newer(one, other)
 
 
@@ -103,7 +108,7 @@ class RegionFacts:
 
     def __init__(self) -> None:
         self.book = Book()
-        self.marks = Marks()
+        self.marks = RollbackCounters()
         self.received_ms: dict[RegionId, int] = {}
         self.clock_ahead_ms: dict[RegionId, int] = {}
         self.channels = SharedChannels()
@@ -126,7 +131,7 @@ class RegionFacts:
         if fact.name == NAME:
             self.book = decode_as(fact.body, Book)
         elif fact.name == MARKS:
-            self.marks = decode_as(fact.body, Marks)
+            self.marks = decode_as(fact.body, RollbackCounters)
         elif fact.name.startswith(INNER):
             node = fact.name.removeprefix(INNER).decode(errors="replace")
             self._inner[node] = decode_as(fact.body, Inner)

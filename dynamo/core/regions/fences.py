@@ -21,7 +21,7 @@ _RESTORED: Final = FENCE + b"restored/"
 _REFUSED: Final = FENCE + b"refused/"
 
 
-class Fence(msgspec.Struct, frozen=True):
+class WriteFence(msgspec.Struct, frozen=True):
     """One fence.
 
     Attributes:
@@ -37,7 +37,7 @@ class Fences:
     """The fences that a node knows."""
 
     def __init__(self) -> None:
-        self._fences: dict[bytes, Fence] = {}
+        self._fences: dict[bytes, WriteFence] = {}
 
     def apply(self, fact: Fact) -> None:
         """Take up a fact whose name begins with `FENCE`.
@@ -45,7 +45,7 @@ class Fences:
         Raises:
             CodecError: it is malformed.
         """
-        self._fences[fact.name] = decode_as(fact.body, Fence)
+        self._fences[fact.name] = decode_as(fact.body, WriteFence)
 
     @property
     def restored(self) -> dict[bytes, str]:
@@ -58,7 +58,7 @@ class Fences:
 
     def refusal_by(self, region: RegionId) -> str:
         """Why a region refuses this one for good; "" if it does not."""
-        return self._fences.get(_REFUSED + region.encode(), Fence()).reason
+        return self._fences.get(_REFUSED + region.encode(), WriteFence()).reason
 
     def reasons(self, book: Book, answering: Set[RegionId]) -> dict[bytes, str]:
         """The prefixes that take no writes, each with what a client or operator is told."""
@@ -97,5 +97,5 @@ class Fences:
         return self._changed(_REFUSED + region.encode(), reason)
 
     def _changed(self, name: bytes, reason: str) -> Fact:
-        fence = Fence(self._fences.get(name, Fence()).version + 1, reason)
+        fence = WriteFence(self._fences.get(name, WriteFence()).version + 1, reason)
         return Fact(name, fence.version.to_bytes(8), msgspec.msgpack.encode(fence))

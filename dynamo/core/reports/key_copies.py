@@ -15,7 +15,7 @@ from dynamo.core.chunks.forest import ChunkSource, Forest
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import clock_of, decode_siblings, decode_value, encode_context, stamp_of
 from dynamo.core.datatypes.as_objects import rendered
-from dynamo.core.datatypes.content import Content, Node
+from dynamo.core.datatypes.content import Content, ContentNode
 from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.datatypes.members.order import order_of
 from dynamo.core.datatypes.merging.overlay import as_one, shown_of
@@ -68,7 +68,7 @@ class Sibling(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"})
     members: Whole | None = None
 
 
-class _Entry(Struct, frozen=True, array_like=True):
+class _ClockEntry(Struct, frozen=True, array_like=True):
     actor: Annotated[bytes, Meta(min_length=ACTOR_BYTES, max_length=ACTOR_BYTES)]
     counter: Whole
     newest_first: Sequence[Sibling]
@@ -83,7 +83,7 @@ class Excerpt(Struct, frozen=True):
 
     hint_for: NodeId | None
     version: str
-    entries: Sequence[_Entry]
+    entries: Sequence[_ClockEntry]
 
     def state(self) -> Siblings:
         """The state with empty values, which is all that a merge needs."""
@@ -160,7 +160,7 @@ def excerpt_of(
     for dot, data in state.dots():
         value = touched.get(dot) or decode_value(data)
         siblings[dot.actor].append(_sibling(value, data, bytes_max, now_ms, chunks))
-    entries = [_Entry(actor, seen, siblings[actor]) for actor, seen in state.seen().items()]
+    entries = [_ClockEntry(actor, seen, siblings[actor]) for actor, seen in state.seen().items()]
     return Excerpt(hint_for, version_tag(clock_of(encoded)), entries)
 
 
@@ -175,7 +175,7 @@ def _first_members(
             first[name] = member
             if (bytes_max := bytes_max - len(name) - len(pack(member)) - _MEMBER_BYTES) < 0:
                 break
-        return Content(content.kind, Node((), first))
+        return Content(content.kind, ContentNode((), first))
     return None
 
 

@@ -24,7 +24,7 @@ Name = tuple[str, ...]
 """Of an entry: its kind, then what tells it from others of the kind."""
 
 
-class Entry(NamedTuple):
+class UserEntry(NamedTuple):
     """One thing that a user has or had. The greater entry wins."""
 
     changes: _Count = 0
@@ -45,7 +45,7 @@ class UserRecord(msgspec.Struct, frozen=True, array_like=True):
     generation: _Count = 0
     is_removed: bool = True
     nonce: bytes = b""
-    entries: tuple[tuple[Name, Entry], ...] = ()
+    entries: tuple[tuple[Name, UserEntry], ...] = ()
 
     @property
     def held(self) -> dict[Name, bytes]:
@@ -64,8 +64,8 @@ class UserRecord(msgspec.Struct, frozen=True, array_like=True):
         """This user with other values; None revokes an entry."""
         entries = dict(self.entries)
         for name, value in values.items():
-            entries[name] = Entry(
-                entries.get(name, Entry()).changes + 1, value is None, value or b""
+            entries[name] = UserEntry(
+                entries.get(name, UserEntry()).changes + 1, value is None, value or b""
             )
         return replace(self, entries=tuple(sorted(entries.items())))
 

@@ -5,8 +5,8 @@ from io import BytesIO
 from math import inf
 
 from dynamo.errors import Overloaded
-from dynamo.http.reply import Reply, text
-from dynamo.http.request import Request
+from dynamo.http.reply import HttpReply, text
+from dynamo.http.request import HttpRequest
 
 BODY_S_MAX = 120.0
 """How long a body may take to arrive: enough for 50 MiB at 3.5 Mbit/s."""
@@ -29,7 +29,7 @@ class BodyReader:
         self._reading_bytes_max = reading_bytes_max
         self._reading_bytes = 0
 
-    def whole(self, request: Request) -> bytes | Reply | None:
+    def whole(self, request: HttpRequest) -> bytes | HttpReply | None:
         """What `read` returns, if the whole body has arrived already; else None."""
         if "Content-Range" in request.headers and not _is_all(request):
             return _PARTIAL
@@ -38,7 +38,7 @@ class BodyReader:
         body = request.content.read_nowait()
         return body if len(body) <= self._body_bytes_max else self._too_large(len(body))
 
-    async def read(self, request: Request, *, within_s: float = inf) -> bytes | Reply:
+    async def read(self, request: HttpRequest, *, within_s: float = inf) -> bytes | HttpReply:
         """The whole body, or the answer to a body that is partial, too large, slow or broken.
 
         Args:
@@ -64,7 +64,7 @@ class BodyReader:
         except ConnectionError:
             return text(400, "the body ended early\n")._replace(close=True)
 
-    async def _collect(self, request: Request) -> bytes | Reply:
+    async def _collect(self, request: HttpRequest) -> bytes | HttpReply:
         body = BytesIO()  # a list would take over 100 bytes for each piece, however short
         size = 0
         try:
@@ -80,7 +80,7 @@ class BodyReader:
             self._reading_bytes -= size
         return body.getvalue()
 
-    def _too_large(self, size: int) -> Reply:
+    def _too_large(self, size: int) -> HttpReply:
         sentence = f"a body has at most {self._body_bytes_max} bytes, got {size}\n"
         return text(413, sentence)._replace(close=True)
 
@@ -90,7 +90,7 @@ class BodyReader:
         )
 
 
-def _is_all(request: Request) -> bool:
+def _is_all(request: HttpRequest) -> bool:
     """Whether `Content-Range` says that the body is the whole value."""
     size = request.content_length
     return size is not None and request.headers["Content-Range"] == f"bytes 0-{size - 1}/{size}"

@@ -14,7 +14,7 @@ from contextlib import aclosing
 from typing import Final
 
 from dynamo.http.negotiation import GZIP_TAG
-from dynamo.http.reply import VARY, VARY_SIBLINGS, Reply, Stream
+from dynamo.http.reply import VARY, VARY_SIBLINGS, HttpReply, Stream
 
 LEVEL: Final = 1
 """Of 9. Levels 2 to 4 take up to three times as long and save a tenth."""
@@ -51,7 +51,7 @@ class Compressor:
         """Start no more work in threads."""
         self._threads.shutdown(wait=False, cancel_futures=True)
 
-    async def compressed(self, reply: Reply | Stream) -> Reply | Stream:
+    async def compressed(self, reply: HttpReply | Stream) -> HttpReply | Stream:
         """The answer with gzip; or unchanged, if it is not to be compressed."""
         if _ENCODED in "\r\n" + reply.head:
             return reply

@@ -10,9 +10,9 @@ from dynamo.core.reports.fields import encode_report
 from dynamo.errors import BadRequest
 from dynamo.http.negotiation import form_for
 from dynamo.http.parameters import parse_query, timeout_of
-from dynamo.http.paths import Target
-from dynamo.http.reply import CHANGED, JSON, NOT_ACCEPTABLE, RETRY, VARY, Reply
-from dynamo.http.request import Request
+from dynamo.http.paths import PathNames
+from dynamo.http.reply import CHANGED, JSON, NOT_ACCEPTABLE, RETRY, VARY, HttpReply
+from dynamo.http.request import HttpRequest
 
 HINTS_WAIT_S_DEFAULT = 30.0
 HINTS_WAIT_S_MAX = 3600.0
@@ -20,7 +20,7 @@ DIVERGENCE_TIMEOUT_MS = 60_000
 DIVERGENT_KEYS_DEFAULT = 100
 DIVERGENT_KEYS_MAX = 1000
 
-_Handler = Callable[[Request, Target, str], Awaitable[Reply]]
+_Handler = Callable[[HttpRequest, PathNames, str], Awaitable[HttpReply]]
 
 
 def sending(make: Callable[[], object]) -> _Handler:
@@ -31,7 +31,7 @@ def sending(make: Callable[[], object]) -> _Handler:
 def sending_of_key(make: Callable[[Key], object]) -> _Handler:
     """The same for a report about the key in the path."""
 
-    async def send(request: Request, target: Target, query: str) -> Reply:
+    async def send(request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         report = make(_key(target))
         return report_reply(await report if isinstance(report, Awaitable) else report)
 
@@ -45,28 +45,30 @@ class AdminRequests:
         self._admin = api.admin
         self._cluster = api.cluster
 
-    async def remove(self, request: Request, target: Target, query: str) -> Reply:
+    async def remove(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """Remove a node from the cluster for good."""
         name = target.key.decode("utf-8", "replace")
         force = parse_qs(query).get("force", ["false"])[-1] == "true"
         await self._cluster.removal.remove(NodeId(name), even_if_up=force)
         return CHANGED
 
-    async def wait_for_hints(self, request: Request, target: Target, query: str) -> Reply:
+    async def wait_for_hints(
+        self, request: HttpRequest, target: PathNames, query: str
+    ) -> HttpReply:
         """Answer 200 once all current hints are gone, or 503 when the time is up."""
         waited = await self._admin.wait_for_hints(_wait_s(query))
         if waited.held:
-            return Reply(503, JSON + VARY + RETRY, encode_report(waited))
+            return HttpReply(503, JSON + VARY + RETRY, encode_report(waited))
         return report_reply(waited)
 
-    async def divergence(self, request: Request, target: Target, query: str) -> Reply:
+    async def divergence(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of a comparison of all replicas."""
         given = parse_query(query)
         timeout_s = min(timeout_of(given) or DIVERGENCE_TIMEOUT_MS, DIVERGENCE_TIMEOUT_MS) / 1000
         compare = self._admin.divergence.report
         return report_reply(await compare(keys_max=_keys_max(given), timeout_s=timeout_s))
 
-    async def preflist(self, request: Request, target: Target, query: str) -> Reply:
+    async def preflist(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of the nodes that serve a key now, in the format of Riak 2.1.
 
         In Riak the replicas of a key lie in successive partitions. Here several nodes hold the one
@@ -82,13 +84,13 @@ class AdminRequests:
         return report_reply({"preflist": entries})
 
 
-def _key(target: Target) -> Key:
+def _key(target: PathNames) -> Key:
     return Key(target.bucket_type, target.bucket, target.key)
 
 
-def report_reply(report: object) -> Reply:
+def report_reply(report: object) -> HttpReply:
     """The answer with a report."""
-    return Reply(200, JSON + VARY, encode_report(report))
+    return HttpReply(200, JSON + VARY, encode_report(report))
 
 
 def _keys_max(given: Mapping[str, str]) -> int:

@@ -11,37 +11,37 @@ The properties of an active type are changed as in Riak, by PUT to `/types/T/pro
 from dynamo.api.api import Api
 from dynamo.core.reports.bucket_types import ListedType, TypeActivated, TypeList
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.paths import Target
-from dynamo.http.reply import CHANGED, Reply, text
-from dynamo.http.request import Request
+from dynamo.http.paths import PathNames
+from dynamo.http.reply import CHANGED, HttpReply, text
+from dynamo.http.request import HttpRequest
 from dynamo.http.resources.admin import report_reply
 from dynamo.http.resources.buckets import as_text, changes_in
 
 _BAD_BODY = 'a bucket type is created by a JSON object of the form {"props":{...}}\n'
 
 
-class BucketTypes:
+class BucketTypeHandlers:
     """Handlers for `/admin/bucket-types`."""
 
     def __init__(self, api: Api, bodies: BodyReader) -> None:
         self._types = api.buckets.types
         self._bodies = bodies
 
-    async def list(self, request: Request, target: Target, query: str) -> Reply:
+    async def list(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of all types, the default one first."""
         known = self._types.known()
         types = [ListedType(name=as_text(name), active=active) for name, active in known.items()]
         return report_reply(TypeList(types=types))
 
-    async def status(self, request: Request, target: Target, query: str) -> Reply:
+    async def status(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of the state of a type. Nodes that do not know it are told of it."""
         status = await self._types.status(target.bucket_type)
         return _unknown(target) if status is None else report_reply(status)
 
-    async def create(self, request: Request, target: Target, query: str) -> Reply:
+    async def create(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """Create a type, or replace one that is not active yet."""
         body = await self._bodies.read(request)
-        if isinstance(body, Reply):
+        if isinstance(body, HttpReply):
             return body
         given = changes_in(body)
         if given is None:
@@ -49,7 +49,7 @@ class BucketTypes:
         await self._types.create(target.bucket_type, given)
         return CHANGED
 
-    async def activate(self, request: Request, target: Target, query: str) -> Reply:
+    async def activate(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """Activate a type."""
         if target.bucket_type not in self._types.known():
             return _unknown(target)
@@ -57,5 +57,5 @@ class BucketTypes:
         return report_reply(TypeActivated(name=as_text(target.bucket_type), was_active=not is_new))
 
 
-def _unknown(target: Target) -> Reply:
+def _unknown(target: PathNames) -> HttpReply:
     return text(404, f"{as_text(target.bucket_type)} is not an existing bucket type\n")

@@ -15,7 +15,7 @@ from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, Overloaded,
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.negotiation import form_for
 from dynamo.http.parameters import parse_query, sloppy_quorum_of, timeout_of
-from dynamo.http.paths import Style, Target
+from dynamo.http.paths import PathNames, Style
 from dynamo.http.reply import (
     CHANGED,
     JSON,
@@ -23,11 +23,11 @@ from dynamo.http.reply import (
     NOT_ACCEPTABLE,
     UNSUPPORTED_MEDIA_TYPE,
     VARY,
-    Reply,
+    HttpReply,
     Stream,
     text,
 )
-from dynamo.http.request import Request
+from dynamo.http.request import HttpRequest
 
 KEYS_TIMEOUT_MS = 480_000
 BUCKETS_TIMEOUT_MS = 300_000
@@ -73,7 +73,7 @@ class WholeLists:
         return b",".join(parts)
 
 
-class Buckets:
+class BucketHandlers:
     """Handlers for the paths of buckets and bucket types."""
 
     def __init__(self, api: Api, bodies: BodyReader) -> None:
@@ -83,24 +83,28 @@ class Buckets:
 
     # -- properties ------------------------------------------------------------------------------
 
-    async def read_properties(self, request: Request, target: Target, query: str) -> Reply:
+    async def read_properties(
+        self, request: HttpRequest, target: PathNames, query: str
+    ) -> HttpReply:
         """GET of the properties of a bucket, or of a type."""
         if form_for(request.headers, ("application/json",)) is None:
             return NOT_ACCEPTABLE
         shown = self._properties(target)
         return NO_PATH if shown is None else json_reply(shown)
 
-    def _properties(self, target: Target) -> dict[str, object] | None:
+    def _properties(self, target: PathNames) -> dict[str, object] | None:
         if not self._buckets.exists(Bucket(target.bucket_type, target.bucket)):
             return None
         properties = self._buckets.properties(target.bucket_type, target.bucket)
         name = {"name": as_text(target.bucket)} if target.bucket else {}
         return {"props": {**name, **properties.everything}}
 
-    async def change_properties(self, request: Request, target: Target, query: str) -> Reply:
+    async def change_properties(
+        self, request: HttpRequest, target: PathNames, query: str
+    ) -> HttpReply:
         """PUT of some properties."""
         body = await self._bodies.read(request)
-        if isinstance(body, Reply):
+        if isinstance(body, HttpReply):
             return body
         changes = changes_in(body)
         if changes is None:
@@ -116,7 +120,9 @@ class Buckets:
         reasons = await self._buckets.change(bucket, changes)
         return json_reply(reasons, 400) if reasons else CHANGED
 
-    async def reset_properties(self, request: Request, target: Target, query: str) -> Reply:
+    async def reset_properties(
+        self, request: HttpRequest, target: PathNames, query: str
+    ) -> HttpReply:
         """DELETE of a bucket's own properties: back to those of its type."""
         bucket = Bucket(target.bucket_type, target.bucket)
         if not self._buckets.exists(bucket):
@@ -126,7 +132,7 @@ class Buckets:
 
     # -- all keys --------------------------------------------------------------------------------
 
-    async def flush(self, request: Request, target: Target, query: str) -> Reply:
+    async def flush(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """POST that removes all keys of a bucket."""
         # Such as a prefix, by which its sender means to keep the other keys.
         if parse_query(query).keys() - {"", "timeout"}:
@@ -138,7 +144,7 @@ class Buckets:
         await self._buckets.flush(bucket)
         return CHANGED
 
-    async def count(self, request: Request, target: Target, query: str) -> Reply:
+    async def count(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of the number of keys in a bucket."""
         if "prefix" in parse_query(query):
             raise BadRequest("only a whole bucket is counted: list the keys with that prefix")
@@ -150,7 +156,7 @@ class Buckets:
 
     # -- lists -----------------------------------------------------------------------------------
 
-    async def keys(self, request: Request, target: Target, query: str) -> Reply | Stream:
+    async def keys(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply | Stream:
         """GET of the keys of a bucket; paths of the old style show its properties as well."""
         given = parse_query(query)
         wanted = given.get("keys")
@@ -176,7 +182,9 @@ class Buckets:
             return await self._whole("keys", pages, first)
         return Stream(JSON + VARY, _streamed("keys", pages, first, old=target.style is Style.OLD))
 
-    async def buckets(self, request: Request, target: Target, query: str) -> Reply | Stream:
+    async def buckets(
+        self, request: HttpRequest, target: PathNames, query: str
+    ) -> HttpReply | Stream:
         """GET of the buckets of a type that have keys."""
         given = parse_query(query)
         timeout_s = _timeout_s(given, BUCKETS_TIMEOUT_MS)
@@ -194,13 +202,13 @@ class Buckets:
 
     async def _whole(
         self, name: str, pages: AsyncIterator[list[bytes]], first: Mapping[str, object]
-    ) -> Reply:
+    ) -> HttpReply:
         try:
             listed = await self.whole_lists.joined([*map(as_text, page)] async for page in pages)
         except DynamoError as error:
             return json_reply(failure(error))
         head = json_bytes({**first, name: []}).removesuffix(b"]}")
-        return Reply(200, JSON + VARY, b"%b%b]}" % (head, listed))
+        return HttpReply(200, JSON + VARY, b"%b%b]}" % (head, listed))
 
 
 def as_text(name: bytes) -> str:
@@ -216,12 +224,12 @@ def json_bytes(said: object) -> bytes:
     return json.dumps(said, separators=(",", ":")).encode()
 
 
-def json_reply(said: object, status: int = 200) -> Reply:
+def json_reply(said: object, status: int = 200) -> HttpReply:
     """An answer in JSON."""
-    return Reply(status, JSON + VARY, json_bytes(said))
+    return HttpReply(status, JSON + VARY, json_bytes(said))
 
 
-def _is_json(request: Request) -> bool:
+def _is_json(request: HttpRequest) -> bool:
     media_type = request.headers.get("Content-Type", "").partition(";")[0]
     return media_type.strip().lower() == "application/json"
 

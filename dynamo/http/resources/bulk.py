@@ -11,16 +11,16 @@ from typing import Final, Generic, NamedTuple, TypeVar
 from msgspec.json import Decoder
 
 from dynamo.api.api import Api
-from dynamo.api.objects import Delete, Deleted, Put, Stored
+from dynamo.api.objects import Deleted, ObjectDelete, ObjectPut, PutResult
 from dynamo.api.views import ObjectView
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.bulk import (
     KEYS_MAX,
+    BulkResult,
     DeleteItem,
     Item,
     Items,
     PutItem,
-    Result,
     Results,
     check_metadata,
     from_json,
@@ -44,9 +44,9 @@ from dynamo.http.failures import reply_to
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.negotiation import guards_write
 from dynamo.http.parameters import Parameters, parse_parameters
-from dynamo.http.paths import Target
-from dynamo.http.reply import JSON, VARY, Reply, text
-from dynamo.http.request import Request
+from dynamo.http.paths import PathNames
+from dynamo.http.reply import JSON, VARY, HttpReply, text
+from dynamo.http.request import HttpRequest
 from dynamo.http.resources.object_view import with_datatype_rendered
 from dynamo.http.value_headers import IF_NOT_MODIFIED, SESSION, VCLOCK
 
@@ -75,7 +75,7 @@ class _Kind(NamedTuple, Generic[_Item, _Job, _Done]):
     run: Callable[
         [Bucket, Sequence[_Job], RequestOptions, float], Awaitable[list[_Done | DynamoError]]
     ]
-    show: Callable[[Result, _Done], None]
+    show: Callable[[BulkResult, _Done], None]
 
 
 class BulkRequests:
@@ -86,25 +86,29 @@ class BulkRequests:
         self._bodies = bodies
         self._clock_s = asyncio.get_running_loop().time
 
-    def get(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
+    def get(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """Read many keys."""
         kind = _Kind("GET", _GETS, Item, _name_of, self._api.objects.get_many, _show_found)
         return self._answer(kind, request, target, parse_parameters(query))
 
-    def put(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
+    def put(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """Store many values."""
         kind = _Kind("PUT", _PUTS, PutItem, _put_of, self._api.objects.put_many, _show_stored)
         return self._answer(kind, request, target, parse_parameters(query))
 
-    def delete(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
+    def delete(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """Delete many keys."""
         run = self._api.objects.delete_many
         kind = _Kind("DELETE", _DELETES, DeleteItem, _delete_of, run, _show_deleted)
         return self._answer(kind, request, target, parse_parameters(query))
 
     async def _answer(
-        self, kind: _Kind[_Item, _Job, _Done], request: Request, target: Target, wanted: Parameters
-    ) -> Reply:
+        self,
+        kind: _Kind[_Item, _Job, _Done],
+        request: HttpRequest,
+        target: PathNames,
+        wanted: Parameters,
+    ) -> HttpReply:
         if kind.method != "PUT":
             wanted.check_without_ttl()
         if _is_for_one_key(request, wanted):
@@ -112,12 +116,12 @@ class BulkRequests:
         timeout_s = wanted.within_s(self._api.config.request_timeout_s)
         deadline_s = self._clock_s() + timeout_s
         body = await self._bodies.read(request, within_s=timeout_s)
-        if isinstance(body, Reply):
+        if isinstance(body, HttpReply):
             return body
         items = [kind.of_name(one) if isinstance(one, str) else one for one in _items(body, kind)]
-        results = [Result(item.key, item.key_base64) for item in items]
+        results = [BulkResult(item.key, item.key_base64) for item in items]
         allowed, refusal = self._api.logins.check_rate(request.derived[credentials_in], len(items))
-        failures: list[tuple[Result, DynamoError]] = []
+        failures: list[tuple[BulkResult, DynamoError]] = []
         if refusal is not None:
             failures += [(result, refusal) for result in results[allowed:]]
         jobs, begun, now_ms = [], [], self._api.wall_ms()
@@ -136,10 +140,10 @@ class BulkRequests:
                 kind.show(result, done)
         for result, failure in failures:
             show_failure(self._api, result, failure, is_read=kind.method == "GET")
-        return Reply(200, JSON + VARY, to_json(Results(len(failures), results)) + b"\n")
+        return HttpReply(200, JSON + VARY, to_json(Results(len(failures), results)) + b"\n")
 
 
-def show_failure(api: Api, result: Result, error: DynamoError, *, is_read: bool) -> None:
+def show_failure(api: Api, result: BulkResult, error: DynamoError, *, is_read: bool) -> None:
     """Fill in the result of a key that has failed."""
     if isinstance(error, QuorumError):
         api.cluster.explain(error)
@@ -158,7 +162,7 @@ _PUTS: Final = Decoder(Items[PutItem | str])
 _DELETES: Final = Decoder(Items[DeleteItem | str])
 
 
-def _is_for_one_key(request: Request, wanted: Parameters) -> bool:
+def _is_for_one_key(request: HttpRequest, wanted: Parameters) -> bool:
     headers = request.headers
     return (
         any(name in headers for name in (SESSION, VCLOCK, IF_NOT_MODIFIED))
@@ -184,14 +188,14 @@ def _name_of(item: Item, _now_ms: int) -> bytes:
     return check_key(item.name())
 
 
-def _put_of(item: PutItem, now_ms: int) -> Put:
+def _put_of(item: PutItem, now_ms: int) -> ObjectPut:
     value = value_of(item, now_ms)
     check_metadata(value)
-    return Put(check_key(item.name()), value, _context_of(item), item.ttl_s)
+    return ObjectPut(check_key(item.name()), value, _context_of(item), item.ttl_s)
 
 
-def _delete_of(item: DeleteItem, _now_ms: int) -> Delete:
-    return Delete(check_key(item.name()), _context_of(item))
+def _delete_of(item: DeleteItem, _now_ms: int) -> ObjectDelete:
+    return ObjectDelete(check_key(item.name()), _context_of(item))
 
 
 def _context_of(item: PutItem | DeleteItem) -> Context | None:
@@ -201,7 +205,7 @@ def _context_of(item: PutItem | DeleteItem) -> Context | None:
         raise BadRequest(f"context is not one that was read here: {error}") from None
 
 
-def _show_found(result: Result, view: ObjectView) -> None:
+def _show_found(result: BulkResult, view: ObjectView) -> None:
     result.status = 404
     if view.values:
         result.context = view.context
@@ -213,13 +217,13 @@ def _show_found(result: Result, view: ObjectView) -> None:
         result.primaries = 0
 
 
-def _show_stored(result: Result, stored: Stored) -> None:
+def _show_stored(result: BulkResult, stored: PutResult) -> None:
     result.status = 204
     if stored.left_ms is not None:
         result.ttl_s = stored.left_ms / 1000
 
 
-def _show_deleted(result: Result, deleted: Deleted) -> None:
+def _show_deleted(result: BulkResult, deleted: Deleted) -> None:
     result.status = 204 if deleted.was_there else 404
     if deleted.is_from_stand_ins:
         result.primaries = 0

@@ -15,9 +15,9 @@ from dynamo.api.api import Api
 from dynamo.core.moves.changes import Changes, Commit
 from dynamo.errors import BadRequest
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.paths import Target
-from dynamo.http.reply import JSON, VARY, Reply
-from dynamo.http.request import Request
+from dynamo.http.paths import PathNames
+from dynamo.http.reply import JSON, VARY, HttpReply
+from dynamo.http.request import HttpRequest
 
 _T = TypeVar("_T")
 
@@ -30,33 +30,33 @@ class ClusterChanges:
         self._plans = api.cluster.plans
         self._bodies = bodies
 
-    async def status(self, request: Request, target: Target, query: str) -> Reply:
+    async def status(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of the current move."""
         return _reply(await self._plans.status())
 
-    async def plan(self, request: Request, target: Target, query: str) -> Reply:
+    async def plan(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """Show what some changes would do."""
         body = await self._bodies.read(request)
-        if isinstance(body, Reply):
+        if isinstance(body, HttpReply):
             return body
         return _reply(await self._plans.plan(decoded(body, Changes)))
 
-    async def commit(self, request: Request, target: Target, query: str) -> Reply:
+    async def commit(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """Begin a plan."""
         body = await self._bodies.read(request)
-        if isinstance(body, Reply):
+        if isinstance(body, HttpReply):
             return body
         return _reply(await self._plans.commit(decoded(body, Commit).plan))
 
-    async def abort(self, request: Request, target: Target, query: str) -> Reply:
+    async def abort(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """Give up what still moves."""
         return _reply(await self._plans.abort())
 
-    async def check_upgrade(self, request: Request, target: Target, query: str) -> Reply:
+    async def check_upgrade(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of the level, and of what keeps it from rising."""
         return _reply(await self._cluster.check_upgrade())
 
-    async def upgrade(self, request: Request, target: Target, query: str) -> Reply:
+    async def upgrade(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """Raise the level."""
         return _reply(await self._cluster.upgrade())
 
@@ -69,5 +69,5 @@ def decoded(body: bytes, wanted: type[_T]) -> _T:
         raise BadRequest(f"the body is not as /openapi.json says: {error!s:.200}") from error
 
 
-def _reply(report: msgspec.Struct) -> Reply:
-    return Reply(200, JSON + VARY, msgspec.json.encode(report))
+def _reply(report: msgspec.Struct) -> HttpReply:
+    return HttpReply(200, JSON + VARY, msgspec.json.encode(report))

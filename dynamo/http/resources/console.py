@@ -11,9 +11,9 @@ from functools import cache
 from importlib.resources import files
 from typing import Final
 
-from dynamo.http.paths import Target
-from dynamo.http.reply import NO_PATH, VARY, Reply, page
-from dynamo.http.request import Request
+from dynamo.http.paths import PathNames
+from dynamo.http.reply import NO_PATH, VARY, HttpReply, page
+from dynamo.http.request import HttpRequest
 
 _TYPES: Final = {"js": "text/javascript", "css": "text/css"}
 
@@ -28,21 +28,23 @@ _PAGE_HEAD: Final = (
 )
 
 
-async def console_page(request: Request, target: Target, query: str) -> Reply:
+async def console_page(request: HttpRequest, target: PathNames, query: str) -> HttpReply:
     """GET of the page. Its links are relative, so that a proxy may put a prefix before them."""
     if request.raw_path.partition("?")[0].endswith("/"):
         return page(303, "Location: ../console\r\n")
     nonce = secrets.token_hex(16)
-    return Reply(200, _PAGE_HEAD.replace("NONCE", nonce), _page().replace("NONCE", nonce).encode())
+    return HttpReply(
+        200, _PAGE_HEAD.replace("NONCE", nonce), _page().replace("NONCE", nonce).encode()
+    )
 
 
-async def console_file(request: Request, target: Target, query: str) -> Reply:
+async def console_file(request: HttpRequest, target: PathNames, query: str) -> HttpReply:
     """GET of a script or style. Its name is looked up in a table and never reaches the disk."""
     found = _files().get((target.bucket, target.key))
     if found is None:
         return NO_PATH
     tag, reply = found
-    return Reply(304, reply.head) if request.headers.get("If-None-Match") == tag else reply
+    return HttpReply(304, reply.head) if request.headers.get("If-None-Match") == tag else reply
 
 
 @cache
@@ -51,7 +53,7 @@ def _page() -> str:
 
 
 @cache
-def _files() -> dict[tuple[bytes, bytes], tuple[str, Reply]]:
+def _files() -> dict[tuple[bytes, bytes], tuple[str, HttpReply]]:
     """The tag and the answer of each file, by folder and name."""
     found = {}
     for folder in (files("dynamo.http") / "console").iterdir():
@@ -63,5 +65,5 @@ def _files() -> dict[tuple[bytes, bytes], tuple[str, Reply]]:
                     f"Content-Type: {media_type}; charset=utf-8\r\n"
                     f"Cache-Control: no-cache\r\nETag: {tag}\r\n{_ALWAYS}"
                 )
-                found[folder.name.encode(), file.name.encode()] = tag, Reply(200, head, body)
+                found[folder.name.encode(), file.name.encode()] = tag, HttpReply(200, head, body)
     return found

@@ -8,24 +8,24 @@ from typing import Final
 from msgspec.structs import replace
 
 from dynamo.api.api import Api
-from dynamo.api.datatypes import Found
+from dynamo.api.datatypes import DatatypeView
 from dynamo.api.objects import Trace
 from dynamo.core.buckets.property_rules import DATATYPES, HLL_PRECISION
 from dynamo.core.codec import encode_context
 from dynamo.core.datatypes.as_objects import as_texts, to_json
-from dynamo.core.datatypes.content import NUMBERS, Kind, Node, Shown
+from dynamo.core.datatypes.content import NUMBERS, ContentNode, Kind, Shown
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery
 from dynamo.core.datatypes.operations import Increment, Update
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key
 from dynamo.http.datatype_json import parse_update
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.parameters import WHOLE_NUMBER, Parameters
-from dynamo.http.paths import Target
+from dynamo.http.paths import PathNames
 from dynamo.http.render import DRAWN_BITS, drawn, location, quote, ttl_line
-from dynamo.http.reply import CHANGED, JSON, NOT_FOUND, PLAIN, VARY, Reply, by_stand_ins, text
-from dynamo.http.request import Headers, Request
+from dynamo.http.reply import CHANGED, JSON, NOT_FOUND, PLAIN, VARY, HttpReply, by_stand_ins, text
+from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.resources.members import continuation_of, members_in, require_members
-from dynamo.http.resources.objects import Objects
+from dynamo.http.resources.objects import ObjectHandlers
 
 OPERATIONS_BYTES_MAX: Final = 4 * 2**20
 """Size of a body with operations, which are parsed on the event loop."""
@@ -38,35 +38,44 @@ _NO_AMOUNT: Final = text(
 )
 
 
-class Datatypes:
+class DatatypeHandlers:
     """Handlers for the paths of data types. They take the parameters that objects take."""
 
-    def __init__(self, api: Api, objects: Objects, bodies: BodyReader) -> None:
+    def __init__(self, api: Api, objects: ObjectHandlers, bodies: BodyReader) -> None:
         self._api = api
         self._handled = objects.handled
         self._bodies = bodies
 
-    def read(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
+    def read(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """GET or HEAD of a data type."""
         return self._handled(partial(self._read, query), request, target, query, takes_ttl=False)
 
-    def update(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
+    def update(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """POST of operations. If the path has no key, a random one is made."""
         return self._handled(self._update, request, target, query)
 
-    def read_counter(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
+    def read_counter(
+        self, request: HttpRequest, target: PathNames, query: str
+    ) -> Awaitable[HttpReply]:
         """GET or HEAD of a counter of Riak 1.4."""
         return self._handled(self._read_counter, request, target, query, takes_ttl=False)
 
-    def increment_counter(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
+    def increment_counter(
+        self, request: HttpRequest, target: PathNames, query: str
+    ) -> Awaitable[HttpReply]:
         """POST to a counter of Riak 1.4."""
         return self._handled(self._increment_counter, request, target, query)
 
     async def _read(
-        self, query: str, _request: Request, target: Target, wanted: Parameters, trace: Trace | None
-    ) -> Reply:
+        self,
+        query: str,
+        _request: HttpRequest,
+        target: PathNames,
+        wanted: Parameters,
+        trace: Trace | None,
+    ) -> HttpReply:
         kind = _kind_in(target, self._property(target, "datatype"))
-        if isinstance(kind, Reply):
+        if isinstance(kind, HttpReply):
             # Riak says 403. Programs for earlier releases expect 404 of any type without datatype.
             return kind._replace(status=404) if kind.status == 403 else kind
         members = members_in(query) if kind in (Kind.SET, Kind.GSET, Kind.MAP) else EVERY_MEMBER
@@ -75,15 +84,15 @@ class Datatypes:
         return by_stand_ins(reply) if found.is_from_stand_ins else reply
 
     async def _update(
-        self, request: Request, target: Target, wanted: Parameters, trace: Trace | None
-    ) -> Reply:
+        self, request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
+    ) -> HttpReply:
         kind = _kind_in(target, self._property(target, "datatype"))
-        if isinstance(kind, Reply):
+        if isinstance(kind, HttpReply):
             return kind
         if not request.derived[_is_json]:
             return _NOT_JSON
         body = self._bodies.whole(request) or await self._bodies.read(request)
-        if isinstance(body, Reply):
+        if isinstance(body, HttpReply):
             return body
         precision = self._property(target, "hll_precision")
         update = parse_update(body, kind, precision if type(precision) is int else HLL_PRECISION)
@@ -94,25 +103,25 @@ class Datatypes:
         if wanted.return_body:
             reply = _shown(kind, found, wanted)
         else:
-            reply = Reply(204, CHANGED.head + ttl_line(found.left_ms))
+            reply = HttpReply(204, CHANGED.head + ttl_line(found.left_ms))
         if target.key:
             return reply
         return reply._replace(status=201, head=f"Location: {location(made)}\r\n{reply.head}")
 
     async def _read_counter(
-        self, _request: Request, target: Target, wanted: Parameters, trace: Trace | None
-    ) -> Reply:
+        self, _request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
+    ) -> HttpReply:
         found = await self._found(target, wanted, trace)
         reply = NOT_FOUND if found.content is None else _as_number(found)
         return by_stand_ins(reply) if found.is_from_stand_ins else reply
 
     async def _increment_counter(
-        self, request: Request, target: Target, wanted: Parameters, trace: Trace | None
-    ) -> Reply:
+        self, request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
+    ) -> HttpReply:
         if not self._property(target, "allow_mult"):
             return _NO_SIBLINGS
         body = await self._bodies.read(request)
-        if isinstance(body, Reply):
+        if isinstance(body, HttpReply):
             return body
         amount = body.strip().decode("latin-1")
         if not WHOLE_NUMBER.fullmatch(amount) or int(amount) not in NUMBERS:
@@ -121,18 +130,18 @@ class Datatypes:
         found = await self._change(target, update, wanted, trace, returns=wanted.return_value)
         if wanted.return_value:
             return _as_number(found)
-        return Reply(204, PLAIN + ttl_line(found.left_ms))
+        return HttpReply(204, PLAIN + ttl_line(found.left_ms))
 
-    def _property(self, target: Target, name: str) -> object:
+    def _property(self, target: PathNames, name: str) -> object:
         return self._api.buckets.properties(target.bucket_type, target.bucket).everything.get(name)
 
     def _found(
         self,
-        target: Target,
+        target: PathNames,
         wanted: Parameters,
         trace: Trace | None,
         members: MemberQuery = EVERY_MEMBER,
-    ) -> Awaitable[Found]:
+    ) -> Awaitable[DatatypeView]:
         key, timeout_s = Key(target.bucket_type, target.bucket, target.key), self._within_s(wanted)
         return self._api.datatypes.read(
             key, wanted.asked, timeout_s, trace, wanted.session, members
@@ -140,13 +149,13 @@ class Datatypes:
 
     def _change(
         self,
-        target: Target,
+        target: PathNames,
         update: Update,
         wanted: Parameters,
         trace: Trace | None,
         *,
         returns: bool,
-    ) -> Awaitable[Found]:
+    ) -> Awaitable[DatatypeView]:
         key, timeout_s = Key(target.bucket_type, target.bucket, target.key), self._within_s(wanted)
         return self._api.datatypes.change(
             key, update, wanted.asked, timeout_s, trace, wanted.session, return_content=returns
@@ -158,7 +167,7 @@ class Datatypes:
         return wanted.within_s(usual_s) if wanted.timeout_ms else usual_s
 
 
-def _kind_in(target: Target, datatype: object) -> Kind | Reply:
+def _kind_in(target: PathNames, datatype: object) -> Kind | HttpReply:
     """The data type of a bucket with this property, or the answer if it has none."""
     if target.bucket_type == DEFAULT_BUCKET_TYPE:
         moved = text(301, "Counters in the default bucket-type should use the legacy URL\n")
@@ -173,15 +182,17 @@ def _is_json(headers: Headers) -> bool:
     return headers.get("Content-Type", "").partition(";")[0].strip().lower() == "application/json"
 
 
-def _value_as(kind: Kind, found: Found) -> Shown:
+def _value_as(kind: Kind, found: DatatypeView) -> Shown:
     """A key that holds something else, such as a plain object, reads as empty, as in Riak."""
     content = found.content
-    return (content.root if content and content.kind is kind else Node()).shown(kind)
+    return (content.root if content and content.kind is kind else ContentNode()).shown(kind)
 
 
-def _shown(kind: Kind, found: Found, wanted: Parameters, *, is_part: bool = False) -> Reply:
+def _shown(
+    kind: Kind, found: DatatypeView, wanted: Parameters, *, is_part: bool = False
+) -> HttpReply:
     if found.content is None:
-        return Reply(404, JSON + VARY, to_json({"type": kind, "error": "notfound"}))
+        return HttpReply(404, JSON + VARY, to_json({"type": kind, "error": "notfound"}))
     said: dict[str, object] = {"type": kind}
     selected = found.selected if found.content.kind is kind else None
     if selected is None or not selected.is_too_large:  # an update has succeeded either way
@@ -192,8 +203,8 @@ def _shown(kind: Kind, found: Found, wanted: Parameters, *, is_part: bool = Fals
         said["continuation"] = continuation
     if wanted.include_context and kind in (Kind.SET, Kind.MAP):
         said["context"] = b2a_base64(encode_context(found.context), newline=False).decode()
-    return Reply(200, JSON + VARY + ttl_line(found.left_ms), to_json(said))
+    return HttpReply(200, JSON + VARY + ttl_line(found.left_ms), to_json(said))
 
 
-def _as_number(found: Found) -> Reply:
-    return Reply(200, PLAIN + ttl_line(found.left_ms), to_json(_value_as(Kind.COUNTER, found)))
+def _as_number(found: DatatypeView) -> HttpReply:
+    return HttpReply(200, PLAIN + ttl_line(found.left_ms), to_json(_value_as(Kind.COUNTER, found)))

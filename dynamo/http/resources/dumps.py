@@ -15,9 +15,9 @@ from dynamo.core.dumps.contents import (
     encode,
 )
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.paths import Target
-from dynamo.http.reply import VARY, Reply
-from dynamo.http.request import Request
+from dynamo.http.paths import PathNames
+from dynamo.http.reply import VARY, HttpReply
+from dynamo.http.request import HttpRequest
 
 _T = TypeVar("_T")
 
@@ -42,11 +42,11 @@ async def _answer(
     bodies: BodyReader,
     shape: type[_T],
     ask: Callable[[_T], Awaitable[object]],
-    request: Request,
-    target: Target,
+    request: HttpRequest,
+    target: PathNames,
     query: str,
-) -> Reply:
+) -> HttpReply:
     body = await bodies.read(request)
-    if isinstance(body, Reply):
+    if isinstance(body, HttpReply):
         return body
-    return Reply(200, _HEAD, encode(await ask(decode(body, shape))))
+    return HttpReply(200, _HEAD, encode(await ask(decode(body, shape))))

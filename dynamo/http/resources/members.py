@@ -3,7 +3,7 @@
 import re
 from typing import Final
 
-from dynamo.api.datatypes import Found
+from dynamo.api.datatypes import DatatypeView
 from dynamo.core.datatypes.members.order import PAGE_MEMBERS_MAX
 from dynamo.core.datatypes.members.queries import (
     EVERY_MEMBER,
@@ -38,7 +38,7 @@ def members_in(query: str) -> MemberQuery:
     return FromCursor(None, int(cursor), min(int(count), PAGE_MEMBERS_MAX))
 
 
-def require_members(found: Found) -> None:
+def require_members(found: DatatypeView) -> None:
     """Raise `BadRequest` if a read has asked for more members than an answer has."""
     if found.selected is not None and found.selected.is_too_large:
         raise BadRequest(
@@ -47,6 +47,6 @@ def require_members(found: Found) -> None:
         )
 
 
-def continuation_of(found: Found) -> str | None:
+def continuation_of(found: DatatypeView) -> str | None:
     """What asks for the next page; None if there is none."""
     return str(found.selected.cursor) if found.selected and found.selected.cursor else None

@@ -19,13 +19,13 @@ from prometheus_client.metrics_core import (
 )
 from prometheus_client.registry import Collector
 
-from dynamo.core.figures import Buckets, Count, Figure, Gauge
+from dynamo.core.figures import Count, Figure, Gauge, HistogramBuckets
 from dynamo.core.reports.evidence import Tone
 from dynamo.core.reports.verdict import Health
 from dynamo.http.negotiation import quality_of
-from dynamo.http.paths import Target
-from dynamo.http.reply import Reply
-from dynamo.http.request import Request
+from dynamo.http.paths import PathNames
+from dynamo.http.reply import HttpReply
+from dynamo.http.request import HttpRequest
 
 PREFIX: Final = "dynamo_"
 
@@ -59,16 +59,16 @@ class Metrics:
         self._registry.register(self._figures)
         ProcessCollector(registry=self._registry)
 
-    async def scrape(self, request: Request, target: Target, query: str) -> Reply:
+    async def scrape(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of all figures, in the text format or as OpenMetrics."""
         self._figures.health = await self._health()
         return self.exposition(request.headers.get("Accept", ""))
 
-    def exposition(self, accept: str) -> Reply:
+    def exposition(self, accept: str) -> HttpReply:
         """All figures now, in the format that `accept` prefers."""
         encode, content_type = choose_encoder(_legible(_best_first(accept)))
         head = f"Content-Type: {content_type}\r\nVary: Accept\r\n"
-        return Reply(200, head, encode(self._registry))
+        return HttpReply(200, head, encode(self._registry))
 
 
 def _best_first(accept: str) -> str:
@@ -142,6 +142,6 @@ def _family(figure: Figure) -> Metric:
     )
 
 
-def _labelled(buckets: Buckets) -> list[tuple[str, float]]:
+def _labelled(buckets: HistogramBuckets) -> list[tuple[str, float]]:
     bounded = [(str(float(bound)), float(values)) for bound, values in buckets.up_to]
     return [*bounded, ("+Inf", float(buckets.values))]

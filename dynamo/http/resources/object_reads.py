@@ -22,7 +22,7 @@ from dynamo.http.negotiation import (
     wanted_range,
 )
 from dynamo.http.parameters import Parameters
-from dynamo.http.paths import Target
+from dynamo.http.paths import PathNames
 from dynamo.http.pending import rendered
 from dynamo.http.render import DRAWN_BITS, drawn, ttl_line, vtag
 from dynamo.http.reply import (
@@ -33,10 +33,10 @@ from dynamo.http.reply import (
     PRECONDITION_FAILED,
     VARY,
     VARY_SIBLINGS,
-    Reply,
+    HttpReply,
     by_stand_ins,
 )
-from dynamo.http.request import Headers, Request
+from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.resources.object_view import (
     context_line,
     current_of,
@@ -55,8 +55,8 @@ class ObjectReads:
         self._api = api
 
     def read(
-        self, request: Request, target: Target, wanted: Parameters, trace: Trace | None
-    ) -> Awaitable[Reply]:
+        self, request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
+    ) -> Awaitable[HttpReply]:
         """GET or HEAD of an object."""
         api, key = self._api, Key(target.bucket_type, target.bucket, target.key)
         if wanted.timeout_ms == 0:  # Riak refuses a wrong type or quorum first
@@ -66,14 +66,14 @@ class ObjectReads:
         return rendered(work, partial(self._answer, request, target, wanted))
 
     def _answer(
-        self, request: Request, target: Target, wanted: Parameters, view: ObjectView
-    ) -> Reply:
+        self, request: HttpRequest, target: PathNames, wanted: Parameters, view: ObjectView
+    ) -> HttpReply:
         reply = self._shown(request, target, wanted, view)
         return by_stand_ins(reply) if view.is_from_stand_ins else reply
 
     def _shown(
-        self, request: Request, target: Target, wanted: Parameters, view: ObjectView
-    ) -> Reply:
+        self, request: HttpRequest, target: PathNames, wanted: Parameters, view: ObjectView
+    ) -> HttpReply:
         if not view.values:
             return NOT_FOUND
         if not view.exists:
@@ -90,12 +90,12 @@ class ObjectReads:
             return self._read_siblings(request, target, view)
         return self._read_one(request, target, view)
 
-    def _read_one(self, request: Request, target: Target, view: ObjectView) -> Reply:
+    def _read_one(self, request: HttpRequest, target: PathNames, view: ObjectView) -> HttpReply:
         value = view.values[0][1]
         vary = "" if value.content_encoding else VARY
         head = lone_lines(view, target) + vary
         if request.derived[_takes_any_value]:
-            return Reply(200, head, value.body)
+            return HttpReply(200, head, value.body)
         headers = request.headers
         form = form_for(headers, (value.content_type,), has_encoding=bool(value.content_encoding))
         charset = headers.get("Accept-Charset")
@@ -107,12 +107,14 @@ class ObjectReads:
             return refusal
         part = byte_range(wanted_range(headers, current_of(view).tag), len(value.body))
         if part is None or request.method != "GET":  # RFC 9110, 14.2
-            return Reply(200, head, value.body)
+            return HttpReply(200, head, value.body)
         start, end = part
         head += f"Content-Range: bytes {start}-{end - 1}/{len(value.body)}\r\n"
-        return Reply(206, f"{head}Accept-Ranges: bytes\r\n", value.body[start:end])
+        return HttpReply(206, f"{head}Accept-Ranges: bytes\r\n", value.body[start:end])
 
-    def _read_siblings(self, request: Request, target: Target, view: ObjectView) -> Reply:
+    def _read_siblings(
+        self, request: HttpRequest, target: PathNames, view: ObjectView
+    ) -> HttpReply:
         form = form_for(request.headers, _TEXT_OR_PARTS)
         if form is None:
             return NOT_ACCEPTABLE
@@ -120,14 +122,14 @@ class ObjectReads:
             return refusal
         return siblings_reply(view, target, form, self._drawn())
 
-    def _unmet_read(self, request: Request, view: ObjectView, vary: str) -> Reply | None:
+    def _unmet_read(self, request: HttpRequest, view: ObjectView, vary: str) -> HttpReply | None:
         current = current_of(view)
         status = unmet(request.headers, current, now_ms=self._api.wall_ms(), reading=True)
         if status is None:
             return None
         if status == NOT_MODIFIED:
             tag = cached_tag(request.headers, current.tag) or current.tag
-            return Reply(NOT_MODIFIED, f'ETag: "{tag}"\r\n{vary}')
+            return HttpReply(NOT_MODIFIED, f'ETag: "{tag}"\r\n{vary}')
         return PRECONDITION_FAILED
 
     def _drawn(self) -> str:
@@ -139,6 +141,6 @@ def _takes_any_value(headers: Headers) -> bool:
     return accepts_anything(headers) and not has_read_conditions(headers) and "Range" not in headers
 
 
-def _deleted(view: ObjectView) -> Reply:
+def _deleted(view: ObjectView) -> HttpReply:
     why = "X-Dynamo-Expired: true\r\n" if view.expired else ""
     return NOT_FOUND._replace(head=f"{PLAIN}X-Riak-Deleted: true\r\n{why}{context_line(view)}")

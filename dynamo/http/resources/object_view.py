@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from dynamo.api.views import ObjectView
 from dynamo.core.datatypes.as_objects import rendered
 from dynamo.http.negotiation import Current
-from dynamo.http.paths import Target
+from dynamo.http.paths import PathNames
 from dynamo.http.render import (
     http_date,
     index_lines,
@@ -18,7 +18,7 @@ from dynamo.http.render import (
     value_lines,
     vtag,
 )
-from dynamo.http.reply import PLAIN, VARY_SIBLINGS, Reply
+from dynamo.http.reply import PLAIN, VARY_SIBLINGS, HttpReply
 
 _INERT_TYPES = frozenset(
     {"text/plain", "application/json", "application/octet-stream", "application/pdf"}
@@ -52,7 +52,7 @@ def current_of(view: ObjectView) -> Current:
     return Current(True, siblings_tag(view.context + bytes(view.expired)), newest_ms)
 
 
-def siblings_reply(view: ObjectView, target: Target, form: str, boundary: str) -> Reply:
+def siblings_reply(view: ObjectView, target: PathNames, form: str, boundary: str) -> HttpReply:
     """The answer with all siblings.
 
     Args:
@@ -64,8 +64,8 @@ def siblings_reply(view: ObjectView, target: Target, form: str, boundary: str) -
     current = current_of(view)
     lines = version_lines(view, current.tag, current.modified_at_ms) + VARY_SIBLINGS
     if form == "text/plain":
-        return Reply(300, PLAIN + lines, siblings_text(dot for dot, _ in view.values))
-    return Reply(
+        return HttpReply(300, PLAIN + lines, siblings_text(dot for dot, _ in view.values))
+    return HttpReply(
         300,
         f"Content-Type: multipart/mixed; boundary={boundary}\r\n{lines}",
         siblings_multipart(view.values, target, boundary, view.now_ms),
@@ -83,7 +83,7 @@ def version_lines(view: ObjectView, tag: str, modified_at_ms: int) -> str:
     return f'{context_line(view)}ETag: "{tag}"\r\nLast-Modified: {date}\r\n'
 
 
-def lone_lines(view: ObjectView, target: Target) -> str:
+def lone_lines(view: ObjectView, target: PathNames) -> str:
     """All header lines of a single value."""
     dot, value = view.values[0]
     lines = value_lines(value, target) + version_lines(view, vtag(dot), value.modified_at_ms)

@@ -8,13 +8,13 @@ import msgspec
 from msgspec.structs import replace
 
 from dynamo.api.api import Api
-from dynamo.api.objects import ConditionFailed, Stored, Trace
+from dynamo.api.objects import ConditionFailed, PutResult, Trace
 from dynamo.api.views import ObjectView
 from dynamo.core.ids import Key
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.negotiation import choose, form_for, guards_write, unmet
 from dynamo.http.parameters import Parameters
-from dynamo.http.paths import Target
+from dynamo.http.paths import PathNames
 from dynamo.http.pending import PendingReply
 from dynamo.http.render import DRAWN_BITS, drawn, location, ttl_line
 from dynamo.http.reply import (
@@ -24,12 +24,12 @@ from dynamo.http.reply import (
     NOT_FOUND,
     PRECONDITION_FAILED,
     VARY,
-    Reply,
+    HttpReply,
     at_once,
     by_stand_ins,
     text,
 )
-from dynamo.http.request import Headers, Request
+from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.resources.object_view import (
     current_of,
     lone_lines,
@@ -58,14 +58,14 @@ class _PutHeaders(msgspec.Struct, frozen=True):
     described: Described
     is_acceptable: bool
     has_media_type: bool
-    stored: Reply
+    stored: HttpReply
 
 
 def _storing(headers: Headers) -> _PutHeaders:
     content_type = headers["Content-Type"]
     described = describe(headers, content_type)
     form = form_for(headers, (content_type,), has_encoding=bool(described.content_encoding))
-    stored = Reply(204, f"Content-Type: {described.content_type}\r\n{VARY}")
+    stored = HttpReply(204, f"Content-Type: {described.content_type}\r\n{VARY}")
     return _PutHeaders(described, form is not None, is_media_type(content_type), stored)
 
 
@@ -77,8 +77,8 @@ class ObjectWrites:
         self._bodies = bodies
 
     def store(
-        self, request: Request, target: Target, wanted: Parameters, trace: Trace | None
-    ) -> Awaitable[Reply]:
+        self, request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
+    ) -> Awaitable[HttpReply]:
         """PUT or POST of an object. If the path has no key, a random one is made."""
         api, storing = self._api, request.derived[_storing]
         described = storing.described
@@ -89,8 +89,8 @@ class ObjectWrites:
         if not storing.is_acceptable:
             return at_once(NOT_ACCEPTABLE)
 
-        def put(body: bytes | Reply, timeout_s: float) -> Awaitable[Reply]:
-            if isinstance(body, Reply):
+        def put(body: bytes | HttpReply, timeout_s: float) -> Awaitable[HttpReply]:
+            if isinstance(body, HttpReply):
                 return at_once(body)
             at = target if target.key else replace(target, key=self._drawn().encode())
             job = api.objects.put(
@@ -113,7 +113,7 @@ class ObjectWrites:
         if is_ready and (body := self._bodies.whole(request)) is not None:
             return put(body, timeout_s)
 
-        async def later(timeout_s: float) -> Reply:
+        async def later(timeout_s: float) -> HttpReply:
             if has_conditions:
                 refusal, timeout_s = await self._check_conditions(
                     request, target, wanted, timeout_s, trace
@@ -129,7 +129,9 @@ class ObjectWrites:
 
         return later(timeout_s)
 
-    def _answer(self, request: Request, target: Target, is_new: bool, stored: Stored) -> Reply:
+    def _answer(
+        self, request: HttpRequest, target: PathNames, is_new: bool, stored: PutResult
+    ) -> HttpReply:
         view, left_ms = stored
         reply = (
             request.derived[_storing].stored
@@ -142,7 +144,7 @@ class ObjectWrites:
             return reply
         return reply._replace(status=201, head=f"Location: {location(target)}\r\n{reply.head}")
 
-    def _stored(self, request: Request, target: Target, view: ObjectView) -> Reply:
+    def _stored(self, request: HttpRequest, target: PathNames, view: ObjectView) -> HttpReply:
         """The answer to a write with `returnbody`, which is that of a read after it."""
         view = with_datatype_rendered(view)
         if len(view.values) > 1:
@@ -150,22 +152,22 @@ class ObjectWrites:
             return siblings_reply(view, target, form, self._drawn())
         value = view.values[0][1]
         head = lone_lines(view, target) + VARY
-        return Reply(200 if value.body else 204, head, value.body)
+        return HttpReply(200 if value.body else 204, head, value.body)
 
     async def touch(
-        self, request: Request, target: Target, wanted: Parameters, trace: Trace | None
-    ) -> Reply:
+        self, request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
+    ) -> HttpReply:
         """POST to the path `touch` of an object."""
         if request.content_length or request.derived[_conditional_methods]:
             return text(400, "a touch takes no body and no conditions: use PUT for those\n")
         api, key = self._api, Key(target.bucket_type, target.bucket, target.key)
         timeout_s = wanted.within_s(api.config.request_timeout_s)
         touched = await api.objects.touch(key, wanted.asked, timeout_s, trace, wanted.session)
-        return NOT_FOUND if touched is None else Reply(204, ttl_line(touched.left_ms))
+        return NOT_FOUND if touched is None else HttpReply(204, ttl_line(touched.left_ms))
 
     async def delete(
-        self, request: Request, target: Target, wanted: Parameters, trace: Trace | None
-    ) -> Reply:
+        self, request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
+    ) -> HttpReply:
         """DELETE of an object."""
         context = context_of(request.headers)
         api = self._api
@@ -187,12 +189,12 @@ class ObjectWrites:
 
     async def _check_conditions(
         self,
-        request: Request,
-        target: Target,
+        request: HttpRequest,
+        target: PathNames,
         wanted: Parameters,
         timeout_s: float,
         trace: Trace | None,
-    ) -> tuple[Reply | None, float]:
+    ) -> tuple[HttpReply | None, float]:
         """The refusal if a condition of a write does not hold, else None; and the seconds left."""
         key, now_ms = Key(target.bucket_type, target.bucket, target.key), self._api.wall_ms
 
@@ -210,8 +212,8 @@ class ObjectWrites:
             return by_stand_ins(refusal) if failed.view.is_from_stand_ins else refusal, 0.0
 
     async def _body(
-        self, request: Request, wanted: Parameters, timeout_s: float
-    ) -> tuple[bytes | Reply, float]:
+        self, request: HttpRequest, wanted: Parameters, timeout_s: float
+    ) -> tuple[bytes | HttpReply, float]:
         """The body, and the time left; the client's own timeout runs while the body arrives."""
         if wanted.timeout_ms is None:
             return await self._bodies.read(request), timeout_s
@@ -232,7 +234,7 @@ def _conditional_methods(headers: Headers) -> tuple[str, ...]:
     return ("PUT",) if IF_NOT_MODIFIED in headers else ()
 
 
-def _is_modified(request: Request, view: ObjectView) -> bool:
+def _is_modified(request: HttpRequest, view: ObjectView) -> bool:
     """Whether the header `X-Riak-If-Not-Modified` of a PUT names another version."""
     expected = context_of(request.headers, IF_NOT_MODIFIED) if request.method == "PUT" else None
     return expected is not None and not view.is_version(expected)

@@ -24,20 +24,20 @@ from dynamo.core.receipts import encode_receipt
 from dynamo.errors import DynamoError
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.parameters import NO_PARAMETERS, Parameters, parse_parameters
-from dynamo.http.paths import Target
-from dynamo.http.reply import Reply, at_once, receipt_line, text
-from dynamo.http.request import Request
+from dynamo.http.paths import PathNames
+from dynamo.http.reply import HttpReply, at_once, receipt_line, text
+from dynamo.http.request import HttpRequest
 from dynamo.http.resources.object_reads import ObjectReads
 from dynamo.http.resources.object_writes import ObjectWrites
 from dynamo.http.value_headers import REQUEST_ID, SESSION
 
 _MISSING_CONTENT_TYPE = text(400, "Missing Content-Type request header")
 
-Handle = Callable[[Request, Target, Parameters, Trace | None], Awaitable[Reply]]
+Handle = Callable[[HttpRequest, PathNames, Parameters, Trace | None], Awaitable[HttpReply]]
 """Answers a request for an object; a trace, if there is one, records the answers of replicas."""
 
 
-class Objects:
+class ObjectHandlers:
     """Handlers for the paths of objects."""
 
     def __init__(self, api: Api, bodies: BodyReader) -> None:
@@ -45,27 +45,32 @@ class Objects:
         self._reads = ObjectReads(api)
         self._writes = ObjectWrites(api, bodies)
 
-    def read(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
+    def read(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """GET or HEAD of an object."""
         return self.handled(self._reads.read, request, target, query, takes_ttl=False)
 
-    def store(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
+    def store(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """PUT or POST of an object. If the path has no key, a random one is made."""
         if not request.headers.get("Content-Type"):
             return at_once(_MISSING_CONTENT_TYPE)
         return self.handled(self._writes.store, request, target, query)
 
-    def delete(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
+    def delete(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """DELETE of an object."""
         return self.handled(self._writes.delete, request, target, query, takes_ttl=False)
 
-    def touch(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
+    def touch(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """POST to the path `touch` of an object."""
         return self.handled(self._writes.touch, request, target, query)
 
     def handled(
-        self, handle: Handle, request: Request, target: Target, query: str, takes_ttl: bool = True
-    ) -> Awaitable[Reply]:
+        self,
+        handle: Handle,
+        request: HttpRequest,
+        target: PathNames,
+        query: str,
+        takes_ttl: bool = True,
+    ) -> Awaitable[HttpReply]:
         """Call `handle` with the query, a trace and a session. No coroutine, which costs more."""
         wanted = NO_PARAMETERS
         if query:
@@ -83,11 +88,11 @@ class Objects:
     async def _in_session(
         self,
         handle: Handle,
-        request: Request,
-        target: Target,
+        request: HttpRequest,
+        target: PathNames,
         wanted: Parameters,
         trace: Trace | None,
-    ) -> Reply:
+    ) -> HttpReply:
         """Call `handle` with the session of the request's token, and answer with the next."""
         session = self._api.objects.session(request.headers[SESSION])
         reply = await handle(request, target, replace(wanted, session=session), trace)
@@ -96,19 +101,19 @@ class Objects:
     def _identified(
         self,
         handle: Handle,
-        request: Request,
-        target: Target,
+        request: HttpRequest,
+        target: PathNames,
         wanted: Parameters,
         trace: Trace | None,
-    ) -> Awaitable[Reply]:
+    ) -> Awaitable[HttpReply]:
         """Call `handle`, and log the request under its id."""
         key = Key(target.bucket_type, target.bucket, target.key)
         answer = partial(handle, request, target, wanted, trace)
         return self._api.identified(request.headers[REQUEST_ID], request.method, key, answer)
 
     async def _traced(
-        self, handle: Handle, request: Request, target: Target, wanted: Parameters
-    ) -> Reply:
+        self, handle: Handle, request: HttpRequest, target: PathNames, wanted: Parameters
+    ) -> HttpReply:
         """Call `handle`, wait for the receipt, and add it to the answer or to the error."""
         clock_s = asyncio.get_running_loop().time
         trace = self._api.objects.new_trace()

@@ -6,14 +6,24 @@ from typing import Final
 
 from dynamo.api.api import Api
 from dynamo.core.ids import Bucket
-from dynamo.core.queries.query import Query, of_terms
+from dynamo.core.queries.query import RangeQuery, of_terms
 from dynamo.core.queries.rows import KEYS, name_in, term_in
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError
 from dynamo.http.negotiation import form_for
 from dynamo.http.parameters import WHOLE_NUMBER, parse_query
-from dynamo.http.paths import Target
-from dynamo.http.reply import JSON, NO_PATH, NOT_ACCEPTABLE, PLAIN, RETRY, VARY, Reply, Stream, text
-from dynamo.http.request import Request
+from dynamo.http.paths import PathNames
+from dynamo.http.reply import (
+    JSON,
+    NO_PATH,
+    NOT_ACCEPTABLE,
+    PLAIN,
+    RETRY,
+    VARY,
+    HttpReply,
+    Stream,
+    text,
+)
+from dynamo.http.request import HttpRequest
 from dynamo.http.resources.buckets import KEYS_TIMEOUT_MS, WholeLists, as_text, failure, json_bytes
 
 _BOUNDARY: Final = "PartsOfTheResultsOfAQuery"
@@ -23,13 +33,13 @@ _MULTIPART: Final = f"Content-Type: multipart/mixed;boundary={_BOUNDARY}\r\n"
 _PART: Final = f"\r\n--{_BOUNDARY}\r\nContent-Type: application/json\r\n\r\n".encode()
 _END: Final = f"\r\n--{_BOUNDARY}--\r\n".encode()
 
-_TIMED_OUT: Final = Reply(503, PLAIN + VARY + RETRY, b"request timed out\n")
+_TIMED_OUT: Final = HttpReply(503, PLAIN + VARY + RETRY, b"request timed out\n")
 
 
 class _Results:
     """Renders the pages of one query."""
 
-    def __init__(self, query: Query, wanted: int | None, *, with_terms: bool) -> None:
+    def __init__(self, query: RangeQuery, wanted: int | None, *, with_terms: bool) -> None:
         self.name = "results" if with_terms else "keys"
         self._query = query
         self._left = wanted
@@ -47,14 +57,16 @@ class _Results:
         return {"continuation": self._query.continuation(self._last)} if self._left == 0 else {}
 
 
-class Queries:
+class QueryHandlers:
     """Handler for the paths of indexes."""
 
     def __init__(self, api: Api, whole_lists: WholeLists) -> None:
         self._api = api
         self._whole_lists = whole_lists
 
-    async def query(self, request: Request, target: Target, query: str) -> Reply | Stream:
+    async def query(
+        self, request: HttpRequest, target: PathNames, query: str
+    ) -> HttpReply | Stream:
         """GET of the keys with a term, or with one in a range."""
         bucket, given = Bucket(target.bucket_type, target.bucket), parse_query(query)
         if not self._api.buckets.exists(bucket):
@@ -83,7 +95,7 @@ class Queries:
             return _TIMED_OUT
         ending = json_bytes(results.ending())[1:-1]
         body = b'{"%b":[%b]%b}' % (results.name.encode(), listed, ending and b"," + ending)
-        return Reply(200, JSON + VARY, body)
+        return HttpReply(200, JSON + VARY, body)
 
 
 async def _streamed(

@@ -12,9 +12,9 @@ from dynamo.core.reports.regions import Regions
 from dynamo.core.users.permissions import ANY, Permission
 from dynamo.http.credentials import credentials_in
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.paths import Target
-from dynamo.http.reply import JSON, VARY, Reply
-from dynamo.http.request import Request
+from dynamo.http.paths import PathNames
+from dynamo.http.reply import JSON, VARY, HttpReply
+from dynamo.http.request import HttpRequest
 from dynamo.http.resources.cluster import decoded
 
 _T = TypeVar("_T")
@@ -34,24 +34,24 @@ class RegionRequests:
         self.channels = self._posting(ChannelShareRequest, regions.share_channels)
         self.wait = self._posting(Awaited, regions.wait)
 
-    async def status(self, request: Request, target: Target, query: str) -> Reply:
+    async def status(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of all regions and shares."""
         return self._reply(request, await self._regions.status())
 
-    def _reply(self, request: Request, report: object) -> Reply:
+    def _reply(self, request: HttpRequest, report: object) -> HttpReply:
         may_list = self._logins.granted(
             request.derived[credentials_in], (Permission.LIST_KEYS,), ANY
         )
         if isinstance(report, Regions) and not may_list:
             report = report.without_keys()
-        return Reply(200, JSON + VARY, encode_report(report))
+        return HttpReply(200, JSON + VARY, encode_report(report))
 
     def _posting(
         self, kind: type[_T], apply: Callable[[_T], Awaitable[object]]
-    ) -> Callable[[Request, Target, str], Awaitable[Reply]]:
-        async def post(request: Request, target: Target, query: str) -> Reply:
+    ) -> Callable[[HttpRequest, PathNames, str], Awaitable[HttpReply]]:
+        async def post(request: HttpRequest, target: PathNames, query: str) -> HttpReply:
             body = await self._bodies.read(request)
-            if isinstance(body, Reply):
+            if isinstance(body, HttpReply):
                 return body
             return self._reply(request, await apply(decoded(body, kind)))
 

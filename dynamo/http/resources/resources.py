@@ -7,19 +7,19 @@ from dynamo.api.api import Api
 from dynamo.core import bulk, transfers
 from dynamo.core.figures import Figure
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.paths import Target
-from dynamo.http.reply import Reply, Stream
-from dynamo.http.request import Request
+from dynamo.http.paths import PathNames
+from dynamo.http.reply import HttpReply, Stream
+from dynamo.http.request import HttpRequest
 from dynamo.http.resources.admin import AdminRequests
-from dynamo.http.resources.bucket_types import BucketTypes
-from dynamo.http.resources.buckets import Buckets
+from dynamo.http.resources.bucket_types import BucketTypeHandlers
+from dynamo.http.resources.buckets import BucketHandlers
 from dynamo.http.resources.bulk import BulkRequests
 from dynamo.http.resources.cluster import ClusterChanges
-from dynamo.http.resources.datatypes import OPERATIONS_BYTES_MAX, Datatypes
+from dynamo.http.resources.datatypes import OPERATIONS_BYTES_MAX, DatatypeHandlers
 from dynamo.http.resources.dumps import DumpRequests
 from dynamo.http.resources.metrics import Metrics
-from dynamo.http.resources.objects import Objects
-from dynamo.http.resources.queries import Queries
+from dynamo.http.resources.objects import ObjectHandlers
+from dynamo.http.resources.queries import QueryHandlers
 from dynamo.http.resources.regions import RegionRequests
 from dynamo.http.resources.server_info import ServerInfo
 from dynamo.http.resources.transfers import TransferRequests
@@ -31,7 +31,7 @@ encoding that much JSON blocks the event loop for some milliseconds."""
 
 _PROPERTIES_AT_ONCE: Final = 64
 
-Handler = Callable[[Request, Target, str], Awaitable[Reply | Stream]]
+Handler = Callable[[HttpRequest, PathNames, str], Awaitable[HttpReply | Stream]]
 """Answers a request. It gets the names in the path, and the query."""
 
 
@@ -52,14 +52,14 @@ class Resources:
         operations = BodyReader(
             body_bytes_max=OPERATIONS_BYTES_MAX, reading_bytes_max=api.memory_bytes_max
         )
-        self.objects = Objects(api, bodies)
-        self.datatypes = Datatypes(api, self.objects, operations)
+        self.objects = ObjectHandlers(api, bodies)
+        self.datatypes = DatatypeHandlers(api, self.objects, operations)
         self.bulk = BulkRequests(
             api, BodyReader(body_bytes_max=bulk.BYTES_MAX, reading_bytes_max=api.memory_bytes_max)
         )
-        self.buckets = Buckets(api, small_bodies)
-        self.queries = Queries(api, self.buckets.whole_lists)
-        self.types = BucketTypes(api, small_bodies)
+        self.buckets = BucketHandlers(api, small_bodies)
+        self.queries = QueryHandlers(api, self.buckets.whole_lists)
+        self.types = BucketTypeHandlers(api, small_bodies)
         self.cluster = ClusterChanges(api, small_bodies)
         statistics = api.admin.statistics
         statistics.add(figures)

@@ -8,9 +8,9 @@ from dynamo.api.readiness import Door, Readiness
 from dynamo.errors import BadRequest, NotReady
 from dynamo.http.negotiation import form_for
 from dynamo.http.parameters import parse_query
-from dynamo.http.paths import Target
-from dynamo.http.reply import HTML, JSON, NOT_ACCEPTABLE, PLAIN, VARY, Reply, page
-from dynamo.http.request import Request
+from dynamo.http.paths import PathNames
+from dynamo.http.reply import HTML, JSON, NOT_ACCEPTABLE, PLAIN, VARY, HttpReply, page
+from dynamo.http.request import HttpRequest
 from dynamo.http.resources.buckets import json_bytes
 
 _RESOURCES = {
@@ -36,7 +36,7 @@ _RESOURCE_LIST = (
     + "</ul></body></html>"
 ).encode()
 
-_OK = Reply(200, HTML, b"OK")
+_OK = HttpReply(200, HTML, b"OK")
 
 
 class ServerInfo:
@@ -50,13 +50,13 @@ class ServerInfo:
         self._readiness = readiness
         self._description = description
 
-    async def description(self, request: Request, target: Target, query: str) -> Reply:
+    async def description(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of the description of this interface, in OpenAPI 3.1."""
         if form_for(request.headers, ("application/json", "application/vnd.oai.openapi+json")):
-            return Reply(200, JSON + VARY, self._description())
+            return HttpReply(200, JSON + VARY, self._description())
         return NOT_ACCEPTABLE
 
-    async def root(self, request: Request, target: Target, query: str) -> Reply:
+    async def root(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of the list of resources. A browser that opens it is led to the console."""
         # `Accept` does not tell: Java's HTTP client asks for HTML first, too.
         if request.headers.get("Upgrade-Insecure-Requests") is not None:
@@ -64,14 +64,16 @@ class ServerInfo:
         form = form_for(request.headers, ("text/html", "application/json"))
         head = _RESOURCE_LINKS + "Vary: Accept\r\n"
         if form == "text/html":
-            return Reply(200, HTML + head, _RESOURCE_LIST)
-        return NOT_ACCEPTABLE if form is None else Reply(200, JSON + head, json_bytes(_RESOURCES))
+            return HttpReply(200, HTML + head, _RESOURCE_LIST)
+        return (
+            NOT_ACCEPTABLE if form is None else HttpReply(200, JSON + head, json_bytes(_RESOURCES))
+        )
 
-    async def ping(self, request: Request, target: Target, query: str) -> Reply:
+    async def ping(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET: the node serves. Before it has joined, the router refuses this."""
         return _OK
 
-    async def ready(self, request: Request, target: Target, query: str) -> Reply:
+    async def ready(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET: the node serves, and has its data; with `quorum`, it also reaches enough replicas.
 
         That is a parameter and no path, because earlier releases ignore it: during an upgrade they
@@ -84,7 +86,7 @@ class ServerInfo:
             raise NotReady(reason)
         return _OK
 
-    async def stats(self, request: Request, target: Target, query: str) -> Reply:
+    async def stats(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of all figures."""
         form = form_for(request.headers, ("application/json", "text/plain"))
         if form is None:
@@ -93,5 +95,5 @@ class ServerInfo:
         vary = "Vary: Accept\r\n"
         if form == "text/plain":
             pretty = json.dumps(stats, indent=4, sort_keys=True) + "\n"
-            return Reply(200, PLAIN + vary, pretty.encode())
-        return Reply(200, JSON + vary, json_bytes(stats))
+            return HttpReply(200, PLAIN + vary, pretty.encode())
+        return HttpReply(200, JSON + vary, json_bytes(stats))

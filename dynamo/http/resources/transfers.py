@@ -28,9 +28,9 @@ from dynamo.errors import BadRequest, DynamoError, LevelTooLow, NotPresent
 from dynamo.http.credentials import credentials_in
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.parameters import Parameters, parse_parameters
-from dynamo.http.paths import Target
-from dynamo.http.reply import CHANGED, JSON, NOT_FOUND, VARY, Reply
-from dynamo.http.request import Request
+from dynamo.http.paths import PathNames
+from dynamo.http.reply import CHANGED, JSON, NOT_FOUND, VARY, HttpReply
+from dynamo.http.request import HttpRequest
 from dynamo.http.resources.bulk import show_failure
 from dynamo.http.resources.dumps import MEDIA_TYPE
 from dynamo.http.resources.members import continuation_of, members_in, require_members
@@ -45,7 +45,7 @@ class TransferRequests:
         self._api = api
         self._bodies = bodies
 
-    async def limits(self, request: Request, target: Target, query: str) -> Reply:
+    async def limits(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of what the bucket takes."""
         api, config = self._api, self._api.config
         is_sloppy = (
@@ -63,9 +63,9 @@ class TransferRequests:
             MEMBERS_MAX if is_sloppy or api.level < 4 else CHUNKED_MEMBERS_MAX,
             api.cluster_ms(),
         )
-        return Reply(200, JSON + VARY, msgspec.json.encode(limits))
+        return HttpReply(200, JSON + VARY, msgspec.json.encode(limits))
 
-    async def read(self, request: Request, target: Target, query: str) -> Reply:
+    async def read(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of a key of Redis clients, with all its bytes."""
         wanted, timeout_s = self._parsed(target, query)
         key = Key(target.bucket_type, target.bucket, target.key)
@@ -76,7 +76,7 @@ class TransferRequests:
         value = None if found.content is None else redis_value_of(found.content)
         if value is None:
             return NOT_FOUND
-        return Reply(
+        return HttpReply(
             200,
             _HEAD,
             encode(
@@ -84,11 +84,11 @@ class TransferRequests:
             ),
         )
 
-    async def store(self, request: Request, target: Target, query: str) -> Reply:
+    async def store(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """POST of keys of Redis clients. The value and the expiry of each are one write."""
         api, (wanted, timeout_s) = self._api, self._parsed(target, query)
         body = await self._bodies.read(request)
-        if isinstance(body, Reply):
+        if isinstance(body, HttpReply):
             return body
         now_ms, page = api.cluster_ms(), decode(body, RedisPage).writes
         if len(page) > 1 and len(body) > PAGE_BYTES_MAX:
@@ -103,7 +103,7 @@ class TransferRequests:
 
         allowed, refusal = api.logins.check_rate(request.derived[credentials_in], len(keys))
         done = await api.keys.many(keys[:allowed], work, timeout_s, admitted=1)
-        results = [bulk.Result(*bulk.text_or_binary(name)) for name, _ in page]
+        results = [bulk.BulkResult(*bulk.text_or_binary(name)) for name, _ in page]
         done += [refusal] * (len(keys) - allowed) if refusal else []
         for result, write, outcome in zip(results, writes, done, strict=True):
             if isinstance(outcome, DynamoError):
@@ -111,14 +111,14 @@ class TransferRequests:
             else:
                 result.status = 204 if write.replaces or outcome[0].number else 412
         failed = sum(result.error is not None for result in results)
-        return Reply(200, JSON + VARY, bulk.to_json(bulk.Results(failed, results)))
+        return HttpReply(200, JSON + VARY, bulk.to_json(bulk.Results(failed, results)))
 
-    async def edit(self, request: Request, target: Target, query: str) -> Reply:
+    async def edit(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """POST of one change of a key of Redis clients."""
         wanted, timeout_s = self._parsed(target, query)
         key = Key(target.bucket_type, target.bucket, target.key)
         body = await self._bodies.read(request)
-        if isinstance(body, Reply):
+        if isinstance(body, HttpReply):
             return body
         try:
             operation = msgspec.json.decode(body, type=RedisEdit).operation()
@@ -132,14 +132,14 @@ class TransferRequests:
             raise NotPresent("there is no such key, field, member or element")
         return CHANGED
 
-    def _parsed(self, target: Target, query: str) -> tuple[Parameters, float]:
+    def _parsed(self, target: PathNames, query: str) -> tuple[Parameters, float]:
         wanted = parse_parameters(query)
         wanted.check_without_ttl()
         if not self._is_database(target):
             raise BadRequest("Redis clients use only the buckets 0 to 15 of the type redis")
         return wanted, wanted.within_s(self._api.config.request_timeout_s)
 
-    def _is_database(self, target: Target) -> bool:
+    def _is_database(self, target: PathNames) -> bool:
         try:
             self._api.databases.require_usable()
         except (BadRequest, LevelTooLow):

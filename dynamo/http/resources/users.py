@@ -9,9 +9,9 @@ from dynamo.core.users.changes import UserChange, UserChanged
 from dynamo.core.users.permissions import Permission
 from dynamo.http.credentials import credentials_in
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.paths import Target
-from dynamo.http.reply import JSON, VARY, Reply
-from dynamo.http.request import Request
+from dynamo.http.paths import PathNames
+from dynamo.http.reply import JSON, VARY, HttpReply
+from dynamo.http.request import HttpRequest
 from dynamo.http.resources.cluster import decoded
 
 
@@ -23,7 +23,7 @@ class UserRequests:
         self._logins = api.logins
         self._bodies = bodies
 
-    async def rights(self, request: Request, target: Target, query: str) -> Reply:
+    async def rights(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of what the caller may do."""
         if not self._logins.is_required:
             return _reply(Rights())
@@ -36,41 +36,41 @@ class UserRequests:
             )
         )
 
-    async def list(self, request: Request, target: Target, query: str) -> Reply:
+    async def list(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of all users."""
         return _reply(self._users.all())
 
-    async def read(self, request: Request, target: Target, query: str) -> Reply:
+    async def read(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of one user."""
         return _reply(self._users.one(_name(target)))
 
-    async def create(self, request: Request, target: Target, query: str) -> Reply:
+    async def create(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """PUT of a new user."""
         return await self._with_body(request, target, self._users.create)
 
-    async def change(self, request: Request, target: Target, query: str) -> Reply:
+    async def change(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """POST of changes of a user."""
         return await self._with_body(request, target, self._users.change)
 
-    async def remove(self, request: Request, target: Target, query: str) -> Reply:
+    async def remove(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """DELETE of a user."""
         return _reply(await self._users.remove(_name(target)))
 
     async def _with_body(
         self,
-        request: Request,
-        target: Target,
+        request: HttpRequest,
+        target: PathNames,
         apply: Callable[[str, UserChange], Awaitable[UserChanged]],
-    ) -> Reply:
+    ) -> HttpReply:
         body = await self._bodies.read(request)
-        if isinstance(body, Reply):
+        if isinstance(body, HttpReply):
             return body
         return _reply(await apply(_name(target), decoded(body, UserChange)))
 
 
-def _name(target: Target) -> str:
+def _name(target: PathNames) -> str:
     return target.key.decode("utf-8", "replace")
 
 
-def _reply(report: object) -> Reply:
-    return Reply(200, f"{JSON}{VARY}Cache-Control: no-store\r\n", encode_report(report))
+def _reply(report: object) -> HttpReply:
+    return HttpReply(200, f"{JSON}{VARY}Cache-Control: no-store\r\n", encode_report(report))

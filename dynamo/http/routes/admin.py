@@ -19,7 +19,7 @@ from dynamo.http.openapi.answers import (
 )
 from dynamo.http.openapi.parts import Json
 from dynamo.http.resources.admin import sending, sending_of_key
-from dynamo.http.routes.route import Route, reported
+from dynamo.http.routes.route import HttpRoute, reported
 
 _OF_CLUSTER: Final = {
     "health": ("Health", "Read the verdict on the cluster, and the state of each node"),
@@ -52,7 +52,7 @@ _HINTS_WAITED: Final[Answers] = {
 }
 
 
-def routes() -> Iterator[Route]:
+def routes() -> Iterator[HttpRoute]:
     """The routes."""
     yield from _reports()
     yield from map(_of_cluster, _OF_CLUSTER)
@@ -61,9 +61,9 @@ def routes() -> Iterator[Route]:
     yield from _changes()
 
 
-def _reports() -> Iterator[Route]:
-    def own(path: str, schema: str, said: str, make: Callable[[Admin], object]) -> Route:
-        return Route(
+def _reports() -> Iterator[HttpRoute]:
+    def own(path: str, schema: str, said: str, make: Callable[[Admin], object]) -> HttpRoute:
+        return HttpRoute(
             "GET",
             f"/admin/{path}",
             lambda on: sending(partial(make, on.reports)),
@@ -84,7 +84,7 @@ def _reports() -> Iterator[Route]:
         "Read which deleted keys are kept, and why.",
         lambda of: of.tombstones(),
     )
-    yield Route(
+    yield HttpRoute(
         "POST",
         "/admin/hints/wait",
         lambda on: on.admin.wait_for_hints,
@@ -95,7 +95,7 @@ def _reports() -> Iterator[Route]:
         needs=(Permission.OBSERVE,),
         before_join=True,
     )
-    yield Route(
+    yield HttpRoute(
         "GET",
         "/admin/divergence",
         lambda on: on.admin.divergence,
@@ -114,11 +114,11 @@ def _needs(report: str) -> tuple[Permission, ...]:
     return (Permission.OBSERVE, Permission.LIST_KEYS) if names_keys else (Permission.OBSERVE,)
 
 
-def _of_cluster(name: str) -> Route:
+def _of_cluster(name: str) -> HttpRoute:
     schema, said = _OF_CLUSTER[name]
     if name in FRESH_S:
         said += f"; callers share an answer for up to {FRESH_S[name]:g} s"
-    return Route(
+    return HttpRoute(
         "GET",
         f"/admin/{name}",
         lambda on: sending(on.reports.of_cluster[name]),
@@ -129,9 +129,9 @@ def _of_cluster(name: str) -> Route:
     )
 
 
-def _of_key(form: str, key: str) -> Iterator[Route]:
+def _of_key(form: str, key: str) -> Iterator[HttpRoute]:
     unknown = {"404": shared("UnknownType")}
-    yield Route(
+    yield HttpRoute(
         "GET",
         f"/admin/locate/{key}",
         lambda on: sending_of_key(on.reports.place),
@@ -141,7 +141,7 @@ def _of_key(form: str, key: str) -> Iterator[Route]:
         needs=(Permission.GET_PREFLIST,),
         before_join=True,
     )
-    yield Route(
+    yield HttpRoute(
         "GET",
         f"/admin/local/{key}",
         lambda on: sending_of_key(on.reports.held),
@@ -151,7 +151,7 @@ def _of_key(form: str, key: str) -> Iterator[Route]:
         needs=(Permission.OBSERVE, Permission.GET),
         before_join=True,
     )
-    yield Route(
+    yield HttpRoute(
         "GET",
         f"/admin/copies/{key}",
         lambda on: sending_of_key(on.reports.copies),
@@ -162,8 +162,8 @@ def _of_key(form: str, key: str) -> Iterator[Route]:
     )
 
 
-def _changes() -> Iterator[Route]:
-    yield Route(
+def _changes() -> Iterator[HttpRoute]:
+    yield HttpRoute(
         "DELETE",
         "/admin/members/{node}",
         lambda on: on.admin.remove,
@@ -173,7 +173,7 @@ def _changes() -> Iterator[Route]:
         ("force",),
         needs=(Permission.OPERATE,),
     )
-    yield Route(
+    yield HttpRoute(
         "GET",
         "/admin/cluster",
         lambda on: on.cluster.status,
@@ -182,7 +182,7 @@ def _changes() -> Iterator[Route]:
         reported("MoveStatus"),
         needs=(Permission.OBSERVE,),
     )
-    yield Route(
+    yield HttpRoute(
         "POST",
         "/admin/cluster/plans",
         lambda on: on.cluster.plan,
@@ -192,7 +192,7 @@ def _changes() -> Iterator[Route]:
         needs=(Permission.OPERATE,),
         body=_body("Changes"),
     )
-    yield Route(
+    yield HttpRoute(
         "POST",
         "/admin/cluster/commit",
         lambda on: on.cluster.commit,
@@ -202,7 +202,7 @@ def _changes() -> Iterator[Route]:
         needs=(Permission.OPERATE,),
         body=_body("Commit"),
     )
-    yield Route(
+    yield HttpRoute(
         "POST",
         "/admin/cluster/abort",
         lambda on: on.cluster.abort,
@@ -211,7 +211,7 @@ def _changes() -> Iterator[Route]:
         {**WHEN_WRITING, "200": in_json("The cluster afterwards.", "MoveStatus")},
         needs=(Permission.OPERATE,),
     )
-    yield Route(
+    yield HttpRoute(
         "GET",
         "/admin/cluster/upgrade",
         lambda on: on.cluster.check_upgrade,
@@ -220,7 +220,7 @@ def _changes() -> Iterator[Route]:
         reported("UpgradeStatus"),
         needs=(Permission.OBSERVE,),
     )
-    yield Route(
+    yield HttpRoute(
         "POST",
         "/admin/cluster/upgrade",
         lambda on: on.cluster.upgrade,

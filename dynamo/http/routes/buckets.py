@@ -18,7 +18,7 @@ from dynamo.http.openapi.answers import (
     shared,
 )
 from dynamo.http.openapi.parts import Json
-from dynamo.http.routes.route import BUCKETS, Route, reported
+from dynamo.http.routes.route import BUCKETS, HttpRoute, reported
 
 _CHANGES: Final[Json] = {"required": True, "content": json_of("ChangedProperties")}
 _SHOWN: Final[Answers] = {
@@ -36,13 +36,13 @@ _CHANGED: Final[Answers] = {
 }
 
 
-def routes() -> Iterator[Route]:
+def routes() -> Iterator[HttpRoute]:
     """The routes."""
     for style, buckets in (("", "/buckets"), ("Typed", "/types/{bucket_type}/buckets")):
         yield _list_buckets(style, buckets)
         yield from _of_bucket(style, f"{buckets}/{{bucket}}")
     yield _list_buckets("Old", "/riak")
-    yield Route(
+    yield HttpRoute(
         "GET",
         "/riak/{bucket}",
         lambda on: on.buckets.keys,
@@ -59,8 +59,8 @@ def routes() -> Iterator[Route]:
     yield from _of_types("/admin/bucket-types")
 
 
-def _list_buckets(style: str, path: str) -> Route:
-    return Route(
+def _list_buckets(style: str, path: str) -> HttpRoute:
+    return HttpRoute(
         "GET",
         path,
         lambda on: on.buckets.buckets,
@@ -73,8 +73,8 @@ def _list_buckets(style: str, path: str) -> Route:
     )
 
 
-def _of_bucket(style: str, bucket: str) -> Iterator[Route]:
-    yield Route(
+def _of_bucket(style: str, bucket: str) -> Iterator[HttpRoute]:
+    yield HttpRoute(
         "GET",
         f"{bucket}/keys",
         lambda on: on.buckets.keys,
@@ -85,7 +85,7 @@ def _of_bucket(style: str, bucket: str) -> Iterator[Route]:
         needs=(Permission.LIST_KEYS,),
         tag=BUCKETS,
     )
-    yield Route(
+    yield HttpRoute(
         "GET",
         f"{bucket}/count",
         lambda on: on.buckets.count,
@@ -95,7 +95,7 @@ def _of_bucket(style: str, bucket: str) -> Iterator[Route]:
         needs=(Permission.LIST_KEYS,),
         tag=BUCKETS,
     )
-    yield Route(
+    yield HttpRoute(
         "POST",
         f"{bucket}/flush",
         lambda on: on.buckets.flush,
@@ -116,7 +116,7 @@ def _of_bucket(style: str, bucket: str) -> Iterator[Route]:
     yield _query(f"{index}/{{last_term}}", f"query{style}Range", said)
     yield _read(f"{bucket}/props", f"read{style}BucketProperties", "a bucket")
     yield _change(f"{bucket}/props", f"change{style}BucketProperties")
-    yield Route(
+    yield HttpRoute(
         "DELETE",
         f"{bucket}/props",
         lambda on: on.buckets.reset_properties,
@@ -128,9 +128,9 @@ def _of_bucket(style: str, bucket: str) -> Iterator[Route]:
     )
 
 
-def _of_types(types: str) -> Iterator[Route]:
+def _of_types(types: str) -> Iterator[HttpRoute]:
     one, unknown = f"{types}/{{bucket_type}}", {"404": shared("UnknownType")}
-    yield Route(
+    yield HttpRoute(
         "GET",
         types,
         lambda on: on.types.list,
@@ -139,7 +139,7 @@ def _of_types(types: str) -> Iterator[Route]:
         reported("TypeList"),
         needs=(Permission.GET_BUCKET_TYPE,),
     )
-    yield Route(
+    yield HttpRoute(
         "GET",
         one,
         lambda on: on.types.status,
@@ -148,7 +148,7 @@ def _of_types(types: str) -> Iterator[Route]:
         {**reported("TypeStatus"), **unknown},
         needs=(Permission.GET_BUCKET_TYPE,),
     )
-    yield Route(
+    yield HttpRoute(
         "PUT",
         one,
         lambda on: on.types.create,
@@ -158,7 +158,7 @@ def _of_types(types: str) -> Iterator[Route]:
         needs=(Permission.SET_BUCKET_TYPE,),
         body=_CHANGES,
     )
-    yield Route(
+    yield HttpRoute(
         "POST",
         f"{one}/activate",
         lambda on: on.types.activate,
@@ -169,9 +169,9 @@ def _of_types(types: str) -> Iterator[Route]:
     )
 
 
-def _query(path: str, name: str, description: str) -> Route:
+def _query(path: str, name: str, description: str) -> HttpRoute:
     forms = {**json_of("QueryResults"), **bodies(multipart_mixed="Text")}
-    return Route(
+    return HttpRoute(
         "GET",
         path,
         lambda on: on.queries.query,
@@ -194,9 +194,9 @@ def _query(path: str, name: str, description: str) -> Route:
     )
 
 
-def _read(path: str, name: str, of: str) -> Route:
+def _read(path: str, name: str, of: str) -> HttpRoute:
     said = f"Read the properties of {of}."
-    return Route(
+    return HttpRoute(
         "GET",
         path,
         lambda on: on.buckets.read_properties,
@@ -208,8 +208,8 @@ def _read(path: str, name: str, of: str) -> Route:
     )
 
 
-def _change(path: str, name: str) -> Route:
-    return Route(
+def _change(path: str, name: str) -> HttpRoute:
+    return HttpRoute(
         "PUT",
         path,
         lambda on: on.buckets.change_properties,

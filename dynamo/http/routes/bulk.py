@@ -8,7 +8,7 @@ from dynamo.core.users.permissions import Permission
 from dynamo.http.openapi.answers import WITH_BODY, Answers, in_json, json_of, shared
 from dynamo.http.openapi.parameters import EXPIRING, READING, WRITING
 from dynamo.http.openapi.parts import Json
-from dynamo.http.routes.route import OBJECTS, Route
+from dynamo.http.routes.route import OBJECTS, HttpRoute
 
 _BUCKETS: Final = {"": "/buckets/{bucket}", "Typed": "/types/{bucket_type}/buckets/{bucket}"}
 _ANY: Final = ("n_val", "sloppy_quorum", "timeout")
@@ -20,10 +20,10 @@ _ANSWERS: Final[Answers] = {
 }
 
 
-def routes() -> Iterator[Route]:
+def routes() -> Iterator[HttpRoute]:
     """The routes."""
     for style, bucket in _BUCKETS.items():
-        yield Route(
+        yield HttpRoute(
             "POST",
             f"{bucket}/bulk/get",
             lambda on: on.bulk.get,
@@ -35,7 +35,7 @@ def routes() -> Iterator[Route]:
             tag=OBJECTS,
             body=_body("BulkGet"),
         )
-        yield Route(
+        yield HttpRoute(
             "POST",
             f"{bucket}/bulk/put",
             lambda on: on.bulk.put,
@@ -47,7 +47,7 @@ def routes() -> Iterator[Route]:
             tag=OBJECTS,
             body=_body("BulkPut"),
         )
-        yield Route(
+        yield HttpRoute(
             "POST",
             f"{bucket}/bulk/delete",
             lambda on: on.bulk.delete,

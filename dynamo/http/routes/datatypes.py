@@ -19,7 +19,7 @@ from dynamo.http.openapi.answers import (
     shared,
 )
 from dynamo.http.openapi.parameters import ANY_OBJECT, EXPIRING, READING, WRITING
-from dynamo.http.routes.route import DATATYPES, Route
+from dynamo.http.routes.route import DATATYPES, HttpRoute
 
 _TYPED: Final = "/types/{bucket_type}/buckets/{bucket}/datatypes"
 _COUNTER: Final = "/buckets/{bucket}/counters/{key}"
@@ -61,9 +61,9 @@ _OPERATION: Final = {
 }
 
 
-def routes() -> Iterator[Route]:
+def routes() -> Iterator[HttpRoute]:
     """The routes."""
-    yield Route(
+    yield HttpRoute(
         "GET",
         f"{_TYPED}/{{key}}",
         lambda on: on.datatypes.read,
@@ -74,7 +74,7 @@ def routes() -> Iterator[Route]:
         needs=(Permission.GET,),
         tag=DATATYPES,
     )
-    yield Route(
+    yield HttpRoute(
         "POST",
         f"{_TYPED}/{{key}}",
         lambda on: on.datatypes.update,
@@ -87,7 +87,7 @@ def routes() -> Iterator[Route]:
         tag=DATATYPES,
         body=_OPERATION,
     )
-    yield Route(
+    yield HttpRoute(
         "POST",
         _TYPED,
         lambda on: on.datatypes.update,
@@ -102,7 +102,7 @@ def routes() -> Iterator[Route]:
         tag=DATATYPES,
         body=_OPERATION,
     )
-    yield Route(
+    yield HttpRoute(
         "GET",
         _COUNTER,
         lambda on: on.datatypes.read_counter,
@@ -118,7 +118,7 @@ def routes() -> Iterator[Route]:
         needs=(Permission.GET,),
         tag=DATATYPES,
     )
-    yield Route(
+    yield HttpRoute(
         "POST",
         _COUNTER,
         lambda on: on.datatypes.increment_counter,

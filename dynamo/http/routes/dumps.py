@@ -7,7 +7,7 @@ from dynamo.core.users.permissions import Permission
 from dynamo.http.openapi.answers import WITH_BODY, Answers, answer, shared
 from dynamo.http.openapi.parts import Json
 from dynamo.http.resources.dumps import MEDIA_TYPE
-from dynamo.http.routes.route import Route
+from dynamo.http.routes.route import HttpRoute
 
 _DUMPS: Final = (Permission.OPERATE, Permission.GET, Permission.LIST_KEYS)
 _RESTORES: Final = (
@@ -25,9 +25,9 @@ def _answers(description: str) -> Answers:
     return {**WITH_BODY, "200": done, "404": shared("UnknownType")}
 
 
-def routes() -> Iterator[Route]:
+def routes() -> Iterator[HttpRoute]:
     """The routes."""
-    yield Route(
+    yield HttpRoute(
         "POST",
         "/admin/dump",
         lambda on: on.dumps.begin,
@@ -37,7 +37,7 @@ def routes() -> Iterator[Route]:
         needs=_DUMPS,
         body=_BODY,
     )
-    yield Route(
+    yield HttpRoute(
         "POST",
         "/admin/dump/pages",
         lambda on: on.dumps.page,
@@ -47,7 +47,7 @@ def routes() -> Iterator[Route]:
         needs=_DUMPS,
         body=_BODY,
     )
-    yield Route(
+    yield HttpRoute(
         "POST",
         "/admin/restore",
         lambda on: on.dumps.prepare,
@@ -57,7 +57,7 @@ def routes() -> Iterator[Route]:
         needs=_RESTORES,
         body=_BODY,
     )
-    yield Route(
+    yield HttpRoute(
         "POST",
         "/admin/restore/pages",
         lambda on: on.dumps.restore,

@@ -32,7 +32,7 @@ from dynamo.http.openapi.parameters import (
     WRITING,
 )
 from dynamo.http.openapi.parts import Json
-from dynamo.http.routes.route import OBJECTS, Route, names_in
+from dynamo.http.routes.route import OBJECTS, HttpRoute, names_in
 from dynamo.http.value_headers import IF_NOT_MODIFIED, VCLOCK
 
 _ONE: Final = answer("The one value, with what was stored along with it.", ANY, VERSION)
@@ -108,11 +108,11 @@ _KEYS: Final = {
 """The path above a key in each style. The style is a part of the names of operations."""
 
 
-def routes() -> Iterator[Route]:
+def routes() -> Iterator[HttpRoute]:
     """The routes."""
     for style, keys in _KEYS.items():
         yield from _at_key(style, f"{keys}/{{key}}")
-        yield Route(
+        yield HttpRoute(
             "POST",
             keys,
             lambda on: on.objects.store,
@@ -126,7 +126,7 @@ def routes() -> Iterator[Route]:
             is_advertised=False,  # as in Riak
         )
         if style != "Old":
-            yield Route(
+            yield HttpRoute(
                 "POST",
                 f"{keys}/{{key}}/touch",
                 lambda on: on.objects.touch,
@@ -137,7 +137,7 @@ def routes() -> Iterator[Route]:
                 needs=(Permission.PUT,),
                 tag=OBJECTS,
             )
-            yield Route(
+            yield HttpRoute(
                 "GET",
                 f"{keys}/{{key}}/preflist",
                 lambda on: on.admin.preflist,
@@ -149,9 +149,9 @@ def routes() -> Iterator[Route]:
             )
 
 
-def _at_key(style: str, path: str) -> Iterator[Route]:
+def _at_key(style: str, path: str) -> Iterator[HttpRoute]:
     stored, common = _stored(style, path), (*ANY_OBJECT, *CONDITIONS, EPOCH)
-    yield Route(
+    yield HttpRoute(
         "GET",
         path,
         lambda on: on.objects.read,
@@ -162,7 +162,7 @@ def _at_key(style: str, path: str) -> Iterator[Route]:
         needs=(Permission.GET,),
         tag=OBJECTS,
     )
-    yield Route(
+    yield HttpRoute(
         "POST",
         path,
         lambda on: on.objects.store,
@@ -174,7 +174,7 @@ def _at_key(style: str, path: str) -> Iterator[Route]:
         tag=OBJECTS,
         body=_VALUE,
     )
-    yield Route(
+    yield HttpRoute(
         "PUT",
         path,
         lambda on: on.objects.store,
@@ -186,7 +186,7 @@ def _at_key(style: str, path: str) -> Iterator[Route]:
         tag=OBJECTS,
         body=_VALUE,
     )
-    yield Route(
+    yield HttpRoute(
         "DELETE",
         path,
         lambda on: on.objects.delete,

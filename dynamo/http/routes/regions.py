@@ -6,7 +6,7 @@ from typing import Final
 
 from dynamo.core.users.permissions import Permission
 from dynamo.http.openapi.answers import TEXT_BODY, WITH_BODY, answer, in_json, json_of
-from dynamo.http.routes.route import Route, reported
+from dynamo.http.routes.route import HttpRoute, reported
 
 _POSTS: Final = {
     "card": ("makeCard", "Naming", "Make the card of this region; the first call names it."),
@@ -19,9 +19,9 @@ _POSTS: Final = {
 """By the end of its path and the name of its handler: the operation, its body, and what it does."""
 
 
-def routes() -> Iterator[Route]:
+def routes() -> Iterator[HttpRoute]:
     """The routes."""
-    yield Route(
+    yield HttpRoute(
         "GET",
         "/admin/regions",
         lambda on: on.regions.status,
@@ -33,7 +33,7 @@ def routes() -> Iterator[Route]:
     too_low = answer("The level is too low.", TEXT_BODY, ("X-Dynamo-Acks", "X-Dynamo-Definite"))
     for end, (name, body, description) in _POSTS.items():
         done = in_json("It is done.", "Card" if end == "card" else "Regions")
-        yield Route(
+        yield HttpRoute(
             "POST",
             f"/admin/regions/{end}",
             attrgetter(f"regions.{end}"),

@@ -42,7 +42,7 @@ _REFUSED: Final[Answers] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Route:
+class HttpRoute:
     """What a method does at a path. A route for GET answers HEAD too.
 
     Attributes:

@@ -17,7 +17,7 @@ from dynamo.http.openapi.answers import (
 )
 from dynamo.http.openapi.parts import named
 from dynamo.http.resources.console import console_file, console_page
-from dynamo.http.routes.route import SERVER, Route
+from dynamo.http.routes.route import SERVER, HttpRoute
 
 _RESOURCES: Final[Answers] = {
     **WITH_FORMS,
@@ -37,9 +37,9 @@ _FILE: Final[Answers] = {
 }
 
 
-def routes() -> Iterator[Route]:
+def routes() -> Iterator[HttpRoute]:
     """The routes."""
-    yield Route(
+    yield HttpRoute(
         "GET",
         "/",
         lambda on: on.info.root,
@@ -50,7 +50,7 @@ def routes() -> Iterator[Route]:
         tag=SERVER,
         before_join=True,
     )
-    yield Route(
+    yield HttpRoute(
         "GET",
         "/ping",
         lambda on: on.info.ping,
@@ -60,7 +60,7 @@ def routes() -> Iterator[Route]:
         needs=None,
         tag=SERVER,
     )
-    yield Route(
+    yield HttpRoute(
         "GET",
         "/ready",
         lambda on: on.info.ready,
@@ -72,7 +72,7 @@ def routes() -> Iterator[Route]:
         tag=SERVER,
         before_join=True,
     )
-    yield Route(
+    yield HttpRoute(
         "GET",
         "/stats",
         lambda on: on.info.stats,
@@ -83,7 +83,7 @@ def routes() -> Iterator[Route]:
         tag=SERVER,
         before_join=True,
     )
-    yield Route(
+    yield HttpRoute(
         "GET",
         "/metrics",
         lambda on: on.metrics.scrape,
@@ -94,7 +94,7 @@ def routes() -> Iterator[Route]:
         tag=SERVER,
         before_join=True,
     )
-    yield Route(
+    yield HttpRoute(
         "GET",
         "/openapi.json",
         lambda on: on.info.description,
@@ -105,7 +105,7 @@ def routes() -> Iterator[Route]:
         tag=SERVER,
         before_join=True,
     )
-    yield Route(
+    yield HttpRoute(
         "GET",
         "/console",
         lambda _: console_page,
@@ -116,7 +116,7 @@ def routes() -> Iterator[Route]:
         before_join=True,
         any_site=True,
     )
-    yield Route(
+    yield HttpRoute(
         "GET",
         "/console/{folder}/{file}",
         lambda _: console_file,

@@ -17,7 +17,7 @@ from dynamo.http.openapi.answers import (
 from dynamo.http.openapi.parameters import READING, WRITING
 from dynamo.http.openapi.parts import FLAG, TEXT, WHOLE, of, record
 from dynamo.http.routes.dumps import BINARY
-from dynamo.http.routes.route import BUCKETS, DATATYPES, Route
+from dynamo.http.routes.route import BUCKETS, DATATYPES, HttpRoute
 
 _BUCKET: Final = "/types/{bucket_type}/buckets/{bucket}"
 _ANY: Final = ("n_val", "sloppy_quorum", "timeout")
@@ -49,10 +49,10 @@ _EDIT: Final = record(
 )
 
 
-def routes() -> Iterator[Route]:
+def routes() -> Iterator[HttpRoute]:
     """The routes."""
     for style, bucket in {"": "/buckets/{bucket}", "Typed": _BUCKET}.items():
-        yield Route(
+        yield HttpRoute(
             "GET",
             f"{bucket}/limits",
             lambda on: on.transfers.limits,
@@ -68,7 +68,7 @@ def routes() -> Iterator[Route]:
             needs=(Permission.GET,),
             tag=BUCKETS,
         )
-    yield Route(
+    yield HttpRoute(
         "GET",
         f"{_BUCKET}/redis/{{key}}",
         lambda on: on.transfers.read,
@@ -84,7 +84,7 @@ def routes() -> Iterator[Route]:
         needs=(Permission.GET,),
         tag=DATATYPES,
     )
-    yield Route(
+    yield HttpRoute(
         "POST",
         f"{_BUCKET}/redis",
         lambda on: on.transfers.store,
@@ -99,7 +99,7 @@ def routes() -> Iterator[Route]:
         tag=DATATYPES,
         body={"required": True, "content": BINARY},
     )
-    yield Route(
+    yield HttpRoute(
         "POST",
         f"{_BUCKET}/redis/{{key}}",
         lambda on: on.transfers.edit,

@@ -6,7 +6,7 @@ from typing import Final
 from dynamo.core.users.permissions import Permission
 from dynamo.http.openapi.answers import TEXT_BODY, WITH_BODY, Answers, answer, in_json, json_of
 from dynamo.http.openapi.parts import Json
-from dynamo.http.routes.route import Route, reported
+from dynamo.http.routes.route import HttpRoute, reported
 
 _NEEDS: Final = (Permission.ADMIN,)
 _ONE: Final = "/admin/users/{user}"
@@ -20,9 +20,9 @@ _CHANGED: Final[Answers] = {
 }
 
 
-def routes() -> Iterator[Route]:
+def routes() -> Iterator[HttpRoute]:
     """The routes."""
-    yield Route(
+    yield HttpRoute(
         "GET",
         "/admin/me",
         lambda on: on.users.rights,
@@ -32,7 +32,7 @@ def routes() -> Iterator[Route]:
         needs=(),
         before_join=True,
     )
-    yield Route(
+    yield HttpRoute(
         "GET",
         "/admin/users",
         lambda on: on.users.list,
@@ -41,7 +41,7 @@ def routes() -> Iterator[Route]:
         reported("UserList"),
         needs=_NEEDS,
     )
-    yield Route(
+    yield HttpRoute(
         "GET",
         _ONE,
         lambda on: on.users.read,
@@ -50,7 +50,7 @@ def routes() -> Iterator[Route]:
         {**reported("UserInfo"), **_UNKNOWN},
         needs=_NEEDS,
     )
-    yield Route(
+    yield HttpRoute(
         "PUT",
         _ONE,
         lambda on: on.users.create,
@@ -60,7 +60,7 @@ def routes() -> Iterator[Route]:
         needs=_NEEDS,
         body=_CHANGE,
     )
-    yield Route(
+    yield HttpRoute(
         "POST",
         _ONE,
         lambda on: on.users.change,
@@ -70,7 +70,7 @@ def routes() -> Iterator[Route]:
         needs=_NEEDS,
         body=_CHANGE,
     )
-    yield Route(
+    yield HttpRoute(
         "DELETE",
         _ONE,
         lambda on: on.users.remove,

@@ -20,14 +20,14 @@ STOP_S_MAX = 4.0
 """How long requests in flight may take to end after that."""
 
 
-class Client(Protocol):
+class ClientConnection(Protocol):
     """A connection, as far as a shutdown needs it."""
 
     def advance(self) -> None: ...
     def abort(self) -> None: ...
 
 
-class Clients:
+class ClientConnections:
     """All client connections.
 
     Attributes:
@@ -40,7 +40,7 @@ class Clients:
     """
 
     def __init__(self, connections_max: int) -> None:
-        self.open: set[Client] = set()
+        self.open: set[ClientConnection] = set()
         self.tasks: set[asyncio.Task[None]] = set()
         self.heads = LargeHeads()
         self.turned_away = 0
@@ -50,7 +50,7 @@ class Clients:
         self._full_logged_s = -math.inf
         self._none_open = asyncio.Event()
 
-    def add(self, client: Client) -> bool:
+    def add(self, client: ClientConnection) -> bool:
         """Take a new connection. Returns False, and counts and logs it, if there is no room."""
         if len(self.open) < self._connections_max:
             self.open.add(client)
@@ -66,7 +66,7 @@ class Clients:
             )
         return False
 
-    def remove(self, client: Client) -> None:
+    def remove(self, client: ClientConnection) -> None:
         """Forget a connection that has ended."""
         self.open.discard(client)
         if not self.open:

@@ -12,15 +12,15 @@ from collections.abc import Awaitable, Coroutine
 from contextlib import suppress
 from typing import Final, cast
 
-from dynamo.api.logins import Origin, origin_of
+from dynamo.api.logins import ConnectionOrigin, origin_of
 from dynamo.errors import NotReady, RequestError
 from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.failures import reply_to
 from dynamo.http.pending import PendingReply
-from dynamo.http.reply import NOT_IMPLEMENTED, Reply, Stream, text
-from dynamo.http.request import Request
+from dynamo.http.reply import NOT_IMPLEMENTED, HttpReply, Stream, text
+from dynamo.http.request import HttpRequest
 from dynamo.http.server.body import ArrivingBody
-from dynamo.http.server.clients import Clients
+from dynamo.http.server.clients import ClientConnections
 from dynamo.http.server.heads import UnknownMethod, Unreadable
 from dynamo.http.server.reader import RequestReader
 from dynamo.http.server.sender import TLS_PIECE_BYTES, Sender
@@ -50,22 +50,24 @@ _ANY_METHOD: Final = "PUT"  # a request that was not read may have been a write
 _STOPPING: Final = reply_to(NotReady("this node is stopping"), _ANY_METHOD)
 
 
-class Connection(asyncio.Protocol):
+class HttpConnection(asyncio.Protocol):
     """Reads requests, has them answered, and sends the answers."""
 
     _transport: asyncio.Transport
     _sender: Sender
-    _origin: Origin
+    _origin: ConnectionOrigin
     _timer: asyncio.TimerHandle
 
-    def __init__(self, dispatcher: Dispatcher, clients: Clients, shedding: OverloadReplies) -> None:
+    def __init__(
+        self, dispatcher: Dispatcher, clients: ClientConnections, shedding: OverloadReplies
+    ) -> None:
         self._dispatcher = dispatcher
         self._clients = clients
         self._shedding = shedding
         self._loop = asyncio.get_running_loop()
         self._reader = RequestReader(clients.heads, self._on_body_wanted)
-        self._admitted: Request | None = None  # until it is answered, or the task takes it
-        self._handled: list[Awaitable[Reply | Stream]] = []  # its answer, for as long
+        self._admitted: HttpRequest | None = None  # until it is answered, or the task takes it
+        self._handled: list[Awaitable[HttpReply | Stream]] = []  # its answer, for as long
         self._is_idle = True  # all input is answered, and the next byte begins a request
         self._is_busy = False  # from admission until the answer is sent
         self._is_ending = False  # the last answer has begun
@@ -174,7 +176,7 @@ class Connection(asyncio.Protocol):
             else:
                 self._transport.pause_reading()
 
-    def _begin(self, request: Request) -> None:
+    def _begin(self, request: HttpRequest) -> None:
         refusal = self._dispatcher.admit(request)
         if refusal is not None:
             self._sender.send(request.method, refusal, self._open_answer(request, closes=False))
@@ -195,7 +197,7 @@ class Connection(asyncio.Protocol):
         assert type(ended) is PendingReply
         is_behind = self._transport.get_write_buffer_size()
         reply = ended if is_behind else self._dispatcher.answer_now(request, ended)
-        if not isinstance(reply, Reply):
+        if not isinstance(reply, HttpReply):
             self._handled.append(reply)
             self._wake_task()
             return
@@ -222,7 +224,7 @@ class Connection(asyncio.Protocol):
             self._admitted = on_sent = None
             try:
                 reply, on_sent = await self._dispatcher.answer(request, self._handled.pop())
-                if not isinstance(reply, Reply):
+                if not isinstance(reply, HttpReply):
                     await self._send_stream(request, reply)
                 elif self._origin.is_encrypted and len(reply.body) > TLS_PIECE_BYTES:
                     lines = self._open_answer(request, reply.close)
@@ -250,12 +252,12 @@ class Connection(asyncio.Protocol):
             self.advance()
             await wake
 
-    async def _send_stream(self, request: Request, stream: Stream) -> None:
+    async def _send_stream(self, request: HttpRequest, stream: Stream) -> None:
         lines = self._open_answer(request, closes=request.is_http_1_0)
         chunked = not request.is_http_1_0
         await self._sender.send_stream(request.method, stream, lines, chunked=chunked)
 
-    def _open_answer(self, request: Request, closes: bool) -> str:
+    def _open_answer(self, request: HttpRequest, closes: bool) -> str:
         """Decide whether the connection goes on, and return the lines that end the answer's head.
 
         A client that still waits for `100 Continue` gets that first, even before a refusal:
@@ -275,7 +277,7 @@ class Connection(asyncio.Protocol):
             return lines + _CLOSE
         return lines + _KEEP_ALIVE if request.is_http_1_0 else lines
 
-    def _finish(self, request: Request) -> None:
+    def _finish(self, request: HttpRequest) -> None:
         """A request is over; wait for what has to come next."""
         if request.large_head_bytes:
             self._clients.heads.release(request.large_head_bytes)
@@ -287,7 +289,7 @@ class Connection(asyncio.Protocol):
             self._unwanted = self._reader.arriving
             self._linger()
 
-    def _reply_to_unread(self, error: RequestError) -> Reply:
+    def _reply_to_unread(self, error: RequestError) -> HttpReply:
         if isinstance(error, UnknownMethod):
             return NOT_IMPLEMENTED
         if isinstance(error, Unreadable):
@@ -320,7 +322,7 @@ class Connection(asyncio.Protocol):
         """Close the connection now, whatever is under way."""
         self._transport.abort()
 
-    def _end_with(self, reply: Reply) -> None:
+    def _end_with(self, reply: HttpReply) -> None:
         self._sender.send(_ANY_METHOD, reply, self._dispatcher.common_lines(None) + _CLOSE)
         self._end()
 

@@ -11,7 +11,7 @@ from typing import Final
 import httptools
 
 from dynamo.errors import RequestError
-from dynamo.http.request import Request
+from dynamo.http.request import HttpRequest
 from dynamo.http.server.body import NO_BODY, ArrivingBody
 from dynamo.http.server.heads import (
     HEAD_BYTES_COMMON,
@@ -66,7 +66,7 @@ class RequestReader:
 
     def __init__(self, heads: LargeHeads, on_wanted: Callable[[], None]) -> None:
         """`on_wanted` is called when a handler needs more of the body that is arriving."""
-        self.requests: list[Request] = []
+        self.requests: list[HttpRequest] = []
         self.arriving: ArrivingBody | None = None
         self.unparsed = b""
         self.error: RequestError | None = None
@@ -196,7 +196,7 @@ class RequestReader:
             if parser.should_upgrade():
                 self._skipped_framing = _framing(lines)
         self.requests.append(
-            Request(
+            HttpRequest(
                 parser.get_method().decode(),
                 target,
                 fields.headers,

@@ -5,7 +5,7 @@ import logging
 from contextlib import aclosing
 from typing import Final
 
-from dynamo.http.reply import STATUS_LINES, Reply, Stream
+from dynamo.http.reply import STATUS_LINES, HttpReply, Stream
 
 log = logging.getLogger(__name__)
 
@@ -59,7 +59,7 @@ class Sender:
         """Ask the client for the body that it holds back."""
         self._write(b"HTTP/1.1 100 Continue\r\n\r\n")
 
-    def send(self, method: str, reply: Reply, lines: str) -> None:
+    def send(self, method: str, reply: HttpReply, lines: str) -> None:
         """Send a whole answer, with `lines` behind its own header lines."""
         head, body = encoded(method, reply, lines)
         if len(body) > _COPIED_BYTES_MAX:
@@ -68,7 +68,7 @@ class Sender:
         elif not self._transport.is_closing():
             self._transport.write(head + body)
 
-    async def send_in_pieces(self, method: str, reply: Reply, lines: str) -> None:
+    async def send_in_pieces(self, method: str, reply: HttpReply, lines: str) -> None:
         """Like `send` and `drain`, for a large answer over TLS."""
         head, body = encoded(method, reply, lines)
         self._transport.set_write_buffer_limits(high=TLS_PIECE_BYTES)
@@ -101,7 +101,7 @@ class Sender:
             self._transport.write(data)
 
 
-def encoded(method: str, reply: Reply, lines: str) -> tuple[bytes, bytes]:
+def encoded(method: str, reply: HttpReply, lines: str) -> tuple[bytes, bytes]:
     """The head and the body of an answer, with `lines` behind its own header lines."""
     status, body = reply.status, reply.body
     if status in _BODILESS:

@@ -1,15 +1,15 @@
-"""The HTTP server of a node: listens, and gives each client a `Connection`."""
+"""The HTTP server of a node: listens, and gives each client a `HttpConnection`."""
 
 from collections.abc import Sequence
 
 from dynamo.api.api import Api
 from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.http.dispatcher import Dispatcher
-from dynamo.http.server.clients import Clients
-from dynamo.http.server.connection import Connection
+from dynamo.http.server.clients import ClientConnections
+from dynamo.http.server.connection import HttpConnection
 from dynamo.http.server.shedding import OverloadReplies
 from dynamo.net.listener import Listener
-from dynamo.net.open_files import CLIENTS_MOST, Share
+from dynamo.net.open_files import CLIENTS_MOST, ClientFileBudget
 from dynamo.net.ports import http_port
 
 
@@ -21,7 +21,7 @@ class HttpServer:
         connections: of clients.
     """
 
-    def __init__(self, api: Api, clients: Share = CLIENTS_MOST) -> None:
+    def __init__(self, api: Api, clients: ClientFileBudget = CLIENTS_MOST) -> None:
         """Called on the running loop; `start` listens.
 
         Args:
@@ -31,7 +31,7 @@ class HttpServer:
         self._port = http_port(api.config)
         self._clients = clients
         self.dispatcher = Dispatcher(api, self._own_figures())
-        self.connections = Clients(clients.connections_max)
+        self.connections = ClientConnections(clients.connections_max)
         self._shedding = OverloadReplies(self.dispatcher)
         self._listener = Listener(self._connection, clients.backlog, api.tls)
 
@@ -76,8 +76,8 @@ class HttpServer:
         port: int = self._listener.sockets[0].getsockname()[1]
         return port
 
-    def _connection(self) -> Connection:
-        return Connection(self.dispatcher, self.connections, self._shedding)
+    def _connection(self) -> HttpConnection:
+        return HttpConnection(self.dispatcher, self.connections, self._shedding)
 
     async def stop(self) -> None:
         """Take no more connections, answer what was asked on those that are open, and end them."""

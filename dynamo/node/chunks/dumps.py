@@ -12,7 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from dynamo.core.chunks.heads import roots_of
-from dynamo.core.dumps.contents import Cursor, OpenKey, Page, PageWanted, TriePiece
+from dynamo.core.dumps.contents import DumpCursor, DumpPage, OpenKey, PageWanted, TriePiece
 from dynamo.core.dumps.tries import awaited_after
 from dynamo.core.ids import NodeId, decode_key
 from dynamo.errors import BadRequest, ChunksMissing, CodecError, DynamoError, NotReady
@@ -37,7 +37,7 @@ class DumpedChunks:
 
     # -- dumping ---------------------------------------------------------------------------------
 
-    async def with_chunks(self, page: Page, start: Cursor, wanted: PageWanted) -> Page:
+    async def with_chunks(self, page: DumpPage, start: DumpCursor, wanted: PageWanted) -> DumpPage:
         """A page of one partition from `start` on, cut short if its chunks fill it.
 
         Raises:
@@ -53,9 +53,9 @@ class DumpedChunks:
                     "this cluster has large collections, which need a newer format: begin the dump"
                     " again, with the same release as the nodes"
                 )
-            before = Cursor(start.partition, page.keys[at - 1]) if at else start
+            before = DumpCursor(start.partition, page.keys[at - 1]) if at else start
             if fill_a_page(pieces):
-                return Page(page.keys[:at], page.states[:at], before, page.may_lack, pieces)
+                return DumpPage(page.keys[:at], page.states[:at], before, page.may_lack, pieces)
             may_lack = page.may_lack
             try:
                 if not (awaited := await self._read(key, roots, before.open, pieces)):
@@ -66,14 +66,14 @@ class DumpedChunks:
             except ChunksMissing as error:
                 cursor = replace(before, open=None, restarts=before.restarts + 1)
                 if cursor.restarts > RESTARTS_MAX and wanted.best_effort:
-                    cursor, may_lack = Cursor(start.partition, key), True
+                    cursor, may_lack = DumpCursor(start.partition, key), True
                 elif cursor.restarts > RESTARTS_MAX:
                     raise NotReady(
                         f"no node in reach has all of the collection {decode_key(key).key!r:.100}:"
                         " start the nodes that are down and dump again, or leave it out with"
                         " --best-effort"
                     ) from error
-            return Page(page.keys[:at], page.states[:at], cursor, may_lack, pieces)
+            return DumpPage(page.keys[:at], page.states[:at], cursor, may_lack, pieces)
         return replace(page, pieces=pieces)
 
     async def _read(

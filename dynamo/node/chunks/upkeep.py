@@ -23,7 +23,7 @@ from dynamo.node.pacing import Pacer
 from dynamo.node.part import Job, Part
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.chunks import ChunksHeld, ReadChunks
-from dynamo.rpc.messages.replicas import Held, ReplicaGet
+from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet
 from dynamo.storage.chunks.key_chunks import ChunkBatch
 from dynamo.storage.chunks.sweep import MissingChunk, missing_roots, sweep_rows
 from dynamo.storage.engine import Table
@@ -188,7 +188,7 @@ class ChunkUpkeep(Part):
             clocks = await self._ask(dict.fromkeys(others, ReplicaGet(key, "", True)))
             # A replica with the same clock has the same damage, and is no replacement.
             is_elsewhere = any(
-                isinstance(one, Held) and one.data not in (b"", own) for one in clocks.values()
+                isinstance(one, CopyHeld) and one.data not in (b"", own) for one in clocks.values()
             )
             if is_elsewhere and missing.is_needed:
                 log.error("a damaged copy is given up", extra={"key": f"{decode_key(key)}"[:200]})

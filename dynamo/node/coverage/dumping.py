@@ -23,7 +23,7 @@ from dynamo.core.buckets.properties import Properties
 from dynamo.core.cluster.ring import Slot
 from dynamo.core.deaths import is_dead
 from dynamo.core.dumps.buckets import selected
-from dynamo.core.dumps.contents import Cursor, Page, PageWanted
+from dynamo.core.dumps.contents import DumpCursor, DumpPage, PageWanted
 from dynamo.core.ids import NodeId, generation_prefix, prefixes_of, untagged
 from dynamo.core.quorum import Conflicts
 from dynamo.core.reports.holdings import Hints
@@ -75,7 +75,7 @@ class DumpReader:
             awaited = {pair for pair in awaited if pair in held or reports.get(pair[0]) is None}
         return sorted(silent.union(target for _, target in awaited))
 
-    async def page(self, wanted: PageWanted) -> Page:
+    async def page(self, wanted: PageWanted) -> DumpPage:
         """The live keys behind a cursor, from one partition or several.
 
         Raises:
@@ -84,7 +84,7 @@ class DumpReader:
             PlacementPassed: the replicas have changed; ask again.
         """
         until_s, needed = self._clock_s() + PAGE_S, self._copies_min(wanted)
-        page, size_bytes = Page([], [], wanted.cursor), 0
+        page, size_bytes = DumpPage([], [], wanted.cursor), 0
         while page.cursor.partition < self._view.ring.partitions:
             try:
                 more = page.cursor.reopened() or await self._part(wanted, page.cursor, needed)
@@ -102,7 +102,7 @@ class DumpReader:
         current = [*map(self._view.generations.is_current, page.keys)]
         keys, states = map(untagged, compress(page.keys, current)), compress(page.states, current)
         pieces = [replace(piece, key=untagged(piece.key)) for piece in page.pieces]
-        return Page([*keys], [*states], page.cursor, page.may_lack, pieces)
+        return DumpPage([*keys], [*states], page.cursor, page.may_lack, pieces)
 
     def _keepers(self) -> frozenset[NodeId]:
         """The nodes that may have one of the W copies: also leavers and new gateways, as hints."""
@@ -117,13 +117,13 @@ class DumpReader:
         buckets = selected(self._view.properties, wanted.selection)
         return min(map(_w_of, buckets.values()), default=1)
 
-    async def _part(self, wanted: PageWanted, cursor: Cursor, needed: int) -> Page:
+    async def _part(self, wanted: PageWanted, cursor: DumpCursor, needed: int) -> DumpPage:
         """The keys of one partition, as far as all nodes have listed them with one message."""
         ring, generations = self._view.ring, self._view.generations
         prefix = generations.tagged(wanted.selection.encoded())
         listings = await self._listings(cursor, prefix)
         if prefix != generations.tagged(wanted.selection.encoded()):  # they have told of a flush
-            return Page([], [], cursor)
+            return DumpPage([], [], cursor)
         ends = [listing.last for listing in listings.values() if listing.last]
         until = min(ends, key=order, default=None)
         taken = {node: listing.taken(until) for node, listing in listings.items()}
@@ -146,10 +146,14 @@ class DumpReader:
             raise _too_few(worst, needed)
         now_ms = self._cluster_ms()
         live = [one for one in found if one.state and not is_dead(one.state, now_ms)]
-        after = Cursor(cursor.partition + 1) if until is None else Cursor(cursor.partition, until)
-        return Page([one.key for one in live], [one.state for one in live], after, may_lack)
+        after = (
+            DumpCursor(cursor.partition + 1)
+            if until is None
+            else DumpCursor(cursor.partition, until)
+        )
+        return DumpPage([one.key for one in live], [one.state for one in live], after, may_lack)
 
-    async def _listings(self, cursor: Cursor, prefix: bytes) -> dict[NodeId, ReplicaScan]:
+    async def _listings(self, cursor: DumpCursor, prefix: bytes) -> dict[NodeId, ReplicaScan]:
         """The next keys of each node that answers; some may not have the prefix."""
         view = self._view
         # A listing begins behind its prefix, which can itself be a key, and places are cut.

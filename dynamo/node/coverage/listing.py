@@ -33,7 +33,7 @@ from dynamo.core.ids import (
     generation_prefix,
     type_prefix,
 )
-from dynamo.core.queries.query import Query, of_prefix
+from dynamo.core.queries.query import RangeQuery, of_prefix
 from dynamo.core.queries.rows import KEYS, shown_starts
 from dynamo.core.quorum import Conflicts, ReadQuorum
 from dynamo.core.siblings import Siblings
@@ -125,7 +125,7 @@ class KeyLister(Part):
         """
         whole = of_prefix(bucket, prefix or b"")
 
-        async def find(query: Query, coverage: Coverage) -> _Pages:
+        async def find(query: RangeQuery, coverage: Coverage) -> _Pages:
             if prefix is not None and self._view.level >= FindRows.level:
                 with suppress(QuorumError, BadRequest):
                     async with aclosing(
@@ -147,7 +147,7 @@ class KeyLister(Part):
 
     async def rows(
         self,
-        query: Query,
+        query: RangeQuery,
         quorum: ReadQuorum,
         conflicts: Conflicts,
         *,
@@ -170,7 +170,7 @@ class KeyLister(Part):
                     yield page
 
     async def _current(
-        self, query: Query, coverage: Coverage, find: Callable[[Query, Coverage], _Pages]
+        self, query: RangeQuery, coverage: Coverage, find: Callable[[RangeQuery, Coverage], _Pages]
     ) -> _Pages:
         """What `find` finds in the current generation of the query's bucket.
 
@@ -193,7 +193,11 @@ class KeyLister(Part):
             has_begun |= generations.is_current(prefix)
 
     def _search(
-        self, query: Query, coverage: Coverage, partitions: range | None, wanted: int | None = None
+        self,
+        query: RangeQuery,
+        coverage: Coverage,
+        partitions: range | None,
+        wanted: int | None = None,
     ) -> AsyncGenerator[list[bytes], None]:
         asked = range(self._view.ring.partitions) if partitions is None else partitions
         read = partial(self._read_starts, coverage, query.field, query.bucket)

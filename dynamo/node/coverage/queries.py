@@ -19,7 +19,7 @@ from typing import Final
 from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId
 from dynamo.core.needs import share_of
-from dynamo.core.queries.query import Query
+from dynamo.core.queries.query import RangeQuery
 from dynamo.core.queries.rows import name_in
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, PlacementPassed
 from dynamo.node.coverage.gathering import BulkReplicaClient
@@ -41,7 +41,7 @@ class Search:
     """One query, from its first page to its last."""
 
     def __init__(
-        self, query: Query, coverage: Coverage, partitions: range, read_starts: ReadStarts
+        self, query: RangeQuery, coverage: Coverage, partitions: range, read_starts: ReadStarts
     ) -> None:
         self._query = query
         self._coverage = coverage

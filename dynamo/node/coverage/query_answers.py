@@ -7,7 +7,7 @@ from itertools import groupby, islice
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from dynamo.core.queries.query import Query
+from dynamo.core.queries.query import RangeQuery
 from dynamo.core.queries.rows import KEYS, start_in
 from dynamo.core.quorum import Conflicts
 from dynamo.errors import (
@@ -107,7 +107,7 @@ class QueryAnswers(Part):
 
     def _page(self, request: FindRows) -> RowsPage:
         self._cache.drop_unused()
-        page = _Page(request, self._objects, self._cache)
+        page = _QueryPage(request, self._objects, self._cache)
         until = b""
         for stem, alike in groupby(self._candidates(request), attrgetter("stem")):
             if page.is_full:
@@ -134,7 +134,7 @@ class _Said(NamedTuple):
         return self.digest if shown is held or start in shown else UNSURE
 
 
-class _Page:
+class _QueryPage:
     """The answer to one request, while it is made.
 
     Attributes:
@@ -237,5 +237,5 @@ class _Page:
         return page
 
 
-def _query_of(request: FindRows) -> Query:
-    return Query(request.bucket, request.field, request.start, request.stop)
+def _query_of(request: FindRows) -> RangeQuery:
+    return RangeQuery(request.bucket, request.field, request.start, request.stop)

@@ -16,7 +16,7 @@ from dynamo.core.codec import clock_of
 from dynamo.core.dumps.states import Dumped, Outcome
 from dynamo.core.ids import NodeId, decode_key, prefixes_of
 from dynamo.core.quorum import Conflicts, WriteQuorum
-from dynamo.core.tally import Tally, Verdict
+from dynamo.core.tally import QuorumVerdict, Tally
 from dynamo.errors import DeadlineExceeded, DynamoError, QuorumError, UnknownBucketType
 from dynamo.node.coverage import scans
 from dynamo.node.coverage.gathering import BulkReplicaClient
@@ -28,7 +28,7 @@ PAGE_S: Final = 5.0
 """A page that has taken so long is answered as far as it is done."""
 
 
-class _Group(NamedTuple):
+class _RestoreGroup(NamedTuple):
     """What the keys of one bucket in one partition have in common."""
 
     conflicts: Conflicts
@@ -97,16 +97,16 @@ class DumpRestorer:
             await self._store(lacking, groups, epoch)
         return outcomes
 
-    def _groups(self, keys: Sequence[bytes]) -> dict[bytes, _Group]:
+    def _groups(self, keys: Sequence[bytes]) -> dict[bytes, _RestoreGroup]:
         partition_of = self._view.ring.partition_of
-        known: dict[tuple[bytes, int], _Group] = {}
+        known: dict[tuple[bytes, int], _RestoreGroup] = {}
         groups = {}
         for key in keys:
             name = prefixes_of(key)[0], partition_of(key)
             groups[key] = known.get(name) or known.setdefault(name, self._group(key))
         return groups
 
-    def _group(self, key: bytes) -> _Group:
+    def _group(self, key: bytes) -> _RestoreGroup:
         bucket_type, bucket, _ = decode_key(key)
         properties = self._view.properties.of((bucket_type, bucket))
         if properties is None:
@@ -114,12 +114,12 @@ class DumpRestorer:
         quorum = replace(properties.write_quorum(), sloppy=False)
         route = self._view.route(key, quorum.n, sloppy=False)
         nodes = [slot.node for slot in route.slots]
-        return _Group(properties.conflicts, quorum, route.preference, nodes)
+        return _RestoreGroup(properties.conflicts, quorum, route.preference, nodes)
 
     async def _store(
         self,
         lacking: Mapping[NodeId, Mapping[bytes, bytes]],
-        groups: Mapping[bytes, _Group],
+        groups: Mapping[bytes, _RestoreGroup],
         epoch: int,
     ) -> None:
         """Send each primary, this node too, the states that it lacks. A batch is one commit."""
@@ -154,7 +154,7 @@ def _put(keys: list[bytes], states: Mapping[bytes, bytes], epoch: int) -> Replic
 
 
 def _require_quorum(
-    group: _Group, confirmed: Collection[NodeId], failed: Mapping[NodeId, DynamoError]
+    group: _RestoreGroup, confirmed: Collection[NodeId], failed: Mapping[NodeId, DynamoError]
 ) -> None:
     """Check that these primaries are enough for a write.
 
@@ -168,7 +168,7 @@ def _require_quorum(
     tally = Tally(group.quorum, preference.slots, preference.sets, preference.machines)
     for node in primaries:
         (tally.succeeded if node in confirmed else tally.failed)(node)
-    if tally.verdict is not Verdict.MET:
+    if tally.verdict is not QuorumVerdict.MET:
         what, needed, got = tally.shortfall()
         error = QuorumError(what, needed=needed, got=got, definite=False)
         lacking = (node for node in primaries if node not in confirmed)

@@ -18,7 +18,7 @@ from dynamo.node.membership.gossip import Gossip
 from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.node.tasks import Tasks
-from dynamo.rpc.messages.base import ANY_EPOCH, Awaits, Fence, Reply, Request
+from dynamo.rpc.messages.base import ANY_EPOCH, Awaits, EpochCheck, Reply, Request
 from dynamo.rpc.messages.generations import GenerationsStored, StoreGenerations
 from dynamo.rpc.server import Respond
 
@@ -78,9 +78,9 @@ class GenerationGuard(Part):
 
     def _may_differ(self, request: Any) -> bool:  # noqa: ANN401  the fence says what it has
         generations, fence = self._generations, request.fence
-        if fence is Fence.KEYS:
+        if fence is EpochCheck.KEYS:
             keys = request.keys
-        elif fence is Fence.KEY:
+        elif fence is EpochCheck.KEY:
             keys = (request.key,)
         elif has_bucket(prefix := getattr(request, "bucket", b"")):
             keys = (prefix,)

@@ -24,7 +24,7 @@ from dynamo.storage.engine import Engine, Table
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.ranges import DroppedPage, Range, drop_page
 from dynamo.storage.records import after_prefix, partition_prefix
-from dynamo.storage.trees import Trees
+from dynamo.storage.trees import MerkleTrees
 
 log = logging.getLogger(__name__)
 
@@ -40,7 +40,12 @@ class GenerationSweeper(Part):
     """Sweeps a bucket after its flush. At rest it checks one a second, for late writes."""
 
     def __init__(
-        self, view: ClusterView, engine: Engine, objects: ObjectStore, trees: Trees, pacer: Pacer
+        self,
+        view: ClusterView,
+        engine: Engine,
+        objects: ObjectStore,
+        trees: MerkleTrees,
+        pacer: Pacer,
     ) -> None:
         self._generations = view.generations
         self._partitions = view.ring.partitions

@@ -17,13 +17,13 @@ from dynamo.core.regions.facts import RegionFacts
 from dynamo.errors import CodecError, HandshakeRefused, PeerError, StartupError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
-from dynamo.node.membership.marks import Marks
+from dynamo.node.membership.marks import LineageTracker
 from dynamo.rpc.peers import Peers
 
 CHECK_S = 0.5
 
 
-async def forget_originals(marks: Marks, memory: FactStore) -> None:
+async def forget_originals(marks: LineageTracker, memory: FactStore) -> None:
     """Remove the start numbers of the original's nodes from the disk of a detached copy.
 
     The copy is no region. What its original shared is fenced (`core/regions/fences.py`).

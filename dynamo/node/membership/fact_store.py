@@ -8,7 +8,7 @@ from dynamo.core.cluster.facts import NAME_BYTES_MAX, Fact, FactBook, decode_fac
 from dynamo.errors import CodecError, DynamoError, Overloaded, StorageError
 from dynamo.node.calls import committed
 from dynamo.node.part import Job, Part
-from dynamo.storage.engine import KEY_BYTES_MAX, Engine, OnCommit, Put, Table
+from dynamo.storage.engine import KEY_BYTES_MAX, Engine, OnCommit, PutRow, Table
 
 log = logging.getLogger(__name__)
 
@@ -108,4 +108,4 @@ class FactStore(Part):
                     stored(fact)
             on_commit(error)
 
-        self._engine.commit([Put(Table.META, _PREFIX + fact.name, encode_fact(fact))], ended)
+        self._engine.commit([PutRow(Table.META, _PREFIX + fact.name, encode_fact(fact))], ended)

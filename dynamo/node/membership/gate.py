@@ -16,7 +16,7 @@ from dataclasses import replace
 from typing import Final
 
 from dynamo.core.cluster.facts import LEVEL, MEMBER, PLACEMENT, Fact
-from dynamo.core.cluster.lineage import Mark
+from dynamo.core.cluster.lineage import LineagePoint
 from dynamo.core.cluster.placement import NAME, Placement, decode_placement
 from dynamo.core.cluster.standing import (
     MembershipStatement,
@@ -30,7 +30,7 @@ from dynamo.core.figures import Figure, Gauge
 from dynamo.core.ids import NodeId
 from dynamo.errors import StorageError
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.marks import Marks
+from dynamo.node.membership.marks import LineageTracker
 from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Part
 from dynamo.storage.engine import Engine, Table
@@ -53,7 +53,7 @@ _RIVALS: Final = (
 )
 
 
-class Gate(Part):
+class MembershipGate(Part):
     """Judges the other end of each handshake.
 
     Attributes:
@@ -67,7 +67,7 @@ class Gate(Part):
         view: ClusterView,
         engine: Engine,
         level_lock: LevelLock,
-        marks: Marks,
+        marks: LineageTracker,
         refill: Refill,
         clock_s: Callable[[], float],
         *,
@@ -129,7 +129,7 @@ class Gate(Part):
         removed = [one.node_id for one in view.membership.all() if view.is_removed(one.node_id)]
         seat = placement.members.get(peer) if placement else None
         record = view.membership.get(peer)
-        marks = (Mark(record.start) if record else None, self._marks.seen.get(peer))
+        marks = (LineagePoint(record.start) if record else None, self._marks.seen.get(peer))
         return MembershipStatement(
             born_ms=self._born_ms(),
             level=self._level_lock.level,

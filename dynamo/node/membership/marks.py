@@ -10,7 +10,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from dynamo.core.cluster.lineage import START_BYTES, Lineage, Mark
+from dynamo.core.cluster.lineage import START_BYTES, Lineage, LineagePoint
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, DynamoError, StorageError
 from dynamo.node.calls import DONE, Send
@@ -27,7 +27,7 @@ PEERS_PER_TICK: Final = 32
 """With more peers, ticks are as much further apart, so that they cost no more messages."""
 
 
-class Marks(Part):
+class LineageTracker(Part):
     """The lineage of this node's directory while the node runs.
 
     Attributes:
@@ -54,7 +54,7 @@ class Marks(Part):
         self._send = send
         self._is_accepted = is_accepted
         self._batches = 0
-        self._shown: dict[NodeId, Mark] = {}
+        self._shown: dict[NodeId, LineagePoint] = {}
         view.on_return.append(self._shown.clear)  # it may have restarted before it stored the mark
 
     def handlers(self) -> Handlers:
@@ -91,12 +91,12 @@ class Marks(Part):
             if self.lineage is before:  # or else it was rewritten meanwhile
                 self.lineage, self._batches = after, batches
 
-    def _was_shown(self, mark: Mark, node: NodeId, reply: Reply | DynamoError) -> None:
+    def _was_shown(self, mark: LineagePoint, node: NodeId, reply: Reply | DynamoError) -> None:
         if reply == DONE:
             self._shown[node] = mark
 
     def _remember(self, request: ShowMark, asked: Asked) -> None:
-        mark, known = Mark(request.start, request.ticks), self.seen.get(asked.node)
+        mark, known = LineagePoint(request.start, request.ticks), self.seen.get(asked.node)
         if len(mark.start) != START_BYTES or self._view.membership.get(asked.node) is None:
             raise BadRequest(f"{asked.node} is not known here, or its mark is malformed")
         if known is None or known.start != mark.start or known.ticks < mark.ticks:

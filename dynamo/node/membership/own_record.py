@@ -25,7 +25,7 @@ from dynamo.core.ids import Address, NodeId
 from dynamo.errors import HandshakeRefused, StartupError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.copies import explain_copy
-from dynamo.node.membership.gate import Gate
+from dynamo.node.membership.gate import MembershipGate
 from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Job, Part
 from dynamo.rpc.peers import Peers
@@ -60,7 +60,7 @@ class OwnRecord(Part):
         self,
         view: ClusterView,
         peers: Peers,
-        gate: Gate,
+        gate: MembershipGate,
         refill: Refill,
         clock_s: Callable[[], float],
         *,

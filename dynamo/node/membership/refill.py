@@ -19,7 +19,7 @@ from dynamo.core.ids import Bucket, NodeId, decode_key
 from dynamo.core.quorum import N_MAX
 from dynamo.errors import Overloaded, StorageError
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.storage.engine import Engine, Put, Table
+from dynamo.storage.engine import Engine, PutRow, Table
 
 log = logging.getLogger(__name__)
 
@@ -164,7 +164,7 @@ class Refill:
     def _save(self) -> None:
         mark = [_ANYWHERE] if self._asks_all and self._uncompared else []
         named = " ".join([*mark, *sorted(self._uncompared)]).encode()
-        self._engine.commit([Put(Table.META, _META_KEY, named)], _ignore)
+        self._engine.commit([PutRow(Table.META, _META_KEY, named)], _ignore)
 
 
 def _ignore(error: StorageError | None) -> None:

@@ -22,7 +22,7 @@ from dynamo.core.cluster.membership import MemberState
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, PeerError
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.gate import YIELD_S, Gate
+from dynamo.node.membership.gate import YIELD_S, MembershipGate
 from dynamo.node.membership.publishing import Publisher
 from dynamo.node.part import Job, Part
 from dynamo.rpc.peers import Peers
@@ -36,7 +36,9 @@ PROBE_S: Final = YIELD_S / 3
 class Removal(Part):
     """Removes other nodes, and looks whether they go on as a cluster."""
 
-    def __init__(self, view: ClusterView, publisher: Publisher, peers: Peers, gate: Gate) -> None:
+    def __init__(
+        self, view: ClusterView, publisher: Publisher, peers: Peers, gate: MembershipGate
+    ) -> None:
         self._view = view
         self._publisher = publisher
         self._peers = peers

@@ -16,7 +16,7 @@ from dynamo.node.membership.refill import Refill
 from dynamo.storage.disk.backup_file import BACKUP_FILE
 
 
-class Restore:
+class BackupCheck:
     """Compares this node's backup with those of the others; does nothing without one.
 
     Attributes:

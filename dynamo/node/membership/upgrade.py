@@ -33,7 +33,7 @@ from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.publishing import Publisher
 from dynamo.node.part import Handlers, Job, Part, answered_by
 from dynamo.rpc.instances import Instances
-from dynamo.rpc.messages.membership import Heartbeat, Prepared, PrepareLevel
+from dynamo.rpc.messages.membership import Heartbeat, LevelPrepared, PrepareLevel
 from dynamo.storage.level_lock import LevelLock
 from dynamo.version import VERSION
 
@@ -187,11 +187,11 @@ class Upgrade(Part):
 
     # -- every node ------------------------------------------------------------------------------
 
-    def _on_prepare(self, request: PrepareLevel) -> Prepared:
+    def _on_prepare(self, request: PrepareLevel) -> LevelPrepared:
         if request.level_wanted > self.level_max:
             raise LevelTooLow(f"{self._view.me} runs version {VERSION}")
         self._prepare(request.level_wanted)
-        return Prepared(sorted(self._view.peers()))
+        return LevelPrepared(sorted(self._view.peers()))
 
     def _on_fact(self, fact: Fact) -> None:
         if fact.name[:1] == LEVEL:

@@ -24,7 +24,7 @@ from dynamo.core.ids import NodeId
 from dynamo.core.reports.wording import listed
 from dynamo.errors import NotReady
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.gate import Gate
+from dynamo.node.membership.gate import MembershipGate
 from dynamo.node.membership.refill import Refill
 from dynamo.rpc.messages.base import ANY_EPOCH, Awaits, Request
 
@@ -36,7 +36,7 @@ class Witnesses:
         are_enough: it has enough. That stays so, unless it joins another cluster.
     """
 
-    def __init__(self, view: ClusterView, gate: Gate, refill: Refill) -> None:
+    def __init__(self, view: ClusterView, gate: MembershipGate, refill: Refill) -> None:
         self.are_enough = False
         self._view = view
         self._gate = gate

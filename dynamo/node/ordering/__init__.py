@@ -19,8 +19,9 @@ The rules
    Replicas refuse it if it is not above their floor.
 5. A replica that drops a stamp raises its floor to it (`storage/promises.py`), and every new stamp
    is above the floors of a majority. So what is left of a collected key hides no later write.
-6. An update that changes nothing answers only from a state that is final (`OrderPosition`). Otherwise it
-   writes the same content under a new stamp. One that finds its key expired writes a tombstone.
+6. An update that changes nothing answers only from a state that is final (`OrderPosition`).
+   Otherwise it writes the same content under a new stamp. One that finds its key expired writes a
+   tombstone.
 7. A stamped write may lose, and takes with it what it has replaced. So it replaces a value without
    a stamp only if a majority had that value when they admitted the ballot.
 8. Repair, hints and anti-entropy ignore promises, since their answers count towards no quorum.

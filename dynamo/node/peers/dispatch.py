@@ -21,15 +21,15 @@ from dynamo.errors import DynamoError, NotReady
 from dynamo.node.generations.guard import GenerationGuard
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.own_record import OwnRecord
-from dynamo.node.membership.restore import Restore
+from dynamo.node.membership.restore import BackupCheck
 from dynamo.node.membership.witnesses import Witnesses
 from dynamo.node.ordering.acceptor import Acceptor
 from dynamo.node.part import Asked, Handlers, Part, merged
 from dynamo.node.peers.cold_reads import holds_back, waits_for_space
 from dynamo.node.peers.epochs import Epochs
-from dynamo.node.peers.large_states import Transfer
+from dynamo.node.peers.large_states import LargeStateTransfer
 from dynamo.rpc.caller import OnReply
-from dynamo.rpc.messages.base import Fence, Request
+from dynamo.rpc.messages.base import EpochCheck, Request
 from dynamo.rpc.messages.membership import GossipExchange, GossipOffer, Heartbeat
 from dynamo.rpc.messages.replicas import ReplicaGet
 from dynamo.rpc.server import Respond
@@ -47,9 +47,9 @@ class Dispatch:
         self,
         view: ClusterView,
         epochs: Epochs,
-        transfer: Transfer,
+        transfer: LargeStateTransfer,
         own: OwnRecord,
-        restore: Restore,
+        restore: BackupCheck,
         witnesses: Witnesses,
         fetcher: Fetcher,
         space: FreeSpace,
@@ -97,7 +97,7 @@ class Dispatch:
             raise NotReady(f"{peer} was removed from the cluster")
         if request.is_write and self._own.removed:
             raise NotReady(f"{self._view.me} was removed from the cluster")
-        if not self._restore.is_accepted and request.fence is not Fence.NONE:
+        if not self._restore.is_accepted and request.fence is not EpochCheck.NONE:
             raise NotReady(f"the backup of {self._view.me} may not belong to those of the others")
         if not self._witnesses.are_enough and self._witnesses.holds_back(request, is_taken=True):
             raise self._witnesses.refusal()

@@ -29,7 +29,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.part import Asked, Handlers, Part, answered_by
 from dynamo.rpc.caller import OnReply
-from dynamo.rpc.messages.base import ANY_EPOCH, Fence, R, Reply, Request
+from dynamo.rpc.messages.base import ANY_EPOCH, EpochCheck, R, Reply, Request
 from dynamo.rpc.messages.placement import LearnPlacement, PlacementHeld, ReadPlacement
 from dynamo.rpc.peers import Peers
 from dynamo.rpc.server import Respond
@@ -86,7 +86,7 @@ class Epochs(Part):
             PlacementPassed: the sender must.
         """
         fence = request.fence
-        if fence is Fence.NONE:
+        if fence is EpochCheck.NONE:
             return
         fields: Any = request  # the fence says which it has
         epoch, ring = fields.epoch, self._view.ring
@@ -96,13 +96,13 @@ class Epochs(Part):
         if epoch > ring.epoch:
             raise PlacementAhead(f"epoch {epoch} is not known, but {ring.epoch}")
         match fence:
-            case Fence.KEY | Fence.KEYS:
-                keys = [fields.key] if fence is Fence.KEY else fields.keys
+            case EpochCheck.KEY | EpochCheck.KEYS:
+                keys = [fields.key] if fence is EpochCheck.KEY else fields.keys
                 has_changed = any(ring.changed(ring.partition_of(key)) > epoch for key in keys)
-            case Fence.PARTITION:
+            case EpochCheck.PARTITION:
                 has_changed = ring.changed(fields.partition % ring.partitions) > epoch
-            case Fence.KNOWN | Fence.ALL:
-                has_changed = fence is Fence.ALL
+            case EpochCheck.KNOWN | EpochCheck.ALL:
+                has_changed = fence is EpochCheck.ALL
         if has_changed:
             raise PlacementPassed(f"epoch {epoch} has passed, now is {ring.epoch}")
 

@@ -30,7 +30,7 @@ from dynamo.node.part import Asked, Handlers, Part, answered_by
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Done, Reply, Request
 from dynamo.rpc.messages.replicas import (
-    Held,
+    CopyHeld,
     HeldLarge,
     HeldPart,
     ReplicaGet,
@@ -57,13 +57,13 @@ READS_MAX = 4
 _VERSION_BYTES = 8
 
 
-class Transfer(Part):
+class LargeStateTransfer(Part):
     """Sends requests to peers, and splits states that are too large for one message."""
 
     def __init__(
         self,
         send: Send,
-        held: Callable[[ReplicaGet], Held],
+        held: Callable[[ReplicaGet], CopyHeld],
         store: Callable[[ReplicaPut, Respond], None],
         *,
         part_bytes_max: int,
@@ -199,7 +199,7 @@ class Transfer(Part):
             version = version or reply.version
             state.extend(reply.data)
             if reply.version == version and len(state) == reply.size_bytes:
-                on_reply(node, Held(bytes(state), reply.may_lack))
+                on_reply(node, CopyHeld(bytes(state), reply.may_lack))
             elif reply.version == version and reply.data and len(state) < STATE_BYTES_MAX:
                 ask()
             elif reads > 1:
@@ -209,7 +209,7 @@ class Transfer(Part):
 
         ask()
 
-    def _get(self, request: ReplicaGet) -> Held | HeldLarge:
+    def _get(self, request: ReplicaGet) -> CopyHeld | HeldLarge:
         held = self._held(request)
         if request.version_only or len(held.data) <= self._plain_bytes_max:
             return held

@@ -17,7 +17,7 @@ from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.core.ids import Address, NodeId
 from dynamo.node.calls import DONE
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.gate import Gate
+from dynamo.node.membership.gate import MembershipGate
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.membership.heartbeats import Heartbeats
 from dynamo.node.part import Handlers, Job, Part, answered_by
@@ -26,7 +26,7 @@ from dynamo.rpc.handshake import HANDSHAKE_S_MAX, Identity
 from dynamo.rpc.instances import Instances
 from dynamo.rpc.messages.membership import GossipExchange, GossipOffer, Heartbeat
 from dynamo.rpc.peers import Peers
-from dynamo.rpc.server import Handle, Server, ServerLimits
+from dynamo.rpc.server import Handle, RpcServer, ServerLimits
 from dynamo.rpc.wire import Wire
 
 PAUSE_S = 1.0
@@ -61,7 +61,7 @@ class Links(Part):
         cluster: ClusterConfig,
         config: NodeConfig,
         lineage: Lineage,
-        gate: Gate,
+        gate: MembershipGate,
         *,
         handle: Handle,
         program: Callable[[], Program],
@@ -102,7 +102,7 @@ class Links(Part):
                 dial_timeout_s=HANDSHAKE_S_MAX + (TLS_S_MAX if config.dials_with_tls else 0),
             ),
         )
-        self.server = Server(
+        self.server = RpcServer(
             wire,
             identity,
             self.instances,

@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 BATCH_BYTES_MAX = 256 * 2**10
 
 
-class _Batch:
+class _PutBatch:
     """Writes of one epoch to one node."""
 
     __slots__ = ("callbacks", "epoch", "puts", "size_bytes", "until_s")
@@ -54,7 +54,7 @@ class PutBatches:
         self._send = send
         self._bytes_max = min(state_bytes_max, BATCH_BYTES_MAX)
         self._loop = asyncio.get_running_loop()
-        self._open: dict[NodeId, _Batch] = {}
+        self._open: dict[NodeId, _PutBatch] = {}
 
     def send(
         self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
@@ -75,7 +75,7 @@ class PutBatches:
                 self._send_batch(node, batch)
             elif not self._open:
                 self._loop.call_soon(self._flush)
-            batch = self._open[node] = _Batch(request.epoch, self._loop.time() + timeout_s)
+            batch = self._open[node] = _PutBatch(request.epoch, self._loop.time() + timeout_s)
         batch.size_bytes += size_bytes
         batch.puts.append(request)
         batch.callbacks.append(on_reply)
@@ -85,7 +85,7 @@ class PutBatches:
         for node, batch in batches.items():
             self._send_batch(node, batch)
 
-    def _send_batch(self, node: NodeId, batch: _Batch) -> None:
+    def _send_batch(self, node: NodeId, batch: _PutBatch) -> None:
         # A pause of this process counts, as for a message on its way.
         remaining_s, puts = batch.until_s - self._loop.time(), batch.puts
         if remaining_s <= 0:

@@ -24,7 +24,7 @@ from dynamo.node.sync.partition_pages import root_of
 from dynamo.rpc.messages.replicas import ReplicaPut
 from dynamo.storage.hints.hint_format import HintRow
 from dynamo.storage.hints.hints import HintStore
-from dynamo.storage.trees import Trees
+from dynamo.storage.trees import MerkleTrees
 
 log = logging.getLogger(__name__)
 
@@ -49,7 +49,7 @@ class Decommissioner(Part):
     def __init__(
         self,
         view: ClusterView,
-        trees: Trees,
+        trees: MerkleTrees,
         hints: HintStore,
         send: Send,
         pacer: Pacer,

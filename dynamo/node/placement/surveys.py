@@ -7,7 +7,7 @@ from typing import Final
 
 from dynamo.core.cluster.placement import SeatState
 from dynamo.core.ids import NodeId
-from dynamo.core.moves.survey import Progress, Survey, decode_progress, encode_progress
+from dynamo.core.moves.survey import MoveProgress, Survey, decode_progress, encode_progress
 from dynamo.errors import CodecError, DynamoError
 from dynamo.node.calls import Send, call_all
 from dynamo.node.membership.cluster_view import ClusterView
@@ -24,7 +24,7 @@ class Surveys(Part):
     """Asks others for their progress, and tells them this node's."""
 
     def __init__(
-        self, view: ClusterView, send: Send, own: Callable[[], Progress], seeds: Set[NodeId]
+        self, view: ClusterView, send: Send, own: Callable[[], MoveProgress], seeds: Set[NodeId]
     ) -> None:
         self._other_seeds = seeds - {view.me}
         self._view = view
@@ -50,7 +50,7 @@ class Surveys(Part):
                 ours[node] = replace(ours[node], seat=seat, obstacle=why)
         return Survey(placement, ours, self._view.removed_members())
 
-    def lacks_seeds(self, told: Mapping[NodeId, Progress]) -> bool:
+    def lacks_seeds(self, told: Mapping[NodeId, MoveProgress]) -> bool:
         """Whether this node has other seeds, and none of them has answered.
 
         A founder then stays alone. It may have lost its disk while its cluster is out of reach, and
@@ -58,7 +58,7 @@ class Surveys(Part):
         """
         return bool(self._other_seeds) and self._other_seeds.isdisjoint(told)
 
-    async def ask_all(self) -> dict[NodeId, Progress]:
+    async def ask_all(self) -> dict[NodeId, MoveProgress]:
         """What the nodes tell that answer in time."""
         told = {}
         for node, reply in (await self.call_all(ReadProgress())).items():

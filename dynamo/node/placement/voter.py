@@ -26,7 +26,7 @@ from dynamo.errors import CodecError, Overloaded, PlacementPassed, StorageError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.rpc.messages.placement import AskVote, VoteGiven
-from dynamo.storage.engine import Engine, OnCommit, Put, Table
+from dynamo.storage.engine import Engine, OnCommit, PutRow, Table
 
 _KEY: Final = b"votes"
 """In `META`: the id, the `born_ms` of the cluster in which the promises were made, and these."""
@@ -138,4 +138,4 @@ class Voter(Part):
             on_commit(error)
 
         record = self._drawn + self._born_ms.to_bytes(8, "big") + encode_promises(self.promises)
-        self._engine.commit([Put(Table.META, _KEY, record)], ended)
+        self._engine.commit([PutRow(Table.META, _KEY, record)], ended)

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from dynamo.core.codec import decode_context, encode_siblings
 from dynamo.core.ids import NodeId
 from dynamo.core.regions.book import RegionId
-from dynamo.core.session_tokens import Mark
+from dynamo.core.session_tokens import SessionEntry
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
 from dynamo.node.part import Asked, Handler, Handlers, Part, answered_by
 from dynamo.node.regions.chunks import answer_fill, answer_read
@@ -31,7 +31,7 @@ from dynamo.rpc.messages import regions as messages
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.chunks import RegionChunks, RegionFill
 from dynamo.rpc.messages.generations import RegionGeneration
-from dynamo.rpc.messages.replicas import Held
+from dynamo.rpc.messages.replicas import CopyHeld
 from dynamo.rpc.messages.sync import DigestsHeld
 
 FRESH_S: Final = 1.0
@@ -188,9 +188,9 @@ class RegionAnswers(Part):
 
     # -- keys ------------------------------------------------------------------------------------
 
-    async def _search(self, request: messages.RegionSearch, asked: Asked) -> Held:
-        mark = Mark(decode_context(request.context), request.primaries)
-        return Held(
+    async def _search(self, request: messages.RegionSearch, asked: Asked) -> CopyHeld:
+        mark = SessionEntry(decode_context(request.context), request.primaries)
+        return CopyHeld(
             encode_siblings(await self._searching.here(request.key, mark, asked.deadline_s))
         )
 

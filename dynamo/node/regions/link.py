@@ -29,7 +29,7 @@ from dynamo.rpc.messages.regions import Pong, RegionPing
 from dynamo.rpc.peers import Peers
 from dynamo.rpc.regions.handshake import RegionGreeter, region_and_node
 from dynamo.rpc.regions.wire import RegionWire
-from dynamo.rpc.server import Respond, Server, ServerLimits
+from dynamo.rpc.server import Respond, RpcServer, ServerLimits
 from dynamo.settings import parse_address
 
 CALL_S_MAX: Final = 15.0
@@ -63,7 +63,7 @@ class Contact:
         self.carried = self.pings_apart = 0
 
 
-class Link:
+class RegionLink:
     """Calls other regions, and hands their calls to `handlers`.
 
     Attributes:
@@ -103,7 +103,7 @@ class Link:
                 frame_bytes_max=frame_bytes_max, dial_timeout_s=HANDSHAKE_S_MAX + TLS_S_MAX
             ),
         )
-        self._server = Server(
+        self._server = RpcServer(
             wire,
             self._greeter,
             self._instances,

@@ -11,7 +11,7 @@ import asyncio
 
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.regions.book import RegionId
-from dynamo.core.regions.facts import MARKS, Marks
+from dynamo.core.regions.facts import MARKS, RollbackCounters
 from dynamo.errors import DynamoError
 from dynamo.node.calls import DONE
 from dynamo.node.membership.fact_store import FactStore
@@ -48,7 +48,7 @@ class RollbackGuard(Part):
     def remember(self, region: RegionId, mark: int) -> None:
         """All nodes of a region have stored this mark."""
         if mark > self._view.regions.marks.stored.get(region, 0):
-            self._view.learn(Marks(stored={region: mark}).to_fact())
+            self._view.learn(RollbackCounters(stored={region: mark}).to_fact())
 
     async def step(self) -> None:
         """Pause, and raise the mark if there was a round and no other node has raised it."""
@@ -59,7 +59,7 @@ class RollbackGuard(Part):
         if is_asked and facts.marks.stored.get(around.book.me, 0) == before:
             mark = before + 1
             try:
-                await around.ask_all(StoreMarks(Marks(own=mark).to_fact().body))
+                await around.ask_all(StoreMarks(RollbackCounters(own=mark).to_fact().body))
             except DynamoError:  # nothing is collected without that node
                 return
             self.remember(around.book.me, mark)

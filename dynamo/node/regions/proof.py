@@ -35,7 +35,7 @@ from dynamo.node.calls import checked
 from dynamo.node.regions.relay import Relay
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.tombstones.questions import Ripe
-from dynamo.node.tombstones.rounds import Round, Rounds
+from dynamo.node.tombstones.rounds import ClockRounds, Round
 from dynamo.node.tombstones.watch import Since
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX
 from dynamo.rpc.messages.regions import Clocks, RegionAsk, RegionCollect, RegionInner, RegionRound
@@ -59,7 +59,7 @@ async def _of_each(asked: Mapping[RegionId, Awaitable[_T]]) -> dict[RegionId, _T
     return answers
 
 
-class SharedRounds(Rounds):
+class SharedRounds(ClockRounds):
     """The rounds of one share.
 
     Attributes:

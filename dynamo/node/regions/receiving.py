@@ -16,7 +16,7 @@ from dynamo.node.peers.put_batches import each_reply
 from dynamo.node.regions.quorums import Quorum, quorums_of, too_few
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.rpc.messages.base import Reply
-from dynamo.rpc.messages.regions import RegionPut, Stored
+from dynamo.rpc.messages.regions import RegionPut, RegionStored
 from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaPut, ReplicaPuts
 
 
@@ -45,7 +45,7 @@ def receive(around: Surroundings, page: RegionPut, asked: Asked) -> None:
 
     def on_end(unstored: list[int]) -> None:
         if is_timed and lack_chunks.issuperset(unstored):
-            asked.respond(Stored(around.ms_since(began_s), unstored))
+            asked.respond(RegionStored(around.ms_since(began_s), unstored))
         else:
             asked.respond(too_few(around.book.name) if unstored else DONE)
 

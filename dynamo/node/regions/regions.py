@@ -17,7 +17,7 @@ from dynamo.core.cluster.membership import decode_member
 from dynamo.core.codec import decode_siblings, encode_context
 from dynamo.core.regions.book import NAME, RegionId, Share, Stage
 from dynamo.core.regions.facts import are_inner
-from dynamo.core.session_tokens import Mark
+from dynamo.core.session_tokens import SessionEntry
 from dynamo.core.siblings import Siblings
 from dynamo.errors import DynamoError, NotReady
 from dynamo.node.maintenance import Maintenance
@@ -46,7 +46,7 @@ from dynamo.rpc.regions.wire import RegionWire
 TASKS_MAX: Final = 4096
 
 
-class Regions:
+class RegionReplication:
     """This node's part in the link to other regions.
 
     Attributes:
@@ -194,7 +194,9 @@ class Regions:
 
     # -- session tokens --------------------------------------------------------------------------
 
-    def _searches(self, key: bytes, mark: Mark) -> Mapping[str, Callable[[], Awaitable[Siblings]]]:
+    def _searches(
+        self, key: bytes, mark: SessionEntry
+    ) -> Mapping[str, Callable[[], Awaitable[Siblings]]]:
         """By their names, the other regions in which the dots of a mark may be."""
         book = self._around.book
         if (share := book.share_of(key)) is None:

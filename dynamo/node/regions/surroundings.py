@@ -20,20 +20,20 @@ from dynamo.node.generations.flusher import Flusher
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.publishing import Publisher
 from dynamo.node.pacing import Pacer
-from dynamo.node.regions.link import Link
+from dynamo.node.regions.link import RegionLink
 from dynamo.node.regions.sending.window import Lane
 from dynamo.node.stores import Stores
 from dynamo.node.sync.pulling import state_units
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.base import R, Request
-from dynamo.rpc.messages.regions import RegionPut, Stored
+from dynamo.rpc.messages.regions import RegionPut, RegionStored
 from dynamo.storage.objects import ObjectStore
 
 BOOK_BYTES_MAX: Final = 200_000
 
 
 @dataclass(slots=True)
-class Counts:
+class LinkCounters:
     """What has crossed the link since the node started. `received` is by share."""
 
     keys_sent: int = 0
@@ -56,7 +56,7 @@ class Surroundings:
 
     view: ClusterView
     stores: Stores
-    link: Link
+    link: RegionLink
     flusher: Flusher
     send: Send
     chunks: ChunkCopier
@@ -68,7 +68,7 @@ class Surroundings:
     call_timeout_s: float
     page_bytes_max: int
     bytes_per_s_max: int
-    counts: Counts = field(default_factory=Counts)
+    counts: LinkCounters = field(default_factory=LinkCounters)
     _free_at_s: float = 0.0
 
     @property
@@ -146,7 +146,7 @@ class Surroundings:
         except DynamoError:
             self.counts.pages_failed += 1
             raise
-        lacking = stored.lack_chunks if isinstance(stored, Stored) else ()
+        lacking = stored.lack_chunks if isinstance(stored, RegionStored) else ()
         refused = [key for at, key in enumerate(page.keys) if at in lacking] if lacking else []
         self.counts.keys_sent += len(page.keys) - len(refused)
         if is_paced:

@@ -22,8 +22,8 @@ from dynamo.node.calls import committed
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Job, Part
 from dynamo.storage.objects import ObjectStore
-from dynamo.storage.tree_index import Entry
-from dynamo.storage.trees import Trees
+from dynamo.storage.tree_index import TreeEntry
+from dynamo.storage.trees import MerkleTrees
 
 log = logging.getLogger(__name__)
 
@@ -65,7 +65,7 @@ class Scrubber(Part):
     """
 
     def __init__(
-        self, trees: Trees, objects: ObjectStore, pacer: Pacer, *, partitions: int
+        self, trees: MerkleTrees, objects: ObjectStore, pacer: Pacer, *, partitions: int
     ) -> None:
         self.rows = 0
         self.entries_mended = 0
@@ -198,7 +198,7 @@ class Scrubber(Part):
             await self._pacer.admit(1 + rows // 10)
             await asyncio.sleep(rows / rate_max)
 
-    async def _check_entry(self, entry: Entry) -> None:
+    async def _check_entry(self, entry: TreeEntry) -> None:
         index = self._trees.index
         if entry.key is None or (entry.digest is None and index.place(entry.key) != entry.place):
             # The key of the entry is damaged. If its object exists, it gets a new entry later.

@@ -27,7 +27,7 @@ from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.stats import Counters
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
-from dynamo.rpc.messages.replicas import MISSING, Held, ReplicaGet, ReplicaPut
+from dynamo.rpc.messages.replicas import MISSING, CopyHeld, ReplicaGet, ReplicaPut
 from dynamo.rpc.server import Respond
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.objects import ObjectStore
@@ -169,7 +169,7 @@ class Replica(Part):
         if failed % LOG_EVERY == 0:
             log.error("the disk cannot be read", extra={"reason": str(error), "before": failed})
 
-    def get(self, request: ReplicaGet) -> Held:
+    def get(self, request: ReplicaGet) -> CopyHeld:
         """The state of a key, or its clock.
 
         Raises:
@@ -183,7 +183,7 @@ class Replica(Part):
         key, hint_for = request.key, _primary_of(request) if request.stands_in_for else None
         data = self._held(key, hint_for, request.version_only)
         refill = None if request.stands_in_for else self._refill
-        return Held(data, refill is not None and refill.may_lack(key))
+        return CopyHeld(data, refill is not None and refill.may_lack(key))
 
     def own_copy(self, key: bytes, version_only: bool = False) -> bytes | None:
         """The state or the clock of a key, or `MISSING`.

@@ -13,7 +13,7 @@ from dynamo.core.reports.vitals import RECENT_MIN, Vitals
 from dynamo.node.host import Host
 from dynamo.node.maintenance import Maintenance
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.gate import Gate
+from dynamo.node.membership.gate import MembershipGate
 from dynamo.node.membership.witnesses import Witnesses
 from dynamo.node.peers.links import Links
 from dynamo.node.reports.recorder import Recorder
@@ -29,7 +29,7 @@ class OwnReports:
         links: Links,
         stores: Stores,
         maintenance: Maintenance,
-        gate: Gate,
+        gate: MembershipGate,
         witnesses: Witnesses,
         recorder: Recorder,
         host: Host,

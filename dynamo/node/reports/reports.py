@@ -41,7 +41,7 @@ from dynamo.node.reports.keyspace import KeySampler
 from dynamo.node.reports.own import OwnReports
 from dynamo.node.reports.recorder import Recorder
 from dynamo.node.reports.report_requests import ANSWER_S_MAX, Inquiry
-from dynamo.node.reports.shared import Shared
+from dynamo.node.reports.shared import SingleFlight
 from dynamo.node.reports.traffic_log import TrafficLog
 from dynamo.node.requests.coordinator import Coordinator
 
@@ -78,7 +78,7 @@ class Reports(Part):
     ) -> None:
         self.own = own
         self.recorder = recorder
-        self.moves = Shared(move_status, MOVES_FRESH_S, self.stamp)
+        self.moves = SingleFlight(move_status, MOVES_FRESH_S, self.stamp)
         self._view = view
         self._heartbeats = heartbeats
         self._wall_ms = host.wall_ms

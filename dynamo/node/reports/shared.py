@@ -13,7 +13,7 @@ _FAILURE_S = 1.0
 """A failure is shared, too. Otherwise each caller in the queue would wait for its own."""
 
 
-class Shared(Generic[_T]):
+class SingleFlight(Generic[_T]):
     """An answer that one caller makes while the others wait. If it is cancelled, the next does."""
 
     def __init__(

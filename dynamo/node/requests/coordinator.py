@@ -29,7 +29,7 @@ from dynamo.core.deaths import is_dead
 from dynamo.core.ids import Key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Receipt
-from dynamo.core.session_tokens import Session
+from dynamo.core.session_tokens import SessionState
 from dynamo.core.siblings import Context, Siblings
 from dynamo.core.touches import touch_until
 from dynamo.core.values import Value
@@ -52,7 +52,7 @@ way, or from the repair that follows the touch's read."""
 _STATE: Final = attrgetter("state")
 
 
-class Written(NamedTuple):
+class WriteResult(NamedTuple):
     """How many nodes had stored a write when it met its quorum, and the state if it was wanted."""
 
     acks: int
@@ -126,7 +126,7 @@ class Coordinator:
         *,
         timeout_s: float,
         trace: Trace | None = None,
-        session: Session | None = None,
+        session: SessionState | None = None,
     ) -> Job[Siblings]:
         """The merged state of `key` on the replicas that answer; EMPTY if it was never written.
 
@@ -148,8 +148,8 @@ class Coordinator:
         timeout_s: float,
         return_state: bool = False,
         trace: Trace | None = None,
-        session: Session | None = None,
-    ) -> Job[Written]:
+        session: SessionState | None = None,
+    ) -> Job[WriteResult]:
         """Store `value`, which replaces the values that `context` covers.
 
         A forwarded write with a trace returns when its receipt is complete. This can be long after
@@ -185,7 +185,7 @@ class Coordinator:
         timeout_s: float,
         is_ordered: bool = False,
         trace: Trace | None = None,
-        session: Session | None = None,
+        session: SessionState | None = None,
     ) -> Job[Applied]:
         """Apply operations to a data type; `updates/updater.py` has the steps.
 
@@ -223,7 +223,7 @@ class Coordinator:
         *,
         timeout_s: float,
         trace: Trace | None = None,
-        session: Session | None = None,
+        session: SessionState | None = None,
     ) -> bool:
         """Let the values of a key expire at another instant; None: never. False if it has none.
 
@@ -269,7 +269,7 @@ class Coordinator:
         *,
         timeout_s: float,
         trace: Trace | None = None,
-        session: Session | None = None,
+        session: SessionState | None = None,
         is_typed: bool = False,
     ) -> Deleted:
         """Store a tombstone that replaces what `context` covers, or without it what a read finds.
@@ -338,8 +338,8 @@ class Coordinator:
         return deleted
 
 
-def _written(job: AnyJob) -> Written:
-    return Written(job.acks, job.state if job.return_state else None)
+def _written(job: AnyJob) -> WriteResult:
+    return WriteResult(job.acks, job.state if job.return_state else None)
 
 
 def _applied(job: AnyJob) -> Applied:

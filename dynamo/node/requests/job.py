@@ -18,7 +18,7 @@ from dynamo.core.datatypes.updates import Updated
 from dynamo.core.ids import Actor, Key, NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Account
-from dynamo.core.session_tokens import Session
+from dynamo.core.session_tokens import SessionState
 from dynamo.core.siblings import EMPTY, Clock, Context, Siblings
 from dynamo.errors import DynamoError
 from dynamo.node.ordering.modes import UpdateMode
@@ -104,7 +104,7 @@ class Job(Struct, Generic[_T], eq=False):
     encoded: bytes
     deadline_s: float
     trace: Trace | None = None
-    session: Session | None = None
+    session: SessionState | None = None
     read: ReadQuorum = NO_READ
     write: WriteQuorum = NO_WRITE
     change: Store | Update | None = None

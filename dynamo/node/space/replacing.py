@@ -35,7 +35,7 @@ from dynamo.node.host import Host
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.space.victims import SMALL_BYTES, Victim, Victims
 from dynamo.node.stores import Stores
-from dynamo.rpc.messages.replicas import Held, ReplicaGet, ReplicaPut
+from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet, ReplicaPut
 
 ASK_S_MAX: Final = 0.5
 SILENT_S: Final = 5.0
@@ -117,7 +117,7 @@ class Evictor:
         for node, reply in replies.items():
             if isinstance(reply, PeerError):
                 self._silent_until_s[node] = host.clock_s() + SILENT_S
-        return {node: reply.data for node, reply in replies.items() if isinstance(reply, Held)}
+        return {node: reply.data for node, reply in replies.items() if isinstance(reply, CopyHeld)}
 
     async def _merged(self, key: bytes, clocks: Mapping[NodeId, bytes]) -> Siblings:
         """All that this node and those others hold of a key."""

@@ -32,7 +32,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Job, Part
 from dynamo.node.stats import Counters
-from dynamo.node.sync.comparison import ANY_N, Ask, Comparison, Difference, TreeAnswers
+from dynamo.node.sync.comparison import ANY_N, Ask, Difference, TreeAnswers, TreeComparison
 from dynamo.node.sync.inflow import QUIET_S
 from dynamo.node.sync.pulling import StatePuller
 from dynamo.node.tasks import woken
@@ -40,7 +40,7 @@ from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.replicas import ReplicaGet
 from dynamo.rpc.messages.sync import ListTreeKeys, ReadTrees, TreeDigests
 from dynamo.storage.objects import ObjectStore
-from dynamo.storage.trees import Trees
+from dynamo.storage.trees import MerkleTrees
 
 log = logging.getLogger(__name__)
 
@@ -60,7 +60,7 @@ class AntiEntropy(Part):
     def __init__(
         self,
         view: ClusterView,
-        trees: Trees,
+        trees: MerkleTrees,
         answers: TreeAnswers,
         objects: ObjectStore,
         pulling: StatePuller,
@@ -173,9 +173,9 @@ class AntiEntropy(Part):
             waiting = (waiting | comparison.ns) - compared
         return False
 
-    def comparison(self, peer: NodeId, n: int) -> Comparison:
+    def comparison(self, peer: NodeId, n: int) -> TreeComparison:
         """A comparison with a peer, over the keys with n replicas."""
-        return Comparison(
+        return TreeComparison(
             self._ask_myself,
             self._asks(peer),
             n,

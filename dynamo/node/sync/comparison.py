@@ -21,8 +21,8 @@ from dynamo.node.stats import Counters
 from dynamo.node.sync.inflow import Inflow
 from dynamo.rpc.messages.base import ANY_EPOCH, Reply
 from dynamo.rpc.messages.sync import ListTreeKeys, ReadTrees, TreeDigests, TreeKeys
-from dynamo.storage.tree_index import Entry
-from dynamo.storage.trees import Trees
+from dynamo.storage.tree_index import TreeEntry
+from dynamo.storage.trees import MerkleTrees
 
 NODES_MAX = 256
 """Maximum number of digests in a message. An answer takes 0.2 to 2.5 ms; the maximum is for digests
@@ -48,7 +48,9 @@ class TreeAnswers(Part):
         inflow: while it is active, anti-entropy finds no partition to compare here.
     """
 
-    def __init__(self, view: ClusterView, trees: Trees, counters: Counters, inflow: Inflow) -> None:
+    def __init__(
+        self, view: ClusterView, trees: MerkleTrees, counters: Counters, inflow: Inflow
+    ) -> None:
         self.inflow = inflow
         self._view = view
         self._trees = trees
@@ -101,7 +103,7 @@ class TreeAnswers(Part):
         partitions = self._partitions(request)
         tree = self._tree(partitions, request.n)
         _check_nodes(request.nodes, LISTED_NODES_MAX, tree)
-        page = _Page(self._trees, request)
+        page = _KeyPage(self._trees, request)
         for node in request.nodes:
             for span in tree.spans(node):
                 if page.is_full:
@@ -130,10 +132,10 @@ class TreeAnswers(Part):
         return SharedTree(self._trees.of_n(partitions, n), leaves_of(self._view.ring.partitions))
 
 
-class _Page:
+class _KeyPage:
     """The keys for one answer."""
 
-    def __init__(self, trees: Trees, request: ListTreeKeys) -> None:
+    def __init__(self, trees: MerkleTrees, request: ListTreeKeys) -> None:
         self._trees = trees
         self._n = request.n
         self._room = request.limit
@@ -153,7 +155,7 @@ class _Page:
         self._room -= len(entries)
         self.is_full = more or not self._room
 
-    def _add(self, partition: int, entry: Entry) -> None:
+    def _add(self, partition: int, entry: TreeEntry) -> None:
         _, key, digest = entry
         if key is None or digest is None:
             self._trees.doubt([partition])
@@ -186,7 +188,7 @@ class Difference(NamedTuple):
     theirs: int
 
 
-class Comparison:
+class TreeComparison:
     """One comparison of two sides, over the keys with n replicas in some partitions.
 
     Attributes:

@@ -25,7 +25,7 @@ from dynamo.node.sync.comparison import (
     ANY_N,
     NODES_MAX,
     Ask,
-    Comparison,
+    TreeComparison,
     bits_of,
     checked_digests,
     partitions_of,
@@ -33,7 +33,7 @@ from dynamo.node.sync.comparison import (
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.replicas import MISSING, ReplicaGet
 from dynamo.rpc.messages.sync import ListTreeKeys, ReadTrees, TreeDigests
-from dynamo.storage.trees import Trees
+from dynamo.storage.trees import MerkleTrees
 
 READ_AGAIN_S = 1.0
 
@@ -48,13 +48,13 @@ _Roots = dict[int, dict[NodeId, int]]
 """By partition, the root of each replica that answered."""
 
 
-class Divergence:
+class DivergenceChecker:
     """Compares all replicas on request."""
 
     def __init__(
         self,
         view: ClusterView,
-        trees: Trees,
+        trees: MerkleTrees,
         send: Send,
         rng: random.Random,
         *,
@@ -190,7 +190,7 @@ class Divergence:
         suspects: dict[bytes, None],
     ) -> bool:
         """Add the keys that differ between two nodes. Returns whether some may be missing."""
-        comparison = Comparison(
+        comparison = TreeComparison(
             self._asks(ours),
             self._asks(theirs),
             n,

@@ -26,8 +26,8 @@ from dynamo.core.moves.survey import sources_of
 from dynamo.errors import DynamoError, NoRoom
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
-from dynamo.node.sync.pace import Pace
-from dynamo.node.sync.partition_copier import PARTITIONS_AT_ONCE, Cursor, PartitionCopier
+from dynamo.node.sync.pace import MoveMeter
+from dynamo.node.sync.partition_copier import PARTITIONS_AT_ONCE, CopyCursor, PartitionCopier
 
 log = logging.getLogger(__name__)
 
@@ -35,7 +35,7 @@ RETRY_S: Final = 0.25
 
 
 @dataclass(slots=True)
-class _Copy:
+class _IncomingPartition:
     """A moving partition of which this node is a new replica.
 
     Attributes:
@@ -50,7 +50,7 @@ class _Copy:
     is_new: bool
     keeps_place: bool
     all_sources: frozenset[NodeId]
-    sources: dict[NodeId, Cursor]
+    sources: dict[NodeId, CopyCursor]
 
 
 class IncomingMoves(Part):
@@ -60,13 +60,13 @@ class IncomingMoves(Part):
         obstacle: why the last attempt failed; "" if it did not.
     """
 
-    def __init__(self, view: ClusterView, copier: PartitionCopier, pace: Pace) -> None:
+    def __init__(self, view: ClusterView, copier: PartitionCopier, pace: MoveMeter) -> None:
         self.obstacle = ""
         self._view = view
         self._copier = copier
         self._pace = pace
         self._keys_copied = 0
-        self._moving: dict[int, _Copy] = {}
+        self._moving: dict[int, _IncomingPartition] = {}
         self._queued = 0
         self._failed: set[NodeId] = set()
         self._changed = asyncio.Event()
@@ -112,8 +112,10 @@ class IncomingMoves(Part):
                     and len(old) == len(nodes)
                     and me in old[: nodes.index(me) + 1]
                 )
-                left = {source: Cursor() for source in sources}
-                copy = _Copy(stage, me not in old, keeps_place, frozenset(sources), left)
+                left = {source: CopyCursor() for source in sources}
+                copy = _IncomingPartition(
+                    stage, me not in old, keeps_place, frozenset(sources), left
+                )
             for node in placement.gone:
                 copy.sources.pop(node, None)
             self._moving[partition] = copy
@@ -169,7 +171,7 @@ class IncomingMoves(Part):
             if copy.is_new and not copy.sources:
                 self._pace.copied()
 
-    async def _compare(self, partition: int, copy: _Copy, source: NodeId) -> None:
+    async def _compare(self, partition: int, copy: _IncomingPartition, source: NodeId) -> None:
         """Fetch what a source has and this node lacks, unless the partition gets other sets.
 
         Raises:

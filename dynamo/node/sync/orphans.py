@@ -36,7 +36,7 @@ from dynamo.rpc.messages.sync import DigestsHeld, ReadDigests, ReadRoot
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.ranges import DROP_KEYS_MAX, Range, drop_page, range_of
 from dynamo.storage.records import partition_prefix
-from dynamo.storage.trees import Trees
+from dynamo.storage.trees import MerkleTrees
 
 log = logging.getLogger(__name__)
 
@@ -59,7 +59,7 @@ class Orphans(Part):
     def __init__(
         self,
         view: ClusterView,
-        trees: Trees,
+        trees: MerkleTrees,
         objects: ObjectStore,
         host: Host,
         pacer: Pacer,

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from dynamo.errors import Corrupted, Overloaded
-from dynamo.storage.engine import Engine, Put, Table
+from dynamo.storage.engine import Engine, PutRow, Table
 from dynamo.storage.records import seal, unseal
 
 BYTES_MIN: Final = 16 * 2**20
@@ -19,7 +19,7 @@ RATE_WINDOW_S: Final = 20
 _META_KEY: Final = b"move_pace"
 
 
-class Pace:
+class MoveMeter:
     """The pace of the current or the last move, with the waits between its waves.
 
     Attributes:
@@ -62,7 +62,7 @@ class Pace:
             self.bytes_per_s = int(grown_bytes / self._copying_s)
             record = seal(_META_KEY, _META_KEY, self.bytes_per_s.to_bytes(8))
             with suppress(Overloaded):  # the next partition stores it
-                self._engine.commit([Put(Table.META, _META_KEY, record)], lambda _error: None)
+                self._engine.commit([PutRow(Table.META, _META_KEY, record)], lambda _error: None)
 
 
 class RefillMeter:

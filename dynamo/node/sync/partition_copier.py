@@ -28,14 +28,14 @@ from dynamo.rpc.messages.sync import ListPartition, PartitionPage, ReadRange
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.ranges import Range, range_of
 from dynamo.storage.records import partition_prefix
-from dynamo.storage.trees import Trees
+from dynamo.storage.trees import MerkleTrees
 
 PARTITIONS_AT_ONCE: Final = 3
 """Each has one page in memory."""
 
 
 @dataclass(slots=True)
-class Cursor:
+class CopyCursor:
     """How far the copy of one partition from one source is.
 
     Attributes:
@@ -57,7 +57,7 @@ class PartitionCopier:
     def __init__(
         self,
         view: ClusterView,
-        trees: Trees,
+        trees: MerkleTrees,
         objects: ObjectStore,
         pulling: StatePuller,
         streaming: RangeStreamer,
@@ -81,7 +81,7 @@ class PartitionCopier:
         self,
         partition: int,
         source: NodeId,
-        cursor: Cursor,
+        cursor: CopyCursor,
         is_wanted: Callable[[], bool],
         on_keys: Callable[[int], None],
     ) -> bool:
@@ -104,7 +104,7 @@ class PartitionCopier:
         await self._acceptor.fetch(source, [partition])  # its floor covers what it has collected
         return True
 
-    async def _copy_page(self, partition: int, source: NodeId, cursor: Cursor) -> int:
+    async def _copy_page(self, partition: int, source: NodeId, cursor: CopyCursor) -> int:
         if not self._objects.has_room:  # each key of a page that fails has to be checked
             cursor.is_sampled, cursor.to_stream = True, None
         if cursor.to_stream is not None:

@@ -10,7 +10,7 @@ from dynamo.node.part import Asked, Handlers, Part
 from dynamo.node.sync.copy_budget import CopyBudget
 from dynamo.rpc.messages.sync import ListPartition, PartitionPage
 from dynamo.storage.objects import ObjectStore
-from dynamo.storage.trees import Trees
+from dynamo.storage.trees import MerkleTrees
 
 PAGE_KEYS_MAX: Final = 256
 """To list or compare so many takes the event loop about 1 ms, one unit of the pacer."""
@@ -20,7 +20,7 @@ class Inventory(Part):
     """Lists the keys of a partition with their digests."""
 
     def __init__(
-        self, trees: Trees, budget: CopyBudget, *, partitions: int, page_bytes_max: int
+        self, trees: MerkleTrees, budget: CopyBudget, *, partitions: int, page_bytes_max: int
     ) -> None:
         self._trees = trees
         self._budget = budget
@@ -68,7 +68,7 @@ class Inventory(Part):
         return PartitionPage(keys, digests, entries[-1].place if more else b"", pause_ms)
 
 
-def held_digests(trees: Trees, objects: ObjectStore, keys: Sequence[bytes]) -> list[int]:
+def held_digests(trees: MerkleTrees, objects: ObjectStore, keys: Sequence[bytes]) -> list[int]:
     """The digest of each key's durable copy; 0 if there is no readable one. Reads only the index.
 
     Raises:
@@ -78,7 +78,7 @@ def held_digests(trees: Trees, objects: ObjectStore, keys: Sequence[bytes]) -> l
     return [0 if objects.is_lost(key) else digest for key, digest in indexed]
 
 
-def root_of(trees: Trees, partition: int) -> int:
+def root_of(trees: MerkleTrees, partition: int) -> int:
     """The digest of all keys of a partition, including writes on their way to the disk.
 
     Raises:

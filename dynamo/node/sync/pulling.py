@@ -21,7 +21,7 @@ from dynamo.node.chunks.pulled_heads import PulledHeads
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.rpc.messages.base import R, Request
-from dynamo.rpc.messages.replicas import MISSING, Held, ReplicaGet
+from dynamo.rpc.messages.replicas import MISSING, CopyHeld, ReplicaGet
 from dynamo.rpc.messages.sync import ReadStates, StatesHeld
 from dynamo.storage.objects import ObjectStore
 
@@ -108,7 +108,7 @@ class StatePuller(Part):
     async def pull_large(self, peer: NodeId, key: bytes) -> bytes:
         """`pull` for a state of any size, without a pause. Returns it, or `MISSING`."""
 
-        def states_in(held: Held) -> _States:
+        def states_in(held: CopyHeld) -> _States:
             return [] if held.data == MISSING else [(key, held.data)]
 
         try:

@@ -16,7 +16,7 @@ from dynamo.node.part import Job, Part
 from dynamo.node.stats import Counters
 from dynamo.node.sync.inflow import Inflow
 from dynamo.node.sync.pace import RefillMeter
-from dynamo.node.sync.partition_copier import PARTITIONS_AT_ONCE, Cursor, PartitionCopier
+from dynamo.node.sync.partition_copier import PARTITIONS_AT_ONCE, CopyCursor, PartitionCopier
 
 log = logging.getLogger(__name__)
 
@@ -35,7 +35,7 @@ class _PartitionRefill:
     """
 
     stage: tuple[int, int]
-    cursors: dict[NodeId, Cursor] = field(default_factory=lambda: defaultdict(Cursor))
+    cursors: dict[NodeId, CopyCursor] = field(default_factory=lambda: defaultdict(CopyCursor))
     copied: set[NodeId] = field(default_factory=set)
     keys: int = 0
 

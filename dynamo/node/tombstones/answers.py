@@ -26,7 +26,7 @@ from dynamo.rpc.messages.tombstones import (
 from dynamo.rpc.server import Respond
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.objects import ObjectStore
-from dynamo.storage.trees import Trees
+from dynamo.storage.trees import MerkleTrees
 
 KEYS_MAX = 200
 """Maximum per request. Checking a key takes about 10 us on the event loop, collecting it 20 us."""
@@ -77,7 +77,7 @@ class TombstoneAnswers(Part):
         view: ClusterView,
         objects: ObjectStore,
         hints: HintStore,
-        trees: Trees,
+        trees: MerkleTrees,
         watch: Watch,
         cluster_ms: Callable[[], int],
         *,

@@ -95,7 +95,7 @@ from dynamo.node.part import Job, Part
 from dynamo.node.stats import Counters
 from dynamo.node.tombstones.answers import KEYS_MAX, PARTITIONS_MAX, digest_of
 from dynamo.node.tombstones.questions import SETTLING, Questions, Ripe
-from dynamo.node.tombstones.rounds import Round, Rounds
+from dynamo.node.tombstones.rounds import ClockRounds, Round
 from dynamo.node.tombstones.watch import Since, Watch
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.tombstones import DuePage, KeyList
@@ -146,7 +146,7 @@ class _Checked(NamedTuple):
     ripe: list[Ripe]
 
 
-class Tombstones(Part):
+class TombstoneCollector(Part):
     """Collects the tombstones of the partitions that this node owns.
 
     Attributes:
@@ -160,7 +160,7 @@ class Tombstones(Part):
         store: KeyList,
         objects: ObjectStore,
         watch: Watch,
-        rounds: Rounds,
+        rounds: ClockRounds,
         questions: Callable[[Sequence[int], Round], Questions],
         pacer: Pacer,
         allowance: Allowance,

@@ -7,7 +7,7 @@ from dynamo.core.expiry import NEVER_MS
 from dynamo.core.figures import Figure, Gauge
 from dynamo.core.reports.tombstones import ExpiredKeys
 from dynamo.node.part import Job
-from dynamo.node.tombstones.collector import SWITCHED_OFF, Tombstones
+from dynamo.node.tombstones.collector import SWITCHED_OFF, TombstoneCollector
 
 PAUSE_S_MIN: Final = 5.0
 PAUSE_S_MAX: Final = 60.0
@@ -19,7 +19,7 @@ SKIPS_MAX: Final = 12
 committed."""
 
 
-class Expired(Tombstones):
+class Expired(TombstoneCollector):
     """Collects the expired keys of the partitions that this node owns.
 
     Attributes:

@@ -47,7 +47,7 @@ class Ripe(NamedTuple):
     digest: bytes
 
 
-class _Group(NamedTuple):
+class _KeyGroup(NamedTuple):
     """Keys that have the same primaries, and the digests of their states."""
 
     partition: int
@@ -105,11 +105,11 @@ class Questions:
             return {one.key: "the members changed meanwhile" for one in ripe}
         return await self._ask(ripe, self._holders)
 
-    def _groups(self, ripe: Sequence[Ripe]) -> Iterator[_Group]:
+    def _groups(self, ripe: Sequence[Ripe]) -> Iterator[_KeyGroup]:
         """The runs of keys that are of one bucket in one partition."""
         for _, run in groupby(ripe, lambda one: (one.partition, prefixes_of(one.key)[0])):
             keys, partitions, digests = zip(*run, strict=True)
-            yield _Group(partitions[0], self._view.primaries(keys[0]), keys, digests)
+            yield _KeyGroup(partitions[0], self._view.primaries(keys[0]), keys, digests)
 
     async def _find_holders(self) -> dict[int, list[NodeId]]:
         """The nodes that may hold anything in each partition, including those without an answer."""

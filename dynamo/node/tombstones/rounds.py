@@ -43,7 +43,7 @@ class Round(NamedTuple):
     clocks: Mapping[NodeId, Since]
 
 
-class Rounds(Part):
+class ClockRounds(Part):
     """Asks for clocks, at an interval.
 
     Attributes:

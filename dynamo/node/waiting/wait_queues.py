@@ -23,7 +23,7 @@ from dynamo.node.host import Host
 from dynamo.node.part import Asked, Handlers, Job, Part
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.waiting import ChangeTickets, Ticket, WakeTickets
-from dynamo.storage.companions import Change
+from dynamo.storage.companions import ObjectChange
 from dynamo.storage.engine import Operation
 from dynamo.storage.objects import ObjectStore
 
@@ -97,7 +97,7 @@ class WaitQueues(Part):
 
     # -- the own copies --------------------------------------------------------------------------
 
-    def along(self, changes: Sequence[Change], batch: list[Operation]) -> Callable[[], None]:
+    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
         """Wake while the commit is under way. A pop builds on it, and waits for the disk."""
         for change in changes if self._queues else ():
             if change.key in self._queues:

@@ -4,12 +4,12 @@ from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import Any, Final
 
-from dynamo.core.commands.command import SYNTAX, Plan, Row, Words, ready
+from dynamo.core.commands.command import SYNTAX, CommandPlan, CommandSpec, Words, ready
 from dynamo.core.commands.patterns import Pattern
-from dynamo.core.commands.replies import Failure, Reply, Status, unsupported
+from dynamo.core.commands.replies import Failure, Reply, StatusReply, unsupported
 from dynamo.core.datatypes.content import parse_number
 from dynamo.core.users.permissions import Permission
-from dynamo.resp.commands.command import Client
+from dynamo.resp.commands.command import RedisClient
 
 _WRITES: Final = frozenset({Permission.PUT, Permission.DELETE})
 _READS: Final = frozenset({Permission.GET, Permission.LIST_KEYS})
@@ -25,15 +25,15 @@ _CATEGORIES: Final = {b"write": b"@write", b"readonly": b"@read", b"admin": b"@a
 class Catalogue:
     """The subcommands of COMMAND, which are rows of the table that they describe."""
 
-    def __init__(self, rows: Callable[[], Sequence[Row[Any]]]) -> None:
+    def __init__(self, rows: Callable[[], Sequence[CommandSpec[Any]]]) -> None:
         self._rows = rows
 
     @cached_property
-    def _by_name(self) -> dict[bytes, Row[Any]]:
+    def _by_name(self) -> dict[bytes, CommandSpec[Any]]:
         """With a row for each command that only has subcommands."""
         rows = {row.name.encode(): row for row in self._rows()}
         families = (name.partition(b"|")[0] for name in rows if b"|" in name)
-        return {name: Row[Any](name.decode(), -2, ()) for name in families} | rows
+        return {name: CommandSpec[Any](name.decode(), -2, ()) for name in families} | rows
 
     @cached_property
     def _described(self) -> dict[bytes, Reply]:
@@ -47,15 +47,15 @@ class Catalogue:
     def _commands(self) -> list[Reply]:
         return [one for name, one in self._described.items() if b"|" not in name]
 
-    def info(self, _: Client, words: Words) -> Plan:
+    def info(self, _: RedisClient, words: Words) -> CommandPlan:
         """COMMAND, and COMMAND INFO [name ...]."""
         return ready([self._described.get(name.lower()) for name in words[2:]] or self._commands)
 
-    def count(self, _: Client, __: Words) -> Plan:
+    def count(self, _: RedisClient, __: Words) -> CommandPlan:
         """COMMAND COUNT."""
         return ready(len(self._commands))
 
-    def names(self, client: Client, words: Words) -> Plan:
+    def names(self, client: RedisClient, words: Words) -> CommandPlan:
         """COMMAND LIST [FILTERBY PATTERN pattern]."""
         pattern = b"*"
         if len(words) > 2:
@@ -65,9 +65,9 @@ class Catalogue:
                 raise unsupported("COMMAND LIST filters only by PATTERN")
             pattern = words[4].lower()
         matches = Pattern(pattern, client.pace).matches_key
-        return Plan((), lambda _: [*filter(matches, self._by_name)])
+        return CommandPlan((), lambda _: [*filter(matches, self._by_name)])
 
-    def keys(self, _: Client, words: Words) -> Plan:
+    def keys(self, _: RedisClient, words: Words) -> CommandPlan:
         """COMMAND GETKEYS command [argument ...]."""
         words, name = words[2:], words[2].lower()
         row = self._by_name.get(b"%b|%b" % (name, words[1].lower())) or self._by_name.get(name)
@@ -82,7 +82,7 @@ class Catalogue:
         return ready(keys_in(row, words))
 
 
-def keys_in(row: Row[Any], words: Words) -> Words:
+def keys_in(row: CommandSpec[Any], words: Words) -> Words:
     """The words of a command that are keys."""
     if at := _count_at(row):
         count = max(parse_number(words[at]) or 0, 0)
@@ -91,16 +91,16 @@ def keys_in(row: Row[Any], words: Words) -> Words:
     return words[first : last + 1 or None : step] if step else []
 
 
-def _count_at(row: Row[Any]) -> int:
+def _count_at(row: CommandSpec[Any]) -> int:
     is_script = Permission.SCRIPT in (row.needs or ()) and "|" not in row.name
     return _KEY_COUNT_AT if is_script else row.key_count_at
 
 
-def _positions(row: Row[Any]) -> tuple[int, int, int]:
+def _positions(row: CommandSpec[Any]) -> tuple[int, int, int]:
     return row.keys or ((1, 1, 1) if row.needs and {*row.needs} <= _OF_ONE_KEY else _NO_KEYS)
 
 
-def _description(row: Row[Any]) -> list[Reply]:
+def _description(row: CommandSpec[Any]) -> list[Reply]:
     """Name, arity, flags, first key, last key, step, ACL categories, tips, key specifications."""
     needs = {*(row.needs or ())}
     writes = bool(needs & _WRITES) and Permission.SCRIPT not in needs
@@ -113,13 +113,13 @@ def _description(row: Row[Any]) -> list[Reply]:
         b"movablekeys": bool(_count_at(row)),
     }
     flags = [flag for flag, is_set in has.items() if is_set]
-    categories = [Status(_CATEGORIES[flag]) for flag in flags if flag in _CATEGORIES]
+    categories = [StatusReply(_CATEGORIES[flag]) for flag in flags if flag in _CATEGORIES]
     specifications = _key_specifications(row, b"RO" if reads else b"RW")
-    name, shown = row.name.encode(), [*map(Status, flags)]
+    name, shown = row.name.encode(), [*map(StatusReply, flags)]
     return [name, row.arity, shown, *_positions(row), categories, [], specifications]
 
 
-def _key_specifications(row: Row[Any], access: bytes) -> Reply:
+def _key_specifications(row: CommandSpec[Any], access: bytes) -> Reply:
     first, last, step = _positions(row)
     if at := _count_at(row):
         first, kind = at, b"keynum"
@@ -131,7 +131,7 @@ def _key_specifications(row: Row[Any], access: bytes) -> Reply:
         return []
     return [
         {
-            b"flags": [Status(access)],
+            b"flags": [StatusReply(access)],
             b"begin_search": {b"type": b"index", b"spec": {b"index": first}},
             b"find_keys": {b"type": kind, b"spec": how},
         }

@@ -8,25 +8,25 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-from dynamo.core.commands.command import SYNTAX, Plan, Words, integer, ready
+from dynamo.core.commands.command import SYNTAX, CommandPlan, Words, integer, ready
 from dynamo.core.commands.replies import OK, Failure, Prose, Reply, quoted
 from dynamo.core.users.permissions import Permission
-from dynamo.resp.commands.command import Backlog, Client
+from dynamo.resp.commands.command import ConnectionBacklog, RedisClient
 
 _LIBRARY_BYTES_MAX: Final = 128
 _LINE_STEPS: Final = 32
 
-_NO_BACKLOG: Final = Backlog(0, 0, -1)
+_NO_BACKLOG: Final = ConnectionBacklog(0, 0, -1)
 _NOT_PLAIN: Final = re.compile(rb"[^!-~]")
 
-_TYPES: Final[dict[bytes, Callable[[Client], bool]]] = {
+_TYPES: Final[dict[bytes, Callable[[RedisClient], bool]]] = {
     b"normal": lambda client: not client.subscriptions,
     b"pubsub": lambda client: bool(client.subscriptions),
     **dict.fromkeys((b"master", b"replica", b"slave"), lambda _: False),
 }
 
 
-def set_info(client: Client, words: Words) -> Plan:
+def set_info(client: RedisClient, words: Words) -> CommandPlan:
     """CLIENT SETINFO LIB-NAME name, or LIB-VER version."""
     if (attribute := words[2].lower()) not in (b"lib-name", b"lib-ver"):
         raise Failure(f"ERR Unrecognized option '{quoted(words[2])}'")
@@ -34,14 +34,14 @@ def set_info(client: Client, words: Words) -> Plan:
     return ready(OK)
 
 
-def info(client: Client, _: Words) -> Plan:
+def info(client: RedisClient, _: Words) -> CommandPlan:
     """CLIENT INFO."""
     client.pace.steps += _LINE_STEPS
     connected = client.totals.clients.get(client.number)
     return ready(Prose(_line(client, connected[1]() if connected else _NO_BACKLOG)))
 
 
-async def listed(client: Client, words: Words) -> Reply:
+async def listed(client: RedisClient, words: Words) -> Reply:
     """CLIENT LIST [TYPE type | ID id [id ...]]."""
     is_wanted, sees_all = _filter(words[2:]), client.may(Permission.OBSERVE)
     lines = []
@@ -54,7 +54,7 @@ async def listed(client: Client, words: Words) -> Reply:
     return Prose(b"".join(lines))
 
 
-def _filter(options: Words) -> Callable[[Client], bool]:
+def _filter(options: Words) -> Callable[[RedisClient], bool]:
     match [*(word.upper() for word in options[:1]), *options[1:]]:
         case []:
             return lambda _: True
@@ -68,11 +68,11 @@ def _filter(options: Words) -> Callable[[Client], bool]:
     raise Failure(SYNTAX)
 
 
-def _user(client: Client) -> str | None:
+def _user(client: RedisClient) -> str | None:
     return client.api.logins.name_of(client.credentials)
 
 
-def _line(client: Client, backlog: Backlog) -> bytes:
+def _line(client: RedisClient, backlog: ConnectionBacklog) -> bytes:
     socket, now_s = client.socket, client.api.stopwatch_s()
     patterns = sum(one.is_pattern for one in client.subscriptions)
     flags = "P" * bool(client.subscriptions) + "x" * (backlog.queued >= 0)

@@ -8,8 +8,8 @@ from typing import Final, NamedTuple, TypeAlias
 from dynamo.api.answer_memory import AnswerMemory
 from dynamo.api.api import Api
 from dynamo.api.databases import DATABASES
-from dynamo.api.logins import LOG_PAUSE_S, Credentials, Origin
-from dynamo.api.pace import Pace
+from dynamo.api.logins import LOG_PAUSE_S, ConnectionOrigin, LoginCredentials
+from dynamo.api.pace import WorkBudget
 from dynamo.api.pops import Waiter
 from dynamo.core.commands.channels import Topic
 from dynamo.core.commands.command import Words
@@ -24,7 +24,7 @@ TIMEOUT_S: Final = 4.0
 """For a command with keys. redis-py and go-redis give up after 5 s, and send it again."""
 
 
-class Backlog(NamedTuple):
+class ConnectionBacklog(NamedTuple):
     """What waits on a connection. `queued` is the commands of its MULTI; -1 outside of one."""
 
     input_bytes: int
@@ -44,7 +44,9 @@ class Totals:
     """
 
     started_s: float = 0.0
-    clients: dict[int, tuple["Client", Callable[[], Backlog]]] = field(default_factory=dict)
+    clients: dict[int, tuple["RedisClient", Callable[[], ConnectionBacklog]]] = field(
+        default_factory=dict
+    )
     activity: Activity = field(default_factory=Activity)
     logged: Rates = field(default_factory=lambda: Rates(LOG_PAUSE_S))
     mailboxes: MailboxMemory = field(default_factory=MailboxMemory)
@@ -78,7 +80,7 @@ class WatchedKey(NamedTuple):
 
 
 @dataclass(slots=True)
-class Client:
+class RedisClient:
     """What commands know and change of their connection. Times are by `Api.stopwatch_s`.
 
     Attributes:
@@ -91,7 +93,7 @@ class Client:
     """
 
     api: Api
-    origin: Origin
+    origin: ConnectionOrigin
     memory: AnswerMemory
     number: int
     totals: Totals = field(default_factory=Totals)
@@ -102,12 +104,12 @@ class Client:
     active_s: float = 0.0
     protocol: int = 2
     database: Bucket = DATABASES[0]
-    credentials: Credentials | None = None
+    credentials: LoginCredentials | None = None
     watched: WatchedKey | None = None
     is_leaving: bool = False
     waiter: Waiter | None = None
     on_wait: Callable[[], None] = lambda: None
-    pace: Pace = field(default_factory=Pace)
+    pace: WorkBudget = field(default_factory=WorkBudget)
     subscriptions: dict[Topic, None] = field(default_factory=dict)
     outlet: Outlet | None = None
     mailbox: Mailbox | None = None
@@ -155,11 +157,11 @@ class Client:
         return self.api.random_bits(63)
 
 
-Runner: TypeAlias = Callable[[Client, Words], Awaitable[Reply]]
+Runner: TypeAlias = Callable[[RedisClient, Words], Awaitable[Reply]]
 """A command that runs alone: after all before it, and not in a MULTI."""
 
 
-def hang_up(client: Client) -> Reply:
+def hang_up(client: RedisClient) -> Reply:
     """Close without a reply. A client tries its next Sentinel after that, but not after errors."""
     client.is_leaving = True
     return Several(())

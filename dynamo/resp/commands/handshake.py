@@ -4,15 +4,15 @@ import re
 from typing import Final
 
 from dynamo.api.databases import DATABASES
-from dynamo.api.logins import Credentials
-from dynamo.core.commands.command import SYNTAX, Plan, Words, integer, ready, wrong_count
+from dynamo.api.logins import LoginCredentials
+from dynamo.core.commands.command import SYNTAX, CommandPlan, Words, integer, ready, wrong_count
 from dynamo.core.commands.patterns import Pattern
-from dynamo.core.commands.replies import OK, Failure, Reply, Status, quoted, unsupported
+from dynamo.core.commands.replies import OK, Failure, Reply, StatusReply, quoted, unsupported
 from dynamo.core.users.permissions import ANY
 from dynamo.errors import NotLoggedIn
 from dynamo.resp import activity
 from dynamo.resp.commands import subscriptions
-from dynamo.resp.commands.command import Client, hang_up
+from dynamo.resp.commands.command import RedisClient, hang_up
 
 REDIS_VERSION: Final = "7.0.15"
 """The version whose replies these are. Clients choose their commands by it."""
@@ -32,7 +32,7 @@ _SETTINGS: Final = {
 """Those of Redis's settings that tools ask for, with the values that describe this store."""
 
 
-async def hello(client: Client, words: Words) -> Reply:
+async def hello(client: RedisClient, words: Words) -> Reply:
     """HELLO [protocol [AUTH user password] [SETNAME name]]. If it fails, nothing changes."""
     # Lettuce keeps to the first Sentinel whose handshake succeeds.
     if len(client.api.readiness.databases_without_quorum()) == len(DATABASES):
@@ -66,7 +66,7 @@ async def hello(client: Client, words: Words) -> Reply:
     }
 
 
-async def auth(client: Client, words: Words) -> Reply:
+async def auth(client: RedisClient, words: Words) -> Reply:
     """AUTH [user] password."""
     if len(words) > 3:
         raise Failure(SYNTAX)
@@ -79,13 +79,13 @@ async def auth(client: Client, words: Words) -> Reply:
     return OK
 
 
-async def _log_in(client: Client, user: bytes, password: bytes) -> None:
+async def _log_in(client: RedisClient, user: bytes, password: bytes) -> None:
     logins = client.api.logins
     if not logins.applies_to(()):  # as a Redis without passwords
         if user != _DEFAULT_USER:
             raise Failure(f'{_WRONG_PASSWORD} This node has logins = "off".')
         return
-    credentials = Credentials(quoted(user), password)
+    credentials = LoginCredentials(quoted(user), password)
     try:
         if check := logins.check(credentials, client.origin, (), ANY, keys=0):
             await check
@@ -94,7 +94,7 @@ async def _log_in(client: Client, user: bytes, password: bytes) -> None:
     client.credentials = credentials
 
 
-async def select(client: Client, words: Words) -> Reply:
+async def select(client: RedisClient, words: Words) -> Reply:
     """SELECT database."""
     number = integer(words[1])
     if not -(2**31) <= number < 2**31:
@@ -105,24 +105,24 @@ async def select(client: Client, words: Words) -> Reply:
     return OK
 
 
-async def reset(client: Client, _: Words) -> Reply:
+async def reset(client: RedisClient, _: Words) -> Reply:
     """RESET: as a new connection. The session has ended its MULTI."""
     client.name, client.protocol, client.database, client.credentials = None, 2, DATABASES[0], None
     if subscriptions.end_all(client):
         await client.api.pubsub.confirmed()
-    return Status(b"RESET")
+    return StatusReply(b"RESET")
 
 
-def ping(client: Client, words: Words) -> Plan:
+def ping(client: RedisClient, words: Words) -> CommandPlan:
     """PING [message], and ECHO message."""
     if len(words) > 2:
         raise wrong_count("ping")
     if client.only_listens:
         return ready([b"pong", b"".join(words[1:])])
-    return ready(words[1] if len(words) == 2 else Status(b"PONG"))
+    return ready(words[1] if len(words) == 2 else StatusReply(b"PONG"))
 
 
-def config_get(client: Client, words: Words) -> Plan:
+def config_get(client: RedisClient, words: Words) -> CommandPlan:
     """CONFIG GET pattern [pattern ...]."""
     if len(words) > 2 + 16:
         raise unsupported("CONFIG GET takes at most 16 patterns")
@@ -130,10 +130,10 @@ def config_get(client: Client, words: Words) -> Plan:
     policy = client.api.databases.eviction(client.database)
     settings = _SETTINGS | {b"maxmemory-policy": policy.encode()}
     found = (name for pattern in patterns for name in pattern.select(settings))
-    return Plan((), lambda _: {name: settings[name] for name in found})
+    return CommandPlan((), lambda _: {name: settings[name] for name in found})
 
 
-def set_name(client: Client, words: Words) -> Plan:
+def set_name(client: RedisClient, words: Words) -> CommandPlan:
     """CLIENT SETNAME name."""
     client.name = _checked_name(words[2])
     return ready(OK)

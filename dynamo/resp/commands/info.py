@@ -8,11 +8,11 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
-from dynamo.core.commands.command import Plan, Words
+from dynamo.core.commands.command import CommandPlan, Words
 from dynamo.core.commands.replies import Prose, Reply
 from dynamo.core.reports.keyspace import KeyCount
 from dynamo.core.users.permissions import Permission
-from dynamo.resp.commands.command import Client
+from dynamo.resp.commands.command import RedisClient
 from dynamo.resp.commands.handshake import REDIS_VERSION
 from dynamo.version import VERSION
 
@@ -21,7 +21,7 @@ _Fields = Mapping[str, object]
 _FIELD_STEPS: Final = 2
 
 
-def info(client: Client, words: Words) -> Plan:
+def info(client: RedisClient, words: Words) -> CommandPlan:
     """INFO [section ...]."""
     titles = _titles(words)
 
@@ -38,10 +38,12 @@ def info(client: Client, words: Words) -> Plan:
             text = text.replace("role:master\r\n", "")
         return Prose(text.encode())
 
-    return Plan((), render)
+    return CommandPlan((), render)
 
 
-def counted(client: Client, words: Words, check: Awaitable[None] | None) -> Awaitable[None] | None:
+def counted(
+    client: RedisClient, words: Words, check: Awaitable[None] | None
+) -> Awaitable[None] | None:
     """What INFO waits for: the check of its login, and then the count of keys if it shows that."""
 
     async def count() -> None:
@@ -62,7 +64,7 @@ def _titles(words: Words) -> list[str]:
     ]
 
 
-def _server(client: Client) -> _Fields:
+def _server(client: RedisClient) -> _Fields:
     uptime_s = int(asyncio.get_running_loop().time() - client.totals.started_s)
     return {
         "redis_version": REDIS_VERSION,
@@ -76,7 +78,7 @@ def _server(client: Client) -> _Fields:
     }
 
 
-def _memory(client: Client) -> _Fields:
+def _memory(client: RedisClient) -> _Fields:
     memory_bytes = client.api.admin.resident_bytes()
     return {
         "used_memory": memory_bytes,
@@ -87,7 +89,7 @@ def _memory(client: Client) -> _Fields:
     }
 
 
-def _stats(client: Client) -> _Fields:
+def _stats(client: RedisClient) -> _Fields:
     totals = client.totals
     expired, evicted = client.api.databases.removed()
     kinds = Counter(topic.is_pattern for topic in client.api.pubsub.topics())
@@ -106,7 +108,7 @@ def _stats(client: Client) -> _Fields:
     }
 
 
-def _commands(client: Client) -> _Fields:
+def _commands(client: RedisClient) -> _Fields:
     return {
         f"cmdstat_{name}": f"calls={one.calls},usec={us:.0f},usec_per_call={us / one.calls:.2f}"
         for name, one in client.totals.activity.usage.items()
@@ -114,7 +116,7 @@ def _commands(client: Client) -> _Fields:
     }
 
 
-def _counts(client: Client) -> dict[str, KeyCount | None]:
+def _counts(client: RedisClient) -> dict[str, KeyCount | None]:
     """Of the databases whose size the client may know."""
     sees_all = client.may(Permission.OBSERVE)
     return {
@@ -124,7 +126,7 @@ def _counts(client: Client) -> dict[str, KeyCount | None]:
     }
 
 
-def _keyspace(client: Client) -> _Fields:
+def _keyspace(client: RedisClient) -> _Fields:
     return {
         name: f"keys={count.keys},expires={count.expiring},avg_ttl={count.mean_ttl_ms}"
         for name, count in _counts(client).items()
@@ -132,7 +134,7 @@ def _keyspace(client: Client) -> _Fields:
     }
 
 
-def _scopes(client: Client) -> _Fields:
+def _scopes(client: RedisClient) -> _Fields:
     """A section of its own, since tools take every line of `Keyspace` for a database."""
     counts = _counts(client).values()
     accuracy = "estimated" if any(one and one.is_estimate for one in counts) else "counted"
@@ -145,7 +147,7 @@ def _scopes(client: Client) -> _Fields:
     }
 
 
-_SECTIONS: Final[dict[str, Callable[[Client], _Fields]]] = {
+_SECTIONS: Final[dict[str, Callable[[RedisClient], _Fields]]] = {
     "Server": _server,
     "Clients": lambda client: {
         "connected_clients": client.totals.open,

@@ -7,17 +7,17 @@ from dynamo.core.commands.command import SYNTAX, Words
 from dynamo.core.commands.keys import cursor_of, scan_options
 from dynamo.core.commands.patterns import Pattern
 from dynamo.core.commands.replies import OK, Failure, Reply
-from dynamo.resp.commands.command import TIMEOUT_S, Client
+from dynamo.resp.commands.command import TIMEOUT_S, RedisClient
 
 
-async def rename(client: Client, words: Words) -> Reply:
+async def rename(client: RedisClient, words: Words) -> Reply:
     """RENAME key newkey."""
     old, new = client.key(words[1]), client.key(words[2])
     await client.api.databases.rename(old, new, TIMEOUT_S, client.memory)
     return OK
 
 
-async def scan(client: Client, words: Words) -> Reply:
+async def scan(client: RedisClient, words: Words) -> Reply:
     """SCAN cursor [MATCH pattern] [COUNT n] [TYPE kind]."""
     cursor = cursor_of(words[1])
     count, pattern, kind = scan_options(client, words[2:], takes_type=True)
@@ -27,14 +27,14 @@ async def scan(client: Client, words: Words) -> Reply:
     return [b"%d" % cursor, names]
 
 
-async def keys(client: Client, words: Words) -> Reply:
+async def keys(client: RedisClient, words: Words) -> Reply:
     """KEYS pattern."""
     _, names = await _scanned(client, 0, None, Pattern(words[1], client.pace))
     return names
 
 
 async def _scanned(
-    client: Client, cursor: int, count: int | None, pattern: Pattern
+    client: RedisClient, cursor: int, count: int | None, pattern: Pattern
 ) -> tuple[int, list[bytes]]:
     select = partial(_matching, client, pattern)
     return await client.api.databases.scan(
@@ -42,12 +42,12 @@ async def _scanned(
     )
 
 
-async def dbsize(client: Client, _: Words) -> Reply:
+async def dbsize(client: RedisClient, _: Words) -> Reply:
     """DBSIZE."""
     return await client.api.databases.size(client.database)
 
 
-async def flush(client: Client, words: Words) -> Reply:
+async def flush(client: RedisClient, words: Words) -> Reply:
     """FLUSHDB [ASYNC | SYNC], and FLUSHALL. Either way, the keys are gone before the reply."""
     if [word.upper() for word in words[1:]] not in ([], [b"ASYNC"], [b"SYNC"]):
         raise Failure(SYNTAX)
@@ -56,7 +56,7 @@ async def flush(client: Client, words: Words) -> Reply:
     return OK
 
 
-async def _matching(client: Client, pattern: Pattern, names: list[bytes]) -> list[bytes]:
+async def _matching(client: RedisClient, pattern: Pattern, names: list[bytes]) -> list[bytes]:
     found = []
     for name in names:
         if pattern.matches_key(name):

@@ -3,18 +3,20 @@
 from functools import partial
 
 from dynamo.api.pops import PopClient, Waiter
-from dynamo.core.commands.command import Caller, Row, Words
+from dynamo.core.commands.command import Caller, CommandSpec, Words
 from dynamo.core.commands.pops import PARSERS, PopParser
 from dynamo.core.commands.replies import NO_ARRAY, Reply
-from dynamo.resp.commands.command import TIMEOUT_S, Client, Runner
+from dynamo.resp.commands.command import TIMEOUT_S, RedisClient, Runner
 
 
-def runner(row: Row[Caller]) -> Runner | None:
+def runner(row: CommandSpec[Caller]) -> Runner | None:
     """What runs a command alone, if it is such a pop."""
     return partial(_run, row, PARSERS[row.name]) if row.name in PARSERS else None
 
 
-async def _run(row: Row[Caller], parse: PopParser, client: Client, words: Words) -> Reply:
+async def _run(
+    row: CommandSpec[Caller], parse: PopParser, client: RedisClient, words: Words
+) -> Reply:
     request, logins, waiter = parse(client, words), client.api.logins, Waiter()
     login = client.credentials, client.origin
     logins.count(*login, len(request.keys) - 1)  # the session has counted one

@@ -4,20 +4,20 @@ from collections.abc import Awaitable, Sequence
 from typing import Final
 
 from dynamo.api.announcements import withheld
-from dynamo.core.commands.command import SYNTAX, Plan, Words, integer
+from dynamo.core.commands.command import SYNTAX, CommandPlan, Words, integer
 from dynamo.core.commands.replies import OK, Encoded, Failure, Reply, unsupported
 from dynamo.core.commands.scripts import NOT_COMPILED
 from dynamo.core.datatypes.operations import Outcome, Result, Script
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import Overloaded
-from dynamo.resp.commands.command import TIMEOUT_S, Client
+from dynamo.resp.commands.command import TIMEOUT_S, RedisClient
 from dynamo.resp.failures import reply_to
 
 _NOT_COMPILED: Final = f"-{NOT_COMPILED}".encode()
 _OF_COMMANDS: Final = (Permission.GET, Permission.PUT, Permission.DELETE)
 
 
-def evaluate(client: Client, words: Words) -> Plan:
+def evaluate(client: RedisClient, words: Words) -> CommandPlan:
     """EVAL script count [key ...] [argument ...], EVALSHA with a SHA-1, and their _RO forms."""
     scripts, name = client.api.scripts, words[0].lower()
     scripts.require_usable()
@@ -55,10 +55,12 @@ def evaluate(client: Client, words: Words) -> Plan:
             client.publish(channel, message)
         return Encoded(result.packed)
 
-    return Plan([(client.key(keys[0]), script)] if keys else (), render)
+    return CommandPlan([(client.key(keys[0]), script)] if keys else (), render)
 
 
-def fetched(client: Client, words: Words, check: Awaitable[None] | None) -> Awaitable[None] | None:
+def fetched(
+    client: RedisClient, words: Words, check: Awaitable[None] | None
+) -> Awaitable[None] | None:
     """What EVALSHA waits for: the check of its login, and then a script that is not at hand."""
     scripts, sha = client.api.scripts, words[1].lower()
 
@@ -72,7 +74,7 @@ def fetched(client: Client, words: Words, check: Awaitable[None] | None) -> Awai
     return fetch() if scripts.cached(sha) is None else check
 
 
-async def load(client: Client, words: Words) -> Reply:
+async def load(client: RedisClient, words: Words) -> Reply:
     """SCRIPT LOAD script."""
     scripts = client.api.scripts
     scripts.require_usable()
@@ -80,7 +82,7 @@ async def load(client: Client, words: Words) -> Reply:
     return scripts.remember(words[2])
 
 
-async def exists(client: Client, words: Words) -> Reply:
+async def exists(client: RedisClient, words: Words) -> Reply:
     """SCRIPT EXISTS sha [sha ...]."""
     scripts, shas = client.api.scripts, [word.lower() for word in words[2:]]
     scripts.require_usable()
@@ -88,7 +90,7 @@ async def exists(client: Client, words: Words) -> Reply:
     return [scripts.cached(sha) is not None for sha in shas]
 
 
-async def flush(client: Client, words: Words) -> Reply:
+async def flush(client: RedisClient, words: Words) -> Reply:
     """SCRIPT FLUSH [ASYNC | SYNC]."""
     if [word.upper() for word in words[2:]] not in ([], [b"ASYNC"], [b"SYNC"]):
         raise Failure(SYNTAX)
@@ -97,6 +99,6 @@ async def flush(client: Client, words: Words) -> Reply:
     return OK
 
 
-def kill(_: Client, __: Words) -> Plan:
+def kill(_: RedisClient, __: Words) -> CommandPlan:
     """SCRIPT KILL. A script ends by itself before its node reads another command."""
     raise Failure("NOTBUSY No scripts in execution right now.")

@@ -17,7 +17,7 @@ from dynamo.core.commands.command import Words
 from dynamo.core.commands.replies import Encoded, Failure, Reply, quoted
 from dynamo.core.ids import Address, NodeId
 from dynamo.resp.commands import subscriptions
-from dynamo.resp.commands.command import Client, Runner, hang_up
+from dynamo.resp.commands.command import RedisClient, Runner, hang_up
 
 log = logging.getLogger(__name__)
 
@@ -39,7 +39,7 @@ class _Server(NamedTuple):
         return {b"name": name, b"ip": host, b"port": port, b"runid": run_id, b"flags": flags}
 
 
-def _ranked(client: Client, nodes: Mapping[NodeId, Address]) -> list[_Server]:
+def _ranked(client: RedisClient, nodes: Mapping[NodeId, Address]) -> list[_Server]:
     """The nodes in the order in which this client should use them."""
     host = client.origin.host.removeprefix("::ffff:")  # as a node that listens on IPv4 sees it
 
@@ -49,10 +49,10 @@ def _ranked(client: Client, nodes: Mapping[NodeId, Address]) -> list[_Server]:
     return [_Server(node, nodes[node]) for node in sorted(nodes, key=score, reverse=True)]
 
 
-def _answer(render: Callable[[Client, Sequence[_Server]], Reply]) -> Runner:
+def _answer(render: Callable[[RedisClient, Sequence[_Server]], Reply]) -> Runner:
     """A subcommand whose argument, if it has one, is the master's name."""
 
-    async def run(client: Client, words: Words) -> Reply:
+    async def run(client: RedisClient, words: Words) -> Reply:
         api = client.api
         if len(words) > 2 and words[2] != api.cluster_name.encode():
             raise Failure(
@@ -68,7 +68,7 @@ def _answer(render: Callable[[Client, Sequence[_Server]], Reply]) -> Runner:
     return run
 
 
-def _others(client: Client, servers: Sequence[_Server]) -> Sequence[_Server]:
+def _others(client: RedisClient, servers: Sequence[_Server]) -> Sequence[_Server]:
     return [one for one in servers if one.node != client.api.config.node_id][:OTHERS_MAX]
 
 
@@ -77,7 +77,7 @@ def _followers(servers: Sequence[_Server]) -> Sequence[_Server]:
     return servers[1 : 1 + OTHERS_MAX] or servers
 
 
-def _replicas(_: Client, servers: Sequence[_Server]) -> Reply:
+def _replicas(_: RedisClient, servers: Sequence[_Server]) -> Reply:
     host, port = servers[0].host_and_port
     link = {
         b"role-reported": b"slave",
@@ -89,7 +89,7 @@ def _replicas(_: Client, servers: Sequence[_Server]) -> Reply:
     return [one.fields(str(one.address).encode(), b"slave") | link for one in _followers(servers)]
 
 
-def _master(client: Client, servers: Sequence[_Server]) -> Reply:
+def _master(client: RedisClient, servers: Sequence[_Server]) -> Reply:
     return servers[0].fields(client.api.cluster_name.encode(), b"master") | {
         b"role-reported": b"master",
         b"num-slaves": b"%d" % len(_followers(servers)),
@@ -98,7 +98,7 @@ def _master(client: Client, servers: Sequence[_Server]) -> Reply:
     }
 
 
-def _sentinels(client: Client, servers: Sequence[_Server]) -> Reply:
+def _sentinels(client: RedisClient, servers: Sequence[_Server]) -> Reply:
     return [one.fields(one.node.encode(), b"sentinel") for one in _others(client, servers)]
 
 
@@ -109,7 +109,7 @@ sentinels: Final = _answer(_sentinels)
 replicas: Final = _answer(_replicas)
 
 
-async def address(client: Client, words: Words) -> Reply:
+async def address(client: RedisClient, words: Words) -> Reply:
     """SENTINEL GET-MASTER-ADDR-BY-NAME name. Sentinel's clients expect null for an unknown one."""
     try:
         return await _address(client, words)
@@ -121,7 +121,9 @@ async def address(client: Client, words: Words) -> Reply:
         return Encoded(b"*-1\r\n") if client.protocol == 2 else None
 
 
-def switch(client: Client, before: Mapping[NodeId, Address], now: Mapping[NodeId, Address]) -> None:
+def switch(
+    client: RedisClient, before: Mapping[NodeId, Address], now: Mapping[NodeId, Address]
+) -> None:
     """Tell a subscriber its node, which may be the same as before."""
     old, new = (_ranked(client, nodes)[0].host_and_port for nodes in (before, now))
     subscriptions.switch_master(client, b" ".join([client.api.cluster_name.encode(), *old, *new]))

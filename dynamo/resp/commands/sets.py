@@ -3,36 +3,36 @@
 from typing import Final
 
 from dynamo.core.commands.command import Words, selected_in, too_many
-from dynamo.core.commands.replies import Failure, Members, Reply
+from dynamo.core.commands.replies import Failure, Reply, SetReply
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.members.queries import ByName, InRange, MemberQuery
 from dynamo.core.datatypes.operations import Look
 from dynamo.errors import DynamoError
-from dynamo.resp.commands.command import TIMEOUT_S, Client, Runner
+from dynamo.resp.commands.command import TIMEOUT_S, RedisClient, Runner
 
 
-async def sinter(client: Client, words: Words) -> Reply:
+async def sinter(client: RedisClient, words: Words) -> Reply:
     """SINTER key [key ...]. One of the sets must fit an answer."""
     small, large = await _read(client, words[1:], InRange(Kind.SET))
     if not small:
         raise too_many()
     common = set.intersection(*small.values())
-    return Members(sorted(common.intersection(*await _among(client, large, common))))
+    return SetReply(sorted(common.intersection(*await _among(client, large, common))))
 
 
-async def sdiff(client: Client, words: Words) -> Reply:
+async def sdiff(client: RedisClient, words: Words) -> Reply:
     """SDIFF key [key ...]. The first set must fit an answer."""
     small, large = await _read(client, words[1:], InRange(Kind.SET))
     if words[1] in large:
         raise too_many()
     rest = small[words[1]].difference(*(small[name] for name in small.keys() & words[2:]))
-    return Members(sorted(rest.difference(*await _among(client, large, rest))))
+    return SetReply(sorted(rest.difference(*await _among(client, large, rest))))
 
 
 RUNNERS: Final[dict[str, Runner]] = {"sinter": sinter, "sdiff": sdiff}
 
 
-async def _among(client: Client, names: Words, members: set[bytes]) -> list[set[bytes]]:
+async def _among(client: RedisClient, names: Words, members: set[bytes]) -> list[set[bytes]]:
     """Those of some members that each of these keys has."""
     if not (names and members):
         return []
@@ -43,7 +43,7 @@ async def _among(client: Client, names: Words, members: set[bytes]) -> list[set[
 
 
 async def _read(
-    client: Client, names: Words, query: MemberQuery
+    client: RedisClient, names: Words, query: MemberQuery
 ) -> tuple[dict[bytes, set[bytes]], list[bytes]]:
     """What each key answers, and the keys whose answer would be too large."""
     names, small, large = [*dict.fromkeys(names)], {}, []

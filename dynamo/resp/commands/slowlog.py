@@ -8,12 +8,12 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import Final
 
-from dynamo.core.commands.command import Plan, Words, integer
+from dynamo.core.commands.command import CommandPlan, Words, integer
 from dynamo.core.commands.replies import OK, Failure, Lazy, Reply
 from dynamo.core.users.permissions import Permission
 from dynamo.resp.activity import Call, SlowCommand
 from dynamo.resp.commands.catalogue import keys_in
-from dynamo.resp.commands.command import Client
+from dynamo.resp.commands.command import RedisClient
 
 KEYS_MAX: Final = 8
 KEY_BYTES_MAX: Final = 128
@@ -21,7 +21,7 @@ KEY_BYTES_MAX: Final = 128
 _WRONG_COUNT: Final = "ERR count should be greater than or equal to -1"
 
 
-def add(client: Client, calls: Sequence[Call], took_s: float) -> None:
+def add(client: RedisClient, calls: Sequence[Call], took_s: float) -> None:
     """Keep commands that were slow."""
     activity, at_s = client.totals.activity, client.api.wall_ms() // 1000
     for call in calls:
@@ -54,7 +54,7 @@ def _cut(key: bytes) -> bytes:
     return key if more <= 0 else b"%b... (%d more bytes)" % (key[:KEY_BYTES_MAX], more)
 
 
-def get(client: Client, words: Words) -> Plan:
+def get(client: RedisClient, words: Words) -> CommandPlan:
     """SLOWLOG GET [count]; -1 for all."""
     if len(words) > 3:
         raise Failure("ERR wrong number of arguments for 'slowlog|get' command")
@@ -65,10 +65,10 @@ def get(client: Client, words: Words) -> Plan:
         entries = [*islice(client.totals.activity.slow, None if count < 0 else count)]
         return Lazy(len(entries), (_shown(client, entry) for entry in entries))
 
-    return Plan((), render)
+    return CommandPlan((), render)
 
 
-def _shown(client: Client, entry: SlowCommand) -> Reply:
+def _shown(client: RedisClient, entry: SlowCommand) -> Reply:
     words = [*entry.name]
     if client.may(Permission.LIST_KEYS, entry.database):
         words += entry.keys
@@ -78,16 +78,16 @@ def _shown(client: Client, entry: SlowCommand) -> Reply:
     return [entry.number, entry.at_s, entry.took_us, words, address, entry.client_name]
 
 
-def length(client: Client, _: Words) -> Plan:
+def length(client: RedisClient, _: Words) -> CommandPlan:
     """SLOWLOG LEN."""
-    return Plan((), lambda _: len(client.totals.activity.slow))
+    return CommandPlan((), lambda _: len(client.totals.activity.slow))
 
 
-def reset(client: Client, _: Words) -> Plan:
+def reset(client: RedisClient, _: Words) -> CommandPlan:
     """SLOWLOG RESET."""
 
     def render(_: object) -> Reply:
         client.totals.activity.slow.clear()
         return OK
 
-    return Plan((), render)
+    return CommandPlan((), render)

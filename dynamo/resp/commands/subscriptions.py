@@ -15,11 +15,11 @@ from dynamo.api.announcements import withheld
 from dynamo.api.pubsub import Delivery, Recipient
 from dynamo.core.commands import channels
 from dynamo.core.commands.channels import SENTINEL_CHANNELS, SENTINEL_EVENTS, Topic
-from dynamo.core.commands.command import Plan, Words
+from dynamo.core.commands.command import CommandPlan, Words
 from dynamo.core.commands.replies import Failure, Push, Reply, Several, quoted, unsupported
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import Overloaded, PermissionDenied
-from dynamo.resp.commands.command import Client, Runner
+from dynamo.resp.commands.command import RedisClient, Runner
 from dynamo.resp.failures import reply_to
 
 _SWITCH: Final = b"+switch-master"
@@ -42,7 +42,9 @@ _WHILE_SUBSCRIBED: Final = frozenset(
 )
 
 
-def admitted(client: Client, words: Words, check: Awaitable[None] | None) -> Awaitable[None] | None:
+def admitted(
+    client: RedisClient, words: Words, check: Awaitable[None] | None
+) -> Awaitable[None] | None:
     """Check and count a PUBLISH after its login, so that a refusal discards its MULTI."""
 
     def admit() -> None:
@@ -61,11 +63,11 @@ def admitted(client: Client, words: Words, check: Awaitable[None] | None) -> Awa
     return None
 
 
-def _check_publish(client: Client, channel: bytes) -> None:
+def _check_publish(client: RedisClient, channel: bytes) -> None:
     client.api.logins.check_channel(client.credentials, client.origin, Permission.PUBLISH, channel)
 
 
-def publish(client: Client, words: Words) -> Plan:
+def publish(client: RedisClient, words: Words) -> CommandPlan:
     """PUBLISH channel message."""
     if client.last_command == "exec":  # the grant may be revoked by now
         _check_publish(client, words[1])
@@ -79,10 +81,10 @@ def publish(client: Client, words: Words) -> Plan:
             return reply_to(error)
         return client.publish(words[1], words[2])
 
-    return Plan((), render)
+    return CommandPlan((), render)
 
 
-def introspect(client: Client, words: Words) -> Plan:
+def introspect(client: RedisClient, words: Words) -> CommandPlan:
     """PUBSUB CHANNELS, NUMSUB and NUMPAT."""
     client.api.pubsub.require_usable()
     client.api.logins.count(client.credentials, client.origin, 1)
@@ -93,13 +95,13 @@ def introspect(client: Client, words: Words) -> Plan:
         except Failure as failure:
             return failure.with_traceback(None)
 
-    return Plan((), render)
+    return CommandPlan((), render)
 
 
 def subscribe(*, is_pattern: bool) -> Runner:
     """SUBSCRIBE channel [channel ...], or PSUBSCRIBE pattern [pattern ...]. All or none."""
 
-    async def run(client: Client, words: Words) -> Reply:
+    async def run(client: RedisClient, words: Words) -> Reply:
         api, topics = client.api, [Topic(name, is_pattern) for name in words[1:]]
         if is_pattern and sum(map(len, words)) > _PATTERNS_BYTES_MAX:
             raise unsupported(f"a PSUBSCRIBE has at most {_PATTERNS_BYTES_MAX} bytes")
@@ -118,7 +120,7 @@ def subscribe(*, is_pattern: bool) -> Runner:
     return run
 
 
-def _is_of_cluster(client: Client, topic: Topic) -> bool:
+def _is_of_cluster(client: RedisClient, topic: Topic) -> bool:
     """Whether a subscription gets the messages of clients. Raises if it is refused."""
     pubsub = client.api.pubsub
     if topic.name in _OF_SENTINEL:
@@ -142,7 +144,7 @@ def _is_of_cluster(client: Client, topic: Topic) -> bool:
 def unsubscribe(*, is_pattern: bool) -> Runner:
     """UNSUBSCRIBE [channel ...], or PUNSUBSCRIBE [pattern ...]."""
 
-    async def run(client: Client, words: Words) -> Reply:
+    async def run(client: RedisClient, words: Words) -> Reply:
         held = client.subscriptions
         named = [Topic(name, is_pattern) for name in words[1:]]
         topics = named or [one for one in held if one.is_pattern == is_pattern]
@@ -157,22 +159,22 @@ def unsubscribe(*, is_pattern: bool) -> Runner:
     return run
 
 
-def end_all(client: Client) -> bool:
+def end_all(client: RedisClient) -> bool:
     """End the subscriptions of a connection. Returns whether the peers are told of any."""
     topics, client.subscriptions = [*client.subscriptions], {}
     return _end(client, topics)
 
 
-def _end(client: Client, topics: Sequence[Topic]) -> bool:
+def _end(client: RedisClient, topics: Sequence[Topic]) -> bool:
     return client.mailbox is not None and client.api.pubsub.unsubscribe(_recipient(client), topics)
 
 
-def _recipient(client: Client) -> Recipient:
+def _recipient(client: RedisClient) -> Recipient:
     assert client.outlet is not None, "only a connection subscribes"
     return Recipient(client.open_mailbox().receive, client.outlet.abort)
 
 
-def require_allowed(client: Client, command: str) -> None:
+def require_allowed(client: RedisClient, command: str) -> None:
     """Refuse a command whose reply the client could not tell from a message."""
     if client.only_listens and command not in _WHILE_SUBSCRIBED:
         raise Failure(
@@ -181,14 +183,14 @@ def require_allowed(client: Client, command: str) -> None:
         )
 
 
-def needs_no_quorum(client: Client) -> bool:
+def needs_no_quorum(client: RedisClient) -> bool:
     """Whether a connection is used for messages, which a node that is cut off still carries."""
     return client.last_command in ("publish", "pubsub|numsub") or any(
         topic.name not in _OF_SENTINEL and topic not in _OF_BOTH for topic in client.subscriptions
     )
 
 
-def switch_master(client: Client, text: bytes) -> None:
+def switch_master(client: RedisClient, text: bytes) -> None:
     """Send a message on `+switch-master`, once for each subscription that covers it."""
     for topic in _ON_SWITCH:
         if topic in client.subscriptions:

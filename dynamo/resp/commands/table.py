@@ -5,7 +5,7 @@ from typing import Final, TypeAlias
 
 from msgspec.structs import astuple, replace
 
-from dynamo.core.commands.command import Row, Words, ready, wrong_count
+from dynamo.core.commands.command import CommandSpec, Words, ready, wrong_count
 from dynamo.core.commands.keys import memory_usage
 from dynamo.core.commands.replies import Failure, quoted, unsupported
 from dynamo.core.commands.table import ON_KEYS
@@ -24,12 +24,12 @@ from dynamo.resp.commands import (
     watching,
 )
 from dynamo.resp.commands.catalogue import Catalogue
-from dynamo.resp.commands.command import Client, Runner
+from dynamo.resp.commands.command import RedisClient, Runner
 
 _Check: TypeAlias = Awaitable[None] | None
 
 
-class Command(Row[Client], frozen=True):
+class Command(CommandSpec[RedisClient], frozen=True):
     """A row of the table. One with neither `plan` nor `run` is carried out by the session.
 
     Attributes:
@@ -42,7 +42,7 @@ class Command(Row[Client], frozen=True):
     run: Runner | None = None
     is_for_all: bool = False
     changes_connection: bool = False
-    waits_for: Callable[[Client, Words, _Check], _Check] | None = None
+    waits_for: Callable[[RedisClient, Words, _Check], _Check] | None = None
 
 
 _ANYONE: Final = None

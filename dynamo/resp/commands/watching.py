@@ -9,16 +9,16 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from dynamo.core.commands.command import Plan, Words, ready
+from dynamo.core.commands.command import CommandPlan, Words, ready
 from dynamo.core.commands.replies import NO_ARRAY, OK, Failure, Reply, quoted, unsupported
 from dynamo.core.datatypes.operations import CheckVersion, Look, Outcome
 from dynamo.core.ids import Key
-from dynamo.resp.commands.command import TIMEOUT_S, Client, WatchedKey
+from dynamo.resp.commands.command import TIMEOUT_S, RedisClient, WatchedKey
 
 _ACROSS_KEYS = "since this store has no transactions across keys"
 
 
-async def watch(client: Client, words: Words) -> Reply:
+async def watch(client: RedisClient, words: Words) -> Reply:
     """WATCH key. If it fails, so does the next EXEC: its client may not have waited for this."""
     key, before = client.key(words[1]), client.watched
     kept = before if before and before.version is not None else None
@@ -33,19 +33,19 @@ async def watch(client: Client, words: Words) -> Reply:
     return OK
 
 
-def unwatch(client: Client, _: Words) -> Plan:
+def unwatch(client: RedisClient, _: Words) -> CommandPlan:
     """UNWATCH."""
     client.watched = None
     return ready(OK)
 
 
-def in_order(plan: Plan, watched: WatchedKey) -> Plan:
+def in_order(plan: CommandPlan, watched: WatchedKey) -> CommandPlan:
     """Order the reads of the watched key. A plain one may show a write that follows the EXEC."""
     reads = any(key == watched.key and type(one) is Look for key, one in plan.steps)
     return _checking(plan, watched.key, None) if reads and watched.version is not None else plan
 
 
-def if_unchanged(plan: Plan, watched: WatchedKey) -> Plan:
+def if_unchanged(plan: CommandPlan, watched: WatchedKey) -> CommandPlan:
     """The plan of an EXEC after a WATCH. Raises a `Failure` if that cannot guard it."""
     if watched.version is None:
         raise Failure("EXECABORT Transaction discarded because its WATCH has failed.")
@@ -58,7 +58,7 @@ def if_unchanged(plan: Plan, watched: WatchedKey) -> Plan:
     return _checking(plan, watched.key, watched.version)
 
 
-def _checking(plan: Plan, key: Key, version: int | None) -> Plan:
+def _checking(plan: CommandPlan, key: Key, version: int | None) -> CommandPlan:
     def render(outcomes: Sequence[Outcome]) -> Reply:
         return plan.render(outcomes[1:]) if outcomes[0].refusal is None else NO_ARRAY
 

@@ -32,7 +32,7 @@ Items = Annotated[list[_T], msgspec.Meta(max_length=LIST_LEN_MAX)]
 """A list in a message. A longer one is refused before memory is allocated for it."""
 
 
-class Fence(enum.Enum):
+class EpochCheck(enum.Enum):
     """When a receiver refuses a request because of the placement that its field `epoch` names.
 
     With any fence, it refuses an epoch that it does not know yet.
@@ -92,7 +92,7 @@ R = TypeVar("R", bound=Reply, covariant=True)
 class Request(Message, Generic[R]):
     """A request that is answered by an `R`, or fails. For the attributes see `request`."""
 
-    fence: ClassVar[Fence]
+    fence: ClassVar[EpochCheck]
     is_write: ClassVar[bool]
     awaits: ClassVar[Awaits]
     level: ClassVar[int]
@@ -109,7 +109,7 @@ _Request = TypeVar("_Request", bound=Request[Any])
 def request(
     number: int,
     *,
-    fence: Fence,
+    fence: EpochCheck,
     is_write: bool,
     awaits: Awaits,
     level: int = 1,
@@ -130,7 +130,7 @@ def request(
 
     def declare(cls: type[_Request]) -> type[_Request]:
         fields = set(cls.__struct_fields__)
-        if ("epoch" in fields) == (fence is Fence.NONE):
+        if ("epoch" in fields) == (fence is EpochCheck.NONE):
             raise TypeError(f"{cls.__name__} needs both an epoch and a fence, or neither")
         if awaits in (Awaits.CLOCKS, Awaits.STATES) and not {"key", "keys"} & fields:
             raise TypeError(f"{cls.__name__} awaits objects, but names no key")

@@ -1,9 +1,9 @@
 """The chunks of large collections. None of these messages has a head, so none changes a key."""
 
-from dynamo.rpc.messages.base import Awaits, Done, Fence, Items, Reply, Request, reply, request
+from dynamo.rpc.messages.base import Awaits, Done, EpochCheck, Items, Reply, Request, reply, request
 
 
-@request(210, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+@request(210, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
 class OfferChunks(Request[Done]):
     """Puts encoded chunks into the peer's cache, for the heads in the next message."""
 
@@ -27,7 +27,7 @@ class ChunksWanted(Reply):
     took_ms: int = 0
 
 
-@request(212, fence=Fence.NONE, is_write=True, awaits=Awaits.STATES, level=4)
+@request(212, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.STATES, level=4)
 class FillTries(Request[ChunksWanted]):
     """Pins tries of an encoded key at the peer for `pin_s`, and stores these chunks of them."""
 
@@ -44,7 +44,7 @@ class ChunksHeld(Reply):
     chunks: Items[bytes]
 
 
-@request(214, fence=Fence.NONE, is_write=False, awaits=Awaits.STATES, level=4)
+@request(214, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.STATES, level=4)
 class ReadChunks(Request[ChunksHeld]):
     """Reads those of some chunks that the peer has, from the last, as far as they fit a page.
 
@@ -63,7 +63,7 @@ class ReadChunks(Request[ChunksHeld]):
     pin_s: int
 
 
-@request(215, fence=Fence.NONE, is_write=True, awaits=Awaits.NOTHING, level=4)
+@request(215, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING, level=4)
 class RegionFill(Request[ChunksWanted]):
     """`FillTries` for a key of the share `origin`, at one primary in another region."""
 
@@ -73,7 +73,7 @@ class RegionFill(Request[ChunksWanted]):
     chunks: Items[bytes]
 
 
-@request(216, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+@request(216, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
 class RegionChunks(Request[ChunksHeld]):
     """`ReadChunks` for a key of the share `origin`, at any primary in another region."""
 

@@ -2,7 +2,16 @@
 
 from typing import Final
 
-from dynamo.rpc.messages.base import ANY_EPOCH, Awaits, Fence, Items, Reply, Request, reply, request
+from dynamo.rpc.messages.base import (
+    ANY_EPOCH,
+    Awaits,
+    EpochCheck,
+    Items,
+    Reply,
+    Request,
+    reply,
+    request,
+)
 
 ROWS_MAX: Final = 500
 PARTITIONS_MAX: Final = 2048
@@ -27,7 +36,7 @@ class KeysPage(Reply):
     last: bytes
 
 
-@request(7, fence=Fence.PARTITION, is_write=False, awaits=Awaits.NOTHING)
+@request(7, fence=EpochCheck.PARTITION, is_write=False, awaits=Awaits.NOTHING)
 class ListKeys(Request[KeysPage]):
     """Lists the keys that the peer holds of one bucket in one partition.
 
@@ -68,7 +77,7 @@ class RowsPage(Reply):
     until: bytes
 
 
-@request(58, fence=Fence.ALL, is_write=False, awaits=Awaits.NOTHING, level=3)
+@request(58, fence=EpochCheck.ALL, is_write=False, awaits=Awaits.NOTHING, level=3)
 class FindRows(Request[RowsPage]):
     """Runs a query on the peer's own copies in some partitions.
 
@@ -107,7 +116,7 @@ class KeysCounted(Reply):
     rest: bytes
 
 
-@request(239, fence=Fence.PARTITION, is_write=False, awaits=Awaits.NOTHING, level=4)
+@request(239, fence=EpochCheck.PARTITION, is_write=False, awaits=Awaits.NOTHING, level=4)
 class CountKeys(Request[KeysCounted]):
     """Counts a page of the own copies that `ListKeys` would list. The first `start` is b""."""
 

@@ -1,6 +1,6 @@
 """Flushes of buckets (`core/generations.py`)."""
 
-from dynamo.rpc.messages.base import Awaits, Fence, Items, Reply, Request, reply, request
+from dynamo.rpc.messages.base import Awaits, EpochCheck, Items, Reply, Request, reply, request
 
 
 @reply(236)
@@ -14,7 +14,7 @@ class GenerationsStored(Reply):
     may_lack: bool
 
 
-@request(235, fence=Fence.ALL, is_write=True, awaits=Awaits.NOTHING, level=4)
+@request(235, fence=EpochCheck.ALL, is_write=True, awaits=Awaits.NOTHING, level=4)
 class StoreGenerations(Request[GenerationsStored]):
     """Tells a node generations, as encoded facts."""
 
@@ -29,7 +29,7 @@ class GenerationHeld(Reply):
     number: int
 
 
-@request(237, fence=Fence.NONE, is_write=True, awaits=Awaits.NOTHING, level=4)
+@request(237, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING, level=4)
 class RegionGeneration(Request[GenerationHeld]):
     """Has a flush quorum of another region store a generation.
 

@@ -1,6 +1,6 @@
 """Reads of large collections by nodes that hold no copy of them."""
 
-from dynamo.rpc.messages.base import Awaits, Fence, Reply, Request, reply, request
+from dynamo.rpc.messages.base import Awaits, EpochCheck, Reply, Request, reply, request
 
 
 @reply(206)
@@ -18,7 +18,7 @@ class MembersSelected(Reply):
     is_merging: bool = False
 
 
-@request(205, fence=Fence.NONE, is_write=False, awaits=Awaits.STATES, level=4)
+@request(205, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.STATES, level=4)
 class SelectMembers(Request[MembersSelected]):
     """Answers packed queries on an encoded state, at this cluster time. The state is not stored."""
 

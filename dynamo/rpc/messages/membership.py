@@ -4,15 +4,15 @@ from typing import Annotated
 
 import msgspec
 
-from dynamo.rpc.messages.base import Awaits, Done, Fence, Items, Reply, Request, reply, request
+from dynamo.rpc.messages.base import Awaits, Done, EpochCheck, Items, Reply, Request, reply, request
 
 
-@request(1, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING)
+@request(1, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)
 class Heartbeat(Request[Done]):
     """Checks that the peer answers."""
 
 
-@request(52, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=2)
+@request(52, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=2)
 class ShowMark(Request[Done]):
     """Tells the last mark of the sender's directory (`core/cluster/lineage.py`)."""
 
@@ -28,7 +28,7 @@ class GossipDigest(Reply):
     versions: Items[bytes]
 
 
-@request(5, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING)
+@request(5, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)
 class GossipOffer(Request[GossipDigest]):
     """Starts push-pull gossip with the hash of all facts."""
 
@@ -42,7 +42,7 @@ class GossipFacts(Reply):
     facts: Items[bytes]
 
 
-@request(6, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING)
+@request(6, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)
 class GossipExchange(Request[GossipFacts]):
     """Sends facts that the peer lacks and asks for others.
 
@@ -71,7 +71,7 @@ class TypeHeld(Reply):
     members: Items[bytes]
 
 
-@request(16, fence=Fence.NONE, is_write=True, awaits=Awaits.NOTHING)
+@request(16, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING)
 class ConfirmType(Request[TypeHeld]):
     """Asks the peer to store this bucket type on its disk.
 
@@ -83,7 +83,7 @@ class ConfirmType(Request[TypeHeld]):
 
 
 @reply(113)
-class Prepared(Reply):
+class LevelPrepared(Reply):
     """The node is prepared for a level, durably.
 
     Attributes:
@@ -93,8 +93,8 @@ class Prepared(Reply):
     members: Items[str]
 
 
-@request(49, fence=Fence.NONE, is_write=True, awaits=Awaits.NOTHING, level=2)
-class PrepareLevel(Request[Prepared]):
+@request(49, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING, level=2)
+class PrepareLevel(Request[LevelPrepared]):
     """Asks the peer to lock out programs that do not know a level."""
 
     level_wanted: int
@@ -107,7 +107,7 @@ class WallClock(Reply):
     wall_ms: int
 
 
-@request(30, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=2)
+@request(30, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=2)
 class AskTime(Request[WallClock]):
     """Reads the peer's wall clock (`node/membership/cluster_time.py`)."""
 
@@ -120,6 +120,6 @@ class RedisAddress(Reply):
     port: Annotated[int, msgspec.Meta(ge=0, le=65535)]
 
 
-@request(61, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+@request(61, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class AskRedisAddress(Request[RedisAddress]):
     """Asks whether the peer takes Redis clients (`node/membership/redis_addresses.py`)."""

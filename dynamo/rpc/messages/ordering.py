@@ -5,7 +5,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from dynamo.core.stamps import TERM_BYTES
-from dynamo.rpc.messages.base import Awaits, Fence, Items, Reply, Request, reply, request
+from dynamo.rpc.messages.base import Awaits, EpochCheck, Items, Reply, Request, reply, request
 
 
 @reply(150)
@@ -16,7 +16,7 @@ class Promised(Reply):
     floor_us: Annotated[int, Meta(ge=0)]
 
 
-@request(151, fence=Fence.KNOWN, is_write=False, awaits=Awaits.NOTHING, level=4)
+@request(151, fence=EpochCheck.KNOWN, is_write=False, awaits=Awaits.NOTHING, level=4)
 class ReadPromises(Request[Promised]):
     """Asks what a node has promised."""
 
@@ -24,7 +24,7 @@ class ReadPromises(Request[Promised]):
     epoch: int
 
 
-@request(152, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+@request(152, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
 class EndTerm(Request[Promised]):
     """Asks a node to stop coordinating a partition. It answers when its updates have ended."""
 

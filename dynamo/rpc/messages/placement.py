@@ -1,9 +1,9 @@
 """Deciding and spreading placements."""
 
-from dynamo.rpc.messages.base import Awaits, Done, Fence, Reply, Request, reply, request
+from dynamo.rpc.messages.base import Awaits, Done, EpochCheck, Reply, Request, reply, request
 
 
-@request(22, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING)
+@request(22, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)
 class LearnPlacement(Request[Done]):
     """Tells the peer a placement. Answered once it uses it or a newer one.
 
@@ -25,7 +25,7 @@ class PlacementHeld(Reply):
     fact: bytes
 
 
-@request(23, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING)
+@request(23, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)
 class ReadPlacement(Request[PlacementHeld]):
     """Asks for the placement that the peer uses."""
 
@@ -52,7 +52,7 @@ class VoteGiven(Reply):
     placement: bytes
 
 
-@request(24, fence=Fence.ALL, is_write=True, awaits=Awaits.NOTHING)
+@request(24, fence=EpochCheck.ALL, is_write=True, awaits=Awaits.NOTHING)
 class AskVote(Request[VoteGiven]):
     """Asks the peer to vote on the next placement.
 
@@ -76,7 +76,7 @@ class PlanHeld(Reply):
     changes: bytes
 
 
-@request(33, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING)
+@request(33, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)
 class ReadPlan(Request[PlanHeld]):
     """Asks for the changes of a plan, if the peer made it."""
 
@@ -90,6 +90,6 @@ class ProgressMade(Reply):
     progress: bytes
 
 
-@request(25, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING)
+@request(25, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)
 class ReadProgress(Request[ProgressMade]):
     """Asks how far the peer's part in the current move is."""

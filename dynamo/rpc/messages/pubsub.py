@@ -1,6 +1,6 @@
 """Messages for publish and subscribe (`node/pubsub/`)."""
 
-from dynamo.rpc.messages.base import Awaits, Done, Fence, Items, Reply, Request, reply, request
+from dynamo.rpc.messages.base import Awaits, Done, EpochCheck, Items, Reply, Request, reply, request
 
 
 @reply(131)
@@ -18,7 +18,7 @@ class SubscriptionChanges(Reply):
     has_more: bool
 
 
-@request(130, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+@request(130, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
 class PollSubscriptions(Request[SubscriptionChanges]):
     """Confirms the last answer, and is answered when the receiver's subscriptions change.
 
@@ -29,7 +29,7 @@ class PollSubscriptions(Request[SubscriptionChanges]):
     is_first: bool
 
 
-@request(132, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+@request(132, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
 class Deliver(Request[Done]):
     """Messages for the subscribers of a node.
 
@@ -44,7 +44,7 @@ class Deliver(Request[Done]):
     messages: Items[tuple[bytes, bytes]]
 
 
-@request(135, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+@request(135, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
 class RegionDeliver(Request[Done]):
     """Messages on shared channels, for the subscribers of all nodes of another region."""
 
@@ -58,6 +58,6 @@ class ChannelPrefixes(Reply):
     prefixes: Items[bytes]
 
 
-@request(133, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+@request(133, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
 class RegionChannels(Request[ChannelPrefixes]):
     """Asks another region which channels it shares with this one."""

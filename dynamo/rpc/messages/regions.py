@@ -12,14 +12,14 @@ from dynamo.rpc.messages.base import (
     ANY_EPOCH,
     Awaits,
     Done,
-    Fence,
+    EpochCheck,
     Items,
     Reply,
     Request,
     reply,
     request,
 )
-from dynamo.rpc.messages.replicas import Held
+from dynamo.rpc.messages.replicas import CopyHeld
 from dynamo.rpc.messages.sync import DigestsHeld
 from dynamo.rpc.messages.tombstones import TombstonesKept
 
@@ -47,7 +47,7 @@ class Pong(Reply):
     offer: bytes = b""
 
 
-@request(160, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+@request(160, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class RegionPing(Request[Pong]):
     """Shows whether the link works."""
 
@@ -67,13 +67,13 @@ class SharesHeld(Reply):
     authority: str = ""
 
 
-@request(161, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+@request(161, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class RegionShares(Request[SharesHeld]):
     """Asks what a region shares with the asker."""
 
 
 @reply(200)
-class Stored(Reply):
+class RegionStored(Reply):
     """A write quorum has each key, except the heads at the positions in `lack_chunks`.
 
     The region took so long for that, apart from the link.
@@ -83,9 +83,9 @@ class Stored(Reply):
     lack_chunks: Items[int] = field(default_factory=list)
 
 
-@request(162, fence=Fence.NONE, is_write=True, awaits=Awaits.NOTHING, level=3)
-class RegionPut(Request[Done | Stored]):
-    """Merges states into their primaries. The answer may be `Stored` only if `is_timed`.
+@request(162, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING, level=3)
+class RegionPut(Request[Done | RegionStored]):
+    """Merges states into their primaries. The answer may be `RegionStored` only if `is_timed`.
 
     `chunks` are the new ones of the heads among the states.
     """
@@ -104,7 +104,7 @@ class Assembled(Reply):
     Attributes:
         size_bytes: from its start. After the last piece, a write quorum has it.
         is_taken: another node is sending the key, or has just sent it; the piece was dropped.
-        took_ms: as in `Stored`.
+        took_ms: as in `RegionStored`.
     """
 
     size_bytes: int
@@ -112,7 +112,7 @@ class Assembled(Reply):
     took_ms: int = 0
 
 
-@request(202, fence=Fence.NONE, is_write=True, awaits=Awaits.NOTHING, level=4)
+@request(202, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING, level=4)
 class RegionPiece(Request[Assembled]):
     """A piece of a large state (`node/regions/sending/pieces.py`). The contact passes it on.
 
@@ -135,8 +135,8 @@ class RegionPiece(Request[Assembled]):
     data: bytes
 
 
-@request(163, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
-class RegionSearch(Request[Held]):
+@request(163, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+class RegionSearch(Request[CopyHeld]):
     """Searches a region for what a session knows of a key; see `Mark`."""
 
     origin: bytes
@@ -162,14 +162,14 @@ class Owners(Reply):
     epoch: int = ANY_EPOCH
 
 
-@request(164, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+@request(164, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class RegionOwners(Request[Owners]):
     """Asks which node to compare each partition with; with an `origin`, which quorum."""
 
     origin: bytes = b""
 
 
-@request(165, fence=Fence.ALL, is_write=False, awaits=Awaits.NOTHING, level=3)
+@request(165, fence=EpochCheck.ALL, is_write=False, awaits=Awaits.NOTHING, level=3)
 class RegionTrees(Request[DigestsHeld]):
     """Reads digests from a node's trees of a share. The contact passes it on; see `ReadTrees`.
 
@@ -184,7 +184,7 @@ class RegionTrees(Request[DigestsHeld]):
     epoch: int = ANY_EPOCH
 
 
-@request(166, fence=Fence.KEYS, is_write=False, awaits=Awaits.NOTHING, level=3)
+@request(166, fence=EpochCheck.KEYS, is_write=False, awaits=Awaits.NOTHING, level=3)
 class RegionDigests(Request[DigestsHeld]):
     """Reads the digests of a node's copies of some keys. The contact passes it on.
 
@@ -204,7 +204,7 @@ class Flushed(Reply):
     is_done: bool
 
 
-@request(167, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+@request(167, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class RegionFlush(Request[Flushed]):
     """Asks a region to send all that the asker lacks of a share. It is repeated until done."""
 
@@ -235,7 +235,7 @@ class Clocks(Reply):
     stragglers_ms: int
 
 
-@request(168, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+@request(168, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class RegionRound(Request[Clocks]):
     """Asks for a round (`node/tombstones/rounds.py`)."""
 
@@ -249,7 +249,7 @@ class Obstacles(Reply):
     reasons: Items[str]
 
 
-@request(169, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+@request(169, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class RegionAsk(Request[Obstacles]):
     """Asks whether a region has held just these dead states since a round of its own."""
 
@@ -262,7 +262,7 @@ class RegionAsk(Request[Obstacles]):
     clocks_ms: Items[int]
 
 
-@request(170, fence=Fence.NONE, is_write=True, awaits=Awaits.NOTHING, level=3)
+@request(170, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING, level=3)
 class RegionCollect(Request[TombstonesKept]):
     """`TombstoneCollect` for all primaries in a region."""
 
@@ -278,7 +278,7 @@ class InnerActors(Reply):
     actors: Items[bytes]
 
 
-@request(171, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+@request(171, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class RegionInner(Request[InnerActors]):
     """Asks for inner actors (`node/regions/pauses.py`)."""
 
@@ -304,7 +304,7 @@ class Passes(Reply):
     problem: str = ""
 
 
-@request(172, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+@request(172, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class ReadPasses(Request[Passes]):
     """Reads a peer's `Passes`, and has it go on until `done` is at least `wanted`."""
 
@@ -320,7 +320,7 @@ class Delivered(Reply):
     at_ms: int
 
 
-@request(173, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+@request(173, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class ReadDelivered(Request[Delivered]):
     """Asks how far a peer is with sending to a region."""
 
@@ -342,14 +342,14 @@ class Prospect(Reply):
     report: bytes
 
 
-@request(174, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+@request(174, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class ReadProspect(Request[Prospect]):
     """Reads a peer's `Prospect`. `prefix` is that of encoded keys; b"" for none."""
 
     prefix: bytes
 
 
-@request(175, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+@request(175, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class StoreMarks(Request[Done]):
     """Has a peer store the marks of the regions; answered once they are on disk."""
 

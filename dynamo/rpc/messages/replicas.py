@@ -6,7 +6,7 @@ from dynamo.rpc.messages.base import (
     ANY_EPOCH,
     Awaits,
     Done,
-    Fence,
+    EpochCheck,
     Items,
     Reply,
     Request,
@@ -27,7 +27,7 @@ def if_any(entries: list[bytes]) -> list[bytes]:
 
 
 @reply(65)
-class Held(Reply):
+class CopyHeld(Reply):
     """A node's copy of a key.
 
     Attributes:
@@ -51,8 +51,8 @@ class HeldLarge(Reply):
     size_bytes: int
 
 
-@request(3, fence=Fence.KEY, is_write=False, awaits=Awaits.STATES, or_else=HeldLarge, added=1)
-class ReplicaGet(Request[Held]):
+@request(3, fence=EpochCheck.KEY, is_write=False, awaits=Awaits.STATES, or_else=HeldLarge, added=1)
+class ReplicaGet(Request[CopyHeld]):
     """Reads the peer's copy of `key`. A large copy is answered with `HeldLarge`.
 
     Attributes:
@@ -70,7 +70,7 @@ class ReplicaGet(Request[Held]):
     ballot: bytes = b""
 
 
-@request(2, fence=Fence.KEY, is_write=True, awaits=Awaits.STATES, added=1)
+@request(2, fence=EpochCheck.KEY, is_write=True, awaits=Awaits.STATES, added=1)
 class ReplicaPut(Request[Done]):
     """Merges `state` into the peer's copy of `key`. Answered once it is durable.
 
@@ -94,7 +94,7 @@ class CopiesHeld(Reply):
     """A node's copies of several keys.
 
     Attributes:
-        data: for each key, as in `Held`.
+        data: for each key, as in `CopyHeld`.
         skipped: positions of the keys that have to be read with `ReplicaGet` instead: their copies
             are large, unreadable or may lack writes, or their ballots are not promised.
     """
@@ -103,7 +103,7 @@ class CopiesHeld(Reply):
     skipped: Items[int]
 
 
-@request(41, fence=Fence.KEYS, is_write=False, awaits=Awaits.CLOCKS, added=1)
+@request(41, fence=EpochCheck.KEYS, is_write=False, awaits=Awaits.CLOCKS, added=1)
 class ReplicaGets(Request[CopiesHeld]):
     """A `ReplicaGet` for each of several own copies. Large states are skipped, not awaited.
 
@@ -126,7 +126,7 @@ class PutsFailed(Reply):
     definite: Items[bool]
 
 
-@request(40, fence=Fence.KEYS, is_write=True, awaits=Awaits.STATES, added=1)
+@request(40, fence=EpochCheck.KEYS, is_write=True, awaits=Awaits.STATES, added=1)
 class ReplicaPuts(Request[Done | PutsFailed]):
     """A `ReplicaPut` for each of several own copies. `stamps` is empty if no key has one."""
 
@@ -144,7 +144,7 @@ class HeldPart(Reply):
         data: the part; b"" if the state is shorter than that.
         size_bytes: of the whole state.
         version: a digest of the state's clock; parts belong together if it is the same.
-        may_lack: as in `Held`.
+        may_lack: as in `CopyHeld`.
     """
 
     data: bytes
@@ -153,7 +153,7 @@ class HeldPart(Reply):
     may_lack: bool
 
 
-@request(17, fence=Fence.KEY, is_write=False, awaits=Awaits.STATES, added=1)
+@request(17, fence=EpochCheck.KEY, is_write=False, awaits=Awaits.STATES, added=1)
 class ReplicaGetPart(Request[HeldPart]):
     """Reads one part of the peer's large copy of `key`.
 
@@ -172,7 +172,7 @@ class ReplicaGetPart(Request[HeldPart]):
     ballot: bytes = b""
 
 
-@request(21, fence=Fence.KEY, is_write=True, awaits=Awaits.STATES, added=1)
+@request(21, fence=EpochCheck.KEY, is_write=True, awaits=Awaits.STATES, added=1)
 class ReplicaPutPart(Request[Done]):
     """One part of a state that is too large for one message.
 
@@ -214,7 +214,7 @@ class PutDone(Reply):
     receipt: str
 
 
-@request(4, fence=Fence.KEY, is_write=True, awaits=Awaits.NOTHING)
+@request(4, fence=EpochCheck.KEY, is_write=True, awaits=Awaits.NOTHING)
 class ForwardPut(Request[PutDone]):
     """Asks a primary of `key` to coordinate a write.
 
@@ -256,7 +256,7 @@ class UpdateDone(Reply):
     receipt: str
 
 
-@request(44, fence=Fence.KEY, is_write=True, awaits=Awaits.NOTHING, level=2)
+@request(44, fence=EpochCheck.KEY, is_write=True, awaits=Awaits.NOTHING, level=2)
 class ForwardUpdate(Request[UpdateDone]):
     """Asks a primary of `key` to coordinate an update of a data type.
 
@@ -290,7 +290,7 @@ class ClocksHeld(Reply):
     Attributes:
         stands_in_for: for each clock, the node that the hint is for; "" for the own copy.
         clocks: encoded.
-        may_lack: as in `Held`.
+        may_lack: as in `CopyHeld`.
     """
 
     stands_in_for: Items[str]
@@ -298,7 +298,7 @@ class ClocksHeld(Reply):
     may_lack: bool
 
 
-@request(31, fence=Fence.KEY, is_write=False, awaits=Awaits.CLOCKS, level=2)
+@request(31, fence=EpochCheck.KEY, is_write=False, awaits=Awaits.CLOCKS, level=2)
 class FindCopies(Request[ClocksHeld]):
     """Asks what the peer holds of an encoded key, as its own copy or as hints."""
 

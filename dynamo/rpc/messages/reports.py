@@ -4,7 +4,7 @@ from typing import Annotated
 
 import msgspec
 
-from dynamo.rpc.messages.base import Awaits, Done, Fence, Reply, Request, reply, request
+from dynamo.rpc.messages.base import Awaits, Done, EpochCheck, Reply, Request, reply, request
 
 REQUEST_ID_CHARS_MAX = 128
 
@@ -16,7 +16,7 @@ class ReportMade(Reply):
     body: bytes
 
 
-@request(48, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING)
+@request(48, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)
 class AskReport(Request[ReportMade]):
     """Asks for the peer's part of a report for operators.
 
@@ -29,7 +29,7 @@ class AskReport(Request[ReportMade]):
     key: bytes
 
 
-@request(51, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=2)
+@request(51, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=2)
 class LogRequest(Request[Done]):
     """Asks a replica to log the id of a client's request, with the version that it holds.
 

@@ -1,6 +1,15 @@
 """Comparing replicas by digests, and copying what differs."""
 
-from dynamo.rpc.messages.base import ANY_EPOCH, Awaits, Fence, Items, Reply, Request, reply, request
+from dynamo.rpc.messages.base import (
+    ANY_EPOCH,
+    Awaits,
+    EpochCheck,
+    Items,
+    Reply,
+    Request,
+    reply,
+    request,
+)
 
 
 @reply(70)
@@ -19,7 +28,7 @@ class TreeDigests(Reply):
     ns: Items[int]
 
 
-@request(8, fence=Fence.ALL, is_write=False, awaits=Awaits.WITNESSES)
+@request(8, fence=EpochCheck.ALL, is_write=False, awaits=Awaits.WITNESSES)
 class ReadTrees(Request[TreeDigests]):
     """Reads digests from the peer's hash trees.
 
@@ -52,7 +61,7 @@ class TreeKeys(Reply):
     last: bytes
 
 
-@request(9, fence=Fence.ALL, is_write=False, awaits=Awaits.WITNESSES)
+@request(9, fence=EpochCheck.ALL, is_write=False, awaits=Awaits.WITNESSES)
 class ListTreeKeys(Request[TreeKeys]):
     """Lists the keys below nodes of the peer's hash trees.
 
@@ -87,7 +96,7 @@ class StatesHeld(Reply):
     pause_ms: int
 
 
-@request(26, fence=Fence.NONE, is_write=False, awaits=Awaits.WITNESSES)
+@request(26, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.WITNESSES)
 class ReadStates(Request[StatesHeld]):
     """Reads the peer's copies of several keys.
 
@@ -109,7 +118,7 @@ class DigestsHeld(Reply):
     digests: Items[int]
 
 
-@request(27, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING)
+@request(27, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)
 class ReadDigests(Request[DigestsHeld]):
     """Reads the digests of the peer's copies of several keys.
 
@@ -137,7 +146,7 @@ class PartitionPage(Reply):
     pause_ms: int
 
 
-@request(32, fence=Fence.KNOWN, is_write=False, awaits=Awaits.WITNESSES)
+@request(32, fence=EpochCheck.KNOWN, is_write=False, awaits=Awaits.WITNESSES)
 class ListPartition(Request[PartitionPage]):
     """Lists all keys of a partition with their digests.
 
@@ -171,7 +180,7 @@ class RangePage(Reply):
     pause_ms: int
 
 
-@request(36, fence=Fence.KNOWN, is_write=False, awaits=Awaits.WITNESSES, level=2)
+@request(36, fence=EpochCheck.KNOWN, is_write=False, awaits=Awaits.WITNESSES, level=2)
 class ReadRange(Request[RangePage]):
     """Reads the peer's copies at a range of places (`storage/records.py`).
 
@@ -188,7 +197,7 @@ class ReadRange(Request[RangePage]):
     epoch: int
 
 
-@request(225, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+@request(225, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
 class ReadRoot(Request[DigestsHeld]):
     """Reads one digest of all that the peer durably holds of a partition; none if it is unknown."""
 

@@ -1,6 +1,6 @@
 """Collecting tombstones (`node/tombstones/collector.py`)."""
 
-from dynamo.rpc.messages.base import Awaits, Fence, Items, Reply, Request, reply, request
+from dynamo.rpc.messages.base import Awaits, EpochCheck, Items, Reply, Request, reply, request
 
 
 @reply(80)
@@ -18,7 +18,7 @@ class TombstoneClock(Reply):
     clock_ms: int
 
 
-@request(18, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING)
+@request(18, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)
 class TombstoneRound(Request[TombstoneClock]):
     """Reads the peer's clock. Answered once all earlier writes are durable."""
 
@@ -30,7 +30,7 @@ class HeldPartitions(Reply):
     partitions: Items[int]
 
 
-@request(19, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING)
+@request(19, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)
 class TombstonePartitions(Request[HeldPartitions]):
     """Asks in which of these partitions the peer holds any key.
 
@@ -52,7 +52,7 @@ class TombstoneStands(Reply):
     standings: Items[int]
 
 
-@request(20, fence=Fence.NONE, is_write=False, awaits=Awaits.STATES)
+@request(20, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.STATES)
 class TombstoneAsk(Request[TombstoneStands]):
     """Asks whether the peer has held exactly these states of deleted keys since a moment.
 
@@ -80,7 +80,7 @@ class TombstonesKept(Reply):
     keys: Items[bytes]
 
 
-@request(15, fence=Fence.NONE, is_write=True, awaits=Awaits.STATES)
+@request(15, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.STATES)
 class TombstoneCollect(Request[TombstonesKept]):
     """Asks the peer to collect those deleted keys whose states are exactly these.
 

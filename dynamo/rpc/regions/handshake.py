@@ -18,7 +18,7 @@ from dynamo.core.regions.book import Name, RegionId
 from dynamo.core.regions.facts import RegionFacts
 from dynamo.errors import HandshakeRefused, ProtocolError
 from dynamo.rpc.frames import Body, frame
-from dynamo.rpc.handshake import Judgement, Process, parts_of
+from dynamo.rpc.handshake import Judgement, PeerProcess, parts_of
 from dynamo.rpc.messages.base import PROTOCOL_VERSION
 
 # A dialler knows by these words, which release 0.3.0 sends too, that it is refused for good.
@@ -152,7 +152,7 @@ class RegionGreeter:
         self._marks_said[wanted] = self._facts.marks.own
         return self._frame("region", self._facts.book.named(name) or RegionId(""), int(slot))
 
-    def check_answer(self, body: Body, wanted: NodeId, proven: str | None) -> Process:
+    def check_answer(self, body: Body, wanted: NodeId, proven: str | None) -> PeerProcess:
         """Check the answer to a hello.
 
         Raises:
@@ -170,7 +170,7 @@ class RegionGreeter:
         if refusal := self._judge(theirs, proven):
             raise self._refused(wanted, proven, refusal)
         self.answered[wanted] = theirs.region, theirs.node
-        return Process(b"", theirs.node, Program(can=theirs.can, at=theirs.at))
+        return PeerProcess(b"", theirs.node, Program(can=theirs.can, at=theirs.at))
 
     def _refused(self, wanted: NodeId, proven: str | None, reason: str) -> HandshakeRefused:
         """The error of a dial. A refusal for good is noted, if it is surely that region's."""
@@ -198,7 +198,7 @@ class RegionGreeter:
         theirs = _greeting_in(rest, "region")
         if refusal := self._judge(theirs, proven):
             return Judgement(None, refusal)
-        process = Process(b"", theirs.node, Program(can=theirs.can, at=theirs.at))
+        process = PeerProcess(b"", theirs.node, Program(can=theirs.can, at=theirs.at))
         return Judgement(peer_name(theirs.region, theirs.node, theirs.slot), "", process=process)
 
     def last_start_of(self, node: NodeId) -> bytes:

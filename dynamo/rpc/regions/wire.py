@@ -13,7 +13,7 @@ from dynamo.config import NodeConfig, is_loopback
 from dynamo.core.ids import Address
 from dynamo.core.regions.book import Card
 from dynamo.errors import ConfigError
-from dynamo.rpc.wire import Listener, ProtocolFactory, TcpWire, Wire
+from dynamo.rpc.wire import ListeningPort, ProtocolFactory, TcpWire, Wire
 from dynamo.tls.certificates import Certificates
 from dynamo.tls.regions import RegionTrust, authority_until_s, renewed_authority
 
@@ -58,7 +58,7 @@ class PlainRegionWire:
             raise OSError(errno.EPERM, "a link to another machine needs [node] certs_dir")
         await self._wire.dial(address, factory)
 
-    async def listen(self, address: Address, factory: ProtocolFactory) -> Listener:
+    async def listen(self, address: Address, factory: ProtocolFactory) -> ListeningPort:
         return await self._wire.listen(address, factory)
 
     def authority(self) -> str:

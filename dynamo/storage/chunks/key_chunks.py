@@ -25,7 +25,7 @@ from dynamo.errors import ChunksMissing, DynamoError, StorageError
 from dynamo.storage.chunks.cache import ChunkCache
 from dynamo.storage.chunks.rows import chunk_in, row_of, row_prefix
 from dynamo.storage.chunks.walks import TrieSet, TrieWalk
-from dynamo.storage.engine import Delete, Engine, OnCommit, Operation, Table
+from dynamo.storage.engine import DeleteRow, Engine, OnCommit, Operation, Table
 
 SLICE_CHUNKS: Final = 128
 """Stored or freed in one turn of the loop, which takes about 4 ms."""
@@ -315,7 +315,7 @@ class KeyChunks:
     def operations(self, batch: ChunkBatch) -> list[Operation]:
         """Those that the engine has to commit for a batch."""
         place, prefix = self.place, self.prefix
-        deletes = [Delete(Table.CHUNKS, prefix + chunk_id) for chunk_id in batch.deletes]
+        deletes = [DeleteRow(Table.CHUNKS, prefix + chunk_id) for chunk_id in batch.deletes]
         return [*deletes, *[row_of(place, prefix, *chunk) for chunk in batch.puts.items()]]
 
     def commit(self, batch: ChunkBatch, on_done: OnCommit) -> None:

@@ -10,7 +10,7 @@ the head of one key decides whether a row is needed. A chunk's id is its checksu
 from typing import Final
 
 from dynamo.core.chunks.chunk import CHUNK_ID_BYTES, ChunkId, id_of
-from dynamo.storage.engine import KEY_BYTES_MAX, Put, Table
+from dynamo.storage.engine import KEY_BYTES_MAX, PutRow, Table
 
 _PLACE_BYTES_MAX: Final = KEY_BYTES_MAX - 2 * CHUNK_ID_BYTES
 
@@ -20,10 +20,10 @@ def row_prefix(place: bytes) -> bytes:
     return place[:_PLACE_BYTES_MAX] + id_of(place)
 
 
-def row_of(place: bytes, prefix: bytes, chunk_id: ChunkId, data: bytes) -> Put:
+def row_of(place: bytes, prefix: bytes, chunk_id: ChunkId, data: bytes) -> PutRow:
     """The row of a chunk. `prefix` is the `row_prefix` of the place."""
     cut = place[_PLACE_BYTES_MAX:]
-    return Put(Table.CHUNKS, prefix + chunk_id, len(cut).to_bytes() + cut + data)
+    return PutRow(Table.CHUNKS, prefix + chunk_id, len(cut).to_bytes() + cut + data)
 
 
 def chunk_in(chunk_id: ChunkId, value: bytes) -> bytes | None:

@@ -11,7 +11,7 @@ from dynamo.errors import StorageError
 from dynamo.storage.chunks.cache import ChunkCache
 from dynamo.storage.chunks.key_chunks import ChunkBatch, ChunkTable, KeyChunks, Roots
 from dynamo.storage.chunks.rows import row_prefix
-from dynamo.storage.companions import UNREAD, Change
+from dynamo.storage.companions import UNREAD, ObjectChange
 from dynamo.storage.engine import Engine, Operation, Table
 from dynamo.storage.records import PARTITION_BYTES, after_prefix, unseal
 
@@ -98,7 +98,7 @@ class ChunkStore:
 
     # -- with the objects ------------------------------------------------------------------------
 
-    def along(self, changes: Sequence[Change], batch: list[Operation]) -> Callable[[], None]:
+    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
         """Add the chunks that the new heads need, and delete those that the old ones leave.
 
         Raises:
@@ -126,7 +126,7 @@ class ChunkStore:
             self._queued[name] = planned
             chunks.queued(batch)
 
-    def ended(self, changes: Sequence[Change], error: StorageError | None) -> None:
+    def ended(self, changes: Sequence[ObjectChange], error: StorageError | None) -> None:
         """The commit of the changes that `along` got has ended."""
         for chunks, batch, is_unknown in self._queued.pop(id(changes), ()):
             chunks.ended(batch, None, error)

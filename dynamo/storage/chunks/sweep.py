@@ -16,7 +16,7 @@ from dynamo.storage.chunks.key_chunks import ChunkBatch, KeyChunks
 from dynamo.storage.chunks.rows import chunk_in, place_in
 from dynamo.storage.chunks.store import ChunkStore
 from dynamo.storage.chunks.walks import TrieSet
-from dynamo.storage.engine import Delete, Table
+from dynamo.storage.engine import DeleteRow, Table
 
 
 class MissingChunk(NamedTuple):
@@ -49,7 +49,7 @@ def sweep_rows(
     for place, own in groupby(rows, lambda row: place_in(*row)):
         if place is None:
             # The key may need these rows. The next sweep of the partition finds that.
-            damaged = [Delete(Table.CHUNKS, row_key) for row_key, _ in own]
+            damaged = [DeleteRow(Table.CHUNKS, row_key) for row_key, _ in own]
             store.engine.commit(damaged, _ignore)
             store.sweep_later(damaged[0].key[:1])
             continue

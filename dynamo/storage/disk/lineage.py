@@ -7,7 +7,7 @@ import threading
 from pathlib import Path
 from typing import Final, Protocol
 
-from dynamo.core.cluster.lineage import ID_BYTES, OF_FORMAT_2, Lineage, Mark
+from dynamo.core.cluster.lineage import ID_BYTES, OF_FORMAT_2, Lineage, LineagePoint
 from dynamo.core.ids import NodeId
 from dynamo.errors import StartupError, StorageError
 from dynamo.storage.disk.files import write_durably
@@ -152,7 +152,7 @@ def _decoded(content: bytes) -> Lineage:
         knows_originals=bool(fields["knows_originals"]),
         ticks={bytes.fromhex(start): int(ticks) for start, ticks in fields["ticks"].items()},
         seen={
-            NodeId(node): Mark(bytes.fromhex(start), int(ticks))
+            NodeId(node): LineagePoint(bytes.fromhex(start), int(ticks))
             for node, (start, ticks) in fields["seen"].items()
         },
         shut_out=str(fields["shut_out"]),

@@ -20,7 +20,7 @@ import lmdb
 
 from dynamo.config import MAP_BYTES_UNLIMITED
 from dynamo.errors import Corrupted, StartupError, StorageError
-from dynamo.storage.commits import Commit, CommitQueue
+from dynamo.storage.commits import CommitQueue, QueuedCommit
 from dynamo.storage.disk.lmdb_check import REMEDY
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log.logged_store import Errors, LoggedStore, LogLimits
@@ -105,7 +105,7 @@ class LmdbEngine:
         self._rest_s = log_limits.rest_s
         self._rest_timer = self._loop.call_later(self._rest_s, self._rest, 0)
         # An empty group tells the writer to rest, and None to close.
-        self._groups: queue.SimpleQueue[list[Commit] | None] = queue.SimpleQueue()
+        self._groups: queue.SimpleQueue[list[QueuedCommit] | None] = queue.SimpleQueue()
         self._writer = threading.Thread(target=self._write_groups, name="commit", daemon=True)
         self._writer.start()
         self.is_cold = False
@@ -180,7 +180,7 @@ class LmdbEngine:
     def _start_group(self) -> None:
         self._groups.put(self._queue.take(_GROUP_BYTES_MAX))
 
-    def _end_group(self, group: list[Commit], stored: list[Batch], errors: Errors) -> None:
+    def _end_group(self, group: list[QueuedCommit], stored: list[Batch], errors: Errors) -> None:
         self._overlay.show(stored)
         if removed := self._overlay.take_removed():
             self._removed.clear()  # at once after all, if the loop was too busy to free them
@@ -221,7 +221,7 @@ class LmdbEngine:
             self._store.close()
             tell(self._closed.set_result, None)
 
-    def _write(self, group: list[Commit]) -> tuple[list[Batch], Errors]:
+    def _write(self, group: list[QueuedCommit]) -> tuple[list[Batch], Errors]:
         """Store a group; returns the batches that are durable, and the error of each commit."""
         if not group:
             self._store.rest()

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import Corrupted
-from dynamo.storage.engine import Delete, Operation, Put, Table
+from dynamo.storage.engine import DeleteRow, Operation, PutRow, Table
 from dynamo.storage.records import PARTITION_BYTES, partition_prefix, place_of, seal, unseal
 
 LEDGER_PLACE: Final = b"hints"
@@ -144,13 +144,13 @@ def replacing(
     """What to store when a hint becomes another, whose record is at `place`; None: no hint."""
     operations: list[Operation] = []
     if before is not None:
-        operations.append(Delete(Table.HINT_ORDER, row_place(before.target, before.sequence)))
+        operations.append(DeleteRow(Table.HINT_ORDER, row_place(before.target, before.sequence)))
     if after is None:
-        operations.append(Delete(Table.HINTS, place))
+        operations.append(DeleteRow(Table.HINTS, place))
     else:
-        operations.append(Put(Table.HINTS, place, seal_hint(place, after, state)))
+        operations.append(PutRow(Table.HINTS, place, seal_hint(place, after, state)))
         row = seal_row(after)
-        operations.append(Put(Table.HINT_ORDER, row_place(after.target, after.sequence), row))
+        operations.append(PutRow(Table.HINT_ORDER, row_place(after.target, after.sequence), row))
     return operations
 
 

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import Corrupted
-from dynamo.storage.engine import Delete, Engine, Operation, Put, Table
+from dynamo.storage.engine import DeleteRow, Engine, Operation, PutRow, Table
 from dynamo.storage.hints.hint_format import (
     HintRow,
     prefix_of,
@@ -71,7 +71,7 @@ def mend(
             else:
                 if row.sequence in sequences:
                     found[row.sequence] = row
-    operations: list[Operation] = [Delete(Table.HINTS, place) for place in lost]
+    operations: list[Operation] = [DeleteRow(Table.HINTS, place) for place in lost]
     gone: list[HintRow] = []
     corrupted = len(lost)
     for place, sealed in _all(engine, Table.HINT_ORDER, target):
@@ -83,14 +83,14 @@ def mend(
                 continue
             corrupted += 1
             if sequence in found:
-                operations.append(Put(Table.HINT_ORDER, place, seal_row(found[sequence])))
+                operations.append(PutRow(Table.HINT_ORDER, place, seal_row(found[sequence])))
                 continue
             row = HintRow(target, sequence, sequence, 0, 0, b"")
         else:
             if place_of(target, row.key) not in lost:
                 continue
         gone.append(row)
-        operations.append(Delete(Table.HINT_ORDER, row_place(target, row.sequence)))
+        operations.append(DeleteRow(Table.HINT_ORDER, row_place(target, row.sequence)))
     return Mended(operations, gone, corrupted)
 
 

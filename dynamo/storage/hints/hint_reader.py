@@ -16,7 +16,7 @@ from dynamo.storage.hints.hint_format import (
     unseal_hint,
     unseal_row,
 )
-from dynamo.storage.hints.hint_totals import Backlog, Change, Held, HintTotals
+from dynamo.storage.hints.hint_totals import HintBacklog, HintChange, HintTotals, TargetTotals
 from dynamo.storage.pages import Page, read_page
 from dynamo.storage.records import CUT_BYTES, after_prefix
 
@@ -66,7 +66,7 @@ class HintReader:
                     row = unseal_row(place, sealed)
                 except Corrupted:
                     row = HintRow(target, sequence, sequence, 0, 0, b"")
-                self._totals.changed(Change(None, row))
+                self._totals.changed(HintChange(None, row))
             start = found[-1][0] + b"\x00"
 
     def _place(self, target: NodeId, key: bytes) -> bytes:
@@ -78,7 +78,7 @@ class HintReader:
         """How many hints there are, by target."""
         return self._totals.targets()
 
-    def held_for(self, target: NodeId) -> Held:
+    def held_for(self, target: NodeId) -> TargetTotals:
         """How many hints there are for one node, and how large they are."""
         return self._totals.of(target)
 
@@ -92,11 +92,11 @@ class HintReader:
         """The bytes of their keys and states."""
         return self._totals.size_bytes
 
-    def backlog(self) -> Backlog:
+    def backlog(self) -> HintBacklog:
         """The hints that are held now, to be waited for; to be given back with `forget`."""
         return self._totals.backlog(self._sequence)
 
-    def forget(self, backlog: Backlog) -> None:
+    def forget(self, backlog: HintBacklog) -> None:
         """Nobody waits for it any more."""
         self._totals.forget(backlog)
 

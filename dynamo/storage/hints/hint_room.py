@@ -23,7 +23,7 @@ TARGETS_MAX: Final = 1024
 """For how many nodes hints are kept, so that a peer cannot fill the memory with made-up names."""
 
 
-class HintRoom:
+class HintQuota:
     """The room for the hints of one node.
 
     Attributes:

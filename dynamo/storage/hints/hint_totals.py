@@ -9,25 +9,25 @@ from dynamo.core.ids import NodeId
 from dynamo.storage.hints.hint_format import HintRow
 
 
-class Held(NamedTuple):
+class TargetTotals(NamedTuple):
     """The hints for one node."""
 
     hints: int
     size_bytes: int
 
 
-class Change(NamedTuple):
+class HintChange(NamedTuple):
     """A hint before and after a commit; None if there is none."""
 
     before: HintRow | None
     after: HintRow | None
 
 
-_NOTHING = Held(0, 0)
+_NOTHING = TargetTotals(0, 0)
 
 
 @dataclass(slots=True)
-class Backlog:
+class HintBacklog:
     """The hints that were held at one moment, until they are gone.
 
     A hint that another write was joined to counts as held: what it said is still undelivered.
@@ -68,8 +68,8 @@ class HintTotals:
         """
         self.size_bytes = 0
         self._on_change = on_change
-        self._held: dict[NodeId, Held] = {}
-        self._backlogs: list[Backlog] = []
+        self._held: dict[NodeId, TargetTotals] = {}
+        self._backlogs: list[HintBacklog] = []
 
     def __bool__(self) -> bool:
         return bool(self._held)
@@ -78,11 +78,11 @@ class HintTotals:
         """How many hints there are, by target."""
         return {target: held.hints for target, held in self._held.items()}
 
-    def of(self, target: NodeId) -> Held:
+    def of(self, target: NodeId) -> TargetTotals:
         """The hints for one node."""
         return self._held.get(target, _NOTHING)
 
-    def changed(self, change: Change) -> None:
+    def changed(self, change: HintChange) -> None:
         """A hint came, went or was joined to another write."""
         before, after = change
         if before is not None:
@@ -97,7 +97,7 @@ class HintTotals:
 
     def _add(self, target: NodeId, hints: int, size_bytes: int) -> None:
         held = self.of(target)
-        held = Held(held.hints + hints, held.size_bytes + size_bytes)
+        held = TargetTotals(held.hints + hints, held.size_bytes + size_bytes)
         self.size_bytes += size_bytes
         self._held[target] = held
         if not held.hints:
@@ -105,14 +105,14 @@ class HintTotals:
             self.size_bytes -= held.size_bytes
             del self._held[target]
 
-    def backlog(self, until_sequence: int) -> Backlog:
+    def backlog(self, until_sequence: int) -> HintBacklog:
         """The hints that are held now, up to a sequence; to be given back with `forget`."""
-        backlog = Backlog(until_sequence, self.targets())
+        backlog = HintBacklog(until_sequence, self.targets())
         if not backlog.left:
             backlog.empty.set()
         self._backlogs.append(backlog)
         return backlog
 
-    def forget(self, backlog: Backlog) -> None:
+    def forget(self, backlog: HintBacklog) -> None:
         """Nobody waits for it any more."""
         self._backlogs.remove(backlog)

@@ -22,7 +22,7 @@ from dynamo.core.codec import clock_of, decode_siblings
 from dynamo.core.ids import NodeId, decode_key
 from dynamo.errors import BadRequest, Corrupted, DynamoError, Overloaded, StorageError
 from dynamo.storage.commits import has_room
-from dynamo.storage.engine import Engine, Operation, Put, Table
+from dynamo.storage.engine import Engine, Operation, PutRow, Table
 from dynamo.storage.hints.hint_format import (
     LEDGER_PLACE,
     HintCounts,
@@ -35,8 +35,8 @@ from dynamo.storage.hints.hint_format import (
 from dynamo.storage.hints.hint_limits import HintLimits
 from dynamo.storage.hints.hint_mending import mend
 from dynamo.storage.hints.hint_reader import HintReader
-from dynamo.storage.hints.hint_room import HintRoom
-from dynamo.storage.hints.hint_totals import Change, HintTotals
+from dynamo.storage.hints.hint_room import HintQuota
+from dynamo.storage.hints.hint_totals import HintChange, HintTotals
 
 BATCH_BYTES_MAX: Final = 4 * 2**20
 """What one batch reads and writes for merges. A larger hint has a batch of its own: if the disk has
@@ -75,7 +75,7 @@ class _Removal(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Batch:
+class _HintBatch:
     """Changes that are stored together, or not at all.
 
     Attributes:
@@ -93,7 +93,7 @@ class _Batch:
     sequence: int
     counted: Counter[str] = field(default_factory=Counter)
     operations: list[Operation] = field(default_factory=list)
-    changes: list[Change] = field(default_factory=list)
+    changes: list[HintChange] = field(default_factory=list)
     merges: list[_Merge] = field(default_factory=list)
     told: list[tuple[OnDone, DynamoError | None]] = field(default_factory=list)
     work_bytes: int = 0
@@ -140,7 +140,7 @@ class HintStore(HintReader):
         """
         super().__init__(engine, partition_of, HintTotals(on_change), self._mend_soon)
         self._count_all()
-        self.room = HintRoom(self._totals, bytes_max)
+        self.room = HintQuota(self._totals, bytes_max)
         self.counts = unseal_ledger(engine.get(Table.META, LEDGER_PLACE), held=self.hints_held)
         self.corrupted = 0
         self._limits = HintLimits(siblings_max, siblings_bytes_max)
@@ -262,7 +262,7 @@ class HintStore(HintReader):
 
     def _begin(self) -> None:
         """Make a batch, and send it to the disk."""
-        batch = _Batch(self._sequence)
+        batch = _HintBatch(self._sequence)
         try:
             if self._unreadable:
                 self._mend(batch)
@@ -270,7 +270,7 @@ class HintStore(HintReader):
                 self._fill(batch)
             counts = self.counts.plus(batch.counted)
             if counts != self.counts:
-                batch.operations.append(Put(Table.META, LEDGER_PLACE, seal_ledger(counts)))
+                batch.operations.append(PutRow(Table.META, LEDGER_PLACE, seal_ledger(counts)))
             for before, _ in batch.changes:
                 if before is not None:
                     self._on_change(before.key, 0)
@@ -282,7 +282,7 @@ class HintStore(HintReader):
             if not batch.operations:
                 self._end(batch, counts, None)
 
-    def _mend(self, batch: _Batch) -> None:
+    def _mend(self, batch: _HintBatch) -> None:
         """Mend what is unreadable among the hints for one target, before anything else changes."""
         target, _ = next(iter(self._unreadable))
         batch.mended = {one for one in self._unreadable if one[0] == target}
@@ -290,11 +290,11 @@ class HintStore(HintReader):
         sequences = {what for _, what in batch.mended if isinstance(what, int)}
         mended = mend(self._engine, self._place, target, keys, sequences)
         batch.operations += mended.operations
-        batch.changes += [Change(row, None) for row in mended.gone]
+        batch.changes += [HintChange(row, None) for row in mended.gone]
         batch.counted["expired"] = len(mended.gone)
         batch.corrupted = mended.corrupted
 
-    def _fill(self, batch: _Batch) -> None:
+    def _fill(self, batch: _HintBatch) -> None:
         """Take what waits, removals first, as much as one batch may have."""
         # On a full disk, removals may still fit without merges.
         merges = {} if self._has_failed and self._removals else self._merges
@@ -311,7 +311,7 @@ class HintStore(HintReader):
             merges.pop(name, None)
 
     def _change(
-        self, batch: _Batch, name: Name, removals: Sequence[_Removal], merges: Sequence[_Merge]
+        self, batch: _HintBatch, name: Name, removals: Sequence[_Removal], merges: Sequence[_Merge]
     ) -> int | None:
         """Change one hint. Returns how many merges it took; None, and no change, if all wait."""
         target, key = name
@@ -362,11 +362,11 @@ class HintStore(HintReader):
             state = joined
         batch.merges += merges[:taken]
         if row != before:
-            batch.changes.append(Change(before, row))
+            batch.changes.append(HintChange(before, row))
             batch.operations += replacing(place, before, row, state)
         return taken
 
-    def _end(self, batch: _Batch, counts: HintCounts, error: DynamoError | None) -> None:
+    def _end(self, batch: _HintBatch, counts: HintCounts, error: DynamoError | None) -> None:
         """A batch is stored, or nothing of it is and nothing of it counts."""
         self._unreadable -= batch.mended
         self._has_failed = error is not None
@@ -395,7 +395,7 @@ class HintStore(HintReader):
                     {"message": "on_done raised", "exception": failure}
                 )
 
-    def _take_waiting(self, batch: _Batch) -> None:
+    def _take_waiting(self, batch: _HintBatch) -> None:
         """Take what waits for the target of a batch that could not mend its hints."""
         [target] = {target for target, _ in batch.mended}
         for name in [name for name in self._removals if name[0] == target]:

@@ -7,7 +7,7 @@ from collections import Counter
 from dataclasses import dataclass
 
 from dynamo.errors import PeerLost, PeerUnreachable
-from dynamo.rpc.messages.base import Awaits, Fence
+from dynamo.rpc.messages.base import Awaits, EpochCheck
 from dynamo.rpc.peers import Peers
 from tests.planted.replacing import replaced
 
@@ -49,7 +49,7 @@ class FaultyMessages:
         self._faults = None
 
     def _send(self, send, peers, node, request, timeout_s, on_reply):
-        if self._faults is None or request.fence not in (Fence.KEY, Fence.KEYS):
+        if self._faults is None or request.fence not in (EpochCheck.KEY, EpochCheck.KEYS):
             send(peers, node, request, timeout_s, on_reply)
             return
         later, source = self._world.loop.call_later, peers.identity.node_id

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Increment, Remove, SetText
 from dynamo.core.ids import Key
-from dynamo.core.session_tokens import Session
+from dynamo.core.session_tokens import SessionState
 from dynamo.errors import BadRequest, DynamoError
 from tests.simulation.regions.globe import cart, redis
 from tests.simulation.support.process import ProcessDied
@@ -169,14 +169,14 @@ class Clients:
             self._winners[key, region if self._claims == "each" else ""].append(at)
 
     async def _resident(self, at, _deeds):
-        key, session = self._rng.choice(RESIDENT), Session()
+        key, session = self._rng.choice(RESIDENT), SessionState()
         _, context = await self._globe.read(at, key, session)
         await self._globe.put(at, key, f"{MARKER} value", context, ttl_s=2, session=session)
 
     async def _with_token(self, at, deeds):
         """Write a new key and keep the token, or read that of the last token."""
         if not self._tokens:
-            text, session = self._text(), Session()
+            text, session = self._text(), SessionState()
             self._keys.add(cart(text))
             self._may_last.add(text)
             await self._globe.put(at, cart(text), text, session=session)
@@ -184,7 +184,7 @@ class Clients:
             self._tokens.append((text, session.token(), at.rstrip("0123456789")))
             return
         text, token, region = self._tokens.pop()
-        shown = await self._globe.shown(at, cart(text), Session.of(token))
+        shown = await self._globe.shown(at, cart(text), SessionState.of(token))
         if shown != {text} and not {region, at.rstrip("0123456789")} & self.sure_until_s.keys():
             self.broken.append(f"{at} shows {shown} for the token of {text}")
 

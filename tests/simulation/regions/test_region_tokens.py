@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynamo.core.session_tokens import Session
+from dynamo.core.session_tokens import SessionState
 from dynamo.errors import DeadlineExceeded
 from tests.simulation.regions.globe import cart, on_globe, options_of
 
@@ -16,7 +16,7 @@ def test_the_token_of_a_collected_key_needs_no_link_where_it_was_written_or_read
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us")
-        wrote, read = Session(), Session()
+        wrote, read = SessionState(), SessionState()
         await globe.put("eu1", KEY, "tea", session=wrote)
         await globe.wait("eu", "us")
         assert await globe.shown("us1", KEY, read) == {"tea"}
@@ -24,9 +24,9 @@ def test_the_token_of_a_collected_key_needs_no_link_where_it_was_written_or_read
         await globe.collected(KEY)
         globe.cut("eu", "us")
         for at, session in (("eu2", wrote), ("us2", read)):
-            assert await globe.shown(at, KEY, Session.of(session.token())) == set()
+            assert await globe.shown(at, KEY, SessionState.of(session.token())) == set()
         with pytest.raises(DeadlineExceeded, match="no answer from eu"):
-            await globe.shown("us2", KEY, Session.of(wrote.token()))
+            await globe.shown("us2", KEY, SessionState.of(wrote.token()))
 
     on_globe(story)
 
@@ -37,12 +37,12 @@ def test_what_a_read_has_only_fetched_from_another_region_is_not_taken_for_colle
         await globe.share("eu", "us")
         for node in globe.worlds["us"].running():
             node.replica.take_writes(False)
-        session = Session()
+        session = SessionState()
         await globe.put("eu1", KEY, "tea", session=session)
         assert await globe.shown("us1", KEY, session) == {"tea"}
         globe.cut("eu", "us")
         with pytest.raises(DeadlineExceeded, match="no answer from eu"):
-            await globe.shown("us1", KEY, Session.of(session.token()))
+            await globe.shown("us1", KEY, SessionState.of(session.token()))
 
     on_globe(story, options_of(10.0))
 
@@ -53,7 +53,7 @@ def test_at_level_3_a_token_is_one_that_the_release_before_can_read(monkeypatch)
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us")
-        session = Session()
+        session = SessionState()
         await globe.put("eu1", KEY, "tea", session=session)
         await globe.shown("eu1", KEY, session)
         assert session.token().startswith("AQ")  # version 1

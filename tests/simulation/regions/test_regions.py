@@ -11,11 +11,11 @@ from dynamo.core.datatypes.operations import Delete, Increment, Script, SetText,
 from dynamo.core.dumps.contents import Selection
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.regions.changes import ShareRequest
-from dynamo.core.session_tokens import Session
+from dynamo.core.session_tokens import SessionState
 from dynamo.core.users.changes import UserChange
 from dynamo.errors import BadRequest, DeadlineExceeded, NotReady
 from dynamo.node.membership.cluster_time import REPAIR_S
-from dynamo.node.regions.link import Link
+from dynamo.node.regions.link import RegionLink
 from dynamo.rpc.messages.base import REQUESTS
 from dynamo.rpc.messages.regions import RegionPut, RegionSearch
 from dynamo.rpc.messages.replicas import ReplicaGet
@@ -44,7 +44,7 @@ async def add_user(node, name):
     await Api(node, secret_bytes=node.rng.randbytes).users.create(name, UserChange())
 
 
-def link_of(globe, machine) -> Link:
+def link_of(globe, machine) -> RegionLink:
     return globe.world_of(machine).node(machine).regions._around.link
 
 
@@ -80,12 +80,12 @@ def test_in_a_cut_the_lag_covers_what_overflows_and_tokens_are_refused():
         await sharing(globe)
         await globe.wait("eu", "us")
         globe.cut("eu", "us")
-        session = Session()
+        session = SessionState()
         await globe.put("eu1", KEY, "first", session=session)
         for number in range(10):
             await globe.put("eu1", cart(f"k{number}"), "overflows")
         with pytest.raises(DeadlineExceeded, match="no answer from eu"):
-            await globe.shown("us1", KEY, Session.of(session.token()))
+            await globe.shown("us1", KEY, SessionState.of(session.token()))
         with pytest.raises(DeadlineExceeded, match="us may still lack writes"):
             await globe.wait("eu", "us", timeout_s=8)
         [us] = (await globe.status("eu")).regions
@@ -106,7 +106,7 @@ def test_in_a_cut_the_lag_covers_what_overflows_and_tokens_are_refused():
 def test_a_token_fetches_its_key_and_only_one_region_decides_claims():
     async def story(globe):
         await sharing(globe, claims="eu")
-        session = Session()
+        session = SessionState()
         await globe.put("eu1", KEY, "mine", session=session)
         assert await globe.shown("us1", KEY) == set()
         assert await globe.shown("us1", KEY, session) == {"mine"}
@@ -240,7 +240,7 @@ def test_nothing_of_resident_data_crosses_the_link():
 
     async def write_resident(globe, at):
         for key in RESIDENT:
-            session = Session()
+            session = SessionState()
             await globe.put(at, key, f"{MARKER} value", session=session)
             await globe.shown(at, key, session)
             for node in globe.world_of(at).running():

@@ -12,7 +12,7 @@ from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.siblings import Context, Siblings
 from dynamo.core.values import Value
 from dynamo.node.node import Node
-from dynamo.node.requests.coordinator import Coordinator, Written
+from dynamo.node.requests.coordinator import Coordinator, WriteResult
 from tests.simulation.support.world import World
 
 BUCKET = b"b"
@@ -61,7 +61,7 @@ async def put(
     bytes_min: int = 0,
     timeout_s: float = 10.0,
     return_state: bool = False,
-) -> Written:
+) -> WriteResult:
     """Write at a node; raises what the node raises, or `ProcessDied`.
 
     A text of fewer bytes than `bytes_min` is filled up with spaces, which nobody is shown.

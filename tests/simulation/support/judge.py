@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Generic, NamedTuple, TypeVar
 
-from dynamo.api.objects import Delete, Deleted, Put, Stored
+from dynamo.api.objects import Deleted, ObjectDelete, ObjectPut, PutResult
 from dynamo.api.views import ObjectView
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.ids import NodeId
@@ -91,7 +91,7 @@ class Judge:
 
     def begin_put(
         self, node: NodeId, key: str, seen: Seen | None, terms: Terms, size_bytes: int
-    ) -> Begun[Put, Stored]:
+    ) -> Begun[ObjectPut, PutResult]:
         self._writes += 1
         text = f"{self._name}.{self._writes}"
         saw = seen.values if seen else frozenset[str]()
@@ -107,10 +107,10 @@ class Judge:
         before = primaries_anywhere(self._world, key, quorum.n)
         served = self._begin("put", node, terms.read, quorum)  # one with a condition reads
 
-        def end(stored: Stored | Failure) -> None:
+        def end(stored: PutResult | Failure) -> None:
             served(stored)
             self._history.ended(number, self._outcome(what, stored), quorum)
-            if not isinstance(stored, Stored):
+            if not isinstance(stored, PutResult):
                 return
             self.note(f"{what}: {Outcome.ACKNOWLEDGED.value}")
             self._check_acknowledged(number, terms, node, before)
@@ -122,11 +122,11 @@ class Judge:
                 self._show(key, stored.view.state)
 
         value = Value(body=body, modified_at_ms=stamp_ms)
-        return Begun(Put(key_of(key).key, value, seen.context if seen else None), end)
+        return Begun(ObjectPut(key_of(key).key, value, seen.context if seen else None), end)
 
     def begin_delete(
         self, node: NodeId, key: str, seen: Seen | None, terms: Terms, listeners: Listeners
-    ) -> Begun[Delete, Deleted]:
+    ) -> Begun[ObjectDelete, Deleted]:
         """Adds to `listeners` what must be shown the node's read of the key."""
         self._writes += 1
         name, history = f"{self._name}.{self._writes}x", self._history
@@ -167,7 +167,7 @@ class Judge:
             if outcome is Outcome.ACKNOWLEDGED:
                 self._check_acknowledged(numbers[0], terms, node, before)
 
-        return Begun(Delete(key_of(key).key, seen.context if seen else None), end)
+        return Begun(ObjectDelete(key_of(key).key, seen.context if seen else None), end)
 
     def _begin(
         self, kind: str, node: NodeId, *quorums: ReadQuorum | WriteQuorum

@@ -14,7 +14,7 @@ import random
 from collections.abc import Container, Iterable, Iterator
 
 from dynamo.core.ids import Address
-from dynamo.rpc.wire import Listener, ProtocolFactory
+from dynamo.rpc.wire import ListeningPort, ProtocolFactory
 from tests.simulation.support.connection import End, Host, Pipe
 from tests.simulation.support.links import Cut, Link, Weather
 from tests.simulation.support.loop import VirtualLoop
@@ -166,7 +166,7 @@ class HostWire:
         self._check()
         await self._network.connect(self._host, address, factory)
 
-    async def listen(self, address: Address, factory: ProtocolFactory) -> Listener:
+    async def listen(self, address: Address, factory: ProtocolFactory) -> ListeningPort:
         self._check()
         if address.host != self._host.name:
             raise OSError(errno.EADDRNOTAVAIL, f"{address} is not an address of {self._host.name}")

@@ -13,14 +13,14 @@ from dataclasses import dataclass
 from functools import partial
 
 from dynamo.api.databases import DATABASES
-from dynamo.api.logins import Origin
+from dynamo.api.logins import ConnectionOrigin
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Increment, Update
 from dynamo.core.ids import Key
 from dynamo.errors import DynamoError
-from dynamo.resp.commands.command import Client
-from dynamo.resp.session import Session
+from dynamo.resp.commands.command import RedisClient
+from dynamo.resp.session import RedisSession
 from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.process import ProcessDied
@@ -108,8 +108,8 @@ class RedisConnection:
 
         async def ask(api):
             if self._session is None:
-                origin = Origin("127.0.0.1", True, False)
-                self._session = Session(Client(api, origin, api.answer_memory(), 1))
+                origin = ConnectionOrigin("127.0.0.1", True, False)
+                self._session = RedisSession(RedisClient(api, origin, api.answer_memory(), 1))
             self._session.feed("".join(map(_framed, commands)).encode())
             answers = b""
             while self._session.has_input:

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from dynamo.core.backups import Backup
 from dynamo.core.cluster.lineage import ID_BYTES
-from dynamo.core.dumps.contents import Cursor, PageGiven, PageWanted, Preparation, Selection
+from dynamo.core.dumps.contents import DumpCursor, PageGiven, PageWanted, Preparation, Selection
 from dynamo.errors import RequestError
 from dynamo.storage.disk.lineage import LineageMemory, detached
 from dynamo.storage.memory_engine import Disk
@@ -45,7 +45,7 @@ def put_back(world, copies):
 async def dumped(world, at="n1", selection=EVERYTHING, *, best_effort=False, between=None):
     """The header and the pages. With `between`, failures are retried, as the command does."""
     begun = await world.ask(at, lambda api: api.dumps.begin(selection))
-    header, pages, cursor = begun.header, [], Cursor()
+    header, pages, cursor = begun.header, [], DumpCursor()
     while cursor.partition < header.partitions:
         wanted = PageWanted(
             origin=header.origin,

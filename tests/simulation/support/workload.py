@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 from msgspec import structs
 
 from dynamo.api.api import Api
-from dynamo.api.objects import Deleted, Objects, Stored
+from dynamo.api.objects import Deleted, Objects, PutResult
 from dynamo.api.views import ObjectView
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import Bucket, NodeId
@@ -191,7 +191,7 @@ class Client:
         returns = self._rng.random() < 0.3
         is_conditional = seen is not None and self._conditions.random() < self._mix.conditional
 
-        async def write(api: Api) -> Stored:
+        async def write(api: Api) -> PutResult:
             objects, left_s, value = api.objects, timeout_s, put.value
             if is_conditional:
                 left_s = await objects.require(

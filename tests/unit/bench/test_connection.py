@@ -5,14 +5,14 @@ from typing import cast
 
 import pytest
 
-from dynamo.bench.connection import Connection, ContextConnection, Phase
-from dynamo.bench.plan import Node, Plan
-from dynamo.bench.requests import Requests
-from dynamo.bench.schedule import Choice, ClosedLoop, OpenLoop, Pace
-from dynamo.bench.tally import Tally
+from dynamo.bench.connection import BenchConnection, ContextConnection, Phase
+from dynamo.bench.plan import BenchPlan, NodeAddress
+from dynamo.bench.requests import BenchRequests
+from dynamo.bench.schedule import ClosedLoop, NextRequest, OpenLoop, RequestSchedule
+from dynamo.bench.tally import BenchResults
 
-NODE = Node(host="a", port=1)
-PLAN = Plan(
+NODE = NodeAddress(host="a", port=1)
+PLAN = BenchPlan(
     nodes=(NODE,),
     bucket_type="default",
     bucket="b",
@@ -31,7 +31,7 @@ PLAN = Plan(
     preload=False,
     seed=1,
 )
-REQUESTS = Requests(PLAN, NODE)
+REQUESTS = BenchRequests(PLAN, NODE)
 STORED = b"HTTP/1.1 204 No Content\r\n\r\n"
 SHOWN = b"HTTP/1.1 200 OK\r\nX-Riak-Vclock: AQI=\r\nContent-Length: 2\r\n\r\nhi"
 MISSING = b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n"
@@ -58,24 +58,24 @@ class Wire:
 class Script:
     """Given requests, and a record of those that failed."""
 
-    def __init__(self, *choices: Choice) -> None:
-        self.failures: list[Choice] = []
+    def __init__(self, *choices: NextRequest) -> None:
+        self.failures: list[NextRequest] = []
         self._choices = list(choices)
 
-    def next(self) -> Choice | None:
+    def next(self) -> NextRequest | None:
         return self._choices.pop(0) if self._choices else None
 
-    def failed(self, choice: Choice) -> None:
+    def failed(self, choice: NextRequest) -> None:
         self.failures.append(choice)
 
 
 class Rig:
     """A new connection with its surroundings."""
 
-    def __init__(self, work: Script, kind: type[Connection], pace: Pace) -> None:
+    def __init__(self, work: Script, kind: type[BenchConnection], pace: RequestSchedule) -> None:
         self.now_s = 10.0
         self.work = work
-        self.tally = Tally(start_s=0.0)
+        self.tally = BenchResults(start_s=0.0)
         self.wire = Wire()
         self.phase = Phase(
             pace=pace,
@@ -98,11 +98,15 @@ class Rig:
         }
 
 
-READ_0, READ_1 = Choice(False, 0), Choice(False, 1)
-WRITE_0, WRITE_2 = Choice(True, 0), Choice(True, 2)
+READ_0, READ_1 = NextRequest(False, 0), NextRequest(False, 1)
+WRITE_0, WRITE_2 = NextRequest(True, 0), NextRequest(True, 2)
 
 
-def rig(*choices: Choice, kind: type[Connection] = Connection, pace: Pace | None = None) -> Rig:
+def rig(
+    *choices: NextRequest,
+    kind: type[BenchConnection] = BenchConnection,
+    pace: RequestSchedule | None = None,
+) -> Rig:
     return Rig(Script(*choices), kind, pace or ClosedLoop(end_s=100.0))
 
 
@@ -238,8 +242,8 @@ async def test_a_write_whose_read_failed_is_not_made() -> None:
 
 def test_nothing_is_written_to_a_connection_that_has_just_ended() -> None:
     pace = OpenLoop(rate=1.0, start_s=20.0, end_s=30.0)
-    rig = Rig(Script(Choice(True, 0)), Connection, pace)
+    rig = Rig(Script(NextRequest(True, 0)), BenchConnection, pace)
     rig.wire.abort()
     rig.connection.begin(20.0, 20.0)
     rig.connection.connection_lost(None)
-    assert (rig.wire.written, rig.work.failures) == ([], [Choice(True, 0)])
+    assert (rig.wire.written, rig.work.failures) == ([], [NextRequest(True, 0)])

@@ -6,7 +6,7 @@ import pytest
 
 from dynamo.bench.cluster import parse_members
 from dynamo.bench.cpu import cpu_s, parse_stat, rss_bytes
-from dynamo.bench.plan import Node
+from dynamo.bench.plan import NodeAddress
 
 STAT = "4242 (a (b) c) S 1 4242 4242 0 -1 4194304 9 8 7 6 150 50 1000 2000 20 0 3 0 12345 1 2 3"
 
@@ -44,8 +44,8 @@ def test_removed_members_are_left_out() -> None:
         {"node": "n3", "state": "joining", "http": "[::1]:8100"},
     ]
     assert parse_members({"members": members}) == [
-        Node(host="127.0.0.1", port=8098),
-        Node(host="::1", port=8100),
+        NodeAddress(host="127.0.0.1", port=8098),
+        NodeAddress(host="::1", port=8100),
     ]
 
 

@@ -4,10 +4,10 @@ from random import Random
 
 import pytest
 
-from dynamo.bench.plan import Node, Plan
-from dynamo.bench.requests import Requests, key_names
+from dynamo.bench.plan import BenchPlan, NodeAddress
+from dynamo.bench.requests import BenchRequests, key_names
 
-NODE = Node(host="127.0.0.1", port=8098)
+NODE = NodeAddress(host="127.0.0.1", port=8098)
 
 
 def a_plan(
@@ -16,8 +16,8 @@ def a_plan(
     bucket: str = "bench",
     value_bytes: int = 4,
     quorums: tuple[tuple[str, str], ...] = (),
-) -> Plan:
-    return Plan(
+) -> BenchPlan:
+    return BenchPlan(
         nodes=(NODE,),
         bucket_type=bucket_type,
         bucket=bucket,
@@ -39,9 +39,9 @@ def a_plan(
 
 
 def test_a_node_is_read_from_its_url() -> None:
-    assert Node.parse("http://127.0.0.1:8098/") == NODE
-    assert Node.parse("http://[::1]:8098") == Node(host="::1", port=8098)
-    assert str(Node(host="::1", port=8098)) == "[::1]:8098"
+    assert NodeAddress.parse("http://127.0.0.1:8098/") == NODE
+    assert NodeAddress.parse("http://[::1]:8098") == NodeAddress(host="::1", port=8098)
+    assert str(NodeAddress(host="::1", port=8098)) == "[::1]:8098"
 
 
 @pytest.mark.parametrize(
@@ -50,19 +50,19 @@ def test_a_node_is_read_from_its_url() -> None:
 )
 def test_a_malformed_node_url_is_refused(url: str) -> None:
     with pytest.raises(ValueError):
-        Node.parse(url)
+        NodeAddress.parse(url)
 
 
 def test_a_read_is_a_get_with_the_parameters_of_reads() -> None:
     plan = a_plan(quorums=(("r", "2"), ("w", "3"), ("node_confirms", "1")))
-    assert Requests(plan, NODE).read(b"k") == (
+    assert BenchRequests(plan, NODE).read(b"k") == (
         b"GET /buckets/bench/keys/k?r=2&node_confirms=1 HTTP/1.1\r\nHost: 127.0.0.1:8098\r\n\r\n"
     )
 
 
 def test_a_write_is_a_put_with_the_parameters_of_writes_and_the_value() -> None:
     plan = a_plan(quorums=(("r", "2"), ("w", "3"), ("dw", "one")))
-    head, _, body = Requests(plan, NODE).write(b"k").partition(b"\r\n\r\n")
+    head, _, body = BenchRequests(plan, NODE).write(b"k").partition(b"\r\n\r\n")
     assert head.split(b"\r\n") == [
         b"PUT /buckets/bench/keys/k?w=3&dw=one HTTP/1.1",
         b"Host: 127.0.0.1:8098",
@@ -73,7 +73,7 @@ def test_a_write_is_a_put_with_the_parameters_of_writes_and_the_value() -> None:
 
 
 def test_a_write_after_a_read_carries_its_context() -> None:
-    requests = Requests(a_plan(value_bytes=0), NODE)
+    requests = BenchRequests(a_plan(value_bytes=0), NODE)
     head = requests.write_after(b"k", b"AQI=").split(b"\r\n")
     assert b"X-Riak-Vclock: AQI=" in head
     assert [line for line in head if not line.startswith(b"X-Riak")] == (
@@ -83,7 +83,11 @@ def test_a_write_after_a_read_carries_its_context() -> None:
 
 def test_types_and_odd_names_stand_in_the_path() -> None:
     plan = a_plan(bucket_type="multi", bucket="a/b")
-    assert Requests(plan, NODE).read(b"k").startswith(b"GET /types/multi/buckets/a%2Fb/keys/k HTTP")
+    assert (
+        BenchRequests(plan, NODE)
+        .read(b"k")
+        .startswith(b"GET /types/multi/buckets/a%2Fb/keys/k HTTP")
+    )
 
 
 def test_keys_are_distinct_and_of_one_length() -> None:

@@ -1,14 +1,14 @@
 """A connection prefers its first choice of node, uses others if it fails, and comes back."""
 
-from dynamo.bench.load import REST_S_MAX, REST_S_MIN, Route
+from dynamo.bench.load import REST_S_MAX, REST_S_MIN, NodeSelector
 
 
 def test_a_connection_starts_with_its_first_choice() -> None:
-    assert Route(nodes=3, home=1).pick(100.0) == (1, 0.0)
+    assert NodeSelector(nodes=3, home=1).pick(100.0) == (1, 0.0)
 
 
 def test_a_node_that_failed_is_left_alone_and_then_tried_again() -> None:
-    route = Route(nodes=3, home=1)
+    route = NodeSelector(nodes=3, home=1)
     route.failed(1, 100.0)
     assert route.pick(100.0) == (2, 0.0)
     route.failed(2, 100.0)
@@ -17,7 +17,7 @@ def test_a_node_that_failed_is_left_alone_and_then_tried_again() -> None:
 
 
 def test_when_all_nodes_pause_the_first_to_end_its_pause_is_next() -> None:
-    route = Route(nodes=2, home=0)
+    route = NodeSelector(nodes=2, home=0)
     route.failed(0, 100.0)
     route.failed(1, 100.05)
     node, wait_s = route.pick(100.05)
@@ -26,7 +26,7 @@ def test_when_all_nodes_pause_the_first_to_end_its_pause_is_next() -> None:
 
 
 def test_the_pause_grows_to_a_limit_and_is_reset_by_success() -> None:
-    route = Route(nodes=1, home=0)
+    route = NodeSelector(nodes=1, home=0)
     waits = []
     for _ in range(8):
         route.failed(0, 100.0)
@@ -39,7 +39,7 @@ def test_the_pause_grows_to_a_limit_and_is_reset_by_success() -> None:
 
 
 def test_a_connection_returns_to_its_first_choice_after_the_pause() -> None:
-    route = Route(nodes=2, home=0)
+    route = NodeSelector(nodes=2, home=0)
     route.failed(0, 100.0)
     assert not route.should_return(1, 100.0)
     assert route.should_return(1, 100.0 + REST_S_MIN)

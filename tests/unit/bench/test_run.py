@@ -19,9 +19,9 @@ from click.testing import CliRunner
 from dynamo.bench import command
 from dynamo.bench.cluster import find_processes
 from dynamo.bench.command import bench
-from dynamo.bench.plan import Node, Plan
+from dynamo.bench.plan import BenchPlan, NodeAddress
 from dynamo.bench.report import optimisations
-from dynamo.bench.run import BenchFailed, Environment, run
+from dynamo.bench.run import BenchEnvironment, BenchFailed, run
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import ConfigError
@@ -30,7 +30,7 @@ Answers = Callable[[web.Request], web.Response]
 
 
 @asynccontextmanager
-async def server(answer: Answers) -> AsyncIterator[Node]:
+async def server(answer: Answers) -> AsyncIterator[NodeAddress]:
     async def handler(request: web.Request) -> web.Response:
         await request.read()
         return answer(request)
@@ -41,13 +41,13 @@ async def server(answer: Answers) -> AsyncIterator[Node]:
     await made.start_server()
     assert made.port is not None
     try:
-        yield Node(host="127.0.0.1", port=made.port)
+        yield NodeAddress(host="127.0.0.1", port=made.port)
     finally:
         await made.close()
 
 
-def a_plan(*nodes: Node) -> Plan:
-    return Plan(
+def a_plan(*nodes: NodeAddress) -> BenchPlan:
+    return BenchPlan(
         nodes=nodes,
         bucket_type="default",
         bucket="b",
@@ -68,13 +68,13 @@ def a_plan(*nodes: Node) -> Plan:
     )
 
 
-def environment(phases: set[str] | None = None) -> Environment:
+def environment(phases: set[str] | None = None) -> BenchEnvironment:
     def progress(phase: str, part: float, ok: int) -> None:
         assert 0 <= part <= 1
         if phases is not None:
             phases.add(phase)
 
-    return Environment(now_s=time.perf_counter, own_cpu_s=time.process_time, progress=progress)
+    return BenchEnvironment(now_s=time.perf_counter, own_cpu_s=time.process_time, progress=progress)
 
 
 class Store:
@@ -164,7 +164,7 @@ async def test_nodes_that_are_silent_are_not_asked_for_their_processes_for_long(
         hung_up.set()
 
     silent = await asyncio.start_server(swallow, "127.0.0.1", 0)
-    node = Node(host="127.0.0.1", port=silent.sockets[0].getsockname()[1])
+    node = NodeAddress(host="127.0.0.1", port=silent.sockets[0].getsockname()[1])
     async with silent:
         found = await find_processes(a_plan(node))
         await hung_up.wait()
@@ -176,21 +176,23 @@ async def test_a_connection_whose_end_is_never_reported_does_not_keep_the_load(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("dynamo.bench.load.CLOSE_S", 0.05)
-    monkeypatch.setattr("dynamo.bench.connection.Connection.connection_lost", lambda *_: None)
+    monkeypatch.setattr("dynamo.bench.connection.BenchConnection.connection_lost", lambda *_: None)
     async with server(Store()) as node, asyncio.timeout(30):
         summary = await run(a_plan(node), environment(), (os.getpid(),))
     assert summary.ok > 0
 
 
 async def test_a_preload_that_gets_nowhere_says_why() -> None:
-    plan = replace(a_plan(Node(host="127.0.0.1", port=unused_port())), preload=True, timeout_s=0.1)
+    plan = replace(
+        a_plan(NodeAddress(host="127.0.0.1", port=unused_port())), preload=True, timeout_s=0.1
+    )
     with pytest.raises(BenchFailed):
         await run(plan, environment(), ())
 
 
 async def test_a_dead_node_costs_dials_and_no_requests() -> None:
     async with server(Store()) as node:
-        dead = Node(host="127.0.0.1", port=unused_port())
+        dead = NodeAddress(host="127.0.0.1", port=unused_port())
         summary = await run(a_plan(dead, node), environment(), ())
     assert summary.failed == 0
     assert summary.ok > 0
@@ -199,7 +201,7 @@ async def test_a_dead_node_costs_dials_and_no_requests() -> None:
 
 async def test_a_silent_node_costs_timeouts() -> None:
     silent = await asyncio.start_server(_swallow, "127.0.0.1", 0)
-    node = Node(host="127.0.0.1", port=silent.sockets[0].getsockname()[1])
+    node = NodeAddress(host="127.0.0.1", port=silent.sockets[0].getsockname()[1])
     async with silent:
         summary = await run(replace(a_plan(node), timeout_s=0.05), environment(), (os.getpid(),))
     failures = [operation.failures for operation in summary.operations.values()]
@@ -236,7 +238,7 @@ async def test_an_n_val_that_cannot_be_set_is_an_error() -> None:
         return web.Response(status=400, text="not this one")
 
     async with server(refuse) as node:
-        dead = Node(host="127.0.0.1", port=unused_port())
+        dead = NodeAddress(host="127.0.0.1", port=unused_port())
         with pytest.raises(ConfigError):
             await run(replace(a_plan(dead, node), n_val=5), environment(), ())
 

@@ -5,7 +5,7 @@ from random import Random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynamo.bench.schedule import TICK_S, Choice, ClosedLoop, EveryKeyOnce, Mix, OpenLoop
+from dynamo.bench.schedule import TICK_S, ClosedLoop, EveryKeyOnce, Mix, NextRequest, OpenLoop
 
 
 def test_a_closed_loop_is_due_now_until_the_end() -> None:
@@ -92,6 +92,6 @@ def test_a_mix_can_be_all_reads_or_all_writes() -> None:
 
 def test_every_key_is_written_once_and_again_if_it_failed() -> None:
     work = EveryKeyOnce(keys=3)
-    assert [work.next() for _ in range(4)] == [Choice(True, key) for key in range(3)] + [None]
-    work.failed(Choice(True, 1))
-    assert [work.next(), work.next()] == [Choice(True, 1), None]
+    assert [work.next() for _ in range(4)] == [NextRequest(True, key) for key in range(3)] + [None]
+    work.failed(NextRequest(True, 1))
+    assert [work.next(), work.next()] == [NextRequest(True, 1), None]

@@ -7,20 +7,20 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from rich.console import Console
 
-from dynamo.bench.plan import Node, Plan
+from dynamo.bench.plan import BenchPlan, NodeAddress
 from dynamo.bench.report import to_json, to_table
-from dynamo.bench.summary import CpuUse, Second, Summary, summarize
-from dynamo.bench.tally import Tally
+from dynamo.bench.summary import BenchSummary, CpuUse, Second, summarize
+from dynamo.bench.tally import BenchResults
 
 NO_CPU = CpuUse(node_pids=(), nodes_s=None, unknown="not asked", load_s=0.0)
 
 
-def sum_up(tally: Tally, *, duration_s: float = 2.0, cpu: CpuUse = NO_CPU) -> Summary:
+def sum_up(tally: BenchResults, *, duration_s: float = 2.0, cpu: CpuUse = NO_CPU) -> BenchSummary:
     return summarize(tally, duration_s=duration_s, never_sent=0, cpu=cpu, rss_bytes_max={7: 2**20})
 
 
-def some_tally() -> Tally:
-    tally = Tally(start_s=100.0)
+def some_tally() -> BenchResults:
+    tally = BenchResults(start_s=100.0)
     for latency_ms in range(1, 101):
         tally.ended(False, 200, 100.0, 100.0 + latency_ms / 1000)
     tally.ended(True, 204, 101.0, 101.5)
@@ -52,7 +52,7 @@ def test_percentiles_are_of_the_requests_that_succeeded() -> None:
 
 
 def test_every_second_has_its_line_even_if_nothing_happened_in_it() -> None:
-    tally = Tally(start_s=100.0)
+    tally = BenchResults(start_s=100.0)
     tally.ended(False, 200, 100.0, 100.9)
     tally.broke(True, "timeout", 100.0, 103.0)
     assert sum_up(tally, duration_s=2.0).seconds == (
@@ -64,7 +64,7 @@ def test_every_second_has_its_line_even_if_nothing_happened_in_it() -> None:
 
 
 def test_an_answer_after_the_deadline_is_neither_a_success_nor_a_failure() -> None:
-    tally = Tally(start_s=100.0, deadline_s=0.5)
+    tally = BenchResults(start_s=100.0, deadline_s=0.5)
     tally.ended(True, 204, 100.0, 100.4)
     tally.ended(True, 204, 100.0, 100.6)
     tally.ended(True, 503, 100.0, 100.6)
@@ -78,7 +78,7 @@ def test_an_answer_after_the_deadline_is_neither_a_success_nor_a_failure() -> No
 
 
 def test_what_began_in_the_warm_up_does_not_count() -> None:
-    tally = Tally(start_s=100.0)
+    tally = BenchResults(start_s=100.0)
     tally.ended(False, 200, 99.9, 100.1)
     tally.ended(False, 503, 99.9, 100.1)
     tally.broke(False, "timeout", 99.9, 100.1)
@@ -105,7 +105,7 @@ def test_what_began_in_the_warm_up_does_not_count() -> None:
 def test_a_success_is_an_answer_that_does_what_was_asked(
     is_write: bool, status: int, ok: bool
 ) -> None:
-    tally = Tally(start_s=0.0)
+    tally = BenchResults(start_s=0.0)
     assert tally.ended(is_write, status, 1.0, 2.0) is ok
     summary = sum_up(tally)
     assert (summary.ok, summary.failed) == (int(ok), int(not ok))
@@ -114,7 +114,7 @@ def test_a_success_is_an_answer_that_does_what_was_asked(
 @settings(deadline=None, max_examples=50)
 @given(st.lists(st.integers(0, 5_000_000), min_size=1, max_size=60), st.integers(1, 20))
 def test_folding_loses_no_latency(latencies_us: list[int], every: int) -> None:
-    folded, plain = Tally(start_s=0.0), Tally(start_s=0.0)
+    folded, plain = BenchResults(start_s=0.0), BenchResults(start_s=0.0)
     for number, latency_us in enumerate(latencies_us):
         for tally in (folded, plain):
             tally.ended(False, 200, 0.0, latency_us / 1e6)
@@ -130,7 +130,7 @@ def test_folding_loses_no_latency(latencies_us: list[int], every: int) -> None:
 
 def test_a_long_run_folds_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dynamo.bench.tally._FOLD_AT", 3)
-    tally = Tally(start_s=0.0)
+    tally = BenchResults(start_s=0.0)
     for _ in range(5):
         tally.ended(False, 200, 0.0, 0.001)
         tally.fold()
@@ -149,17 +149,17 @@ def test_cpu_is_given_per_operation_that_succeeded() -> None:
 
 def test_failures_are_listed_by_frequency() -> None:
     assert some_tally().blame() == "refused: 3, timeout: 1, status 503: 1"
-    assert Tally(start_s=0.0).blame() == ""
+    assert BenchResults(start_s=0.0).blame() == ""
 
 
 def test_a_run_without_requests_can_be_summed_up() -> None:
-    summary = sum_up(Tally(start_s=0.0))
+    summary = sum_up(BenchResults(start_s=0.0))
     assert (summary.ok, summary.failed, summary.cpu.nodes_us) == (0, 0, None)
 
 
-def a_plan() -> Plan:
-    return Plan(
-        nodes=(Node(host="a", port=1),),
+def a_plan() -> BenchPlan:
+    return BenchPlan(
+        nodes=(NodeAddress(host="a", port=1),),
         bucket_type="default",
         bucket="b",
         connections=32,
@@ -197,7 +197,7 @@ def test_the_table_shows_numbers_and_what_went_wrong() -> None:
     for figure in ("101 ok", "2 failed", "503: 1", "timeout: 1", "refused: 3", "1 MiB"):
         assert figure in text
     assert "deadline" not in text
-    late = Tally(start_s=0.0, deadline_s=0.5)
+    late = BenchResults(start_s=0.0, deadline_s=0.5)
     late.ended(True, 204, 0.0, 0.6)
     with console.capture() as captured:
         console.print(to_table(sum_up(late)), crop=False)
@@ -210,6 +210,6 @@ def test_the_table_shows_numbers_and_what_went_wrong() -> None:
     + [(status, False, False) for status in (301, 304, 400, 412, 500, 503)],
 )
 def test_which_answers_are_successes(status: int, read_ok: bool, write_ok: bool) -> None:
-    tally = Tally(start_s=0.0)
+    tally = BenchResults(start_s=0.0)
     assert tally.ended(False, status, 1.0, 2.0) is read_ok
     assert tally.ended(True, status, 1.0, 2.0) is write_ok

@@ -12,7 +12,7 @@ from itertools import product
 import msgpack
 
 from dynamo.core.codec import CONTEXT_ACTORS_MAX, encode_context, encode_siblings, encode_value
-from dynamo.core.datatypes.content import Content, Kind, Mark, Node
+from dynamo.core.datatypes.content import Content, ContentNode, Kind, Presence
 from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.siblings import Siblings
@@ -230,7 +230,7 @@ def _listed_bodies(schema, size_bytes):
 
 
 def _set_with(member):
-    root = Node((), {member.encode(): Node((Mark(b"a" * 8, 1),))})
+    root = ContentNode((), {member.encode(): ContentNode((Presence(b"a" * 8, 1),))})
     return encode_value(to_value(Version({}, [Content(Kind.SET, root)]), 1))
 
 

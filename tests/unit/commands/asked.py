@@ -10,7 +10,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 from rich.console import Console
 
-from dynamo.commands.ask import Target
+from dynamo.commands.ask import KeyTarget
 
 Response = tuple[int, bytes, Mapping[str, str]]
 
@@ -46,8 +46,8 @@ class FakeNode:
     def address(self) -> str:
         return self.url.removeprefix("http://")
 
-    def target(self, key: str = "k") -> Target:
-        return Target(urls=[self.url], bucket_type="default", bucket="b", key=key, timeout_s=5.0)
+    def target(self, key: str = "k") -> KeyTarget:
+        return KeyTarget(urls=[self.url], bucket_type="default", bucket="b", key=key, timeout_s=5.0)
 
 
 @asynccontextmanager

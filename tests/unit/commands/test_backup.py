@@ -16,7 +16,7 @@ from dynamo.storage.disk.backup_file import BACKUP_FILE, read_backup
 from dynamo.storage.disk.directory import DataDirectory
 from dynamo.storage.disk.lineage import LineageFile
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
-from dynamo.storage.engine import Put, Table
+from dynamo.storage.engine import PutRow, Table
 from tests.unit.storage.engines import committed
 
 
@@ -33,7 +33,7 @@ async def node(tmp_path: Path) -> Path:
     """A node's data directory."""
     directory = opened(tmp_path / "node")
     engine = LmdbEngine(directory.engine_path)
-    assert await committed(engine, Put(Table.OBJECTS, b"k", b"v" * 10**6)) is None
+    assert await committed(engine, PutRow(Table.OBJECTS, b"k", b"v" * 10**6)) is None
     await engine.close()
     directory.close()
     return directory.path

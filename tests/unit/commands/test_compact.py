@@ -13,7 +13,7 @@ from dynamo.storage.disk import lmdb_compact
 from dynamo.storage.disk.directory import DataDirectory, held
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.log.logged_store import LogLimits
-from dynamo.storage.engine import Delete, Put, Table
+from dynamo.storage.engine import DeleteRow, PutRow, Table
 from tests.unit.storage.engines import NO_LOG, committed
 
 OBJECTS = Table.OBJECTS
@@ -28,8 +28,10 @@ async def node(tmp_path):
     """A data directory from which most data was deleted."""
     directory = DataDirectory(tmp_path / "node", cluster="shop", node_id="a", partitions=64)
     engine = LmdbEngine(directory.engine_path, log_limits=NO_LOG)
-    await committed(engine, Put(OBJECTS, b"gone", bytes(5 * 10**6)), Put(OBJECTS, b"kept", b"v"))
-    await committed(engine, Delete(OBJECTS, b"gone"))
+    await committed(
+        engine, PutRow(OBJECTS, b"gone", bytes(5 * 10**6)), PutRow(OBJECTS, b"kept", b"v")
+    )
+    await committed(engine, DeleteRow(OBJECTS, b"gone"))
     await engine.close()
     directory.close()
     return directory.path
@@ -37,7 +39,7 @@ async def node(tmp_path):
 
 async def test_the_file_shrinks_and_a_log_that_a_crash_left_still_belongs_to_it(tmp_path, node):
     engine = LmdbEngine(node / "engine", log_limits=LogLimits(2**21, 1000, rest_s=3600))
-    await committed(engine, Put(OBJECTS, b"logged", b"w"))
+    await committed(engine, PutRow(OBJECTS, b"logged", b"w"))
     crashed = shutil.copytree(node, tmp_path / "crashed", ignore=shutil.ignore_patterns("in-use"))
     await engine.close()
     data = crashed / "engine" / "data.mdb"
@@ -55,7 +57,7 @@ async def test_pages_that_random_writes_left_half_empty_are_filled(node, monkeyp
     rng = random.Random(1)
     rows = {b"z" + rng.randbytes(19): rng.randbytes(100) for _ in range(10_000)}
     engine = LmdbEngine(node / "engine", log_limits=NO_LOG)
-    await committed(engine, *(Put(OBJECTS, *row) for row in rows.items()))
+    await committed(engine, *(PutRow(OBJECTS, *row) for row in rows.items()))
     await engine.close()
     assert compact(node).exit_code == 0
     assert (node / "engine" / "data.mdb").stat().st_size < 145 * len(rows)
@@ -66,7 +68,7 @@ async def test_pages_that_random_writes_left_half_empty_are_filled(node, monkeyp
 
 async def test_a_key_that_damage_has_put_out_of_order_is_not_dropped(node):
     engine = LmdbEngine(node / "engine", log_limits=NO_LOG)
-    await committed(engine, Put(OBJECTS, b"later key", b"v"))
+    await committed(engine, PutRow(OBJECTS, b"later key", b"v"))
     await engine.close()
     data = node / "engine" / "data.mdb"
     data.write_bytes(damaged := data.read_bytes().replace(b"later key", b"an\0therer"))

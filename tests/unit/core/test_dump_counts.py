@@ -11,10 +11,10 @@ from hypothesis import strategies as st
 
 from dynamo.core import codec
 from dynamo.core.codec import decode_siblings, decode_value, encode_siblings, encode_value
-from dynamo.core.datatypes.content import Content, Kind, Mark, Node, Sketch
+from dynamo.core.datatypes.content import Content, ContentNode, Kind, Presence, Sketch
 from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.dumps import counts
-from dynamo.core.dumps.contents import BUCKETS_MAX, BucketEntry, Header, decode, encode
+from dynamo.core.dumps.contents import BUCKETS_MAX, BucketEntry, DumpHeader, decode, encode
 from dynamo.core.dumps.states import checked_states
 from dynamo.core.packed_items import items_in
 from dynamo.core.siblings import Siblings
@@ -45,7 +45,7 @@ def claiming(siblings):
 
 
 def set_of(*members):
-    root = Node((), {member: Node((Mark(A, 1),)) for member in members})
+    root = ContentNode((), {member: ContentNode((Presence(A, 1),)) for member in members})
     return to_value(Version({A: 1}, [Content(Kind.SET, root)]), 1)
 
 
@@ -96,7 +96,7 @@ def test_the_items_of_all_siblings_count_together(monkeypatch, value):
 def test_siblings_that_would_take_long_to_join_are_refused():
     with pytest.raises(BadRequest, match="to be merged"):
         checked_states([KEY], [state_of(*(set_of(b"%d" % n) for n in range(1100)))], 2)
-    sketch = Content(Kind.HLL, Node((Sketch(A, 1, bytes(2**17)),)))
+    sketch = Content(Kind.HLL, ContentNode((Sketch(A, 1, bytes(2**17)),)))
     with pytest.raises(BadRequest, match="precision"):
         checked_states([KEY], [state_of(to_value(Version({A: 1}, [sketch]), 1))], 2)
 
@@ -104,7 +104,7 @@ def test_siblings_that_would_take_long_to_join_are_refused():
 def test_the_buckets_of_a_header_are_counted_before_they_are_decoded():
     encoded = encode(header_of([BucketEntry(b"", b"", b"")] * (BUCKETS_MAX + 1)))
     with refused_within(10**5, BadRequest, "length"):
-        decode(encoded, Header)
+        decode(encoded, DumpHeader)
 
 
 @given(st.binary(max_size=30))

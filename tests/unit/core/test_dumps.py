@@ -13,11 +13,18 @@ from hypothesis import strategies as st
 from dynamo.core.buckets.property_book import PropertyBook
 from dynamo.core.codec import decode_siblings, encode_siblings, encode_value
 from dynamo.core.conflicts import visible_values
-from dynamo.core.datatypes.content import Content, Kind, Node, Text
+from dynamo.core.datatypes.content import Content, ContentNode, Kind, Text
 from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.dumps import frames
 from dynamo.core.dumps.buckets import entries_of, plan
-from dynamo.core.dumps.contents import BucketEntry, Cursor, Header, Origin, Page, Selection
+from dynamo.core.dumps.contents import (
+    BucketEntry,
+    DumpCursor,
+    DumpHeader,
+    DumpOrigin,
+    DumpPage,
+    Selection,
+)
 from dynamo.core.dumps.frames import FIRST_LINE, FrameReader, FrameWriter
 from dynamo.core.dumps.states import checked_states, restored
 from dynamo.core.expiry import values_of
@@ -30,12 +37,16 @@ from dynamo.errors import BadRequest, CodecError
 
 KEY = encode_key(Key(b"default", b"b", b"k"))
 A, B = b"a" * 8, b"b" * 8
-PAGES = [Page([KEY], [b"one"], Cursor(0, KEY)), Page([], [], Cursor(1)), Page([], [], Cursor(2))]
+PAGES = [
+    DumpPage([KEY], [b"one"], DumpCursor(0, KEY)),
+    DumpPage([], [], DumpCursor(1)),
+    DumpPage([], [], DumpCursor(2)),
+]
 
 
 def header_of(buckets=(), n_val=3):
-    return Header(
-        origin=Origin("test", 1),
+    return DumpHeader(
+        origin=DumpOrigin("test", 1),
         began_at_ms=1,
         level=2,
         partitions=2,
@@ -85,7 +96,7 @@ def test_any_body_under_a_right_checksum_is_read_or_refused(body, is_compressed)
 
 
 def test_a_frame_that_is_too_large_is_neither_written_nor_inflated(monkeypatch):
-    large = Page([KEY], [bytes(2000)], Cursor(2))
+    large = DumpPage([KEY], [bytes(2000)], DumpCursor(2))
     data = b"".join(frames_of(header_of(), large))
     monkeypatch.setattr(frames, "ENCODED_BYTES_MAX", 1000)
     with pytest.raises(CodecError):
@@ -140,7 +151,7 @@ STAMP = bytes.fromhex("238b7d8e00060a241824375842d4210d3017")
 
 @pytest.mark.parametrize(("level", "stamp"), [(2, b""), (3, b""), (4, b""), (4, STAMP)])
 def test_a_redis_string_is_passed_on_as_bytes_with_the_same_result(level, stamp):
-    life = Content(Kind.STRING, Node((Text(A, 1, 0, b"v"),)), 0, 5)
+    life = Content(Kind.STRING, ContentNode((Text(A, 1, 0, b"v"),)), 0, 5)
     state = EMPTY.write(
         A, encode_value(to_value(Version({A: 1}, [life], level, stamp=stamp), 0)), {}, 0
     )

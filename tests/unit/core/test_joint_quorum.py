@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from dynamo.core.needs import fewest, needs_of, share_of
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.tally import ReadTally, Tally, Verdict
+from dynamo.core.tally import QuorumVerdict, ReadTally, Tally
 
 NODES = "abcdef"
 THREE = st.frozensets(st.sampled_from(NODES), min_size=3, max_size=3)
@@ -32,8 +32,12 @@ def test_a_request_is_decided_as_soon_as_both_sets_allow(old, new, needed, order
         tell(write.failed if node in failing else write.succeeded, node)
         tell(read.failed if node in failing else read.succeeded, node)
         assert write.verdict is read.verdict
-        assert (read.verdict is Verdict.MET) == (min(len(old & good), len(new & good)) >= needed)
-        assert (read.verdict is Verdict.LOST) == (min(len(old - bad), len(new - bad)) < needed)
+        assert (read.verdict is QuorumVerdict.MET) == (
+            min(len(old & good), len(new & good)) >= needed
+        )
+        assert (read.verdict is QuorumVerdict.LOST) == (
+            min(len(old - bad), len(new - bad)) < needed
+        )
     assert write.good == good
 
 
@@ -43,7 +47,7 @@ def test_the_fewest_that_a_page_counts_meet_the_tally(old, new, w, pw, order):
     count, among = fewest(needs_of(quorum, slots, (old, new), {}))
     tally = asking(Tally, quorum, old, new)
     tell(tally.succeeded, [node for node in order if node in among][:count])
-    assert tally.verdict is Verdict.MET or len(among) < count
+    assert tally.verdict is QuorumVerdict.MET or len(among) < count
 
 
 def test_quorums_that_meet_do_so_in_a_set_of_any_size():
@@ -57,16 +61,16 @@ def test_a_stand_in_counts_only_where_its_primary_does():
     tally = Tally(WriteQuorum(n=3, w=2), slots, (set("abc"), set("abd")))
     tell(tally.succeeded, "a")
     tally.succeeded("e")
-    assert tally.verdict is Verdict.PENDING
+    assert tally.verdict is QuorumVerdict.PENDING
     tell(tally.failed, "bd")
-    assert (tally.verdict, tally.shortfall()) == (Verdict.LOST, ("W", 2, 1))
+    assert (tally.verdict, tally.shortfall()) == (QuorumVerdict.LOST, ("W", 2, 1))
 
 
 def test_an_empty_newcomer_is_an_answer_even_without_notfound_ok():
     tally = asking(ReadTally, ReadQuorum(n=3, r=2, notfound_ok=False))
     tell(tally.succeeded, "ac")
     tell(tally.missing, "d")
-    assert tally.verdict is Verdict.MET
+    assert tally.verdict is QuorumVerdict.MET
 
 
 @given(THREE, THREE, st.permutations(NODES), st.booleans(), st.data())
@@ -78,9 +82,9 @@ def test_not_found_needs_a_quorum_of_both_sets(old, new, order, basic_quorum, da
         outcome = data.draw(st.sampled_from(["missing", *said]))
         said[outcome].add(node)
         tell(getattr(tally, outcome), node)
-        if tally.verdict is not Verdict.PENDING:
+        if tally.verdict is not QuorumVerdict.PENDING:
             break
-    assert tally.verdict is not Verdict.PENDING
+    assert tally.verdict is not QuorumVerdict.PENDING
     if tally.only_not_found:
         assert not said["succeeded"]
         assert min(len(old & said["missing"]), len(new & said["missing"])) >= 2

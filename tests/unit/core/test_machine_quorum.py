@@ -10,7 +10,7 @@ from dynamo.core.cluster.placement import Seat
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.moves.transitions import founded
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.tally import ReadTally, Tally, Verdict
+from dynamo.core.tally import QuorumVerdict, ReadTally, Tally
 
 MACHINES = {node: node[0] for node in ("a1", "a2", "b1", "b2", "c1")}
 SLOTS = [("a1", None), ("a2", None), ("b1", None)]
@@ -49,15 +49,15 @@ def test_two_copies_on_one_machine_confirm_once(sets):
     tally = writing(sets)
     tally.succeeded("a1")
     tally.succeeded("a2")
-    assert tally.verdict is Verdict.PENDING
+    assert tally.verdict is QuorumVerdict.PENDING
     tally.succeeded("b1")
-    assert tally.verdict is Verdict.MET
+    assert tally.verdict is QuorumVerdict.MET
 
 
 @moving_or_not
 def test_a_write_that_can_ask_too_few_machines_is_lost_before_it_is_sent(sets):
     tally = writing(sets, [("a1", None), ("b1", None), ("b2", "a2")], machines=3)
-    assert tally.verdict is Verdict.LOST
+    assert tally.verdict is QuorumVerdict.LOST
     assert tally.shortfall(before_sending=True) == ("node_confirms", 3, 2)
 
 
@@ -68,9 +68,9 @@ def test_the_machine_of_the_last_stand_in_counts(sets):
     tally.asked("c1", "a2")
     tally.failed("b2")
     tally.succeeded("a1")
-    assert tally.verdict is Verdict.PENDING
+    assert tally.verdict is QuorumVerdict.PENDING
     tally.succeeded("c1")
-    assert tally.verdict is Verdict.MET
+    assert tally.verdict is QuorumVerdict.MET
 
 
 def reading(sets, **quorum):
@@ -82,9 +82,9 @@ def test_a_read_is_lost_with_the_answer_of_its_second_machine(sets):
     tally = reading(sets)
     for node, _ in SLOTS:
         tally.succeeded(node)
-    assert tally.verdict is Verdict.MET
+    assert tally.verdict is QuorumVerdict.MET
     tally.failed("b1")
-    assert (tally.verdict, tally.shortfall()) == (Verdict.LOST, ("node_confirms", 2, 1))
+    assert (tally.verdict, tally.shortfall()) == (QuorumVerdict.LOST, ("node_confirms", 2, 1))
 
 
 @moving_or_not
@@ -94,6 +94,6 @@ def test_one_machine_alone_does_not_decide_that_a_key_is_missing(sets, notfound_
     tally = reading(sets, notfound_ok=notfound_ok, basic_quorum=True)
     tally.missing("a1")
     tally.missing("a2")
-    assert tally.verdict is Verdict.PENDING
+    assert tally.verdict is QuorumVerdict.PENDING
     getattr(tally, last)("b1")
-    assert (tally.verdict is Verdict.MET or tally.only_not_found) == (last == "missing")
+    assert (tally.verdict is QuorumVerdict.MET or tally.only_not_found) == (last == "missing")

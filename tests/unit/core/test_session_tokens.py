@@ -6,7 +6,7 @@ import random
 import pytest
 
 from dynamo.core.ids import Actor
-from dynamo.core.session_tokens import KEYS_MAX, Mark, Session
+from dynamo.core.session_tokens import KEYS_MAX, SessionEntry, SessionState
 from dynamo.core.siblings import EMPTY, Heads
 from dynamo.errors import BadRequest
 
@@ -22,10 +22,10 @@ def written_by(*actors, replacing=False):
 
 
 def session_of(clock, primaries, keys=(b"k",)):
-    session = Session()
+    session = SessionState()
     for key in keys:
         session.wrote(key, clock, primaries)
-    return Session.of(session.token())
+    return SessionState.of(session.token())
 
 
 @pytest.mark.parametrize("actors", [1, 4, 99])
@@ -45,34 +45,36 @@ def test_a_key_with_many_siblings_pushes_older_keys_out():
 def test_a_write_that_has_not_seen_the_mark_is_added_to_it():
     session = session_of(written_by(A), 1)
     session.wrote(b"k", written_by(B), 2)
-    assert session.mark(b"k") == Mark({A: 1, B: 1}, 1)
+    assert session.mark(b"k") == SessionEntry({A: 1, B: 1}, 1)
 
 
 def test_a_read_of_the_same_state_keeps_the_higher_count_and_one_of_nothing_drops_the_key():
     session = session_of(written_by(A), 2)
     session.read(b"k", written_by(A), 0)
-    assert session.mark(b"k") == Mark({A: 1}, 2)
+    assert session.mark(b"k") == SessionEntry({A: 1}, 2)
     session.read(b"k", written_by(), 2)
     assert session.mark(b"k") is None
 
 
 def test_tokens_of_parallel_requests_are_merged():
     tokens = [session_of(written_by(actor), 2).token() for actor in (A, B)]
-    assert Session.of(f"{tokens[0]}, new,{tokens[1]}").mark(b"k") == Mark({A: 1, B: 1}, 2)
+    assert SessionState.of(f"{tokens[0]}, new,{tokens[1]}").mark(b"k") == SessionEntry(
+        {A: 1, B: 1}, 2
+    )
 
 
 def test_what_is_no_token_is_a_bad_request():
     token, rng = session_of(written_by(A, B), 2, [b"k", b"l"]).token(), random.Random(1)
     for wrong in ["ä", "new,", token + "AAAA", *(token[:end] for end in range(len(token)))]:
         with pytest.raises(BadRequest):
-            Session.of(wrong)
+            SessionState.of(wrong)
     for at in range(len(token)):
         with contextlib.suppress(BadRequest):
-            Session.of(token[:at] + chr(rng.randrange(256)) + token[at + 1 :]).token()
+            SessionState.of(token[:at] + chr(rng.randrange(256)) + token[at + 1 :]).token()
 
 
 def test_tokens_cannot_be_merged_into_one_of_any_size():
     actors = [Actor(number.to_bytes(8)) for number in range(1100)]
     tokens = [session_of(written_by(*actors[at::11]), 2).token() for at in range(11)]
     with pytest.raises(BadRequest, match="1024"):
-        Session.of(",".join(tokens))
+        SessionState.of(",".join(tokens))

@@ -12,7 +12,7 @@ from dynamo.core.codec import (
     stamp_of,
     stamps_in,
 )
-from dynamo.core.datatypes.content import Content, Kind, Node
+from dynamo.core.datatypes.content import Content, ContentNode, Kind
 from dynamo.core.datatypes.versions import Version, to_value, to_version, without_stamp
 from dynamo.core.deaths import death_ms
 from dynamo.core.siblings import EMPTY
@@ -66,7 +66,7 @@ def test_any_bytes_can_be_searched_for_stamps(data):
 
 @given(st.none() | st.integers(0, 2**53), st.sampled_from([5, 1_800_000_000_000]), st.booleans())
 def test_a_stamp_does_not_change_when_a_lone_value_dies(until_ms, now_ms, is_deleted):
-    lives = [] if is_deleted else [Content(Kind.STRING, Node(), now_ms, until_ms)]
+    lives = [] if is_deleted else [Content(Kind.STRING, ContentNode(), now_ms, until_ms)]
     values = [to_value(Version({}, lives, 3, stamp=stamp), now_ms) for stamp in (of_set(7), b"")]
     stamped, plain = (
         encode_siblings(EMPTY.write(b"a" * 8, encode_value(v), {}, 0)) for v in values

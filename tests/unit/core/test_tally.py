@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.tally import ReadTally, Tally, Verdict
+from dynamo.core.tally import QuorumVerdict, ReadTally, Tally
 
 
 def _slots(primaries, stand_ins):
@@ -27,17 +27,17 @@ def _read_tally(primaries, stand_ins=0, **quorum):
 
 def test_write_is_met_at_the_wth_copy_and_not_before() -> None:
     tally = _write_tally(3)
-    assert tally.verdict is Verdict.PENDING
+    assert tally.verdict is QuorumVerdict.PENDING
     tally.succeeded("a")
-    assert tally.verdict is Verdict.PENDING
+    assert tally.verdict is QuorumVerdict.PENDING
     tally.succeeded("b")
-    assert tally.verdict is Verdict.MET
+    assert tally.verdict is QuorumVerdict.MET
 
 
 def test_write_is_lost_as_soon_as_the_silent_nodes_are_too_few() -> None:
     tally = _write_tally(3, w=3)
     tally.failed("a")
-    assert tally.verdict is Verdict.LOST
+    assert tally.verdict is QuorumVerdict.LOST
     assert tally.shortfall() == ("W", 3, 0)
 
 
@@ -45,19 +45,19 @@ def test_a_stand_in_asked_before_the_failure_is_counted_keeps_a_write_alive() ->
     tally = _write_tally(3, w=3)
     tally.asked("x", "a")
     tally.failed("a")
-    assert tally.verdict is Verdict.PENDING
+    assert tally.verdict is QuorumVerdict.PENDING
     for node in "bcx":
         tally.succeeded(node)
-    assert tally.verdict is Verdict.MET
+    assert tally.verdict is QuorumVerdict.MET
 
 
 def test_stand_in_does_not_count_as_primary() -> None:
     tally = _write_tally(2, stand_ins=1, pw=2, w=2)
     tally.succeeded("x")
     tally.succeeded("a")
-    assert tally.verdict is Verdict.PENDING
+    assert tally.verdict is QuorumVerdict.PENDING
     tally.failed("b")
-    assert tally.verdict is Verdict.LOST
+    assert tally.verdict is QuorumVerdict.LOST
     assert tally.shortfall() == ("PW", 2, 1)
 
 
@@ -65,16 +65,16 @@ def test_stand_in_does_not_count_as_primary() -> None:
 def test_write_needs_the_highest_of_its_requirements(quorum: dict[str, int]) -> None:
     tally = _write_tally(3, **quorum)
     tally.succeeded("a")
-    assert tally.verdict is Verdict.PENDING
+    assert tally.verdict is QuorumVerdict.PENDING
     tally.succeeded("b")
-    assert tally.verdict is Verdict.MET
+    assert tally.verdict is QuorumVerdict.MET
 
 
 def test_write_without_any_quorum_still_needs_one_copy() -> None:
     tally = _write_tally(3, w=0)
-    assert tally.verdict is Verdict.PENDING
+    assert tally.verdict is QuorumVerdict.PENDING
     tally.succeeded("a")
-    assert tally.verdict is Verdict.MET
+    assert tally.verdict is QuorumVerdict.MET
 
 
 @pytest.mark.parametrize(
@@ -90,25 +90,25 @@ def test_shortfall_of_a_write_before_anything_is_sent(
     quorum: dict[str, int], primaries: int, stand_ins: int, blamed: tuple[str, int, int]
 ) -> None:
     tally = _write_tally(primaries, stand_ins, **quorum)
-    assert tally.verdict is Verdict.LOST
+    assert tally.verdict is QuorumVerdict.LOST
     assert tally.shortfall(before_sending=True) == blamed
 
 
 def test_read_is_met_at_the_rth_answer() -> None:
     tally = _read_tally(3)
     tally.succeeded("a")
-    assert tally.verdict is Verdict.PENDING
+    assert tally.verdict is QuorumVerdict.PENDING
     tally.missing("b")
-    assert tally.verdict is Verdict.MET
+    assert tally.verdict is QuorumVerdict.MET
 
 
 def test_not_found_counts_only_with_notfound_ok() -> None:
     tally = _read_tally(3, notfound_ok=False)
     tally.missing("a")
     tally.missing("b")
-    assert tally.verdict is Verdict.PENDING, "the third may have it"
+    assert tally.verdict is QuorumVerdict.PENDING, "the third may have it"
     tally.missing("c")
-    assert tally.verdict is Verdict.LOST
+    assert tally.verdict is QuorumVerdict.LOST
     assert tally.only_not_found
 
 
@@ -118,15 +118,15 @@ def test_basic_quorum_gives_up_at_a_majority_without_the_key() -> None:
     for tally in (patient, hasty):
         tally.missing("a")
         tally.missing("b")
-    assert patient.verdict is Verdict.PENDING
-    assert hasty.verdict is Verdict.LOST
+    assert patient.verdict is QuorumVerdict.PENDING
+    assert hasty.verdict is QuorumVerdict.LOST
 
 
 def test_failure_among_missing_answers_is_not_only_not_found() -> None:
     tally = _read_tally(3, notfound_ok=False)
     tally.missing("a")
     tally.failed("b")
-    assert tally.verdict is Verdict.LOST
+    assert tally.verdict is QuorumVerdict.LOST
     assert not tally.only_not_found
 
 
@@ -134,9 +134,9 @@ def test_empty_stand_ins_do_not_count_while_a_primary_is_silent() -> None:
     tally = _read_tally(1, stand_ins=2)
     tally.missing("x")
     tally.missing("y")
-    assert tally.verdict is Verdict.PENDING
+    assert tally.verdict is QuorumVerdict.PENDING
     tally.succeeded("a")
-    assert tally.verdict is Verdict.MET
+    assert tally.verdict is QuorumVerdict.MET
 
 
 def test_empty_stand_ins_count_when_all_primaries_have_answered() -> None:
@@ -144,14 +144,14 @@ def test_empty_stand_ins_count_when_all_primaries_have_answered() -> None:
     tally.missing("x")
     tally.missing("y")
     tally.failed("a")
-    assert tally.verdict is Verdict.MET
+    assert tally.verdict is QuorumVerdict.MET
 
 
 def test_stand_in_with_the_key_counts_at_once() -> None:
     tally = _read_tally(2, stand_ins=1)
     tally.succeeded("x")
     tally.succeeded("a")
-    assert tally.verdict is Verdict.MET
+    assert tally.verdict is QuorumVerdict.MET
 
 
 def test_retracted_answer_no_longer_counts() -> None:
@@ -159,7 +159,7 @@ def test_retracted_answer_no_longer_counts() -> None:
     tally.succeeded("a")
     tally.succeeded("b")
     tally.failed("b")
-    assert tally.verdict is Verdict.LOST
+    assert tally.verdict is QuorumVerdict.LOST
     assert tally.shortfall() == ("R", 2, 1)
 
 
@@ -176,7 +176,7 @@ def test_shortfall_of_a_read_names_pr_or_r(
     r: int, pr: int, primaries: int, stand_ins: int, blamed: tuple[str, int, int]
 ) -> None:
     tally = _read_tally(primaries, stand_ins, r=r, pr=pr)
-    assert tally.verdict is Verdict.LOST
+    assert tally.verdict is QuorumVerdict.LOST
     assert tally.shortfall(before_sending=True) == blamed
 
 
@@ -189,7 +189,7 @@ class _WriteModel:
     silent: set[int]
     acked: set[int] = field(default_factory=set)
 
-    def verdict(self) -> Verdict:
+    def verdict(self) -> QuorumVerdict:
         def enough(nodes: set[int]) -> bool:
             quorum = self.quorum
             return (
@@ -200,8 +200,8 @@ class _WriteModel:
             )
 
         if enough(self.acked):
-            return Verdict.MET
-        return Verdict.PENDING if enough(self.acked | self.silent) else Verdict.LOST
+            return QuorumVerdict.MET
+        return QuorumVerdict.PENDING if enough(self.acked | self.silent) else QuorumVerdict.LOST
 
 
 _COUNT = st.integers(0, 5)
@@ -232,7 +232,7 @@ def test_write_tally_agrees_with_a_model(
             tally.failed(i)
         assert tally.verdict is model.verdict()
     assert tally.settled
-    assert tally.verdict is not Verdict.PENDING
+    assert tally.verdict is not QuorumVerdict.PENDING
 
 
 @given(
@@ -252,11 +252,11 @@ def test_read_of_primaries_only_is_met_by_good_answers_and_settles(
     for node, answer in enumerate(answers):
         getattr(tally, answer)(node)
         good += answer == "succeeded" or (answer == "missing" and notfound_ok)
-        assert (tally.verdict is Verdict.MET) == (good >= max(r, pr))
-        if final is Verdict.LOST and not basic_quorum:
-            assert tally.verdict is Verdict.LOST, "lost is final"
+        assert (tally.verdict is QuorumVerdict.MET) == (good >= max(r, pr))
+        if final is QuorumVerdict.LOST and not basic_quorum:
+            assert tally.verdict is QuorumVerdict.LOST, "lost is final"
         final = tally.verdict
-    assert final is not Verdict.PENDING
+    assert final is not QuorumVerdict.PENDING
 
 
 def test_lost_read_that_found_something_is_not_only_not_found() -> None:
@@ -264,5 +264,5 @@ def test_lost_read_that_found_something_is_not_only_not_found() -> None:
     tally.succeeded("a")
     tally.missing("b")
     tally.missing("c")
-    assert tally.verdict is Verdict.LOST
+    assert tally.verdict is QuorumVerdict.LOST
     assert not tally.only_not_found

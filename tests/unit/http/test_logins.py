@@ -10,7 +10,7 @@ import pytest
 
 from dynamo import Client
 from dynamo.api import password_checks
-from dynamo.api.logins import Origin
+from dynamo.api.logins import ConnectionOrigin
 from dynamo.core.users.passwords import generated, hash_generated
 from dynamo.core.users.permissions import OF_CLUSTER, OF_TYPES, Permission
 from dynamo.http.routes.table import ROUTES
@@ -195,7 +195,9 @@ async def test_other_machines_need_tls_and_are_never_the_local_administrator(
 ):
     async with door() as at:
         login = await at.user((Permission.GET,))
-        monkeypatch.setattr(connection, "origin_of", lambda _: Origin("::2", False, is_encrypted))
+        monkeypatch.setattr(
+            connection, "origin_of", lambda _: ConnectionOrigin("::2", False, is_encrypted)
+        )
         assert [await at.status("GET", OBJECT, who) for who in (login, ADMIN)] == statuses
 
 

@@ -7,9 +7,9 @@ from hypothesis import strategies as st
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.errors import BadRequest
 from dynamo.http.parameters import NO_PARAMETERS, Parameters, parse_parameters, parse_query
-from dynamo.http.paths import Target
+from dynamo.http.paths import PathNames
 
-HERE = Target(bucket=b"b", key=b"k")
+HERE = PathNames(bucket=b"b", key=b"k")
 A_COUNT = (
     " query parameter must be an integer or one of the following words: 'one', 'quorum' or 'all'"
 )

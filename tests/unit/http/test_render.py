@@ -10,7 +10,7 @@ from dynamo.client.headers import read_value, write_headers
 from dynamo.client.multipart import split_parts
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.values import Value
-from dynamo.http.paths import Style, Target
+from dynamo.http.paths import PathNames, Style
 from dynamo.http.render import (
     base62,
     http_date,
@@ -25,7 +25,7 @@ from dynamo.http.render import (
 
 A = Dot(Actor(b"actor__a"), 1)
 B = Dot(Actor(b"actor__b"), 1)
-HERE = Target(bucket=b"b", key=b"k")
+HERE = PathNames(bucket=b"b", key=b"k")
 AT_MS = 1_795_000_000_999
 
 

@@ -5,7 +5,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from dynamo.http.paths import Paths, Style, Target, decode
+from dynamo.http.paths import PathNames, Paths, Style, decode
 from dynamo.http.render import location
 from dynamo.http.routes.table import ROUTES
 
@@ -18,63 +18,63 @@ resolve = Paths({r.path: re.sub("Old|Typed|WholePath", "", r.name) for r in ROUT
 @pytest.mark.parametrize(
     ("path", "resource", "target"),
     [
-        ("/", "listResources", Target()),
-        ("", "listResources", Target()),
-        ("/ping", "ping", Target()),
-        ("//ping//", "ping", Target()),
-        ("/stats", "readStats", Target()),
-        ("/buckets", "listBuckets", Target()),
-        ("/riak", "listBuckets", Target(OLD)),
-        ("/types/t/buckets", "listBuckets", Target(TYPES, b"t")),
-        ("/buckets/b/keys", "listKeys", Target(bucket=b"b")),
-        ("/types/t/buckets/b/keys/", "listKeys", Target(TYPES, b"t", b"b")),
-        ("/buckets/b/props", "readBucketProperties", Target(bucket=b"b")),
-        ("/types/t/buckets/b/props", "readBucketProperties", Target(TYPES, b"t", b"b")),
-        ("/types/t/props", "readTypeProperties", Target(TYPES, b"t")),
-        ("/riak/b", "readBucket", Target(OLD, bucket=b"b")),
-        ("/riak/b/k", "readObject", Target(OLD, bucket=b"b", key=b"k")),
-        ("/buckets/b/keys/k", "readObject", Target(bucket=b"b", key=b"k")),
-        ("/buckets//b/keys//k", "readObject", Target(bucket=b"b", key=b"k")),
-        ("/types/t/buckets/b/keys/k", "readObject", Target(TYPES, b"t", b"b", b"k")),
-        ("/buckets/keys/keys/keys", "readObject", Target(bucket=b"keys", key=b"keys")),
-        ("/buckets/b/keys/k/preflist", "readPreferenceList", Target(bucket=b"b", key=b"k")),
+        ("/", "listResources", PathNames()),
+        ("", "listResources", PathNames()),
+        ("/ping", "ping", PathNames()),
+        ("//ping//", "ping", PathNames()),
+        ("/stats", "readStats", PathNames()),
+        ("/buckets", "listBuckets", PathNames()),
+        ("/riak", "listBuckets", PathNames(OLD)),
+        ("/types/t/buckets", "listBuckets", PathNames(TYPES, b"t")),
+        ("/buckets/b/keys", "listKeys", PathNames(bucket=b"b")),
+        ("/types/t/buckets/b/keys/", "listKeys", PathNames(TYPES, b"t", b"b")),
+        ("/buckets/b/props", "readBucketProperties", PathNames(bucket=b"b")),
+        ("/types/t/buckets/b/props", "readBucketProperties", PathNames(TYPES, b"t", b"b")),
+        ("/types/t/props", "readTypeProperties", PathNames(TYPES, b"t")),
+        ("/riak/b", "readBucket", PathNames(OLD, bucket=b"b")),
+        ("/riak/b/k", "readObject", PathNames(OLD, bucket=b"b", key=b"k")),
+        ("/buckets/b/keys/k", "readObject", PathNames(bucket=b"b", key=b"k")),
+        ("/buckets//b/keys//k", "readObject", PathNames(bucket=b"b", key=b"k")),
+        ("/types/t/buckets/b/keys/k", "readObject", PathNames(TYPES, b"t", b"b", b"k")),
+        ("/buckets/keys/keys/keys", "readObject", PathNames(bucket=b"keys", key=b"keys")),
+        ("/buckets/b/keys/k/preflist", "readPreferenceList", PathNames(bucket=b"b", key=b"k")),
         (
             "/types/t/buckets/b/keys/k/preflist/",
             "readPreferenceList",
-            Target(TYPES, b"t", b"b", b"k"),
+            PathNames(TYPES, b"t", b"b", b"k"),
         ),
-        ("/buckets/b/keys/preflist", "readObject", Target(bucket=b"b", key=b"preflist")),
-        ("/buckets/a%2Fb/keys/c%2fd", "readObject", Target(bucket=b"a/b", key=b"c/d")),
-        ("/buckets/b/keys/a+b%20c", "readObject", Target(bucket=b"b", key=b"a b c")),
-        ("/buckets/b/keys/a%zz%4", "readObject", Target(bucket=b"b", key=b"a%zz%4")),
-        ("/buckets/b/keys/%ff%00", "readObject", Target(bucket=b"b", key=b"\xff\0")),
-        ("/buckets/b/keys/..", "readObject", Target(bucket=b"b", key=b"..")),
-        ("http://host:1/ping", "ping", Target()),
-        ("HTTPS://host/buckets/b/keys/k", "readObject", Target(bucket=b"b", key=b"k")),
-        ("/admin/members", "readMembers", Target()),
-        ("/admin/ring", "readRing", Target()),
-        ("/admin/divergence", "readDivergence", Target()),
-        ("/admin/tombstones", "readTombstones", Target()),
-        ("/admin/bucket-types", "listTypes", Target()),
-        ("/admin/bucket-types/t%2F", "readTypeStatus", Target(TYPES, b"t/")),
+        ("/buckets/b/keys/preflist", "readObject", PathNames(bucket=b"b", key=b"preflist")),
+        ("/buckets/a%2Fb/keys/c%2fd", "readObject", PathNames(bucket=b"a/b", key=b"c/d")),
+        ("/buckets/b/keys/a+b%20c", "readObject", PathNames(bucket=b"b", key=b"a b c")),
+        ("/buckets/b/keys/a%zz%4", "readObject", PathNames(bucket=b"b", key=b"a%zz%4")),
+        ("/buckets/b/keys/%ff%00", "readObject", PathNames(bucket=b"b", key=b"\xff\0")),
+        ("/buckets/b/keys/..", "readObject", PathNames(bucket=b"b", key=b"..")),
+        ("http://host:1/ping", "ping", PathNames()),
+        ("HTTPS://host/buckets/b/keys/k", "readObject", PathNames(bucket=b"b", key=b"k")),
+        ("/admin/members", "readMembers", PathNames()),
+        ("/admin/ring", "readRing", PathNames()),
+        ("/admin/divergence", "readDivergence", PathNames()),
+        ("/admin/tombstones", "readTombstones", PathNames()),
+        ("/admin/bucket-types", "listTypes", PathNames()),
+        ("/admin/bucket-types/t%2F", "readTypeStatus", PathNames(TYPES, b"t/")),
         (
             "/admin/bucket-types/t/activate",
             "activateType",
-            Target(TYPES, b"t"),
+            PathNames(TYPES, b"t"),
         ),
-        ("/admin/hints", "readHints", Target()),
-        ("/admin/hints/wait", "waitForHints", Target()),
-        ("/admin/locate/b/k", "locate", Target(bucket=b"b", key=b"k")),
-        ("/admin/local/t/b/k", "readLocal", Target(TYPES, b"t", b"b", b"k")),
+        ("/admin/hints", "readHints", PathNames()),
+        ("/admin/hints/wait", "waitForHints", PathNames()),
+        ("/admin/locate/b/k", "locate", PathNames(bucket=b"b", key=b"k")),
+        ("/admin/local/t/b/k", "readLocal", PathNames(TYPES, b"t", b"b", b"k")),
         (
             "/admin/local/buckets/b/keys/k",
             "readLocal",
-            Target(bucket=b"b", key=b"k"),
+            PathNames(bucket=b"b", key=b"k"),
         ),
         (
             "/admin/locate/types/t/buckets/b/keys/k",
             "locate",
-            Target(TYPES, b"t", b"b", b"k"),
+            PathNames(TYPES, b"t", b"b", b"k"),
         ),
     ],
 )
@@ -121,7 +121,7 @@ _NAMES = st.binary(min_size=1, max_size=12)
 def test_a_location_leads_back_to_its_target(bucket_type, bucket, key, style):
     if style is not TYPES:
         bucket_type = b"default"
-    target = Target(style, bucket_type, bucket, key)
+    target = PathNames(style, bucket_type, bucket, key)
     assert resolve(location(target)) == ("readObject", target)
 
 

@@ -10,10 +10,10 @@ from multidict import CIMultiDict
 from dynamo.core.codec import encode_context
 from dynamo.core.ids import Actor
 from dynamo.errors import BadRequest
-from dynamo.http.paths import Style, Target
+from dynamo.http.paths import PathNames, Style
 from dynamo.http.value_headers import context_of, describe, indexes_of, is_media_type, links_of
 
-HERE = Target(bucket=b"b", key=b"k")
+HERE = PathNames(bucket=b"b", key=b"k")
 A_COUNT = (
     " query parameter must be an integer or one of the following words: 'one', 'quorum' or 'all'"
 )

@@ -1,4 +1,4 @@
-"""A model of the steps 2 to 5 of the proof in `node/tombstones/collector.py`, to test `Rounds`.
+"""A model of steps 2 to 5 of the proof in `node/tombstones/collector.py`, to test `ClockRounds`.
 
 It shows the latest moment at which a process may still use a value that it read before the delete.
 Nodes stop at times, with their clock (a suspended machine) or without it (a stopped process,
@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from dynamo.core.buckets.property_book import PropertyBook
 from dynamo.core.ids import NodeId
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.tombstones.rounds import Rounds
+from dynamo.node.tombstones.rounds import ClockRounds
 from dynamo.node.tombstones.watch import Since
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Request
@@ -86,7 +86,7 @@ class Stragglers:
             view.reachable.add(name)
         self._members = view.members_hash
         self._clocks: dict[NodeId, Since] = {}
-        self._rounds = Rounds(
+        self._rounds = ClockRounds(
             view, self._ask, is_needed=lambda: True, settle_s=SETTLE_S, call_timeout_s=1.0
         )
 

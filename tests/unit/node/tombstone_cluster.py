@@ -18,10 +18,10 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Allowance, Pacer
 from dynamo.node.stats import Counters
 from dynamo.node.tombstones.answers import TombstoneAnswers
-from dynamo.node.tombstones.collector import Tombstones
+from dynamo.node.tombstones.collector import TombstoneCollector
 from dynamo.node.tombstones.expired import Expired
 from dynamo.node.tombstones.questions import Questions
-from dynamo.node.tombstones.rounds import Rounds
+from dynamo.node.tombstones.rounds import ClockRounds
 from dynamo.node.tombstones.watch import Watch
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Reply, Request
@@ -30,7 +30,7 @@ from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.tombstones import TombstoneStore
-from dynamo.storage.trees import Trees
+from dynamo.storage.trees import MerkleTrees
 from tests.unit.node import replicas
 from tests.unit.node.asking import ask
 
@@ -82,7 +82,7 @@ class Member:
         self.engine = MemoryEngine(self.disk)
         self.watch = Watch(clock_s, partition_of, partitions=PARTITIONS, process=self.starts)
         self.list = TombstoneStore(self.engine, partition_of, lambda: 7, self.watch.removed)
-        self.trees = Trees(self.engine, PARTITIONS, partition_of, lambda bucket: 3)
+        self.trees = MerkleTrees(self.engine, PARTITIONS, partition_of, lambda bucket: 3)
         companions = [self.list, self.trees]
         self.objects = ObjectStore(self.engine, partition_of, random.Random(1), companions)
         self.hints = HintStore(self.engine, partition_of, on_change=self.watch.hint_changed)
@@ -98,7 +98,7 @@ class Member:
             has_detached=lambda: bool(self.detached),
         )
         send = self.cluster.send
-        self.rounds = Rounds(
+        self.rounds = ClockRounds(
             self.view, send, is_needed=lambda: True, settle_s=SETTLE_S, call_timeout_s=1.0
         )
         self.job, self.expired = (
@@ -115,7 +115,7 @@ class Member:
                 lambda: self.cluster_ms,
                 collects=True,
             )
-            for kind, listed in ((Tombstones, self.list), (Expired, self.list.expiring))
+            for kind, listed in ((TombstoneCollector, self.list), (Expired, self.list.expiring))
         )
 
     def partition_of(self, key: bytes) -> int:

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 
 from dynamo.api.api import Api
-from dynamo.http.server.clients import Clients
+from dynamo.http.server.clients import ClientConnections
 from dynamo.node.node import Node
 from dynamo.resp.server import RespServer
 from tests.unit.http.nodes import HeldJobs, running
@@ -77,7 +77,7 @@ class Door:
     node: Node
     api: Api
     server: RespServer
-    clients: Clients
+    clients: ClientConnections
     talk: Talk
 
     def another(self):
@@ -93,7 +93,7 @@ class HeldUpdates(HeldJobs):
 async def door(*, connections_max=100, **settings):
     """A node that is alone, its Redis port, and one connection."""
     async with running(**settings) as node:
-        api, clients = Api(node, local_password="of this start"), Clients(connections_max)
+        api, clients = Api(node, local_password="of this start"), ClientConnections(connections_max)
         server = RespServer(api, clients, backlog=16)
         await server.start()
         try:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynamo.api.logins import Origin
+from dynamo.api.logins import ConnectionOrigin
 from dynamo.api.password_checks import PasswordChecks
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import OF_CLUSTER, Grant, Permission
@@ -126,7 +126,9 @@ async def test_a_connection_that_never_logs_in_is_closed(monkeypatch):
 
 
 async def test_a_password_from_another_machine_needs_tls(monkeypatch):
-    monkeypatch.setattr(connection, "origin_of", lambda _: Origin("192.0.2.1", False, False))
+    monkeypatch.setattr(
+        connection, "origin_of", lambda _: ConnectionOrigin("192.0.2.1", False, False)
+    )
     async with door(logins="required") as at:
         assert "TLS" in await at.talk.ask("AUTH", *await user(at, "web", [GET]))
         assert code(await at.talk.ask("GET", "k")) == "NOAUTH"

@@ -6,11 +6,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.resp.parser import WORD_BYTES, Limits, Malformed, Parser
+from dynamo.resp.parser import WORD_BYTES, CommandLimits, Malformed, Parser
 from dynamo.rpc.frames import frame
 from tests.unit.resp.talk import encoded
 
-LIMITS = Limits(words_max=5, bytes_max=5 * WORD_BYTES + 100, line_bytes_max=40)
+LIMITS = CommandLimits(words_max=5, bytes_max=5 * WORD_BYTES + 100, line_bytes_max=40)
 
 PARTS = [
     b"*",

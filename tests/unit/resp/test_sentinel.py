@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from chaos.host.ports import free_ports
-from dynamo.api.logins import Origin
+from dynamo.api.logins import ConnectionOrigin
 from dynamo.api.readiness import Door
 from dynamo.core.ids import Address, Bucket
 from dynamo.resp import connection, failover
@@ -93,7 +93,7 @@ async def test_clients_are_spread_and_a_failure_moves_only_those_of_its_node(mon
         async def ports(nodes):
             at.api.readiness.redis_nodes, found = lambda: nodes, []
             for number in range(30):
-                origin = Origin(f"10.1.0.{number}", is_local=False, is_encrypted=False)
+                origin = ConnectionOrigin(f"10.1.0.{number}", is_local=False, is_encrypted=False)
                 monkeypatch.setattr(connection, "origin_of", lambda _, origin=origin: origin)
                 async with at.another() as talk:
                     found.append((await talk.ask(*ADDRESS))[1])

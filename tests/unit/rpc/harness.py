@@ -17,8 +17,8 @@ from dynamo.rpc.instances import Instances
 from dynamo.rpc.messages.base import Done, Reply, Request
 from dynamo.rpc.messages.membership import GossipOffer
 from dynamo.rpc.peers import Peers
-from dynamo.rpc.server import Handle, Respond, Server, ServerLimits
-from dynamo.rpc.wire import Listener, ProtocolFactory, TcpWire, Wire
+from dynamo.rpc.server import Handle, Respond, RpcServer, ServerLimits
+from dynamo.rpc.wire import ListeningPort, ProtocolFactory, TcpWire, Wire
 
 N1 = NodeId("n1")
 N2 = NodeId("n2")
@@ -83,7 +83,7 @@ class PortWire(TcpWire):
     def __init__(self) -> None:
         self.port = 0
 
-    async def listen(self, address: Address, factory: ProtocolFactory) -> Listener:
+    async def listen(self, address: Address, factory: ProtocolFactory) -> ListeningPort:
         loop = asyncio.get_running_loop()
         server = await loop.create_server(factory, address.host, self.port)
         self.port = server.sockets[0].getsockname()[1]
@@ -138,10 +138,10 @@ async def serving(
     me: Identity | None = None,
     wire: PortWire | None = None,
     limits: ServerLimits | None = None,
-) -> AsyncIterator[tuple[Server, PortWire]]:
+) -> AsyncIterator[tuple[RpcServer, PortWire]]:
     wire = wire or PortWire()
     instances = Instances(SILENCE_S)
-    server = Server(wire, me or identity(N2), instances, handle, limits=limits or ServerLimits())
+    server = RpcServer(wire, me or identity(N2), instances, handle, limits=limits or ServerLimits())
     await server.start(Address("127.0.0.1", 0))
     try:
         yield server, wire

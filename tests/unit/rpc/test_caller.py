@@ -8,13 +8,13 @@ import pytest
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, HandshakeRefused, Overloaded, PeerLost, PeerUnreachable
-from dynamo.rpc.caller import Caller, CallerOwner, PeersLimits
+from dynamo.rpc.caller import CallerOwner, OutgoingConnection, PeersLimits
 from dynamo.rpc.frames import Decoder, Encoder, frame, parse_request
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX, hello, refuse, welcome
 from dynamo.rpc.instances import Instances
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.membership import Heartbeat
-from dynamo.rpc.messages.replicas import Held, ReplicaGet, ReplicaPut
+from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet, ReplicaPut
 from tests.unit.rpc.harness import (
     N1,
     N2,
@@ -36,16 +36,16 @@ class Owner(CallerOwner):
         self.seen = Seen()
         super().__init__(identity(N1), Instances(SILENCE_S), limits, self.seen.outcome)
 
-    def lost(self, caller: Caller) -> None:
+    def lost(self, caller: OutgoingConnection) -> None:
         self.seen.lost(caller.node)
 
 
-Line = tuple[Caller, MemoryTransport, Owner]
+Line = tuple[OutgoingConnection, MemoryTransport, Owner]
 
 
 def dialled(limits: PeersLimits | None = None) -> Line:
     owner = Owner(limits or PeersLimits())
-    caller = Caller(asyncio.get_running_loop(), owner, N2)
+    caller = OutgoingConnection(asyncio.get_running_loop(), owner, N2)
     return caller, MemoryTransport(caller), owner
 
 
@@ -91,7 +91,7 @@ async def test_nothing_after_a_refusal_is_read() -> None:
 
 
 async def test_a_connection_given_up_before_it_is_made_ends_when_it_is() -> None:
-    caller = Caller(asyncio.get_running_loop(), Owner(PeersLimits()), N2)
+    caller = OutgoingConnection(asyncio.get_running_loop(), Owner(PeersLimits()), N2)
     caller.abort()
     transport = MemoryTransport(caller)
     assert transport.is_closing()
@@ -192,9 +192,9 @@ async def test_replies_find_their_calls_in_any_order() -> None:
         caller.send(Heartbeat(), 5.0, note(number))
     caller.send(ReplicaGet(b"k", "", False), 5.0, note(3))
     await tick()
-    caller.data_received(ENCODER.reply(3, Held(b"x")) + reply(1))
+    caller.data_received(ENCODER.reply(3, CopyHeld(b"x")) + reply(1))
     caller.data_received(reply(2))
-    assert got == [(3, Held(b"x")), (1, Done()), (2, Done())]
+    assert got == [(3, CopyHeld(b"x")), (1, Done()), (2, Done())]
     # One outcome for all replies that arrive together.
     assert owner.seen.events == [("ok", N2), ("ok", N2)]
     caller.abort()

@@ -19,7 +19,7 @@ from dynamo.rpc.frames import (
 )
 from dynamo.rpc.messages.base import LIST_LEN_MAX, Done, Failed, Reply, Request
 from dynamo.rpc.messages.membership import GossipDigest, GossipExchange, GossipFacts, Heartbeat
-from dynamo.rpc.messages.replicas import Held, ReplicaGet, ReplicaPut
+from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet, ReplicaPut
 
 MIB = 2**20
 
@@ -38,7 +38,7 @@ def replies() -> st.SearchStrategy[Reply]:
     small = st.binary(max_size=20)
     return st.one_of(
         st.builds(Done),
-        st.builds(Held, small),
+        st.builds(CopyHeld, small),
         st.builds(GossipDigest, st.lists(small, max_size=4), st.lists(small, max_size=4)),
         st.builds(
             Failed,

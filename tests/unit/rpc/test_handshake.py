@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.cluster.levels import Program
-from dynamo.core.cluster.lineage import ID_BYTES, ORIGINALS_MAX, Mark, forget_start
+from dynamo.core.cluster.lineage import ID_BYTES, ORIGINALS_MAX, LineagePoint, forget_start
 from dynamo.core.cluster.membership import MemberRecord, MemberState
 from dynamo.core.cluster.standing import NAMES_MAX, MembershipStatement, names
 from dynamo.core.ids import Address, NodeId
@@ -16,7 +16,7 @@ from dynamo.errors import HandshakeRefused, ProtocolError
 from dynamo.rpc.handshake import (
     HELLO_BYTES_MAX,
     Judgement,
-    Process,
+    PeerProcess,
     check_answer,
     hello,
     judge,
@@ -28,12 +28,12 @@ from dynamo.tls.names import node_uri
 from tests.unit.rpc.harness import N1, N2, N3, identity
 
 ME = identity(N2)
-FIRST_N1 = Process(b"the diskfirst___", "n1:9098")
+FIRST_N1 = PeerProcess(b"the diskfirst___", "n1:9098")
 
 
 def test_a_node_of_the_cluster_is_accepted() -> None:
     assert judge(ME, hello(identity(N1), N2)[4:]) == Judgement(N1, "", process=FIRST_N1)
-    assert check_answer(identity(N1), welcome(ME)[4:], N2) == Process(
+    assert check_answer(identity(N1), welcome(ME)[4:], N2) == PeerProcess(
         b"the diskfirst___", "n2:9098"
     )
 
@@ -97,7 +97,7 @@ def test_a_later_version_may_add_parts_at_the_end() -> None:
     longer = [*msgpack.unpackb(hello(identity(N1), N2)[4:]), {"zone": "a"}]
     assert judge(ME, msgpack.packb(longer)) == Judgement(N1, "", process=FIRST_N1)
     answer = [*msgpack.unpackb(welcome(ME)[4:]), {"more": 1}]
-    assert check_answer(identity(N1), msgpack.packb(answer), N2) == Process(
+    assert check_answer(identity(N1), msgpack.packb(answer), N2) == PeerProcess(
         b"the diskfirst___", "n2:9098"
     )
 
@@ -203,7 +203,7 @@ def test_the_longest_hello_fits_its_bound() -> None:
         removed=many,
         reached=many,
         side_lowest=name,
-        your_marks=(Mark(bytes(16), most),) * 2,
+        your_marks=(LineagePoint(bytes(16), most),) * 2,
         you_are_removed=True,
     )
     longest = hello(replace(me, gate=SimpleNamespace(standing=lambda _: standing)), name)

@@ -15,7 +15,7 @@ from dynamo.rpc.frames import Encoder, frame
 from dynamo.rpc.handshake import hello, welcome
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.membership import Heartbeat
-from dynamo.rpc.messages.replicas import Held, ReplicaPut
+from dynamo.rpc.messages.replicas import CopyHeld, ReplicaPut
 from tests.unit.rpc.harness import (
     N1,
     N2,
@@ -101,7 +101,7 @@ async def answering(data: bytes) -> AsyncIterator[Address]:
     st.one_of(
         st.binary(max_size=100),
         st.binary(max_size=40).map(frame),
-        st.integers(0, 3).map(lambda call_id: ENCODER.reply(call_id, Held(b"x"))),
+        st.integers(0, 3).map(lambda call_id: ENCODER.reply(call_id, CopyHeld(b"x"))),
     ),
 )
 def test_no_answer_of_a_peer_disturbs_calls_to_others(greets: bool, data: bytes) -> None:

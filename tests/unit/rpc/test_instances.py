@@ -1,8 +1,8 @@
 """Which of two processes keeps a node id, and for how long."""
 
 from dynamo.core.ids import NodeId
-from dynamo.rpc.handshake import Process
-from dynamo.rpc.instances import SEEN_S, Claim, Instances
+from dynamo.rpc.handshake import PeerProcess
+from dynamo.rpc.instances import SEEN_S, Instances, NodeIdHolder
 from tests.unit.rpc.harness import N1, N2
 
 
@@ -11,9 +11,9 @@ class Line:
 
     def __init__(self, instance: str, heard_s: float, node: NodeId = N1) -> None:
         self.ended = False
-        self.claim = Claim(
+        self.claim = NodeIdHolder(
             node=node,
-            process=Process(instance.encode(), f"{instance}:9098"),
+            process=PeerProcess(instance.encode(), f"{instance}:9098"),
             heard_s=heard_s,
             end=self.end,
         )

@@ -12,7 +12,7 @@ from dynamo.rpc.messages.base import (
     REQUESTS,
     Awaits,
     Done,
-    Fence,
+    EpochCheck,
     Request,
     request,
 )
@@ -69,7 +69,7 @@ def test_an_unknown_field_is_skipped_and_a_missing_one_gets_its_default():
 
 
 def test_a_request_has_the_fields_that_its_fence_reads():
-    needed = {Fence.KEY: "key", Fence.KEYS: "keys", Fence.PARTITION: "partition"}
+    needed = {EpochCheck.KEY: "key", EpochCheck.KEYS: "keys", EpochCheck.PARTITION: "partition"}
     for cls in REQUESTS.values():
         assert cls.fence not in needed or needed[cls.fence] in cls.__struct_fields__
 
@@ -79,7 +79,7 @@ def test_an_epoch_cannot_be_declared_without_a_fence():
         epoch: int
 
     with pytest.raises(TypeError, match="fence"):
-        request(63, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING)(Careless)
+        request(63, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)(Careless)
 
 
 def test_a_request_that_awaits_objects_must_name_their_keys() -> None:
@@ -87,7 +87,7 @@ def test_a_request_that_awaits_objects_must_name_their_keys() -> None:
         name: bytes
 
     with pytest.raises(TypeError, match="key"):
-        request(63, fence=Fence.NONE, is_write=False, awaits=Awaits.STATES)(Keyless)
+        request(63, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.STATES)(Keyless)
 
 
 def test_a_number_cannot_be_declared_twice():
@@ -95,4 +95,4 @@ def test_a_number_cannot_be_declared_twice():
         pass
 
     with pytest.raises(TypeError, match="ReplicaPut"):
-        request(2, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING)(Second)
+        request(2, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)(Second)

@@ -23,7 +23,7 @@ from dynamo.rpc.caller import PeersLimits
 from dynamo.rpc.link import REDIAL_S_MAX, REDIAL_S_MIN
 from dynamo.rpc.messages.base import PROTOCOL_VERSION, Done, Request
 from dynamo.rpc.messages.membership import Heartbeat
-from dynamo.rpc.messages.replicas import Held, ReplicaGet, ReplicaPut
+from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet, ReplicaPut
 from dynamo.rpc.peers import Peers
 from dynamo.rpc.server import Respond, ServerLimits
 from dynamo.rpc.wire import ProtocolFactory, TcpWire
@@ -83,10 +83,10 @@ async def refused_address() -> Address:
 async def test_a_call_dials_and_is_answered() -> None:
     def handle(_node: NodeId, message: Request, _deadline_s: float, respond: Respond) -> None:
         assert isinstance(message, ReplicaGet)
-        respond(Held(message.key * 2))
+        respond(CopyHeld(message.key * 2))
 
     async with serving(handle) as (server, wire), peering({N2: wire.address}) as peers:
-        assert await peers.call(N2, ReplicaGet(b"k", "", False), 5.0) == Held(b"kk")
+        assert await peers.call(N2, ReplicaGet(b"k", "", False), 5.0) == CopyHeld(b"kk")
         assert peers.connected == {N2}
         assert (peers.requests_out, server.requests_in) == (1, 1)
         assert (peers.connections, server.connections) == (1, 1)
@@ -123,10 +123,10 @@ async def test_a_large_value_arrives_whole() -> None:
     value = random.Random(1).randbytes(20 * 2**20)
 
     def handle(_node: NodeId, message: Request, _deadline_s: float, respond: Respond) -> None:
-        respond(Held(message.key))
+        respond(CopyHeld(message.key))
 
     async with serving(handle) as (_, wire), peering({N2: wire.address}) as peers:
-        assert await peers.call(N2, ReplicaGet(value, "", False), 10.0) == Held(value)
+        assert await peers.call(N2, ReplicaGet(value, "", False), 10.0) == CopyHeld(value)
 
 
 async def test_send_without_a_connection_fails_soon() -> None:
@@ -568,7 +568,7 @@ async def test_a_server_that_is_slow_to_read_is_not_sent_without_bound() -> None
 
 async def test_more_replies_than_the_servers_buffer_all_arrive() -> None:
     def handle(_node: NodeId, _message: Request, _deadline_s: float, respond: Respond) -> None:
-        respond(Held(bytes(2**17)))
+        respond(CopyHeld(bytes(2**17)))
 
     limits = ServerLimits(reply_buffer_bytes_max=2**20)
     async with serving(handle, limits=limits) as (_, wire), peering({N2: wire.address}) as peers:
@@ -577,7 +577,7 @@ async def test_more_replies_than_the_servers_buffer_all_arrive() -> None:
         for _ in range(300):
             peers.send(N2, ReplicaGet(b"k", "", False), 600.0, outcomes)
         await until(lambda: len(outcomes) == 300)
-        assert set(outcomes.kinds) == {Held}
+        assert set(outcomes.kinds) == {CopyHeld}
 
 
 async def test_a_request_that_is_too_large_is_not_kept_in_memory_by_its_error() -> None:

@@ -20,7 +20,7 @@ from dynamo.rpc.instances import Instances
 from dynamo.rpc.peers import Peers
 from dynamo.rpc.regions.handshake import RegionGreeter
 from dynamo.rpc.regions.wire import PlainRegionWire, region_wire
-from dynamo.rpc.server import Server
+from dynamo.rpc.server import RpcServer
 from dynamo.rpc.wire import TcpWire
 from tests.cluster.harness import free_base_port
 from tests.unit.rpc.harness import answer_done
@@ -61,7 +61,7 @@ async def test_only_the_authority_of_us_vouches_for_a_node_of_us(tmp_path, shown
         Address("127.0.0.1", free_base_port(1)),
         wires.get(shown) or PlainRegionWire(TcpWire()),
     )
-    server = Server(wires["eu"], greeter_of("eu", cards, wires["eu"]), Instances(0), answer_done)
+    server = RpcServer(wires["eu"], greeter_of("eu", cards, wires["eu"]), Instances(0), answer_done)
     peers = Peers(
         wire,
         greeter_of("us", cards, wire),

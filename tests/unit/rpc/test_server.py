@@ -14,9 +14,9 @@ from dynamo.rpc.handshake import Identity, check_answer, hello, refuse, welcome
 from dynamo.rpc.instances import Instances
 from dynamo.rpc.messages.base import PROTOCOL_VERSION, Done, Failed, Reply, Request
 from dynamo.rpc.messages.membership import Heartbeat
-from dynamo.rpc.messages.replicas import Held, ReplicaGet, ReplicaPut
-from dynamo.rpc.server import Handle, Respond, Server, ServerLimits
-from dynamo.rpc.wire import Listener, ProtocolFactory
+from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet, ReplicaPut
+from dynamo.rpc.server import Handle, Respond, RpcServer, ServerLimits
+from dynamo.rpc.wire import ListeningPort, ProtocolFactory
 from tests.unit.rpc import harness
 from tests.unit.rpc.harness import (
     N1,
@@ -43,7 +43,7 @@ class MemoryWire:
     async def dial(self, address: Address, factory: ProtocolFactory) -> None:
         raise OSError("nobody is dialled from here")
 
-    async def listen(self, address: Address, factory: ProtocolFactory) -> Listener:
+    async def listen(self, address: Address, factory: ProtocolFactory) -> ListeningPort:
         self.factory = factory
         return self
 
@@ -76,7 +76,7 @@ class World:
 
     def __init__(self, handle: Handle, limits: ServerLimits | None = None) -> None:
         self.wire = MemoryWire()
-        self.server = Server(
+        self.server = RpcServer(
             self.wire,
             identity(N2),
             Instances(SILENCE_S),
@@ -263,7 +263,7 @@ async def test_an_unknown_request_gets_an_error_and_keeps_the_connection() -> No
 async def test_a_reply_that_cannot_be_sent_is_a_failure_at_the_caller() -> None:
     def handle(_node: NodeId, message: Request, _deadline_s: float, respond: Respond) -> None:
         too_large = isinstance(message, Heartbeat)
-        respond(Held(bytes(2 * MIB)) if too_large else Failed(0, "\udc80", "", 0, 0, True))
+        respond(CopyHeld(bytes(2 * MIB)) if too_large else Failed(0, "\udc80", "", 0, 0, True))
 
     async with World(handle) as world:
         line = world.connect()
@@ -281,7 +281,7 @@ async def test_a_reply_that_is_too_large_is_logged_once_a_minute(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     def handle(_node: NodeId, _message: Request, _deadline_s: float, respond: Respond) -> None:
-        respond(Held(bytes(2 * MIB)))
+        respond(CopyHeld(bytes(2 * MIB)))
 
     async with World(handle) as world:
         line = world.connect()
@@ -297,7 +297,7 @@ async def test_a_reply_that_is_too_large_is_logged_once_a_minute(
 async def test_a_second_answer_is_a_bug_and_is_not_sent(caplog: pytest.LogCaptureFixture) -> None:
     def handle(_node: NodeId, _message: Request, _deadline_s: float, respond: Respond) -> None:
         respond(Done())
-        respond(Held(b"again"))
+        respond(CopyHeld(b"again"))
 
     async with World(handle) as world:
         line = world.connect()
@@ -464,7 +464,7 @@ async def test_replies_of_one_tick_are_bounded() -> None:
 
     def handle(_node: NodeId, message: Request, _deadline_s: float, respond: Respond) -> None:
         handled.append(message)
-        respond(Held(bytes(1000)))
+        respond(CopyHeld(bytes(1000)))
 
     limits = ServerLimits(frame_bytes_max=MIB, reply_buffer_bytes_max=10_000)
     async with World(handle, limits) as world:
@@ -484,7 +484,7 @@ async def test_what_waits_to_be_read_leaves_less_room_for_replies() -> None:
 
     def handle(_node: NodeId, message: Request, _deadline_s: float, respond: Respond) -> None:
         handled.append(message)
-        respond(Held(bytes(1000)))
+        respond(CopyHeld(bytes(1000)))
 
     limits = ServerLimits(frame_bytes_max=MIB, reply_buffer_bytes_max=10_000)
     async with World(handle, limits) as world:

@@ -12,7 +12,7 @@ from dynamo.errors import PeerError
 from dynamo.rpc.instances import Instances
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import ReplicaPut
-from dynamo.rpc.server import Server
+from dynamo.rpc.server import RpcServer
 from dynamo.rpc.wire import TcpWire
 from tests.cluster.harness import free_base_port
 from tests.unit.rpc.harness import (
@@ -37,7 +37,7 @@ async def listening(certificates, *, requires_tls=True):
         replace(identity(N2), gate=GATE, requires_tls=requires_tls),
         Address("127.0.0.1", free_base_port(1)),
     )
-    server = Server(TcpWire(certificates), me, Instances(SILENCE_S), answer_done)
+    server = RpcServer(TcpWire(certificates), me, Instances(SILENCE_S), answer_done)
     await server.start(address)
     try:
         yield server, address

@@ -7,7 +7,7 @@ from dynamo.core.codec import decode_siblings, encode_siblings, encode_value
 from dynamo.core.ids import Actor, Key, encode_key
 from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
-from dynamo.storage.engine import Put, Table
+from dynamo.storage.engine import PutRow, Table
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
@@ -126,7 +126,7 @@ class Opened:
         place = (7).to_bytes(2, "big") + key
         record = self.disk.get(Table.OBJECTS, place)
         assert record is not None
-        self.disk.apply(Put(Table.OBJECTS, place, record[:-1] + b"?"))
+        self.disk.apply(PutRow(Table.OBJECTS, place, record[:-1] + b"?"))
 
 
 def write_one(store, key, update, on_done):

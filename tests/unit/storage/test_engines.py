@@ -14,7 +14,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
 from dynamo.errors import CommitFailed, Overloaded
 from dynamo.storage.disk.log.logged_store import LogLimits
-from dynamo.storage.engine import KEY_BYTES_MAX, Delete, Put, Table
+from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, PutRow, Table
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from tests.unit.storage.engines import NO_LOG, SHORT_LOG, LmdbMedium, MemoryMedium, committed
 
@@ -40,14 +40,14 @@ async def engine(medium):
 
 
 async def test_a_committed_batch_is_read_back_from_its_tables(engine):
-    assert await committed(engine, Put(OBJECTS, b"k", b"1"), Put(HINTS, b"k", b"2")) is None
+    assert await committed(engine, PutRow(OBJECTS, b"k", b"1"), PutRow(HINTS, b"k", b"2")) is None
     assert engine.get(OBJECTS, b"k") == b"1"
     assert engine.get(HINTS, b"k") == b"2"
     assert engine.get(META, b"k") is None
 
 
 async def test_every_prefetch_ends_however_many_there_are_and_whatever_they_name(engine):
-    await committed(engine, Put(OBJECTS, b"k", b"1"))
+    await committed(engine, PutRow(OBJECTS, b"k", b"1"))
     ends = [asyncio.Event() for _ in range(200)]
     for end in ends:
         engine.prefetch(OBJECTS, [b"k", b"missing", b"", bytes(600)], 100, end.set)
@@ -57,7 +57,7 @@ async def test_every_prefetch_ends_however_many_there_are_and_whatever_they_name
 
 @pytest.mark.parametrize(("start", "stop"), [(b"", None), (b"a", b"k"), (b"z", None)])
 async def test_the_prefetch_of_any_range_ends(engine, start, stop):
-    await committed(engine, Put(OBJECTS, b"k", b"1"))
+    await committed(engine, PutRow(OBJECTS, b"k", b"1"))
     end = asyncio.Event()
     engine.prefetch_range(OBJECTS, start, stop, 10, 100, end.set)
     await asyncio.wait_for(end.wait(), 30)
@@ -70,8 +70,8 @@ async def test_a_read_off_the_loop_converts_the_committed_value(engine):
         return await found
 
     large = bytes(range(256)) * 5000
-    await committed(engine, Put(OBJECTS, b"k", large), Put(OBJECTS, b"gone", b"1"))
-    await committed(engine, Delete(OBJECTS, b"gone"))
+    await committed(engine, PutRow(OBJECTS, b"k", large), PutRow(OBJECTS, b"gone", b"1"))
+    await committed(engine, DeleteRow(OBJECTS, b"gone"))
     assert [await read(key) for key in (b"k", b"gone", b"never")] == [large, None, None]
     assert engine.keys(OBJECTS, b"", None, 10) == [b"k"]
 
@@ -79,33 +79,33 @@ async def test_a_read_off_the_loop_converts_the_committed_value(engine):
 async def test_operations_of_a_batch_are_done_in_order(engine):
     await committed(
         engine,
-        Put(OBJECTS, b"a", b"1"),
-        Delete(OBJECTS, b"a"),
-        Delete(OBJECTS, b"absent"),
-        Put(OBJECTS, b"b", b"1"),
-        Put(OBJECTS, b"b", b"2"),
+        PutRow(OBJECTS, b"a", b"1"),
+        DeleteRow(OBJECTS, b"a"),
+        DeleteRow(OBJECTS, b"absent"),
+        PutRow(OBJECTS, b"b", b"1"),
+        PutRow(OBJECTS, b"b", b"2"),
     )
     assert engine.scan(OBJECTS, b"", None, 10) == [(b"b", b"2")]
 
 
 async def test_an_empty_value_is_not_an_absent_one(engine):
-    await committed(engine, Put(OBJECTS, b"k", b""))
+    await committed(engine, PutRow(OBJECTS, b"k", b""))
     assert engine.get(OBJECTS, b"k") == b""
 
 
 async def test_the_pairs_of_a_table_are_counted(engine):
     await committed(
-        engine, Put(OBJECTS, b"a", b"1"), Put(OBJECTS, b"b", b"1"), Put(META, b"a", b"")
+        engine, PutRow(OBJECTS, b"a", b"1"), PutRow(OBJECTS, b"b", b"1"), PutRow(META, b"a", b"")
     )
-    await committed(engine, Put(OBJECTS, b"b", b"2"), Delete(OBJECTS, b"absent"))
+    await committed(engine, PutRow(OBJECTS, b"b", b"2"), DeleteRow(OBJECTS, b"absent"))
     assert [engine.count(table) for table in (OBJECTS, META, HINTS)] == [2, 1, 0]
-    await committed(engine, Delete(OBJECTS, b"a"))
+    await committed(engine, DeleteRow(OBJECTS, b"a"))
     assert engine.count(OBJECTS) == 1
 
 
 async def test_commit_returns_before_anything_is_stored_or_told(engine):
     told = []
-    engine.commit([Put(OBJECTS, b"k", b"1")], told.append)
+    engine.commit([PutRow(OBJECTS, b"k", b"1")], told.append)
     assert told == []
     assert engine.get(OBJECTS, b"k") is None
     assert engine.queued_bytes > 0
@@ -117,7 +117,7 @@ async def test_commit_returns_before_anything_is_stored_or_told(engine):
 async def test_commits_end_in_the_order_of_their_calls(engine):
     ended = []
     for number in range(20):
-        engine.commit([Put(OBJECTS, b"k", b"%d" % number)], partial(_append, ended, number))
+        engine.commit([PutRow(OBJECTS, b"k", b"%d" % number)], partial(_append, ended, number))
         if number % 3 == 0:
             await asyncio.sleep(0)  # so that they go in several groups
     await committed(engine)
@@ -133,8 +133,8 @@ def _append(ended, number, error):
 async def test_what_is_committed_in_on_commit_is_stored(engine):
     done = asyncio.get_running_loop().create_future()
     engine.commit(
-        [Put(OBJECTS, b"a", b"1")],
-        lambda error: engine.commit([Put(OBJECTS, b"b", b"2")], done.set_result),
+        [PutRow(OBJECTS, b"a", b"1")],
+        lambda error: engine.commit([PutRow(OBJECTS, b"b", b"2")], done.set_result),
     )
     assert await done is None
     assert engine.get(OBJECTS, b"b") == b"2"
@@ -147,15 +147,15 @@ async def test_a_failing_on_commit_does_not_keep_others_from_being_told(engine):
     def fail(error):
         raise ValueError("in on_commit")
 
-    engine.commit([Put(OBJECTS, b"a", b"1")], fail)
-    assert await committed(engine, Put(OBJECTS, b"b", b"2")) is None
+    engine.commit([PutRow(OBJECTS, b"a", b"1")], fail)
+    assert await committed(engine, PutRow(OBJECTS, b"b", b"2")) is None
     assert [str(problem["exception"]) for problem in problems] == ["in on_commit"]
     assert engine.queued_bytes == 0
 
 
 async def test_a_scan_is_ordered_by_bytes_and_bounded(engine):
     keys = [b"b", b"a\x00", b"\xff\xff", b"a", b"\x00", b"ab"]
-    await committed(engine, *[Put(OBJECTS, key, b"v" + key) for key in keys])
+    await committed(engine, *[PutRow(OBJECTS, key, b"v" + key) for key in keys])
     ordered = [(key, b"v" + key) for key in [b"\x00", b"a", b"a\x00", b"ab", b"b", b"\xff\xff"]]
     assert engine.scan(OBJECTS, b"", None, 100) == ordered
     assert engine.scan(OBJECTS, b"a", b"b", 100) == ordered[1:4]
@@ -167,7 +167,7 @@ async def test_a_scan_is_ordered_by_bytes_and_bounded(engine):
 
 async def test_a_scan_of_large_values_ends_early_and_has_one_at_least(engine):
     rows = [(b"%d" % number, b"v" * 1000) for number in range(6)]
-    await committed(engine, *(Put(OBJECTS, key, value) for key, value in rows))
+    await committed(engine, *(PutRow(OBJECTS, key, value) for key, value in rows))
     assert engine.scan(OBJECTS, b"", None, 10, 2500) == rows[:3]
     assert engine.scan(OBJECTS, b"", None, 2, 2500) == rows[:2]
     assert engine.scan(OBJECTS, b"", None, 10, 0) == rows[:1]
@@ -176,7 +176,7 @@ async def test_a_scan_of_large_values_ends_early_and_has_one_at_least(engine):
 
 async def test_the_longest_key_can_be_kept_and_scanned_from(engine):
     key = b"\xff" * KEY_BYTES_MAX
-    await committed(engine, Put(OBJECTS, key, b"1"))
+    await committed(engine, PutRow(OBJECTS, key, b"1"))
     assert engine.get(OBJECTS, key) == b"1"
     assert engine.scan(OBJECTS, key, None, 5) == [(key, b"1")]
 
@@ -184,18 +184,18 @@ async def test_the_longest_key_can_be_kept_and_scanned_from(engine):
 @pytest.mark.parametrize("key", [b"", b"k" * (KEY_BYTES_MAX + 1)])
 async def test_a_key_that_does_not_fit_is_a_mistake_of_the_caller(engine, key):
     with pytest.raises(AssertionError):
-        engine.commit([Put(OBJECTS, key, b"1")], lambda error: None)
+        engine.commit([PutRow(OBJECTS, key, b"1")], lambda error: None)
 
 
 async def test_a_full_queue_refuses_and_takes_nothing(medium):
     engine = medium.open(queued_bytes_max=10_000)
     # Alone it may be of any size.
-    large = asyncio.ensure_future(committed(engine, Put(OBJECTS, b"large", b"v" * 20_000)))
+    large = asyncio.ensure_future(committed(engine, PutRow(OBJECTS, b"large", b"v" * 20_000)))
     await asyncio.sleep(0)
     with pytest.raises(Overloaded, match="10000"):
-        engine.commit([Put(OBJECTS, b"refused", b"")], lambda error: None)
+        engine.commit([PutRow(OBJECTS, b"refused", b"")], lambda error: None)
     assert await large is None
-    assert await committed(engine, Put(OBJECTS, b"later", b"1")) is None
+    assert await committed(engine, PutRow(OBJECTS, b"later", b"1")) is None
     assert [key for key, _ in engine.scan(OBJECTS, b"", None, 5)] == [b"large", b"later"]
     await engine.close()
 
@@ -203,12 +203,12 @@ async def test_a_full_queue_refuses_and_takes_nothing(medium):
 async def test_a_busy_queue_takes_one_large_commit(medium):
     engine = medium.open(queued_bytes_max=10_000)
     small, large = (
-        asyncio.ensure_future(committed(engine, Put(OBJECTS, key, b"v" * size)))
+        asyncio.ensure_future(committed(engine, PutRow(OBJECTS, key, b"v" * size)))
         for key, size in ((b"small", 4_000), (b"large", 9_000))
     )
     await asyncio.sleep(0)
     with pytest.raises(Overloaded):
-        engine.commit([Put(OBJECTS, b"refused", b"v" * 9_000)], lambda error: None)
+        engine.commit([PutRow(OBJECTS, b"refused", b"v" * 9_000)], lambda error: None)
     assert (await small, await large) == (None, None)
     await engine.close()
 
@@ -217,7 +217,7 @@ async def test_closing_finishes_what_was_taken(medium):
     engine = medium.open()
     told = []
     for number in range(5):
-        engine.commit([Put(OBJECTS, b"%d" % number, b"v")], told.append)
+        engine.commit([PutRow(OBJECTS, b"%d" % number, b"v")], told.append)
         await asyncio.sleep(0)
     await engine.close()
     assert told == [None] * 5
@@ -233,19 +233,19 @@ async def test_after_a_failed_flush_nothing_is_stored_until_it_is_opened_again(
 ):
     engine = medium.open()
     large = b"v" * 100_000
-    assert await committed(engine, Put(OBJECTS, b"before", b"1")) is None
+    assert await committed(engine, PutRow(OBJECTS, b"before", b"1")) is None
     with medium.failing_flush(engine):
         told = []
-        engine.commit([Put(OBJECTS, b"failing", large)], told.append)
-        engine.commit([Put(OBJECTS, b"same group", large)], told.append)
+        engine.commit([PutRow(OBJECTS, b"failing", large)], told.append)
+        engine.commit([PutRow(OBJECTS, b"same group", large)], told.append)
         await committed(engine)
     assert [type(error) for error in told] == [CommitFailed, CommitFailed]
-    assert isinstance(await committed(engine, Put(OBJECTS, b"later", b"1")), CommitFailed)
+    assert isinstance(await committed(engine, PutRow(OBJECTS, b"later", b"1")), CommitFailed)
     assert engine.scan(OBJECTS, b"", None, 10) == [(b"before", b"1")]
     assert engine.queued_bytes == 0
     await engine.close()
     reopened = medium.open()
-    assert await committed(reopened, Put(OBJECTS, b"later", b"1")) is None
+    assert await committed(reopened, PutRow(OBJECTS, b"later", b"1")) is None
     assert [key for key, _ in reopened.scan(OBJECTS, b"", None, 10)] == [b"before", b"later"]
     await reopened.close()
 
@@ -257,12 +257,12 @@ async def test_commits_are_counted_by_group_by_batch_and_by_byte(medium):
     engine = medium.open()
     assert engine.commit_counts == (0, 0, 0)
     ends = []
-    engine.commit([Put(Table.META, b"key", b"value"), Delete(Table.META, b"k")], ends.append)
-    engine.commit([Put(Table.META, b"other", b"")], ends.append)
+    engine.commit([PutRow(Table.META, b"key", b"value"), DeleteRow(Table.META, b"k")], ends.append)
+    engine.commit([PutRow(Table.META, b"other", b"")], ends.append)
     assert engine.commit_counts == (0, 0, 0), "what is under way is not counted"
-    await committed(engine, Put(Table.META, b"last", b"12345"))
+    await committed(engine, PutRow(Table.META, b"last", b"12345"))
     assert engine.commit_counts == (1, 3, 3 + 5 + 1 + 5 + 4 + 5)
-    await committed(engine, Delete(Table.META, b"last"))
+    await committed(engine, DeleteRow(Table.META, b"last"))
     assert engine.commit_counts == (2, 4, 3 + 5 + 1 + 5 + 4 + 5 + 4)
     await engine.close()
 
@@ -272,11 +272,11 @@ async def test_what_was_not_stored_is_not_counted():
     engine.fail_next_commit(Fault.FULL)
     ends = [asyncio.get_running_loop().create_future() for _ in range(2)]
     for key, end in zip((b"a", b"bb"), ends, strict=True):
-        engine.commit([Put(Table.META, key, b"")], end.set_result)
+        engine.commit([PutRow(Table.META, key, b"")], end.set_result)
     await asyncio.gather(*ends)
     assert engine.commit_counts == (1, 1, 2)
     engine.fail_next_commit(Fault.FLUSH)
-    assert await committed(engine, Put(Table.META, b"c", b"")) is not None
+    assert await committed(engine, PutRow(Table.META, b"c", b"")) is not None
     assert engine.commit_counts == (1, 1, 2)
     await engine.close()
 
@@ -286,7 +286,7 @@ async def test_what_was_not_stored_is_not_counted():
 tables = st.sampled_from([OBJECTS, HINTS])
 keys = st.binary(min_size=1, max_size=3).map(lambda key: bytes(byte & 3 for byte in key))
 operations = st.one_of(
-    st.builds(Put, tables, keys, st.binary(max_size=8)), st.builds(Delete, tables, keys)
+    st.builds(PutRow, tables, keys, st.binary(max_size=8)), st.builds(DeleteRow, tables, keys)
 )
 
 
@@ -320,7 +320,7 @@ class EngineModel(RuleBasedStateMachine):
         assert self.run(commit_all()) == [None] * len(batches)
         for batch in batches:
             for operation in batch:
-                if isinstance(operation, Put):
+                if isinstance(operation, PutRow):
                     self.model[operation.table][operation.key] = operation.value
                 else:
                     self.model[operation.table].pop(operation.key, None)

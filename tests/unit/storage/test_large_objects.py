@@ -12,12 +12,12 @@ from hypothesis import strategies as st
 from dynamo.core.codec import clock_of
 from dynamo.storage import large_objects
 from dynamo.storage.disk.lmdb_read_ahead import extent_of
-from dynamo.storage.engine import Put, Table
+from dynamo.storage.engine import PutRow, Table
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import place_of, seal, unseal_in_steps
-from dynamo.storage.trees import Trees
+from dynamo.storage.trees import MerkleTrees
 from tests.unit.storage.samples import A, B, Opened, Told, key, objects_read_on_loop, state
 
 KEY = key(b"k")
@@ -28,7 +28,7 @@ class WithTrees(Opened):
     def __init__(self, disk=None):
         self.disk = disk or Disk()
         self.engine = MemoryEngine(self.disk)
-        trees = Trees(self.engine, 8, lambda key: 7, lambda bucket: 3)
+        trees = MerkleTrees(self.engine, 8, lambda key: 7, lambda bucket: 3)
         self.store = ObjectStore(self.engine, lambda key: 7, random.Random(1), [trees])
 
     def head(self):
@@ -55,7 +55,7 @@ async def test_a_head_that_is_damaged_or_out_of_date_is_not_believed(opened):
     clock = clock_of(opened.store.get(KEY))
     opened.disk.corrupt(Table.META, place, random.Random(1))
     assert opened.store.clock(KEY) == clock
-    opened.disk.apply(Put(Table.META, place, old))
+    opened.disk.apply(PutRow(Table.META, place, old))
     assert opened.store.clock(KEY) == clock != clock_of(LARGE)
 
 

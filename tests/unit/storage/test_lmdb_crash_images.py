@@ -24,7 +24,7 @@ import pytest
 
 from dynamo.errors import CommitFailed
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
-from dynamo.storage.engine import Delete, Operation, Put, Table
+from dynamo.storage.engine import DeleteRow, Operation, PutRow, Table
 from tests.unit.storage.engines import NO_LOG, FailingOnce, committed
 
 Pairs = dict[Table, dict[bytes, bytes]]
@@ -94,10 +94,10 @@ def drawn_batch(rng, pairs, *, is_shrinking):
     for _ in range(rng.randint(1, 6)):
         table = rng.choice(list(Table))
         if pairs[table] and rng.random() < (0.7 if is_shrinking else 0.2):
-            batch.append(Delete(table, rng.choice(list(pairs[table]))))
+            batch.append(DeleteRow(table, rng.choice(list(pairs[table]))))
         else:
             key = b"%d" % rng.randrange(100) * rng.choice([1, 1, 100])
-            batch.append(Put(table, key, rng.randbytes(drawn_size(rng))))
+            batch.append(PutRow(table, key, rng.randbytes(drawn_size(rng))))
     return batch
 
 
@@ -109,7 +109,7 @@ def drawn_size(rng):
 def changed(pairs, batch):
     pairs = {table: dict(values) for table, values in pairs.items()}
     for operation in batch:
-        if isinstance(operation, Put):
+        if isinstance(operation, PutRow):
             pairs[operation.table][operation.key] = operation.value
         else:
             pairs[operation.table].pop(operation.key, None)
@@ -282,18 +282,18 @@ async def test_a_failed_flush_is_not_tried_again_and_nothing_is_acknowledged_any
     tmp_path, monkeypatch
 ):
     engine = LmdbEngine(tmp_path, log_limits=NO_LOG)
-    assert await committed(engine, Put(Table.OBJECTS, b"before", b"1")) is None
+    assert await committed(engine, PutRow(Table.OBJECTS, b"before", b"1")) is None
     env = FailingOnce(engine._lmdb._env)
     monkeypatch.setattr(engine._lmdb, "_env", env)
-    group = [committed(engine, Put(Table.OBJECTS, b"%d" % number, b"2")) for number in range(3)]
+    group = [committed(engine, PutRow(Table.OBJECTS, b"%d" % number, b"2")) for number in range(3)]
     told = await asyncio.gather(*group)
     assert [type(error) for error in told] == [CommitFailed] * 3
     assert engine.failure is told[0]
-    assert await committed(engine, Put(Table.OBJECTS, b"later", b"3")) is engine.failure
-    assert await committed(engine, Delete(Table.OBJECTS, b"before")) is engine.failure
+    assert await committed(engine, PutRow(Table.OBJECTS, b"later", b"3")) is engine.failure
+    assert await committed(engine, DeleteRow(Table.OBJECTS, b"before")) is engine.failure
     assert env.commits == 1
     await engine.close()
     reopened = LmdbEngine(tmp_path)
     assert pairs_in(reopened)[Table.OBJECTS] == {b"before": b"1"}
-    assert await committed(reopened, Put(Table.OBJECTS, b"later", b"3")) is None
+    assert await committed(reopened, PutRow(Table.OBJECTS, b"later", b"3")) is None
     await reopened.close()

@@ -6,14 +6,14 @@ import random
 import pytest
 
 from dynamo.errors import CommitFailed, Corrupted, NoRoom
-from dynamo.storage.engine import Delete, Put, Table
+from dynamo.storage.engine import DeleteRow, PutRow, Table
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from dynamo.storage.records import seal, unseal
 from tests.unit.storage.engines import committed
 
 OBJECTS = Table.OBJECTS
 
-K1, K2, K3 = (Put(OBJECTS, b"%d" % number, b"v") for number in (1, 2, 3))
+K1, K2, K3 = (PutRow(OBJECTS, b"%d" % number, b"v") for number in (1, 2, 3))
 
 
 def stored(disk):
@@ -69,10 +69,10 @@ async def test_a_crash_keeps_so_many_whole_batches_of_the_group_under_way(surviv
     engine = MemoryEngine(disk, delay_s=lambda: 60.0)
     told = []
     engine.commit([K1], told.append)
-    engine.commit([Delete(OBJECTS, K1.key), K2, K3], told.append)
+    engine.commit([DeleteRow(OBJECTS, K1.key), K2, K3], told.append)
     assert engine.under_way == 0
     await asyncio.sleep(0)
-    engine.commit([Put(OBJECTS, b"of the next group", b"v")], told.append)
+    engine.commit([PutRow(OBJECTS, b"of the next group", b"v")], told.append)
     assert engine.under_way == 2
     engine.crash(survivors)
     assert told == []
@@ -83,7 +83,7 @@ async def test_nothing_is_under_way_once_it_was_acknowledged():
     disk = Disk()
     engine = MemoryEngine(disk)
     await committed(engine, K1)
-    await committed(engine, Delete(OBJECTS, K1.key))
+    await committed(engine, DeleteRow(OBJECTS, K1.key))
     assert engine.under_way == 0
     engine.crash(survivors=2)
     assert stored(disk) == []
@@ -144,7 +144,9 @@ async def test_a_full_disk_refuses_every_batch_until_there_is_room_again():
     engine = MemoryEngine(disk)
     await committed(engine, K1)
     disk.exhausted = True
-    told = await asyncio.gather(committed(engine, K2), committed(engine, Delete(OBJECTS, K1.key)))
+    told = await asyncio.gather(
+        committed(engine, K2), committed(engine, DeleteRow(OBJECTS, K1.key))
+    )
     assert [type(error) for error in told] == [NoRoom] * 2
     assert engine.failure is None
     assert stored(disk) == [b"1"]
@@ -170,7 +172,7 @@ async def test_a_disk_that_lies_loses_what_it_acknowledged_since_at_the_next_pow
     disk.lie()
     assert await committed(engine, K2) is None
     disk.lie()  # it lies already: what it has kept is of before
-    assert await committed(engine, Delete(OBJECTS, K1.key)) is None
+    assert await committed(engine, DeleteRow(OBJECTS, K1.key)) is None
     assert stored(disk) == [b"2"]
     engine.crash()
     disk.lose_tail()
@@ -193,7 +195,7 @@ def test_a_flipped_bit_is_noticed_by_the_checksum_of_a_record():
     rng = random.Random(1)
     for _ in range(200):
         disk = Disk()
-        disk.apply(Put(OBJECTS, b"place", seal(b"place", b"place", b"payload")))
+        disk.apply(PutRow(OBJECTS, b"place", seal(b"place", b"place", b"payload")))
         disk.corrupt(OBJECTS, b"place", rng)
         record = disk.get(OBJECTS, b"place")
         assert record is not None

@@ -16,7 +16,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from dynamo.core.codec import decode_siblings, encode_siblings
 from dynamo.core.siblings import EMPTY
-from dynamo.storage.engine import Put, Table
+from dynamo.storage.engine import PutRow, Table
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from tests.unit.storage import samples
@@ -118,7 +118,7 @@ class ForgetfulNode(RuleBasedStateMachine):
     def corrupt(self, data):
         rows = self.disk.scan(Table.OBJECTS, b"", None, 2)
         place, record = data.draw(st.sampled_from(rows))
-        self.disk.apply(Put(Table.OBJECTS, place, record[:-1]))
+        self.disk.apply(PutRow(Table.OBJECTS, place, record[:-1]))
 
     @invariant()
     def elsewhere_has_just_what_nobody_overwrote(self):

@@ -13,7 +13,7 @@ from dynamo.core.codec import decode_siblings, encode_siblings
 from dynamo.core.deaths import is_dead
 from dynamo.core.ids import Actor
 from dynamo.core.siblings import EMPTY
-from dynamo.storage.engine import Put, Table
+from dynamo.storage.engine import PutRow, Table
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.tombstones import Tombstone, TombstoneStore
@@ -162,7 +162,7 @@ async def test_an_entry_that_makes_no_sense_is_left_out():
     listed = Listed()
     await listed.merge(LONG, deleted(A))
     [(place, entry)] = listed.disk.scan(Table.TOMBSTONES, b"", None, 2)
-    listed.disk.apply(Put(Table.TOMBSTONES, place, entry[:-1]))
+    listed.disk.apply(PutRow(Table.TOMBSTONES, place, entry[:-1]))
     assert listed.list.page(65535, b"", 5) == ([], b"")
 
 

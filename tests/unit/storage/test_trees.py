@@ -13,7 +13,7 @@ from dynamo.errors import Overloaded
 from dynamo.storage.engine import Table
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from dynamo.storage.objects import ObjectStore
-from dynamo.storage.trees import Trees
+from dynamo.storage.trees import MerkleTrees
 from tests.search import sized
 from tests.unit.storage.samples import A, B, Told, blind, key, state, write_one
 
@@ -27,7 +27,7 @@ class Opened:
     def __init__(self, disk=None, *, queued_bytes_max=2**20):
         self.disk = disk if disk is not None else Disk()
         self.engine = MemoryEngine(self.disk, queued_bytes_max=queued_bytes_max)
-        self.trees = Trees(self.engine, 256, lambda key: PARTITION, lambda bucket: 3)
+        self.trees = MerkleTrees(self.engine, 256, lambda key: PARTITION, lambda bucket: 3)
         self.store = ObjectStore(self.engine, lambda key: PARTITION, random.Random(1), [self.trees])
 
     async def barrier(self):

@@ -14,8 +14,8 @@ import msgspec
 from dynamo.commands.transfer.from_redis.server import (
     CommandRefused,
     LoginRefused,
-    Server,
     SourceError,
+    SourceServer,
 )
 from dynamo.commands.transfer.from_redis.url import Login, RedisUrl
 from dynamo.core.ids import Address
@@ -35,7 +35,7 @@ Info = dict[str, str]
 class Shard(NamedTuple):
     """A server to read, and the hash slots whose keys it holds."""
 
-    server: Server
+    server: SourceServer
     slots: frozenset[int] = SLOTS
 
 
@@ -76,7 +76,7 @@ class Discovery:
 
     def __init__(self, url: RedisUrl) -> None:
         self._url = url
-        self._servers: dict[tuple[Address | str, Login | None], Server] = {}
+        self._servers: dict[tuple[Address | str, Login | None], SourceServer] = {}
 
     def topology(self) -> Topology:
         """The source as it is now. Raises `SourceError`."""
@@ -101,11 +101,11 @@ class Discovery:
         for server in self._servers.values():
             server.close()
 
-    def _server(self, address: Address | str, login: Login | None = None) -> Server:
+    def _server(self, address: Address | str, login: Login | None = None) -> SourceServer:
         logins = self._url.logins if login is None else [login]
-        return self._servers.setdefault((address, login), Server(self._url, address, logins))
+        return self._servers.setdefault((address, login), SourceServer(self._url, address, logins))
 
-    def _enter(self) -> tuple[Server, Info]:
+    def _enter(self) -> tuple[SourceServer, Info]:
         """The server of the URL. A Sentinel often needs no login, though its master does."""
         server = self._server(self._url.address, self._url.sentinel_login)
         try:
@@ -129,7 +129,7 @@ class Discovery:
             )
         self._check_replica(found, shard.server, info)
 
-    def _check_replica(self, found: Topology, server: Server, info: Info) -> None:
+    def _check_replica(self, found: Topology, server: SourceServer, info: Info) -> None:
         """Follow the replication from a server to its master."""
         for _ in range(_CHAIN_MAX):
             if info.get("role", "master") == "master":
@@ -161,7 +161,7 @@ class Discovery:
             " INFO. If you can, import from the master"
         )
 
-    def _add_master_of_sentinel(self, found: Topology, sentinel: Server) -> None:
+    def _add_master_of_sentinel(self, found: Topology, sentinel: SourceServer) -> None:
         masters = map(_fields, sentinel.ask(("SENTINEL", "MASTERS"), list[list[Any]]))
         by_name = {master.get("name", ""): master for master in masters}
         name = self._url.master or (next(iter(by_name)) if len(by_name) == 1 else "")
@@ -176,7 +176,7 @@ class Discovery:
             found.gaps.append(f"the Sentinel takes {found.name} for down. Wait for the failover")
         self._add(found, Shard(server), info_of(server))
 
-    def _add_cluster(self, found: Topology, first: Server) -> None:
+    def _add_cluster(self, found: Topology, first: SourceServer) -> None:
         masters, first_id = _masters(first), _own_line(first)[0]
         found.name = f"the Redis Cluster at {first.address} ({many(len(masters), 'master')})"
         if lacking := SLOTS.difference(*(slots for _, slots in masters.values())):
@@ -202,7 +202,7 @@ class Discovery:
             self._add(found, Shard(server, slots), info)
 
 
-def info_of(server: Server) -> Info:
+def info_of(server: SourceServer) -> Info:
     """The fields of INFO. For a user who may not ask that, HELLO has `mode` and `role`."""
     try:
         lines = _text(server.ask(("INFO",), bytes)).splitlines()
@@ -221,7 +221,7 @@ def _mode(info: Info) -> str | None:
     return info.get("redis_mode") or info.get("server_mode") or info.get("mode")
 
 
-def _lag_bytes(replica: Server, offset: int) -> int:
+def _lag_bytes(replica: SourceServer, offset: int) -> int:
     """How far a replica is from an offset of its master, after `CATCH_UP_S` at most."""
     deadline_s = time.monotonic() + CATCH_UP_S
     while (lag := offset - int(info_of(replica)["slave_repl_offset"])) > 0:
@@ -231,13 +231,13 @@ def _lag_bytes(replica: Server, offset: int) -> int:
     return 0
 
 
-def _has_slots(server: Server) -> bool:
+def _has_slots(server: SourceServer) -> bool:
     with suppress(CommandRefused):
         return bool(server.ask(("CLUSTER", "SLOTS"), list[Any]))
     return False
 
 
-def _masters(node: Server) -> dict[str, tuple[Address, frozenset[int]]]:
+def _masters(node: SourceServer) -> dict[str, tuple[Address, frozenset[int]]]:
     """By id, the masters of a cluster with their slots, as one of its nodes sees them."""
     own_host = node.address.host if isinstance(node.address, Address) else "localhost"
     found: dict[str, tuple[Address, set[int]]] = {}
@@ -248,7 +248,7 @@ def _masters(node: Server) -> dict[str, tuple[Address, frozenset[int]]]:
     return {node_id: (address, frozenset(slots)) for node_id, (address, slots) in found.items()}
 
 
-def _own_line(node: Server) -> list[str]:
+def _own_line(node: SourceServer) -> list[str]:
     """The words of a node about itself in CLUSTER NODES: its id first, its slots from the 9th."""
     for words in map(str.split, _text(_ask_cluster(node, "NODES", bytes)).splitlines()):
         if len(words) > 2 and "myself" in words[2].split(","):
@@ -256,7 +256,7 @@ def _own_line(node: Server) -> list[str]:
     return [""]
 
 
-def _ask_cluster(node: Server, what: str, shape: object) -> Any:  # noqa: ANN401
+def _ask_cluster(node: SourceServer, what: str, shape: object) -> Any:  # noqa: ANN401
     try:
         return node.ask(("CLUSTER", what), shape)
     except CommandRefused as refusal:

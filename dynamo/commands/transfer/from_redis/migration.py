@@ -17,19 +17,19 @@ import click
 from dynamo.api.databases import DATABASES
 from dynamo.client.sync_client import SyncBucketClient, SyncClient
 from dynamo.client.values import Found
-from dynamo.commands.dump_requests import Progress
+from dynamo.commands.dump_requests import ProgressLine
 from dynamo.commands.printing import printable
 from dynamo.commands.transfer import redis_values
 from dynamo.commands.transfer.exporting import all_of, list_into, listed
 from dynamo.commands.transfer.from_redis.discovery import Discovery, Topology
 from dynamo.commands.transfer.from_redis.server import SourceError
-from dynamo.commands.transfer.from_redis.source import TOO_LARGE, Held, Source, Unfit
+from dynamo.commands.transfer.from_redis.source import TOO_LARGE, Source, SourceKey, Unfit
 from dynamo.commands.transfer.from_redis.url import parse_url
 from dynamo.commands.transfer.importing import Importer, pages_of
-from dynamo.commands.transfer.records import Entry, ImportedValue
+from dynamo.commands.transfer.records import ImportedValue, ImportEntry
 from dynamo.commands.transfer.requests import Requests
 from dynamo.commands.transfer.spooled import SpooledCollection
-from dynamo.commands.transfer.summary import Summary, key_text
+from dynamo.commands.transfer.summary import TransferSummary, key_text
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.datatypes.updates import MEMBERS_MAX
 from dynamo.core.expiry import NEVER_MS
@@ -45,7 +45,7 @@ _REASONS_MAX: Final = 50
 _EXPIRING_FIELDS: Final = "a hash with expiring fields"
 
 
-class Target(NamedTuple):
+class TargetDatabase(NamedTuple):
     """The database that gets the keys of one of the server's."""
 
     bucket: SyncBucketClient
@@ -86,7 +86,7 @@ class Migration:
         self,
         source: Source,
         sizes: dict[int, int],
-        targets: dict[int, Target],
+        targets: dict[int, TargetDatabase],
         limits: Limits,
         retry_s: float,
     ) -> None:
@@ -114,7 +114,7 @@ class Migration:
 
     def copy(self) -> None:
         """The import. It stops after a page in which a key has failed."""
-        summary = Summary(0)
+        summary = TransferSummary(0)
         try:
             for database, entries in self._databases("importing", Findings(), Findings()):
                 if target := self._targets.get(database):
@@ -158,15 +158,15 @@ class Migration:
 
     def _databases(
         self, doing: str, unfit: Findings, partly: Findings
-    ) -> Iterator[tuple[int, Iterator[Entry]]]:
+    ) -> Iterator[tuple[int, Iterator[ImportEntry]]]:
         """The entries of each database.
 
         Keys that cannot move go to `unfit` instead. Those that lose a part also go to `partly`.
         """
         total, counted = self._total or 1, itertools.count(1)
-        progress = Progress(doing, total)
+        progress = ProgressLine(doing, total)
 
-        def entries(database: int) -> Iterator[Entry]:
+        def entries(database: int) -> Iterator[ImportEntry]:
             for held in self._source.keys(database, self._limits):
                 count = next(counted)
                 progress.at(min(count, total), count)
@@ -181,11 +181,11 @@ class Migration:
                     sibling = ImportedValue(
                         value, held.expires_at_s, redis=held.value, large=held.large
                     )
-                    yield Entry(0, held.key, [sibling])
+                    yield ImportEntry(0, held.key, [sibling])
 
         return ((database, entries(database)) for database in self._sizes)
 
-    def _why_unfit(self, database: int, held: Held) -> str | None:
+    def _why_unfit(self, database: int, held: SourceKey) -> str | None:
         if database not in self._targets:
             return "the last database here is 15"
         if not 0 < len(held.key) <= KEY_BYTES_MAX:
@@ -231,11 +231,11 @@ def _difference(
 
 
 def _say(line: str) -> None:
-    Progress.say(line, err=False)
+    ProgressLine.say(line, err=False)
 
 
 def _warn(text: str) -> None:
-    Progress.say(f"Warning: {printable(text)}")
+    ProgressLine.say(f"Warning: {printable(text)}")
 
 
 def _warn_of_others(source: Source, named: int) -> None:
@@ -291,7 +291,7 @@ def import_from(
             if (name := database or str(number)) in names:
                 bucket = client.bucket(name, bucket_type=REDIS_TYPE)
                 requests = Requests(urls, DATABASES[int(name)])
-                targets[number] = Target(bucket, importer(bucket, requests))
+                targets[number] = TargetDatabase(bucket, importer(bucket, requests))
         migration = Migration(source, sizes, targets, limits, retry_s)
         if migration.check(printable(before.name)) and not skips_unfit:
             raise click.ClickException(

@@ -46,7 +46,7 @@ class CommandRefused(SourceError):
         return self.code in ("ERR", None)
 
 
-class Server:
+class SourceServer:
     """Connects when it is first asked, and again after a connection that worked is lost."""
 
     def __init__(self, url: RedisUrl, address: Address | str, logins: Sequence[Login]) -> None:

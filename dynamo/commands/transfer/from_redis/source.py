@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from redis.crc import key_slot
 
 from dynamo.commands.transfer.from_redis.discovery import SLOTS, Shard, info_of
-from dynamo.commands.transfer.from_redis.server import Command, CommandRefused, Server
+from dynamo.commands.transfer.from_redis.server import Command, CommandRefused, SourceServer
 from dynamo.commands.transfer.spooled import SpooledCollection
 from dynamo.core.datatypes.members.forms import CHUNKED_MEMBERS_MAX
 from dynamo.core.datatypes.updates import MEMBERS_MAX
@@ -56,7 +56,7 @@ _TYPES: Final = {
 }
 
 
-class Held(NamedTuple):
+class SourceKey(NamedTuple):
     """A key with its value. `expires_at_s` is by this machine's clock, whatever the server's is.
 
     If it is `large`, that has its members, and `value` has only the first of them.
@@ -81,7 +81,7 @@ class Source:
 
     def __init__(self, shards: Sequence[Shard], warn: Callable[[str], None]) -> None:
         self._shards, self._warn = shards, warn
-        self._without_hpttl: set[Server] = set()
+        self._without_hpttl: set[SourceServer] = set()
 
     def sizes(self, named: int | None) -> dict[int, int]:
         """About how many keys the named database has, or each that has any.
@@ -98,7 +98,7 @@ class Source:
                     sizes[database] = sizes.get(database, 0) + max(size, 1)
         return dict(sorted(sizes.items()))
 
-    def keys(self, database: int, limits: Limits) -> Iterator[Held | Unfit]:
+    def keys(self, database: int, limits: Limits) -> Iterator[SourceKey | Unfit]:
         """All keys that exist throughout, a few perhaps twice."""
         for shard in self._shards:
             for keys in _scan(shard.server, database):
@@ -125,7 +125,7 @@ class Source:
             exist = shard.server.ask_all([("EXISTS", key) for key in own], int, database)
             yield from (key for key, exists in zip(own, exist, strict=True) if not exists)
 
-    def _databases(self, server: Server) -> list[int]:
+    def _databases(self, server: SourceServer) -> list[int]:
         """Those that a server has. One that refuses or ignores SELECT has only database 0."""
         with suppress(CommandRefused):
             server.ask_all([], None, _NO_DATABASE)
@@ -146,8 +146,8 @@ class Source:
         return sorted(found)
 
     def _read(
-        self, server: Server, database: int, keys: list[tuple[bytes, bytes]]
-    ) -> Iterator[Held]:
+        self, server: SourceServer, database: int, keys: list[tuple[bytes, bytes]]
+    ) -> Iterator[SourceKey]:
         """A key that has gone, or has another type by now, is left out."""
         asked: list[Command] = []
         for key, kind in keys:
@@ -156,7 +156,9 @@ class Source:
         replies = server.ask_all(asked, bytes | list[bytes] | int | None, database)
         try:
             found = [
-                Held(key, _value_of(kind, reply), None if left_ms == -1 else now_s + left_ms / 1000)
+                SourceKey(
+                    key, _value_of(kind, reply), None if left_ms == -1 else now_s + left_ms / 1000
+                )
                 for (key, kind), reply, left_ms in zip(
                     keys, replies[::2], replies[1::2], strict=True
                 )
@@ -170,12 +172,14 @@ class Source:
         for held in found:
             yield held._replace(has_expiring_fields=True) if held.key in expiring else held
 
-    def _read_large(self, server: Server, database: int, key: bytes, kind: bytes) -> Iterator[Held]:
+    def _read_large(
+        self, server: SourceServer, database: int, key: bytes, kind: bytes
+    ) -> Iterator[SourceKey]:
         """A key that has gone is left out."""
         held, expires = None, False
         for reply in filter(None, _pages(server, database, key, kind)):
             try:
-                page = Held(key, _value_of(kind, reply), None)
+                page = SourceKey(key, _value_of(kind, reply), None)
             except ValueError:
                 raise server.error("its reply with a value is not that of Redis") from None
             expires |= kind == b"hash" and bool(
@@ -191,7 +195,7 @@ class Source:
             yield held._replace(expires_at_s=at_s, has_expiring_fields=expires)
 
     def _with_expiring_fields(
-        self, server: Server, database: int, hashes: list[Held]
+        self, server: SourceServer, database: int, hashes: list[SourceKey]
     ) -> set[bytes]:
         """The keys of those that have a field with an expiry (Redis 7.4, Valkey 9)."""
         if server in self._without_hpttl:
@@ -218,7 +222,7 @@ def _of_shard(shard: Shard, keys: Sequence[bytes]) -> Sequence[bytes]:
     return [key for key in keys if key_slot(key) in shard.slots]
 
 
-def _pages(server: Server, database: int, key: bytes, kind: bytes) -> Iterator[list[bytes]]:
+def _pages(server: SourceServer, database: int, key: bytes, kind: bytes) -> Iterator[list[bytes]]:
     """The members of a large collection."""
     if kind != b"list":
         return _scan(server, database, (_SCANS[kind], key))
@@ -227,7 +231,9 @@ def _pages(server: Server, database: int, key: bytes, kind: bytes) -> Iterator[l
     return itertools.takewhile(bool, pages)
 
 
-def _scan(server: Server, database: int, command: Command = ("SCAN",)) -> Iterator[list[bytes]]:
+def _scan(
+    server: SourceServer, database: int, command: Command = ("SCAN",)
+) -> Iterator[list[bytes]]:
     """The pages of SCAN. It notices a cycle of cursors by Brent's method, in constant memory."""
     cursor, remembered, empty = b"0", b"0", 0
     for count in itertools.count(1):
@@ -243,7 +249,7 @@ def _scan(server: Server, database: int, command: Command = ("SCAN",)) -> Iterat
 
 
 def _measured(
-    server: Server, database: int, keys: Sequence[bytes], limits: Limits
+    server: SourceServer, database: int, keys: Sequence[bytes], limits: Limits
 ) -> Iterator[tuple[bytes, bytes, int | str | None]]:
     """Each key and type, with about its bytes or why it cannot move; None if it needs pages."""
     bytes_max = limits.object_bytes_max

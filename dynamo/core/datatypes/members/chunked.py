@@ -1,8 +1,8 @@
 """The children of a large collection's root, kept in two tries of chunks.
 
     trie      kind          key                                          value
-    members   most          6 bytes of the name's hash, and the name     the `Node`
-              list          the name                                     the `Node`
+    members   most          6 bytes of the name's hash, and the name     the `ContentNode`
+              list          the name                                     the `ContentNode`
     index     sorted set    the score in 8 bytes that sort, and the name
               hash          the dot of a pending claim, and the name
                             `_CONTESTED` and the name, if it has several
@@ -24,7 +24,7 @@ from dynamo.core.chunks import trie
 from dynamo.core.chunks.edits import edited
 from dynamo.core.chunks.forest import Forest
 from dynamo.core.chunks.heads import Tries
-from dynamo.core.datatypes.content import Children, Claim, Kind, Node
+from dynamo.core.datatypes.content import Children, Claim, ContentNode, Kind
 from dynamo.core.datatypes.members.queries import SELECTED_MAX
 from dynamo.core.ids import Actor
 from dynamo.errors import BadRequest, ChunksMissing, CodecError
@@ -40,10 +40,10 @@ _CLAIMED, _CONTESTED = b"\0", b"\1"
 _DOUBLE: Final = struct.Struct(">d")
 _SIGN, _ALL_BITS = 2**63, 2**64 - 1
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(Node).decode
+_decode = msgspec.msgpack.Decoder(ContentNode).decode
 
 
-class ChunkedMembers(MutableMapping[bytes, Node]):
+class ChunkedMembers(MutableMapping[bytes, ContentNode]):
     """Stands where a small collection has a `dict`. All but iteration takes logarithmic time.
 
     A node that was looked up may be changed in place, until `tries` is used.
@@ -62,7 +62,7 @@ class ChunkedMembers(MutableMapping[bytes, Node]):
         self._tries = tries
         self._forest = forest
         self._count = trie.count_of(tries.members)
-        self._open: dict[bytes, Node | None] = {}
+        self._open: dict[bytes, ContentNode | None] = {}
         self._stored: dict[bytes, tuple[bytes, bytes | None]] = {}  # key and value of the open ones
 
     @property
@@ -99,12 +99,12 @@ class ChunkedMembers(MutableMapping[bytes, Node]):
     def __contains__(self, name: object) -> bool:
         return isinstance(name, bytes) and self._opened(name) is not None
 
-    def __getitem__(self, name: bytes) -> Node:
+    def __getitem__(self, name: bytes) -> ContentNode:
         if (node := self._opened(name)) is None:
             raise KeyError(name)
         return node
 
-    def __setitem__(self, name: bytes, node: Node) -> None:
+    def __setitem__(self, name: bytes, node: ContentNode) -> None:
         self._count += self._opened(name) is None
         self._open[name] = node
 
@@ -131,7 +131,7 @@ class ChunkedMembers(MutableMapping[bytes, Node]):
         """The keys of the members, without the first `rank`."""
         return (key for key, _ in trie.items_from(self.forest, self.tries.members, rank))
 
-    def members_from(self, rank: int) -> Iterator[tuple[bytes, Node]]:
+    def members_from(self, rank: int) -> Iterator[tuple[bytes, ContentNode]]:
         """Names and copies of the members in the order of their keys, without the first `rank`."""
         for key, value in trie.items_from(self.forest, self.tries.members, rank):
             yield self.name_in(key), decode_member(value)
@@ -143,7 +143,7 @@ class ChunkedMembers(MutableMapping[bytes, Node]):
         found = takewhile(lambda item: item[0].startswith(prefix), items)
         return [key[len(prefix) :] for key, _ in found]
 
-    def _opened(self, name: bytes) -> Node | None:
+    def _opened(self, name: bytes) -> ContentNode | None:
         if len(self._open) >= NAMED_MAX and name not in self._open:
             self._open_all()
         if not (self._is_all_open or name in self._open):
@@ -158,7 +158,9 @@ class ChunkedMembers(MutableMapping[bytes, Node]):
             raise BadRequest(
                 f"one request names at most {NAMED_MAX} members of a large key; send several"
             )
-        opened: dict[bytes, Node | None] = {name: one for name, one in self._open.items() if one}
+        opened: dict[bytes, ContentNode | None] = {
+            name: one for name, one in self._open.items() if one
+        }
         for key, value in trie.items_from(self.forest, self._tries.members):
             name = self.name_in(key)
             opened[name] = self._open[name] if name in self._open else decode_member(value)
@@ -184,7 +186,7 @@ class ChunkedMembers(MutableMapping[bytes, Node]):
         )
         self._open, self._stored, self._is_all_open = {}, {}, False
 
-    def _index_keys(self, name: bytes, node: Node) -> list[bytes]:
+    def _index_keys(self, name: bytes, node: ContentNode) -> list[bytes]:
         if self.kind is Kind.ZSET:
             return [sortable(node.score) + name]
         pending = [one for one in node.entries if type(one) is Claim and not one.is_confirmed]
@@ -196,29 +198,31 @@ def in_chunks(children: Children, kind: Kind, forest: Forest) -> ChunkedMembers:
     """A copy of any children."""
     if type(children) is ChunkedMembers:
         return children.copy()
-    members = ChunkedMembers(kind, Tries(origin=first_dot(Node((), children))), forest)
+    members = ChunkedMembers(kind, Tries(origin=first_dot(ContentNode((), children))), forest)
     members.fill(children)
     return members
 
 
-def is_chunked(root: Node) -> bool:
+def is_chunked(root: ContentNode) -> bool:
     """Whether the children of a node are in chunks."""
     return type(root.children) is ChunkedMembers
 
 
-def is_outline(root: Node) -> bool:
+def is_outline(root: ContentNode) -> bool:
     """Whether the children of a node are in chunks that are out of reach."""
     return type(root.children) is ChunkedMembers and root.children.is_outline
 
 
-def first_dot(root: Node) -> tuple[Actor, int] | None:
+def first_dot(root: ContentNode) -> tuple[Actor, int] | None:
     """That of the first entry. A large collection keeps the one that it had when it was chunked."""
     if type(root.children) is ChunkedMembers:
         return root.children.tries.origin
     return min(root.dots, key=lambda dot: dot[::-1], default=None)
 
 
-def maybe_claimed(root: Node, dot: tuple[Actor, int] | None = None) -> Mapping[bytes, Node]:
+def maybe_claimed(
+    root: ContentNode, dot: tuple[Actor, int] | None = None
+) -> Mapping[bytes, ContentNode]:
     """At least the children with a pending claim of this dot; without one, those with several."""
     if type(members := root.children) is not ChunkedMembers:
         return members
@@ -227,7 +231,7 @@ def maybe_claimed(root: Node, dot: tuple[Actor, int] | None = None) -> Mapping[b
     return {name: members[name] for name in names if name in members}
 
 
-def decode_member(value: bytes) -> Node:
+def decode_member(value: bytes) -> ContentNode:
     """The node in a leaf. It raises only `CodecError`."""
     try:
         return _decode(value)

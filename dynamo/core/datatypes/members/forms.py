@@ -3,7 +3,7 @@
 from typing import Final
 
 from dynamo.core.chunks.forest import Forest
-from dynamo.core.datatypes.content import Content, Kind, Node
+from dynamo.core.datatypes.content import Content, ContentNode, Kind
 from dynamo.core.datatypes.members.chunked import HASHED_KINDS, ChunkedMembers, in_chunks
 from dynamo.core.datatypes.versions import pack
 
@@ -24,7 +24,7 @@ def choose_form(life: Content, forest: Forest, members_max: int, bytes_max: int)
         if root is None or root.size_bytes <= forest.leaf_bytes:
             life.root.children = dict(children.members_from(0))
         elif forest.refusal and root.count <= members_max and root.size_bytes <= bytes_max:
-            whole = Node((), dict(children.members_from(0)))
+            whole = ContentNode((), dict(children.members_from(0)))
             if sum(1 for _ in whole.below()) <= members_max:  # fields of a map have members too
                 life.root.children = whole.children
     elif (

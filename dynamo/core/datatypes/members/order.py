@@ -12,7 +12,7 @@ from itertools import chain, islice
 from typing import Final
 
 from dynamo.core.chunks import trie
-from dynamo.core.datatypes.content import POSITION_BYTES, Children, Kind, Node, Score
+from dynamo.core.datatypes.content import POSITION_BYTES, Children, ContentNode, Kind, Score
 from dynamo.core.datatypes.members.chunked import (
     HASH_BYTES,
     HASHED_KINDS,
@@ -42,7 +42,7 @@ class MemberOrder(ABC):
         return self._count
 
     @abstractmethod
-    def members_from(self, rank: int) -> Iterator[tuple[bytes, Node]]:
+    def members_from(self, rank: int) -> Iterator[tuple[bytes, ContentNode]]:
         """The names and members in order, without the first `rank`. They must not be changed."""
 
     @abstractmethod
@@ -54,7 +54,7 @@ class MemberOrder(ABC):
         """How many members of a sorted set have a lower score."""
 
     @abstractmethod
-    def page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, Node]]]:
+    def page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, ContentNode]]]:
         """The next cursor and the members of a scan's page."""
 
     def names(self, first: int, stop: int) -> list[bytes]:
@@ -84,13 +84,13 @@ class MemberOrder(ABC):
 class PlainOrder(MemberOrder):
     """Sorts all members."""
 
-    def __init__(self, root: Node, kind: Kind) -> None:
+    def __init__(self, root: ContentNode, kind: Kind) -> None:
         super().__init__(len(root.children))
         self._children, self._is_list = root.children, kind is Kind.LIST
         self._ranking = root.ranking if kind is Kind.ZSET else []
         self._names = [name for _, name in self._ranking] or sorted(root.children)
 
-    def members_from(self, rank: int) -> Iterator[tuple[bytes, Node]]:
+    def members_from(self, rank: int) -> Iterator[tuple[bytes, ContentNode]]:
         names, children = self._names, self._children
         return ((names[at], children[names[at]]) for at in range(rank, len(names)))
 
@@ -103,7 +103,7 @@ class PlainOrder(MemberOrder):
     def below_score(self, score: float) -> int:
         return bisect_left(self._ranking, (score, b""))
 
-    def page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, Node]]]:
+    def page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, ContentNode]]]:
         """One page has everything, as for a small key of Redis. A list repeats no element."""
         del count
         first = self.below_name(cursor.to_bytes(POSITION_BYTES)) if self._is_list else 0
@@ -119,11 +119,11 @@ class ChunkedOrder(MemberOrder):
         self._is_scored = members.kind is Kind.ZSET
         self._trie = members.tries.index if self._is_scored else members.tries.members
 
-    def members_from(self, rank: int) -> Iterator[tuple[bytes, Node]]:
+    def members_from(self, rank: int) -> Iterator[tuple[bytes, ContentNode]]:
         if not self._is_scored:
             return self._members.members_from(rank)
         return (
-            (key[SCORE_BYTES:], Node((Score(_NOBODY, 0, score_in(key)),)))
+            (key[SCORE_BYTES:], ContentNode((Score(_NOBODY, 0, score_in(key)),)))
             for key, _ in trie.items_from(self._forest, self._trie, rank)
         )
 
@@ -133,7 +133,7 @@ class ChunkedOrder(MemberOrder):
     def below_score(self, score: float) -> int:
         return trie.count_below(self._forest, self._trie, sortable(score))
 
-    def page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, Node]]]:
+    def page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, ContentNode]]]:
         """A cursor is how the next key begins: the hash of a name, or a position in a list."""
         members, root = self._members, self._members.tries.members
         width = HASH_BYTES if members.kind in HASHED_KINDS else POSITION_BYTES
@@ -161,7 +161,7 @@ class ChunkedOrder(MemberOrder):
         members = self._members
         low, high = (self._key(*next(self.members_from(ranks[end]))) for end in (0, -1))
 
-        def rule(name: bytes, nodes: list[Node | None]) -> Node | None:
+        def rule(name: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
             (node,) = nodes
             return None if node is None or low <= self._key(name, node) <= high else node
 
@@ -173,11 +173,11 @@ class ChunkedOrder(MemberOrder):
         kept = chain(keys(0, ranks.start), keys(ranks.stop, len(self)))
         return rewritten(Rewrite(("span", low, high), rule, [members], members, removed, kept))
 
-    def _key(self, name: bytes, node: Node) -> bytes:
+    def _key(self, name: bytes, node: ContentNode) -> bytes:
         return sortable(node.score) + name if self._is_scored else self._members.key_of(name)
 
 
-def order_of(root: Node, kind: Kind) -> MemberOrder:
+def order_of(root: ContentNode, kind: Kind) -> MemberOrder:
     """The order of a collection's members."""
     if type(root.children) is ChunkedMembers:
         return ChunkedOrder(root.children)

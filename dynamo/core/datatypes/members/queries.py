@@ -8,7 +8,7 @@ from typing import Annotated, Final, TypeAlias
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from dynamo.core.datatypes.content import Content, Kind, Node
+from dynamo.core.datatypes.content import Content, ContentNode, Kind
 
 SELECTED_MAX: Final = 10_000
 """The members of a large collection in one answer."""
@@ -136,7 +136,7 @@ class Selected(Struct, array_like=True, gc=False):
 
     size: int = 0
     number: int = 0
-    members: list[tuple[bytes, Node]] = []
+    members: list[tuple[bytes, ContentNode]] = []
     is_too_large: bool = False
     ranks: tuple[int, ...] = ()
     cursor: int = 0
@@ -150,4 +150,4 @@ class Selected(Struct, array_like=True, gc=False):
         """A small key that has only these members. If they were too many, the key as it is."""
         if self.is_too_large:
             return content
-        return replace(content, root=Node(content.root.entries, dict(self.members)))
+        return replace(content, root=ContentNode(content.root.entries, dict(self.members)))

@@ -14,9 +14,9 @@ from itertools import chain, islice
 from typing import Final, NamedTuple, TypeAlias
 
 from dynamo.core.chunks import trie
-from dynamo.core.chunks.forest import Progress
+from dynamo.core.chunks.forest import RewriteProgress
 from dynamo.core.chunks.heads import Tries
-from dynamo.core.datatypes.content import Node
+from dynamo.core.datatypes.content import ContentNode
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, decode_member, in_chunks
 
 BATCH_MEMBERS: Final = 16
@@ -25,7 +25,7 @@ BATCH_MEMBERS: Final = 16
 _SAMPLES: Final = 8
 _MEMBER_STEPS: Final = 15
 
-MemberRule: TypeAlias = Callable[[bytes, list[Node | None]], Node | None]
+MemberRule: TypeAlias = Callable[[bytes, list[ContentNode | None]], ContentNode | None]
 """From a name, and a copy of that member in each input. A node that does not exist is left out."""
 
 
@@ -58,17 +58,17 @@ def rewritten(rewrite: Rewrite) -> ChunkedMembers:
     if earlier is not None and earlier.is_done:
         pairs = zip(earlier.inputs, inputs, strict=True)
         keys = chain(*(trie.differing_keys(forest, old.members, new.members) for old, new in pairs))
-        progress = Progress(inputs, earlier.result, earlier.inputs, earlier.pauses)
+        progress = RewriteProgress(inputs, earlier.result, earlier.inputs, earlier.pauses)
     else:
         start, keys = _start(rewrite, member_at)
-        progress = Progress(inputs, start)
+        progress = RewriteProgress(inputs, start)
     forest.progress[key] = progress
     result = ChunkedMembers(kind, progress.result, forest)
     forest.run(_visit(keys, member_at, result, progress), progress)
     return result
 
 
-def as_inputs(roots: Sequence[Node]) -> list[ChunkedMembers]:
+def as_inputs(roots: Sequence[ContentNode]) -> list[ChunkedMembers]:
     """The children of roots of one kind, of which at least one is chunked."""
     first = next(root.children for root in roots if type(root.children) is ChunkedMembers)
     return [in_chunks(root.children, first.kind, first.forest) for root in roots]
@@ -92,11 +92,11 @@ def keys_of_all(one: ChunkedMembers, others: Iterable[ChunkedMembers]) -> Iterat
         yield from members.trie_keys()
 
 
-def _member_finder(rewrite: Rewrite) -> Callable[[bytes], Node | None]:
+def _member_finder(rewrite: Rewrite) -> Callable[[bytes], ContentNode | None]:
     base = rewrite.base
     cursors = [trie.TrieCursor(base.forest, one.tries.members) for one in rewrite.inputs]
 
-    def member_at(key: bytes) -> Node | None:
+    def member_at(key: bytes) -> ContentNode | None:
         base.forest.steps += _MEMBER_STEPS
         nodes = [decode_member(value) if (value := one.value_at(key)) else None for one in cursors]
         node = rewrite.rule(base.name_in(key), nodes)
@@ -106,7 +106,7 @@ def _member_finder(rewrite: Rewrite) -> Callable[[bytes], Node | None]:
 
 
 def _start(
-    rewrite: Rewrite, member_at: Callable[[bytes], Node | None]
+    rewrite: Rewrite, member_at: Callable[[bytes], ContentNode | None]
 ) -> tuple[Tries, Iterable[bytes]]:
     """What the result begins as, and the keys to visit."""
     base, changed = rewrite.base, iter(rewrite.changed)
@@ -120,9 +120,9 @@ def _start(
 
 def _visit(
     keys: Iterable[bytes],
-    member_at: Callable[[bytes], Node | None],
+    member_at: Callable[[bytes], ContentNode | None],
     result: ChunkedMembers,
-    progress: Progress,
+    progress: RewriteProgress,
 ) -> Iterator[None]:
     for count, key in enumerate(keys, 1):
         if (node := member_at(key)) is not None:

@@ -9,8 +9,8 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from dynamo.core.chunks.chunk import ChunkId, LeafChunk, Ref
-from dynamo.core.chunks.forest import Forest, Progress
-from dynamo.core.datatypes.content import Node
+from dynamo.core.chunks.forest import Forest, RewriteProgress
+from dynamo.core.datatypes.content import ContentNode
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, decode_member
 from dynamo.core.datatypes.members.queries import SELECTED_MAX, EqualTo
 
@@ -25,7 +25,7 @@ class ElementAt(NamedTuple):
     name: bytes
 
 
-def equal_elements(root: Node, query: EqualTo) -> list[ElementAt]:
+def equal_elements(root: ContentNode, query: EqualTo) -> list[ElementAt]:
     """Those that a query asks for, in the order in which it meets them.
 
     It stops at one more than `SELECTED_MAX`. Raises `Unfinished`, and what `Forest.load` raises.
@@ -36,7 +36,7 @@ def equal_elements(root: Node, query: EqualTo) -> list[ElementAt]:
     if type(children) is ChunkedMembers:
         forest, tries = children.forest, children.tries
         search = _TrieSearch(forest, query.text, ranks, count)
-        key, progress = forest.progress_key(query), Progress([tries], tries)
+        key, progress = forest.progress_key(query), RewriteProgress([tries], tries)
         progress.pauses = forest.progress.get(key, progress).pauses
         forest.progress[key] = progress
         if tries.members is not None:

@@ -6,7 +6,7 @@ from typing import Final
 
 import mmh3
 
-from dynamo.core.datatypes.content import Kind, Node
+from dynamo.core.datatypes.content import ContentNode, Kind
 from dynamo.core.datatypes.members.chunked import ChunkedMembers
 from dynamo.core.datatypes.members.order import MemberOrder, order_of
 from dynamo.core.datatypes.members.queries import (
@@ -29,7 +29,7 @@ _MEMBER_STEPS: Final = 4
 _BYTES_PER_STEP: Final = 256
 
 
-def select(root: Node, kind: Kind, query: MemberQuery) -> Selected:
+def select(root: ContentNode, kind: Kind, query: MemberQuery) -> Selected:
     """The whole answer. Raises what `Forest.load` raises."""
     children = root.children
     if type(children) is dict and type(query) is ByName:  # most reads
@@ -52,7 +52,7 @@ class Selector:
         size_bytes: of the members of a large collection so far.
     """
 
-    def __init__(self, root: Node, kind: Kind, query: MemberQuery) -> None:
+    def __init__(self, root: ContentNode, kind: Kind, query: MemberQuery) -> None:
         self.selected = Selected(len(root.children))
         self.size_bytes = 0
         self._root = root
@@ -84,7 +84,7 @@ class Selector:
             selected.members.reverse()
         return True
 
-    def _rest(self) -> Iterable[tuple[bytes, Node] | None]:
+    def _rest(self) -> Iterable[tuple[bytes, ContentNode] | None]:
         """Sets the number, and gives the members not taken yet; None for one that is missing."""
         root, selected, query = self._root, self.selected, self._query
         match query:
@@ -108,7 +108,7 @@ class Selector:
                 return self._at_random(query)
         return ()
 
-    def _in_range(self, query: InRange) -> Iterable[tuple[bytes, Node]]:
+    def _in_range(self, query: InRange) -> Iterable[tuple[bytes, ContentNode]]:
         order = order_of(self._root, self._kind)
         self.selected.number, ranks = _ranks_of(query, order)
         if len(ranks) > SELECTED_MAX and type(self._root.children) is ChunkedMembers:
@@ -117,7 +117,7 @@ class Selector:
         ranks = ranks[self._taken :]
         return islice(order.members_from(ranks.start), len(ranks)) if ranks else ()
 
-    def _at_random(self, query: AtRandom) -> Iterator[tuple[bytes, Node]]:
+    def _at_random(self, query: AtRandom) -> Iterator[tuple[bytes, ContentNode]]:
         order = order_of(self._root, self._kind)
         count = query.count if query.repeats else min(query.count, len(order))
         if count > SELECTED_MAX:

@@ -10,7 +10,7 @@ from itertools import chain, islice
 
 from dynamo.core.chunks.chunk import CHUNK_ID_BYTES, Ref
 from dynamo.core.chunks.heads import Tries
-from dynamo.core.datatypes.content import Children, Kind, Node
+from dynamo.core.datatypes.content import Children, ContentNode, Kind
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, is_outline
 from dynamo.core.datatypes.members.rewriting import (
     BATCH_MEMBERS,
@@ -25,9 +25,9 @@ from dynamo.core.datatypes.members.rewriting import (
 
 def joined_children(
     name: Hashable,
-    roots: dict[int, Node],
+    roots: dict[int, ContentNode],
     chosen: Sequence[int],
-    join: Callable[[dict[int, Node]], Node],
+    join: Callable[[dict[int, ContentNode]], ContentNode],
     *,
     is_of_all: bool,
 ) -> Children:
@@ -45,20 +45,22 @@ def joined_children(
     if is_of_all:
         changed = chain(keys_that_differ(base, own), keys_in_common(base, others))
 
-    def rule(_: bytes, nodes: list[Node | None]) -> Node:
+    def rule(_: bytes, nodes: list[ContentNode | None]) -> ContentNode:
         return join({tree: node for tree, node in zip(inputs, nodes, strict=True) if node})
 
     name, kept = (name, tuple(roots), tuple(chosen)), keys_of_all(base, own)
     return rewritten(Rewrite(name, rule, [*inputs.values()], base, changed, kept))
 
 
-def overlaid_children(one: Node, other: Node, overlay: Callable[[Node, Node], Node]) -> Children:
+def overlaid_children(
+    one: ContentNode, other: ContentNode, overlay: Callable[[ContentNode, ContentNode], ContentNode]
+) -> Children:
     """The members of both roots. `overlay` is for those that both have."""
     if is_outline(one) or is_outline(other):
         return _outline([one, other])
     small, base = sorted(inputs := as_inputs([one, other]), key=len)
 
-    def rule(_: bytes, nodes: list[Node | None]) -> Node | None:
+    def rule(_: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
         ours, theirs = nodes
         return overlay(ours, theirs) if ours and theirs else ours or theirs
 
@@ -67,7 +69,11 @@ def overlaid_children(one: Node, other: Node, overlay: Callable[[Node, Node], No
 
 
 def reduced_children(
-    one: Node, other: Node, rest: Callable[[Node, Node], Node], *, drops_equal: bool = False
+    one: ContentNode,
+    other: ContentNode,
+    rest: Callable[[ContentNode, ContentNode], ContentNode],
+    *,
+    drops_equal: bool = False,
 ) -> Children:
     """The members of one root. `rest` is for those that the other has too.
 
@@ -77,7 +83,7 @@ def reduced_children(
         return _outline([one])
     base, others = inputs = as_inputs([one, other])
 
-    def rule(_: bytes, nodes: list[Node | None]) -> Node | None:
+    def rule(_: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
         ours, theirs = nodes
         return rest(ours, theirs) if ours and theirs else ours
 
@@ -87,20 +93,20 @@ def reduced_children(
 
 
 def mapped_children(
-    name: Hashable, members: ChunkedMembers, change: Callable[[Node], Node | None]
+    name: Hashable, members: ChunkedMembers, change: Callable[[ContentNode], ContentNode | None]
 ) -> Children:
     """Each member as `change` leaves it. Equal names mean equal changes."""
     base = members.copy()
 
-    def rule(_: bytes, nodes: list[Node | None]) -> Node | None:
+    def rule(_: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
         return nodes[0] and change(nodes[0])
 
     return rewritten(Rewrite(name, rule, [base], base, base.trie_keys(), base.trie_keys()))
 
 
-def share_an_entry(one: Node, other: Node) -> bool:
+def share_an_entry(one: ContentNode, other: ContentNode) -> bool:
     """Whether two roots, or their members of some name, have entries of the same update."""
-    if _shared(b"", [Node(one.entries), Node(other.entries)]):
+    if _shared(b"", [ContentNode(one.entries), ContentNode(other.entries)]):
         return True
     if is_outline(one) or is_outline(other):
         return True  # which gives the later expiry
@@ -112,12 +118,12 @@ def share_an_entry(one: Node, other: Node) -> bool:
     return bool(rewritten(Rewrite(_shared, _shared, [small, large], small, keys(), keys())))
 
 
-def _shared(_: bytes, nodes: list[Node | None]) -> Node | None:
+def _shared(_: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
     ours, theirs = nodes
     return ours if ours and theirs and not ours.dots.isdisjoint(theirs.dots) else None
 
 
-def _outline(roots: Sequence[Node]) -> Children:
+def _outline(roots: Sequence[ContentNode]) -> Children:
     """It raises for any member, so that no answer is made from a part of the siblings."""
     count = max(len(root.children) for root in roots)
     return (

@@ -32,12 +32,12 @@ from functools import cache, partial, reduce
 
 from msgspec.structs import replace
 
-from dynamo.core.datatypes.content import Content, Kind, Node, Text
+from dynamo.core.datatypes.content import Content, ContentNode, Kind, Text
 from dynamo.core.datatypes.members.chunked import is_chunked, is_outline
 from dynamo.core.datatypes.members.rewriting import BATCH_MEMBERS
 from dynamo.core.datatypes.merging import large, resets
 from dynamo.core.datatypes.merging.trees import (
-    Trees,
+    SiblingTrees,
     hides,
     is_pending,
     shown_texts,
@@ -90,7 +90,9 @@ class Lives:
         self._dots = cache(partial(_dots_of, self._lives))
         seen = [version.seen for version in versions]
         kinds = [life.kind for life in self._lives] + [None] * (len(trees) - len(owned))
-        self._trees = Trees(seen, [at for _, at in trees], [root for root, _ in trees], kinds)
+        self._trees = SiblingTrees(
+            seen, [at for _, at in trees], [root for root, _ in trees], kinds
+        )
 
     def joined(self) -> list[Content]:
         """Each life once, if anything is left of it. The one that ends last comes last."""
@@ -237,7 +239,7 @@ def _hide(life: Content, whole: Content, other: Content) -> None:
     """Rule 5 for a life as a whole. `whole` is the life before anything was hidden."""
     if whole.kind is not other.kind:
         is_known = not (is_outline(whole.root) or is_outline(other.root))
-        life.root = Node() if is_known and _rank(whole) < _rank(other) else life.root
+        life.root = ContentNode() if is_known and _rank(whole) < _rank(other) else life.root
     elif hides(other.root, whole.root) and other.end_ms < life.end_ms:
         life.expires_at_ms = other.expires_at_ms
 

@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dynamo.core.datatypes.content import Content, Dots, Node
+from dynamo.core.datatypes.content import Content, ContentNode, Dots
 from dynamo.core.datatypes.merging.trees import overlaid, without
 from dynamo.core.datatypes.versions import copy_of
 
@@ -37,7 +37,7 @@ def as_one(shown: Sequence[Content]) -> Content | None:
     return replace(shown[-1], root=reduce(overlaid, (life.root for life in shown)))
 
 
-class Overlay:
+class ContentOverlay:
     """Several lives that an update finds shown.
 
     Attributes:
@@ -75,5 +75,5 @@ class Overlay:
         return [life for life in (*shorter, replace(content, root=rest)) if life.root.exists]
 
 
-def _common(one: Node, other: Node) -> Node:
+def _common(one: ContentNode, other: ContentNode) -> ContentNode:
     return without(one, without(one, other))

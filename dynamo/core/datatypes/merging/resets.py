@@ -25,7 +25,15 @@ from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
-from dynamo.core.datatypes.content import NUMBERS, Content, FloatRun, Kind, Node, Run, exact_parts
+from dynamo.core.datatypes.content import (
+    NUMBERS,
+    Content,
+    ContentNode,
+    FloatRun,
+    Kind,
+    Run,
+    exact_parts,
+)
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, is_chunked, is_outline
 from dynamo.core.datatypes.members.rewriting import keys_that_differ
 from dynamo.core.datatypes.merging.trees import has_removed
@@ -67,13 +75,13 @@ def rebased(versions: Sequence[Version]) -> Sequence[Version]:
     return [_rebased(version, newest) for version in versions]
 
 
-def tree_of(resets: Iterable[Reset]) -> Node:
+def tree_of(resets: Iterable[Reset]) -> ContentNode:
     """The runs as these resets have seen them, each at its path."""
-    root = Node()
+    root = ContentNode()
     for reset in resets:
         node = root
         for name in reset.path:
-            node = node.children.setdefault(name, Node())
+            node = node.children.setdefault(name, ContentNode())
         node.entries += (reset.run,)
     return root
 
@@ -148,11 +156,11 @@ def _names_of(runs: Iterable[RunId]) -> list[bytes]:
     return sorted({path[0] for path, *_ in runs if path})
 
 
-def _part(root: Node, names: Iterable[bytes]) -> Node:
+def _part(root: ContentNode, names: Iterable[bytes]) -> ContentNode:
     """All of a small key, or these members of a large one."""
     if type(children := root.children) is not ChunkedMembers:
         return root
-    return Node(root.entries, {name: children[name] for name in names if name in children})
+    return ContentNode(root.entries, {name: children[name] for name in names if name in children})
 
 
 def _changed_names(before: Content, left: Sequence[Content]) -> list[bytes]:
@@ -183,7 +191,7 @@ def _id(path: tuple[bytes, ...], run: AnyRun) -> RunId:
     return path, run.actor, run.counter, type(run)
 
 
-def _runs(node: Node, path: tuple[bytes, ...]) -> Iterator[tuple[tuple[bytes, ...], AnyRun]]:
+def _runs(node: ContentNode, path: tuple[bytes, ...]) -> Iterator[tuple[tuple[bytes, ...], AnyRun]]:
     for entry in node.entries:
         if isinstance(entry, _RUNS):
             yield path, entry
@@ -203,7 +211,7 @@ def _rebased(version: Version, newest: Mapping[RunId, Reset]) -> Version:
             return None
         return _moved(run, own.get(name), reset)
 
-    def rebased_root(root: Node) -> Node:
+    def rebased_root(root: ContentNode) -> ContentNode:
         if type(root.children) is not ChunkedMembers:
             return _mapped(root, (), rest)
         if is_outline(root):
@@ -212,19 +220,21 @@ def _rebased(version: Version, newest: Mapping[RunId, Reset]) -> Version:
         for name in part.children:
             del children[name]
         children.update(_mapped(part, (), rest).children)
-        return Node(root.entries, children)
+        return ContentNode(root.entries, children)
 
     lives = [replace(life, root=rebased_root(life.root)) for life in version.lives]
     return version._replace(lives=lives, resets=[*own.values()])
 
 
 def _mapped(
-    node: Node, path: tuple[bytes, ...], new: Callable[[tuple[bytes, ...], AnyRun], AnyRun | None]
-) -> Node:
+    node: ContentNode,
+    path: tuple[bytes, ...],
+    new: Callable[[tuple[bytes, ...], AnyRun], AnyRun | None],
+) -> ContentNode:
     """A copy of a tree with other runs, and without the nodes of which nothing is left."""
     entries = (new(path, one) if isinstance(one, Run | FloatRun) else one for one in node.entries)
     children = {name: _mapped(child, (*path, name), new) for name, child in node.children.items()}
-    return Node(
+    return ContentNode(
         tuple(filter(None, entries)), {name: one for name, one in children.items() if one.exists}
     )
 

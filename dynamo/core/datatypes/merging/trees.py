@@ -11,11 +11,11 @@ from typing import NamedTuple, TypeGuard
 from dynamo.core.datatypes import hyperloglog
 from dynamo.core.datatypes.content import (
     Claim,
+    ContentNode,
     Entry,
     ExpiryDot,
     FloatRun,
     Kind,
-    Node,
     Run,
     Sketch,
     Text,
@@ -24,7 +24,7 @@ from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.datatypes.merging import large
 from dynamo.core.siblings import Context
 
-_NOTHING = Node()
+_NOTHING = ContentNode()
 
 _Path = tuple[bytes, ...]
 
@@ -38,18 +38,18 @@ class Joined(NamedTuple):
             has no large collections.
     """
 
-    root: Node
+    root: ContentNode
     holders: set[int]
 
 
-class Trees:
+class SiblingTrees:
     """All trees of a key's siblings. A tree is named by its place in the lists."""
 
     def __init__(
         self,
         seen: Sequence[Context],
         owners: Sequence[int],
-        roots: list[Node],
+        roots: list[ContentNode],
         kinds: Sequence[Kind | None],
     ) -> None:
         """Join nothing yet.
@@ -87,7 +87,7 @@ class Trees:
             holders.update(trees)
             return not hidden or any(tree not in hidden for tree in trees)
 
-        def joined(nodes: dict[int, Node]) -> Node:
+        def joined(nodes: dict[int, ContentNode]) -> ContentNode:
             """`nodes` has those of the trees that have one at this path."""
             own = [nodes[tree] for tree in chosen if tree in nodes]
             is_same = is_of_all and len(own) == len(chosen) == len(nodes)
@@ -101,19 +101,21 @@ class Trees:
                 if (child := joined(below)).exists:
                     children[name] = child
             survivors = _without_outranked_texts(self._survivors(nodes, chosen))
-            return Node(tuple(entry for entry, trees in survivors if is_shown(trees)), children)
+            return ContentNode(
+                tuple(entry for entry, trees in survivors if is_shown(trees)), children
+            )
 
         roots = dict(enumerate(self._roots))
         if not any(map(is_chunked, self._roots)):
             return Joined(joined(roots), holders)
-        entries = joined({tree: Node(root.entries) for tree, root in roots.items()}).entries
+        entries = joined({tree: ContentNode(root.entries) for tree, root in roots.items()}).entries
         # An entry never passes from one kind to another.
         kinds = self._kinds[chosen[0]], None
         roots = {tree: root for tree, root in roots.items() if self._kinds[tree] in kinds}
         if not any(map(is_chunked, roots.values())):
-            return Joined(Node(entries, joined(roots).children), holders)
+            return Joined(ContentNode(entries, joined(roots).children), holders)
         children = large.joined_children(self._rule(), roots, chosen, joined, is_of_all=is_of_all)
-        return Joined(Node(entries, children), holders)
+        return Joined(ContentNode(entries, children), holders)
 
     def _rule(self) -> Hashable:
         """All that decides the join of a member. A dot that only one sibling has seen does not."""
@@ -126,7 +128,7 @@ class Trees:
         return len(self._seen), tuple(self._owners), tuple(known)
 
     def _survivors(
-        self, nodes: dict[int, Node], chosen: Sequence[int]
+        self, nodes: dict[int, ContentNode], chosen: Sequence[int]
     ) -> list[tuple[Entry, list[int]]]:
         """The entries of the chosen trees that no sibling has removed, with those that have them.
 
@@ -151,7 +153,7 @@ class Trees:
         return survivors
 
 
-def overlaid(one: Node, other: Node) -> Node:
+def overlaid(one: ContentNode, other: ContentNode) -> ContentNode:
     """Two joined trees in one. Of several texts, the one that is shown comes first."""
     entries = dict.fromkeys((*one.entries, *other.entries))
     texts = sorted((entry for entry in entries if isinstance(entry, Text)), key=_rank, reverse=True)
@@ -161,10 +163,12 @@ def overlaid(one: Node, other: Node) -> Node:
         children = {**one.children, **other.children}
         for name in one.children.keys() & other.children.keys():
             children[name] = overlaid(one.children[name], other.children[name])
-    return Node((*texts, *(entry for entry in entries if not isinstance(entry, Text))), children)
+    return ContentNode(
+        (*texts, *(entry for entry in entries if not isinstance(entry, Text))), children
+    )
 
 
-def without(node: Node, other: Node) -> Node:
+def without(node: ContentNode, other: ContentNode) -> ContentNode:
     """A tree without the entries that another one has, unless they have changed since."""
     theirs = {_name(entry): entry for entry in other.entries}
     entries = (
@@ -173,7 +177,9 @@ def without(node: Node, other: Node) -> Node:
         if (copy := theirs.get(_name(entry))) is None or _latest([copy, entry]) != copy
     )
     if is_chunked(node) or is_chunked(other):
-        return Node(tuple(entries), large.reduced_children(node, other, without, drops_equal=True))
+        return ContentNode(
+            tuple(entries), large.reduced_children(node, other, without, drops_equal=True)
+        )
     children = dict(node.children)
     for name in node.children.keys() & other.children.keys():
         child, same = children[name], other.children[name]
@@ -181,16 +187,16 @@ def without(node: Node, other: Node) -> Node:
             del children[name]
         else:
             children[name] = rest
-    return Node(tuple(entries), children)
+    return ContentNode(tuple(entries), children)
 
 
-def hides(node: Node, other: Node) -> bool:
+def hides(node: ContentNode, other: ContentNode) -> bool:
     """Whether a node has a text that is no pending claim, and outranks the texts of another."""
     ours, theirs = _shown_text(node), _shown_text(other)
     return bool(ours and theirs and not is_pending(ours) and _rank(ours) > _rank(theirs))
 
 
-def shown_texts(node: Node, path: _Path = ()) -> dict[_Path, Text]:
+def shown_texts(node: ContentNode, path: _Path = ()) -> dict[_Path, Text]:
     """The texts that a joined tree shows, by the paths of their nodes."""
     texts = {path: text} if (text := _shown_text(node)) else {}
     for name, child in node.children.items():
@@ -199,26 +205,30 @@ def shown_texts(node: Node, path: _Path = ()) -> dict[_Path, Text]:
     return texts
 
 
-def without_hidden(root: Node, own: dict[_Path, Text], others: Iterable[dict[_Path, Text]]) -> Node:
+def without_hidden(
+    root: ContentNode, own: dict[_Path, Text], others: Iterable[dict[_Path, Text]]
+) -> ContentNode:
     """A tree without the texts that other trees outrank for good. All come as `shown_texts`."""
     best: dict[_Path, Text] = {}
     for texts in others:
         for path in own.keys() & texts.keys():
             best[path] = max(texts[path], best.get(path, texts[path]), key=_rank)
 
-    def rest(node: Node, path: _Path) -> Node:
+    def rest(node: ContentNode, path: _Path) -> ContentNode:
         shown = best.get(path)
         entries = tuple(entry for entry in node.entries if not (shown and _is_beaten(entry, shown)))
         children = {name: rest(child, (*path, name)) for name, child in node.children.items()}
-        return Node(entries, {name: child for name, child in children.items() if child.exists})
+        return ContentNode(
+            entries, {name: child for name, child in children.items() if child.exists}
+        )
 
     return rest(root, ()) if best else root
 
 
-def without_hidden_by(node: Node, other: Node) -> Node:
+def without_hidden_by(node: ContentNode, other: ContentNode) -> ContentNode:
     """`without_hidden` for one other tree. Either may be a large collection."""
     if is_chunked(node) or is_chunked(other):
-        return Node(node.entries, large.reduced_children(node, other, without_hidden_by))
+        return ContentNode(node.entries, large.reduced_children(node, other, without_hidden_by))
     return without_hidden(node, shown_texts(node), [shown_texts(other)])
 
 
@@ -272,7 +282,7 @@ def _is_beaten(entry: Entry, shown: Text) -> bool:
     return _rank(entry) < _rank(shown)
 
 
-def _shown_text(node: Node) -> Text | None:
+def _shown_text(node: ContentNode) -> Text | None:
     for entry in node.entries:
         if isinstance(entry, Text):
             return entry

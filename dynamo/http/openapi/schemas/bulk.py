@@ -53,7 +53,11 @@ def _request(description: str, item: Json) -> Json:
 
 _SIBLING: Final = _record(bulk.BulkSibling, "A value, or a tombstone that is concurrent with one.")
 _RESULT: Final = _record(
-    bulk.Result, "What became of one key.", "status", values=array(_SIBLING), primaries={"const": 0}
+    bulk.BulkResult,
+    "What became of one key.",
+    "status",
+    values=array(_SIBLING),
+    primaries={"const": 0},
 )
 
 SCHEMAS: Final[Mapping[str, Json]] = {

@@ -29,7 +29,7 @@ from dynamo.node.sync.comparison import NODES_MAX, bits_of
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.regions import RegionDigests, RegionOwners, RegionTrees
 from dynamo.rpc.messages.replicas import KEYS_MAX
-from dynamo.storage.trees import Trees
+from dynamo.storage.trees import MerkleTrees
 
 INTERVAL_S: Final = 10.0
 RETRY_S: Final = 1.0
@@ -45,7 +45,9 @@ def owner_of(view: ClusterView, partition: int) -> NodeId | None:
     return next((n for n in view.placement.replicas[partition] if n in view.reachable), None)
 
 
-def tree_of(trees: Trees, partitions: Sequence[int], prefix: bytes, in_all: int) -> SharedTree:
+def tree_of(
+    trees: MerkleTrees, partitions: Sequence[int], prefix: bytes, in_all: int
+) -> SharedTree:
     """The trees of a share in some partitions, as one.
 
     Raises:
@@ -65,7 +67,7 @@ class Partner(NamedTuple):
 
 
 class _FinishedPass(NamedTuple):
-    """A pass that waits for its large keys: when it ended, and `LargeKeys.losses` at its start."""
+    """A pass that waits for its large keys: its end, and their `losses` at its start."""
 
     at_s: float
     losses: int

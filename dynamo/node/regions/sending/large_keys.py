@@ -59,10 +59,10 @@ class _UnsentKey:
     failures: int = 0
     problem: str = ""
     arrived_bytes: int = 0
-    transfer: pieces.Transfer | CollectionTransfer | None = None
+    transfer: pieces.PieceTransfer | CollectionTransfer | None = None
 
 
-class LargeKeys:
+class LargeKeySender:
     """The large keys of one share that one region may lack.
 
     Attributes:
@@ -210,7 +210,7 @@ class LargeKeys:
                 await around.put(self._region, page, Lane.LARGE, is_paced=waiting.is_paced)
             else:
                 first = pieces.first_piece(self._origin, key, state, self._sender)
-                waiting.transfer = pieces.Transfer(around, self._region, first, state)
+                waiting.transfer = pieces.PieceTransfer(around, self._region, first, state)
                 is_sent = await waiting.transfer.run(is_paced=waiting.is_paced)
                 # Another node may wait for its turn with this key, and asks again within this time.
                 waiting.due_s = around.clock_s() + (3 if is_sent else 1) * RETRY_S

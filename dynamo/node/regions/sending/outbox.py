@@ -17,7 +17,7 @@ from typing import Final
 from dynamo.core.chunks.heads import roots_of, whole_bytes
 from dynamo.core.regions.book import RegionId
 from dynamo.errors import DynamoError
-from dynamo.node.regions.sending.large_keys import LargeKeys
+from dynamo.node.regions.sending.large_keys import LargeKeySender
 from dynamo.node.regions.sending.window import Lane
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.tasks import Tasks
@@ -60,7 +60,7 @@ class Outbox:
         self.keys_max = 0
         self.doubted = asyncio.Event()
         self.problem = ""
-        self.large = LargeKeys(around, origin, region, tasks, rng)
+        self.large = LargeKeySender(around, origin, region, tasks, rng)
         self.large.on_loss = lambda since_s: self.doubt(since_s, self._clock_s())
         self._window = around.link.contact(region).window
         self._around = around

@@ -49,7 +49,7 @@ STATES_MAX: Final = 1024
 """Incomplete ones at a receiver."""
 
 
-class Transfer:
+class PieceTransfer:
     """One attempt to send a state that was read in this turn of the loop.
 
     Attributes:

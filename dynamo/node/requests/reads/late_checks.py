@@ -18,7 +18,7 @@ from dynamo.core.quorum import ReadQuorum
 from dynamo.core.siblings import Siblings
 from dynamo.errors import DynamoError, QuorumError
 from dynamo.node.requests.environment import Environment
-from dynamo.node.requests.reads.latencies import Latencies
+from dynamo.node.requests.reads.latencies import PeerLatencies
 from dynamo.node.requests.reads.read import Read
 from dynamo.rpc.messages.base import ANY_EPOCH, Reply
 from dynamo.rpc.messages.replicas import KEYS_MAX, CopiesHeld, ReplicaGets
@@ -38,7 +38,7 @@ def is_answer(reply: Reply | DynamoError, keys: int) -> TypeGuard[CopiesHeld]:
 class LateChecks:
     """Compares the answers of reads with the primaries that had no part in them."""
 
-    def __init__(self, env: Environment, latencies: Latencies) -> None:
+    def __init__(self, env: Environment, latencies: PeerLatencies) -> None:
         self._env = env
         self._latencies = latencies
         self._open: dict[NodeId, _Expected] = {}

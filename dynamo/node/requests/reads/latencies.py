@@ -25,7 +25,7 @@ SLOW_FACTOR = 2
 """A read that cannot choose does not rely on a peer that takes so many times as long as another."""
 
 
-class Choice(NamedTuple):
+class ReplicaChoice(NamedTuple):
     """The primaries of a key, quickest first.
 
     Attributes:
@@ -47,14 +47,14 @@ class _Peer:
         self.overdue = 0
 
 
-class Latencies:
+class PeerLatencies:
     """The latencies of all peers."""
 
     def __init__(self, me: NodeId, zone_of: Callable[[NodeId], str]) -> None:
         self._me = me
         self._zone_of = zone_of
         self._peers: defaultdict[NodeId, _Peer] = defaultdict(_Peer)
-        self._choices: dict[tuple[tuple[Slot, ...], int], Choice | None] = {}
+        self._choices: dict[tuple[tuple[Slot, ...], int], ReplicaChoice | None] = {}
 
     def p95_s(self, node: NodeId) -> float:
         """The time within which 95 % of the peer's recent answers came."""
@@ -79,7 +79,7 @@ class Latencies:
             peer.overdue -= was_overdue
             self._choices.clear()
 
-    def choose(self, slots: tuple[Slot, ...], needed: int) -> Choice | None:
+    def choose(self, slots: tuple[Slot, ...], needed: int) -> ReplicaChoice | None:
         """Whom to ask for `needed` answers; None if there are stand-ins, or too few nodes."""
         try:
             return self._choices[slots, needed]
@@ -88,13 +88,13 @@ class Latencies:
         choice = None
         if needed <= len(nodes) == len(slots):
             nodes.sort(key=self._rank)
-            choice = Choice(nodes[0], nodes[1:needed], nodes[needed:])
+            choice = ReplicaChoice(nodes[0], nodes[1:needed], nodes[needed:])
         self._choices[slots, needed] = choice
         return choice
 
     def choose_among(
         self, slots: tuple[Slot, ...], needed: int, counting: Set[NodeId]
-    ) -> Choice | None:
+    ) -> ReplicaChoice | None:
         """As `choose`, if only some answers count; also None if a slow peer's is needed."""
         if (free := self.choose(slots, needed)) is None:
             return None
@@ -104,7 +104,7 @@ class Latencies:
             return None
         source, *witnesses = (node for node in ranked if node in chosen or node == self._me)
         spares = [node for node, _ in slots if node != source and node not in witnesses]
-        return Choice(source, witnesses, spares)
+        return ReplicaChoice(source, witnesses, spares)
 
     def _is_slow(self, node: NodeId, others: list[NodeId]) -> bool:
         peer = self._peers[node]

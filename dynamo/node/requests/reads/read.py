@@ -25,7 +25,7 @@ from dynamo.core.ids import NodeId
 from dynamo.core.quorum import ReadQuorum
 from dynamo.core.receipts import Account
 from dynamo.core.siblings import EMPTY, Siblings
-from dynamo.core.tally import ReadTally, Verdict
+from dynamo.core.tally import QuorumVerdict, ReadTally
 from dynamo.errors import (
     CodecError,
     DeadlineExceeded,
@@ -40,7 +40,7 @@ from dynamo.node.requests.reads.replies import Copies
 from dynamo.node.requests.tracing import Notes, Replies, untraced_account
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Reply
-from dynamo.rpc.messages.replicas import MISSING, Held, ReplicaGet
+from dynamo.rpc.messages.replicas import MISSING, CopyHeld, ReplicaGet
 
 log = logging.getLogger(__name__)
 
@@ -87,7 +87,7 @@ class Read:
         """
         preference = route.preference
         self._tally = tally = ReadTally(quorum, route.slots, preference.sets, preference.machines)
-        if tally.verdict is Verdict.LOST:
+        if tally.verdict is QuorumVerdict.LOST:
             what, needed, got = tally.shortfall(before_sending=True)
             raise QuorumError(what, needed=needed, got=got, definite=True)
         self._env = env
@@ -145,7 +145,7 @@ class Read:
         for node in unasked:
             self.ask(node)
         for node, (data, came_s) in answers.items():
-            self._count(node, Held(data), came_s)
+            self._count(node, CopyHeld(data), came_s)
         self._advance()
 
     def ask(self, node: NodeId) -> None:
@@ -168,7 +168,7 @@ class Read:
         if whole:
             self._awaits_object = False
         clock = self._record(node, reply, whole=whole)
-        if type(reply) is Held and reply.may_lack:
+        if type(reply) is CopyHeld and reply.may_lack:
             self._incomplete.add(node)
         if clock is None or node in self._incomplete:
             self._tally.failed(node)
@@ -186,7 +186,7 @@ class Read:
 
     def _record(self, node: NodeId, reply: Reply | DynamoError, *, whole: bool) -> bytes | None:
         """Record what `node` holds. Returns its clock, or None if it failed."""
-        if type(reply) is not Held:
+        if type(reply) is not CopyHeld:
             if type(reply) is PlacementPassed:
                 self._begin_anew()
             elif type(reply) is Outranked and not self.done.done():
@@ -211,14 +211,14 @@ class Read:
         """Resolve `done` if the tally is decided, and repair primaries after the last answer."""
         if not self.done.done():
             verdict = self._tally.verdict
-            if verdict is Verdict.MET:
+            if verdict is QuorumVerdict.MET:
                 known = self._merged()
                 if known is not None:
                     if self._notes is not None:
                         self._notes.met()
                         self._notes.of_version(clock_of(encode_siblings(known)))
                     self.done.set_result(known)
-            elif verdict is Verdict.LOST:
+            elif verdict is QuorumVerdict.LOST:
                 self._give_up()
         if self._repairs and self._copies.differ and self._tally.settled:
             self._repair_primaries()

@@ -23,11 +23,11 @@ from dynamo.errors import CodecError, DynamoError, PeerLost
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.job import Accept, AnyJob, Decline, Reason
 from dynamo.node.requests.reads.late_checks import LateChecks, is_answer
-from dynamo.node.requests.reads.latencies import Choice, Latencies
+from dynamo.node.requests.reads.latencies import PeerLatencies, ReplicaChoice
 from dynamo.node.requests.reads.read import Read
 from dynamo.node.requests.tracing import Replies, untraced_account
 from dynamo.rpc.messages.base import Reply
-from dynamo.rpc.messages.replicas import KEYS_MAX, Held, ReplicaGets, if_any
+from dynamo.rpc.messages.replicas import KEYS_MAX, CopyHeld, ReplicaGets, if_any
 
 TIMER_S_MIN: Final = 0.001
 """The resolution of uvloop's timers. They can ring early by as much."""
@@ -47,7 +47,7 @@ class _Key(Struct, eq=False):
     job: AnyJob
     me: NodeId
     route: Route
-    choice: Choice
+    choice: ReplicaChoice
     sources: tuple[NodeId, ...]
     answers: dict[NodeId, tuple[bytes, float]]
     state: bytes | None = None
@@ -69,7 +69,7 @@ class ReadPages:
 
     def __init__(self, env: Environment, were_read: Accept, decline: Decline) -> None:
         self.env = env
-        self.latencies = Latencies(env.me, self._zone_of)
+        self.latencies = PeerLatencies(env.me, self._zone_of)
         self._checks = LateChecks(env, self.latencies)
         self._were_read = were_read
         self._decline = decline
@@ -253,7 +253,7 @@ class _Question:
         pages.latencies.answered(node, came_s - self._sent_s, was_overdue=self._is_overdue)
         for at, (key, data) in enumerate(zip(self.keys, reply.data, strict=True)):
             if key.of_all is not None:
-                key.of_all.ask(node) if at in skipped else key.of_all.on_reply(node, Held(data))
+                key.of_all.ask(node) if at in skipped else key.of_all.on_reply(node, CopyHeld(data))
             elif not key.is_open:
                 continue
             elif at in skipped:

@@ -19,7 +19,7 @@ from typing import Final
 from dynamo.core.codec import decode_siblings
 from dynamo.core.figures import Count, Figure
 from dynamo.core.ids import NodeId
-from dynamo.core.session_tokens import HOME_BYTES, HOME_LEVEL, Mark, Session
+from dynamo.core.session_tokens import HOME_BYTES, HOME_LEVEL, SessionEntry, SessionState
 from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.errors import DeadlineExceeded, DynamoError
 from dynamo.node.calls import Send, call, call_all, held_clock
@@ -38,7 +38,7 @@ Abroad = Mapping[str, Callable[[], Awaitable[Siblings]]]
 
 
 def home_of(view: ClusterView, key: bytes) -> bytes:
-    """The `Mark.home` for what this region has stored of an encoded key."""
+    """The `SessionEntry.home` for what this region has stored of an encoded key."""
     book = view.regions.book
     if view.level < HOME_LEVEL or not key.startswith(book.prefixes):
         return b""
@@ -61,7 +61,7 @@ class SessionSearch(Part):
         *,
         replica_timeout_s: float,
     ) -> None:
-        self.abroad: Callable[[bytes, Mark], Abroad] = lambda _key, _mark: {}
+        self.abroad: Callable[[bytes, SessionEntry], Abroad] = lambda _key, _mark: {}
         self._view = view
         self._send = send
         self._replica = replica
@@ -94,7 +94,7 @@ class SessionSearch(Part):
         return found
 
     async def complete(
-        self, key: bytes, session: Session, state: Siblings, holders: int, until_s: float
+        self, key: bytes, session: SessionState, state: Siblings, holders: int, until_s: float
     ) -> Siblings:
         """Add to the result of a read what its session knows, and note it in the session.
 
@@ -115,12 +115,12 @@ class SessionSearch(Part):
         session.read(key, state.clock(), holders, home if holders else b"")
         return state
 
-    async def here(self, key: bytes, mark: Mark, until_s: float) -> Siblings:
+    async def here(self, key: bytes, mark: SessionEntry, until_s: float) -> Siblings:
         """Search this cluster for another region. Raises as `complete`."""
         return await self._search(key, mark, EMPTY, until_s, {})
 
     async def _search(
-        self, key: bytes, mark: Mark, known: Siblings, until_s: float, abroad: Abroad
+        self, key: bytes, mark: SessionEntry, known: Siblings, until_s: float, abroad: Abroad
     ) -> Siblings:
         self._searches += 1
         search = _Search(self._send, key, mark, known)
@@ -144,7 +144,7 @@ class SessionSearch(Part):
 class _Search:
     """One search, and the merge of what it has found."""
 
-    def __init__(self, send: Send, key: bytes, mark: Mark, known: Siblings) -> None:
+    def __init__(self, send: Send, key: bytes, mark: SessionEntry, known: Siblings) -> None:
         self.known = known
         self.silent: set[NodeId] = set()
         self.regions: set[str] = set()  # those that have not answered

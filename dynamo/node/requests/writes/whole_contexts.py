@@ -38,7 +38,7 @@ from dynamo.core.siblings import Clock, Context, Heads, Siblings, join_contexts
 from dynamo.errors import CodecError, DynamoError
 from dynamo.node.calls import Send
 from dynamo.rpc.messages.base import Reply
-from dynamo.rpc.messages.replicas import Held, ReplicaGet
+from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet
 
 
 class WholeContexts:
@@ -83,7 +83,7 @@ class WholeContexts:
         def came(_: NodeId, reply: Reply | DynamoError) -> None:
             nonlocal clock, awaited
             awaited -= 1
-            if isinstance(reply, Held):
+            if isinstance(reply, CopyHeld):
                 clock = clock.merge(_clock_in(reply))
             if not done.done() and (not awaited or clock.has_seen(heads)):
                 done.set_result(None)
@@ -96,7 +96,7 @@ class WholeContexts:
         return clock
 
 
-def _clock_in(reply: Held) -> Clock:
+def _clock_in(reply: CopyHeld) -> Clock:
     """The clock in a replica's answer; an empty one if it does not decode."""
     try:
         return decode_clock(reply.data)

@@ -29,7 +29,7 @@ from dynamo.core.codec import clock_of
 from dynamo.core.ids import NodeId, decode_key
 from dynamo.core.quorum import WriteQuorum
 from dynamo.core.receipts import Account
-from dynamo.core.tally import Tally, Verdict
+from dynamo.core.tally import QuorumVerdict, Tally
 from dynamo.errors import (
     BadRequest,
     ChunksMissing,
@@ -148,7 +148,7 @@ class Write:
                 self._waiting[stand_in] = primary
                 self._tally.asked(stand_in, primary)
             self._tally.failed(me)
-            if self._tally.verdict is Verdict.LOST:
+            if self._tally.verdict is QuorumVerdict.LOST:
                 refusal = _too_few_nodes(self._tally)
                 refusal.reason = f"{me}: {error}"
                 raise _with_cause(refusal, {me: error}) from error
@@ -223,11 +223,11 @@ class Write:
             tally.failed(node)
         if not self.done.done():
             verdict = tally.verdict
-            if verdict is Verdict.MET:
+            if verdict is QuorumVerdict.MET:
                 self.done.set_result(None)
             # The other nodes will probably refuse it too. Only when all have answered, it is
             # certain that none has stored it.
-            elif verdict is Verdict.LOST and (tally.settled or self._bad_request is None):
+            elif verdict is QuorumVerdict.LOST and (tally.settled or self._bad_request is None):
                 self.done.set_exception(self._lost())
 
     def _waits_for_chunks(self, node: NodeId, refusal: ChunksMissing) -> bool:
@@ -345,7 +345,7 @@ def tally_of(route: Route, quorum: WriteQuorum) -> Tally:
         QuorumError: too few nodes can be asked; definite.
     """
     tally = Tally(quorum, route.slots, route.preference.sets, route.preference.machines)
-    if tally.verdict is Verdict.LOST:
+    if tally.verdict is QuorumVerdict.LOST:
         raise _too_few_nodes(tally)
     return tally
 

@@ -15,7 +15,7 @@ from dynamo.core.datatypes.versions import pack
 from dynamo.core.ids import NodeId
 from dynamo.core.needs import fewest, needs_of
 from dynamo.core.quorum import WriteQuorum
-from dynamo.core.tally import Tally, Verdict
+from dynamo.core.tally import QuorumVerdict, Tally
 from dynamo.errors import DeadlineExceeded, DynamoError, PlacementPassed
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, each_reply
 from dynamo.node.requests.environment import Environment
@@ -170,7 +170,7 @@ class WritePages:
             slot for slot in route.slots if slot.node != self.env.me and not slot.stands_in_for
         ]
         tally = Tally(job.write, others, route.preference.sets, route.preference.machines)
-        return tally.verdict is not Verdict.LOST
+        return tally.verdict is not QuorumVerdict.LOST
 
     def forget_detached(self, job: AnyJob) -> None:
         """Let the next write of a key build on none of the earlier detached ones."""

@@ -37,7 +37,7 @@ encode_body: Final = msgspec.msgpack.Encoder().encode
 _decode_body: Final = msgspec.msgpack.Decoder(list[list[Operation]]).decode
 
 
-class Generation(NamedTuple):
+class LogSegment(NamedTuple):
     """The frames that were written to one file between two checkpoints.
 
     Attributes:
@@ -76,7 +76,7 @@ def frame(salt: bytes, generation: int, offset: int, end_before: int, body: byte
     return b"".join((fields, _checksum(fields), body, padding))
 
 
-def read_generation(content: bytes, salt: bytes, generation: int) -> Generation:
+def read_generation(content: bytes, salt: bytes, generation: int) -> LogSegment:
     """The frames of a generation in the content of its file.
 
     Raises:
@@ -104,7 +104,7 @@ def read_generation(content: bytes, salt: bytes, generation: int) -> Generation:
     found = _Head(*_FIELDS.unpack_from(content, end))
     is_broken = head is None and (found.salt == salt or found.offset == end)
     is_torn = is_broken or (head is not None and head.generation == generation)
-    return Generation(batches, last, end, end_before, is_torn)
+    return LogSegment(batches, last, end, end_before, is_torn)
 
 
 def _require_block_at(content: bytes, offset: int) -> None:

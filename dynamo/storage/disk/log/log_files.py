@@ -16,7 +16,7 @@ from dynamo.storage.disk.files import FULL_FSYNC, NO_ROOM_CODES, flush, sync_dir
 from dynamo.storage.disk.lmdb_store import LogMark
 from dynamo.storage.disk.log.frames import (
     BLOCK_BYTES,
-    Generation,
+    LogSegment,
     empty_file,
     frame,
     read_generation,
@@ -37,7 +37,7 @@ class LogFile(NamedTuple):
 
     path: Path
     content: bytes
-    frames: Generation
+    frames: LogSegment
 
 
 def read_log(store: Path, mark: LogMark) -> tuple[LogFile, LogFile]:

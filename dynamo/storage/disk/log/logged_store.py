@@ -32,7 +32,7 @@ from dynamo.storage.disk.log.checkpoint import Checkpoint, drain
 from dynamo.storage.disk.log.frames import SALT_BYTES, encode_body
 from dynamo.storage.disk.log.log_files import LogWriter, create_log, read_log, remove_log
 from dynamo.storage.disk.log.memtable import Memtable
-from dynamo.storage.disk.log.overlay import Overlay
+from dynamo.storage.disk.log.overlay import MemtableOverlay
 from dynamo.storage.engine import Batch
 
 Errors = list[StorageError | None]
@@ -71,7 +71,7 @@ class LoggedStore:
             Corrupted: the log is damaged.
             OSError: it cannot be read.
         """
-        self.overlay = Overlay(store)
+        self.overlay = MemtableOverlay(store)
         self.failure: CommitFailed | None = None
         self._path = path
         self._store = store

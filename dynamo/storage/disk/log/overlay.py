@@ -13,12 +13,12 @@ from typing import TypeVar
 from dynamo.errors import StorageError
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log.memtable import Memtable, Row, overlaid
-from dynamo.storage.engine import Batch, Put, Table
+from dynamo.storage.engine import Batch, PutRow, Table
 
 _T = TypeVar("_T")
 
 
-class Overlay:
+class MemtableOverlay:
     """The reads of an `Engine`. Its methods run on the event loop, and raise StorageError.
 
     Attributes:
@@ -139,7 +139,7 @@ class Overlay:
         counts = self._counts
         counted = [one for batch in batches for one in batch if one.table in counts]
         for table in {one.table for one in counted}:
-            exists = {one.key: type(one) is Put for one in counted if one.table is table}
+            exists = {one.key: type(one) is PutRow for one in counted if one.table is table}
             counts[table] += sum(exists.values()) - self._count_held(table, {*exists})
 
     def _count_held(self, table: Table, keys: set[bytes]) -> int:

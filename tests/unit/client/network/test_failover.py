@@ -8,13 +8,13 @@ import pytest
 from dynamo.client.errors import Lost, Unavailable, Unreachable
 from dynamo.client.network.endpoints import Endpoints
 from dynamo.client.network.failover import Failover
-from dynamo.client.requests import Attempt, Request
+from dynamo.client.requests import Attempt, ClientRequest
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, QuorumError
 from tests.simulation.support.loop import VirtualLoop, simulate
 
-READ = Request(method="GET", path="/")
-WRITE = Request(method="PUT", path="/")
-IDEMPOTENT = Request(method="PUT", path="/", is_idempotent=True)
+READ = ClientRequest(method="GET", path="/")
+WRITE = ClientRequest(method="PUT", path="/")
+IDEMPOTENT = ClientRequest(method="PUT", path="/", is_idempotent=True)
 
 REFUSED = Unreachable("refused")
 UNSATISFIED = QuorumError("R", needed=2, got=1, definite=True)
@@ -59,7 +59,7 @@ class Cluster:
         endpoints = Endpoints(list(self.nodes), rest_s=self.rest_s)
         self.failover = Failover(endpoints, lambda url: self.nodes[url].ping())
 
-    async def ask(self, request: Request) -> tuple[str, float]:
+    async def ask(self, request: ClientRequest) -> tuple[str, float]:
         """Who answered, and after how many seconds."""
         start_s = asyncio.get_running_loop().time()
         url = await self.failover.first(
@@ -76,7 +76,9 @@ def cluster(*nodes: Node) -> Cluster:
 
 @pytest.mark.parametrize("request_", [READ, WRITE, IDEMPOTENT], ids=["read", "write", "idempotent"])
 @pytest.mark.parametrize("silent", [1, 4])
-def test_silent_endpoints_cost_a_request_less_than_a_second(request_: Request, silent: int) -> None:
+def test_silent_endpoints_cost_a_request_less_than_a_second(
+    request_: ClientRequest, silent: int
+) -> None:
     async def main(loop: VirtualLoop) -> None:
         there = cluster(*(Node(silent=True) for _ in range(silent)), Node())
         for _ in range(3):

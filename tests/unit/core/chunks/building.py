@@ -4,7 +4,7 @@ from dynamo.core.chunks.edits import edited
 from dynamo.core.chunks.forest import ChunksInMemory, Forest
 from dynamo.core.chunks.heads import CHUNKED, Tries, head_body, roots_in
 from dynamo.core.codec import encode_value
-from dynamo.core.datatypes.content import Content, Kind, Node, Text
+from dynamo.core.datatypes.content import Content, ContentNode, Kind, Text
 from dynamo.core.datatypes.versions import pack
 from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
@@ -16,8 +16,10 @@ def chunked_hash(fields, *, after=EMPTY, actor=b"builder1", leaf_bytes=64):
     Equal fields give equal chunks.
     """
     forest = Forest(ChunksInMemory(), leaf_bytes)
-    items = {name: pack(Node((Text(actor, 1, 0, text),))) for name, text in fields.items()}
-    body = head_body([Tries(edited(forest, None, items))], pack([Content(Kind.HASH, Node())]))
+    items = {name: pack(ContentNode((Text(actor, 1, 0, text),))) for name, text in fields.items()}
+    body = head_body(
+        [Tries(edited(forest, None, items))], pack([Content(Kind.HASH, ContentNode())])
+    )
     seen = {**after.seen(), actor: after.seen().get(actor, 0) + 1}
     value = Value(body=body, content_type=CHUNKED, datatype_state=pack((seen, None)))
     state = after.write(actor, encode_value(value), after.seen(), 0)

@@ -14,7 +14,7 @@ from dynamo.core.cluster.lineage import (
     START_BYTES,
     STARTS_MAX,
     Lineage,
-    Mark,
+    LineagePoint,
     forget_start,
     is_of_original,
 )
@@ -84,7 +84,7 @@ def test_a_detached_copy_recognizes_nodes_of_the_original_cluster() -> None:
     assert not is_of_original(known, copy.originals)
     assert not copy.lacks(known)
     assert original.lacks(known)
-    assert not original.is_behind(Mark(known)), "it would stop for a copy"
+    assert not original.is_behind(LineagePoint(known)), "it would stop for a copy"
     assert original.is_behind(started(original).mark)
     assert started(OF_FORMAT_2).lacks(forget_start(b""))
     of_copy = started(copy.detached(drawn(ID_BYTES)))

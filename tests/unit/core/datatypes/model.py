@@ -15,7 +15,7 @@ from collections import defaultdict
 from typing import NamedTuple
 
 from dynamo.core.datatypes import join, updates
-from dynamo.core.datatypes.content import FloatRun, Kind, Mark, Run, Score, Text
+from dynamo.core.datatypes.content import FloatRun, Kind, Presence, Run, Score, Text
 from dynamo.core.datatypes.operations import (
     Add,
     AddScores,
@@ -146,7 +146,7 @@ def commands_in(content, by_dot):
     digits = [total >> 2 * at & 3 for at in range(total.bit_length())]
     if max(digits, default=0) > 1:
         raise Broken("a command counts twice")
-    added = {by_dot[entry.actor, entry.counter] for entry in entries if type(entry) is Mark}
+    added = {by_dot[entry.actor, entry.counter] for entry in entries if type(entry) is Presence}
     return added | {at for at, digit in enumerate(digits) if digit}
 
 

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.chunks.forest import ChunksInMemory, Forest, Unfinished
-from dynamo.core.datatypes.content import Kind, Node, Text
+from dynamo.core.datatypes.content import ContentNode, Kind, Text
 from dynamo.core.datatypes.lists import between
 from dynamo.core.datatypes.members.chunked import in_chunks
 from dynamo.core.datatypes.members.queries import EqualTo
@@ -26,7 +26,7 @@ def inserted(places):
 
 
 def element(text):
-    return Node((Text(b"a" * 8, 1, 0, text),))
+    return ContentNode((Text(b"a" * 8, 1, 0, text),))
 
 
 @given(st.lists(st.integers(-3, 40)))
@@ -48,7 +48,7 @@ def test_halving_one_gap_ends_with_a_refusal():
 def test_a_long_search_pauses_and_then_sees_what_has_changed():
     forest, query = Forest(ChunksInMemory(), 64), EqualTo(Kind.LIST, b"1900")
     children = {at.to_bytes(8): element(b"%d" % at) for at in range(2000)}
-    root = Node((), in_chunks(children, Kind.LIST, forest))
+    root = ContentNode((), in_chunks(children, Kind.LIST, forest))
     forest.begin_attempt()
     with pytest.raises(Unfinished) as paused:
         equal_elements(root, query)

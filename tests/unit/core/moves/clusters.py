@@ -6,7 +6,7 @@ from dynamo.core.cluster.placement import Seat
 from dynamo.core.cluster.replica_counts import NVals
 from dynamo.core.ids import Bucket, encode_bucket, type_prefix
 from dynamo.core.moves import transitions
-from dynamo.core.moves.survey import Progress, Survey
+from dynamo.core.moves.survey import MoveProgress, Survey
 
 TYPE = type_prefix(b"default")
 BUCKET = encode_bucket(Bucket(b"default", b"b"))
@@ -46,7 +46,7 @@ def surveyed(placement, *, silent=(), removed=(), copied=(), **special):
     removed = placement.gone.union(removed)
     told = {}
     for node in sorted({*placement.members, *special} - {*silent, *removed}):
-        usual = Progress(
+        usual = MoveProgress(
             epoch=placement.epoch,
             seat=SEAT._replace(machine=placement.members.get(node, SEAT).machine),
             copied=frozenset(copied),

@@ -12,7 +12,7 @@ from dynamo.core.cluster.replica_counts import ReplicaCount
 from dynamo.core.cluster.ring import ring_of
 from dynamo.core.moves.agreement import Ballot, Promises, decode_promises, encode_promises
 from dynamo.core.moves.report import status_of
-from dynamo.core.moves.survey import Progress, Survey, decode_progress, encode_progress
+from dynamo.core.moves.survey import MoveProgress, Survey, decode_progress, encode_progress
 from dynamo.core.moves.transitions import dealt
 from dynamo.errors import CodecError
 from tests.unit.core.moves.clusters import SEAT, TYPE, born, seats, surveyed
@@ -21,7 +21,7 @@ from tests.unit.core.moves.sizes import seeds
 PLACEMENT = dealt(born(3, "ab", partitions=8), seats(4, "ab"))
 FACT = PLACEMENT.to_fact()
 PROMISES = Promises(7, Ballot(9, "n2"), Ballot(8, "n1"), b"value")
-PROGRESS = Progress(epoch=2, seat=SEAT, copied=frozenset([1, 5]), copy_s=0.5, obstacle="é")
+PROGRESS = MoveProgress(epoch=2, seat=SEAT, copied=frozenset([1, 5]), copy_s=0.5, obstacle="é")
 
 
 def use_placement(fact):

@@ -10,7 +10,7 @@ from dynamo.core.moves import transitions
 from dynamo.core.moves.changes import Changes, planned
 from dynamo.core.moves.due import due
 from dynamo.core.moves.report import preview_of, status_of
-from dynamo.core.moves.survey import Progress, decode_progress, encode_progress
+from dynamo.core.moves.survey import MoveProgress, decode_progress, encode_progress
 from dynamo.errors import BadRequest
 from tests.unit.core.moves.clusters import N_IS_3, SEAT, TYPE, born, finished, held_by, surveyed
 
@@ -34,7 +34,7 @@ def machines_of(placement):
 
 def test_a_seat_without_a_machine_has_the_four_fields_of_release_0_1_0():
     members, *_ = msgpack.unpackb(born(3).to_fact().body, strict_map_key=False)
-    told = msgpack.unpackb(encode_progress(Progress(epoch=1, seat=SEAT)))
+    told = msgpack.unpackb(encode_progress(MoveProgress(epoch=1, seat=SEAT)))
     assert {len(seat) for _, seat in members} == {len(told["seat"])} == {4}
 
 
@@ -43,7 +43,7 @@ def test_machines_and_gateways_survive_encoding():
     placement = on_machines(6, 3)
     placement = replace(placement, members={**placement.members, "g": seat})
     assert decode_placement(placement.to_fact()).members == placement.members
-    assert decode_progress(encode_progress(Progress(epoch=1, seat=seat))).seat == seat
+    assert decode_progress(encode_progress(MoveProgress(epoch=1, seat=seat))).seat == seat
 
 
 def test_members_that_turn_out_to_share_a_machine_are_moved_apart():

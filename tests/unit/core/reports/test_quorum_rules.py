@@ -8,7 +8,7 @@ from dynamo.core.cluster.ring import Ring
 from dynamo.core.reports.evidence import Evidence
 from dynamo.core.reports.quorum_rules import Outlook
 from dynamo.core.reports.verdict import judge
-from dynamo.core.tally import ReadTally, Tally, Verdict
+from dynamo.core.tally import QuorumVerdict, ReadTally, Tally
 from tests.unit.core.reports.situations import needing, replicas_of, situation
 
 USUAL = {needing(3, 2): ["type default"]}
@@ -61,8 +61,8 @@ def failing(names, down, refilling, quorums):
             answer = read.failed if node in refilling else read.succeeded
             answer(node) if node in live else read.missing(node)
             write.succeeded(node)
-        found["reads"].append(read.verdict is not Verdict.MET)
-        found["writes"].append(write.verdict is not Verdict.MET)
+        found["reads"].append(read.verdict is not QuorumVerdict.MET)
+        found["writes"].append(write.verdict is not QuorumVerdict.MET)
     return found
 
 
@@ -115,7 +115,7 @@ def failing_on_machines(machines, down, quorums):
         for kind, tally in ("reads", read), ("writes", write):
             for node, _ in slots:
                 tally.succeeded(node)
-            found[kind].append(tally.verdict is not Verdict.MET)
+            found[kind].append(tally.verdict is not QuorumVerdict.MET)
     return found
 
 

@@ -5,7 +5,7 @@ import pytest
 
 from dynamo.errors import Overloaded
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.reply import Reply
+from dynamo.http.reply import HttpReply
 
 
 class Arriving:
@@ -74,7 +74,7 @@ async def test_a_body_that_breaks_off_is_a_bad_request_and_frees_its_place():
     await broken.send(b"x" * 50)
     broken.pieces.put_nowait(ConnectionResetError())
     answer = await reading
-    assert isinstance(answer, Reply)
+    assert isinstance(answer, HttpReply)
     assert (answer.status, answer.close) == (400, True)
     whole = Arriving(100)
     reading = whole.read_by(reader)
@@ -90,7 +90,7 @@ async def test_a_body_without_a_length_is_cut_off_at_the_bound():
     await endless.send(b"x" * 100)
     endless.pieces.put_nowait(b"x")
     answer = await reading
-    assert isinstance(answer, Reply)
+    assert isinstance(answer, HttpReply)
     assert (answer.status, answer.close) == (413, True)
 
 

@@ -7,7 +7,7 @@ import zlib
 import pytest
 
 from dynamo.http.flow.compression import AT_ONCE_MAX, LOOP_BYTES_MAX, WAITING_MAX, Compressor
-from dynamo.http.reply import HTML, PLAIN, VARY, Reply, Stream, text
+from dynamo.http.reply import HTML, PLAIN, VARY, HttpReply, Stream, text
 from tests.unit.http.talk import PLAIN as SENT_AS_PLAIN
 
 GZIP = {"Accept-Encoding": "gzip"}
@@ -158,7 +158,7 @@ async def test_a_large_answer_is_sent_as_it_is_where_too_many_wait_for_a_thread(
     compressor, all_began = Compressor(), threading.Event()
     for _ in range(AT_ONCE_MAX):  # or a quick thread would make room for the next
         compressor._threads.submit(all_began.wait, 60)
-    large = Reply(200, PLAIN, bytes(LOOP_BYTES_MAX + 1))
+    large = HttpReply(200, PLAIN, bytes(LOOP_BYTES_MAX + 1))
     answers = asyncio.gather(
         *(compressor.compressed(large) for _ in range(WAITING_MAX + 3)),
         compressor.compressed(text(200, "small")),
@@ -178,7 +178,7 @@ async def test_a_head_says_once_what_the_answer_varies_by():
         (HTML + "Vary: Accept\r\n", "Vary: Accept, Accept-Encoding\r\n"),
         ("X-Riak-Meta-M: Vary: Accept\r\n" + VARY, VARY),
     ):
-        packed = await compressor.compressed(Reply(200, head, b"body"))
+        packed = await compressor.compressed(HttpReply(200, head, b"body"))
         lines = packed.head.splitlines(keepends=True)
         assert [line for line in lines if line.startswith("Vary")] == [vary]
         assert "Content-Encoding: gzip\r\n" in lines

@@ -10,7 +10,7 @@ from prometheus_client.openmetrics.parser import (
 )
 from prometheus_client.parser import text_string_to_metric_families as text_families
 
-from dynamo.core.figures import Buckets, Count, Gauge, Histogram
+from dynamo.core.figures import Count, Gauge, Histogram, HistogramBuckets
 from dynamo.core.reports.verdict import judge
 from dynamo.http.resources.metrics import Metrics
 from dynamo.node.reports import reports
@@ -129,7 +129,7 @@ def test_a_gauge_goes_by_its_bare_name():
 
 
 def test_a_histogram_has_bounds_a_sum_and_a_number():
-    read = Buckets(((0.5, 1), (1, 3)), 4, 12.5)
+    read = HistogramBuckets(((0.5, 1), (1, 3)), 4, 12.5)
     told = _only(Histogram("get_seconds", "time a read took", lambda: read, "x", dict))
     assert (told.type, told.documentation) == ("histogram", "time a read took")
     assert _samples(told) == {

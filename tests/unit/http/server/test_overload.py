@@ -8,7 +8,7 @@ import pytest
 
 from dynamo.api import api
 from dynamo.http.server import connection as connection_module
-from dynamo.net.open_files import CLIENTS_MOST, Share
+from dynamo.net.open_files import CLIENTS_MOST, ClientFileBudget
 from tests.unit.http.nodes import HeldReads, running, until
 from tests.unit.http.talk import connected, serving
 
@@ -233,7 +233,7 @@ async def test_a_refusal_is_the_same_with_and_without_the_parser(monkeypatch, me
 
 
 async def test_connections_are_bounded(monkeypatch):
-    clients = Share(connections_max=1, backlog=10)
+    clients = ClientFileBudget(connections_max=1, backlog=10)
     async with (
         busy(monkeypatch, limit=5, clients=clients) as there,
         connected(there.server) as talk,

@@ -8,7 +8,7 @@ from dynamo.core.cluster.facts import NAME_BYTES_MAX, Fact, FactBook, decode_fac
 from dynamo.errors import CommitFailed
 from dynamo.node.membership import fact_store as fact_memory
 from dynamo.node.membership.fact_store import FactStore
-from dynamo.storage.engine import Put, Table
+from dynamo.storage.engine import PutRow, Table
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 
 OLD, NEW = Fact(b"mn1", b"1", b"old"), Fact(b"mn1", b"2", b"new")
@@ -36,7 +36,7 @@ async def test_fact_that_does_not_decode_is_left_out() -> None:
     disk = Disk()
     memory = FactStore(MemoryEngine(disk), FactBook([NEW]))
     await memory.save_durably(b"mn1")
-    disk.apply(Put(Table.META, b"fact:broken", b"\xc1"))
+    disk.apply(PutRow(Table.META, b"fact:broken", b"\xc1"))
     assert FactStore(MemoryEngine(disk), FactBook()).load() == [NEW]
 
 

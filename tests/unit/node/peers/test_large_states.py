@@ -12,10 +12,10 @@ from dynamo.core.siblings import EMPTY
 from dynamo.errors import BadRequest, Overloaded, PeerLost
 from dynamo.node.part import Asked
 from dynamo.node.peers import large_states as module
-from dynamo.node.peers.large_states import BYTES_PER_S_MIN, READS_MAX, Transfer
+from dynamo.node.peers.large_states import BYTES_PER_S_MIN, READS_MAX, LargeStateTransfer
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import (
-    Held,
+    CopyHeld,
     HeldLarge,
     HeldPart,
     ReplicaGet,
@@ -37,9 +37,9 @@ class Peer(Replicas):
 
     def __init__(self, held=LARGE, part_bytes_max=100, **known):
         super().__init__()
-        self.held = Held(held, **known)
+        self.held = CopyHeld(held, **known)
         self.stored = []
-        self.transfer = Transfer(
+        self.transfer = LargeStateTransfer(
             self.send,
             lambda _: self.held,
             self.store,
@@ -85,8 +85,8 @@ async def test_a_small_state_is_sent_unchanged():
     peer.ask(request)
     assert peer.asked[-1][1] is request
     peer.ask(ReplicaGet(b"key", "", False))
-    peer.answer(N1, Held(SMALL))
-    assert peer.replies == [Held(SMALL)]
+    peer.answer(N1, CopyHeld(SMALL))
+    assert peer.replies == [CopyHeld(SMALL)]
 
 
 @pytest.mark.parametrize("may_lack", [False, True])
@@ -94,13 +94,13 @@ async def test_a_large_state_is_read_part_by_part(may_lack):
     asking, asked = Peer(), Peer(may_lack=may_lack)
     asking.ask(ReplicaGet(b"key", "n9", False))
     asking.is_answered_by(asked)
-    assert asking.replies == [Held(LARGE, may_lack)]
+    assert asking.replies == [CopyHeld(LARGE, may_lack)]
 
 
 async def test_only_the_clock_of_a_large_state_goes_in_one_message():
     replies = []
     ask(Peer(part_bytes_max=10).transfer, ReplicaGet(b"key", "", True), replies.append)
-    assert replies == [Held(LARGE)]
+    assert replies == [CopyHeld(LARGE)]
 
 
 @pytest.mark.parametrize("other", [OTHER, SMALL, b""])
@@ -109,11 +109,11 @@ async def test_a_state_that_changes_during_the_read_is_read_anew(other):
 
     def change(request):
         if isinstance(request, ReplicaGetPart) and request.offset:
-            asked.held = Held(other)
+            asked.held = CopyHeld(other)
 
     asking.ask(ReplicaGet(b"key", "", False))
     asking.is_answered_by(asked, change)
-    assert asking.replies == [Held(other)]
+    assert asking.replies == [CopyHeld(other)]
 
 
 async def test_a_state_that_changes_all_the_time_is_given_up():

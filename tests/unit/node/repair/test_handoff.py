@@ -16,7 +16,7 @@ from dynamo.node.repair.handoff import BATCH, BATCH_BYTES, UNIT_HINTS, WAITERS_M
 from dynamo.node.stats import Counters
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.base import Done
-from dynamo.rpc.messages.replicas import Held, ReplicaGet, ReplicaPut
+from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet, ReplicaPut
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from tests.unit.node.replicas import N1, N2, N3, N4, Pace, Replicas, record
@@ -190,8 +190,8 @@ async def test_a_refused_hint_is_dropped_if_its_target_has_the_write():
         assert asked == [ReplicaGet(key(name), "", True) for name in (b"1", b"2")]
         deleted = decode_siblings(state(A, b"x"))
         deleted = deleted.write(B, TOMBSTONE, deleted.context(), 0)
-        holder.replicas.answer(N2, Held(clock_of(encode_siblings(deleted))))
-        holder.replicas.answer(N2, Held(clock_of(state(B, b"y"))))
+        holder.replicas.answer(N2, CopyHeld(clock_of(encode_siblings(deleted))))
+        holder.replicas.answer(N2, CopyHeld(clock_of(state(B, b"y"))))
         assert await holder.held() == {N2: 1}
         assert holder.store.get(N2, key(b"2")) is not None
         assert holder.store.counts.delivered == 1

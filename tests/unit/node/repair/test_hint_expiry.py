@@ -25,7 +25,7 @@ from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
-from dynamo.storage.trees import Trees
+from dynamo.storage.trees import MerkleTrees
 from tests.unit.core.cluster.rings import ring_in_order
 from tests.unit.node.replicas import N1, N2, N3, N4, Pace
 from tests.unit.storage.samples import A, B, Told, key, state, texts, value
@@ -76,7 +76,7 @@ class Keeper:
 
     def _replica(self, node):
         engine = MemoryEngine(self.disks[node])
-        trees = Trees(engine, 8, lambda key: 0, lambda bucket: 3)
+        trees = MerkleTrees(engine, 8, lambda key: 0, lambda bucket: 3)
         objects = ObjectStore(engine, lambda key: 0, random.Random(node), [trees])
         return Replica(objects, self.store, Counters(), self.wall_ms, partitions=8)
 

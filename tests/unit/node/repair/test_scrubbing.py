@@ -16,12 +16,12 @@ from dynamo.core.merkle import HashTree, digest_of, leaves_of, position_of
 from dynamo.node.pacing import Pacer
 from dynamo.node.repair import scrubbing
 from dynamo.node.repair.scrubbing import Scrubber
-from dynamo.storage.engine import Delete, Put, Table
+from dynamo.storage.engine import DeleteRow, PutRow, Table
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import place_of
-from dynamo.storage.trees import Trees
+from dynamo.storage.trees import MerkleTrees
 from tests.search import sized
 from tests.simulation.support.loop import simulate
 from tests.simulation.support.world import until
@@ -52,7 +52,7 @@ class Kept:
     def _open(self) -> None:
         self.engine = MemoryEngine(self.disk, delay_s=lambda: 0.0001)
         partition_of = RING.partition_of
-        self.trees = Trees(self.engine, PARTITIONS, partition_of, lambda b: self.n_of(b))
+        self.trees = MerkleTrees(self.engine, PARTITIONS, partition_of, lambda b: self.n_of(b))
         self.store = ObjectStore(self.engine, partition_of, self.rng, [self.trees])
         pacer = Pacer(asyncio.get_running_loop().time, p99_s_max=1)
         pacer.rate = 1e6
@@ -135,7 +135,7 @@ def test_a_large_object_without_a_head_gets_one_and_is_then_checked_off_the_loop
         large = state(A, bytes(LARGE_BYTES_MIN))
         await kept.merge(name, large)
         for place, _ in kept.disk.scan(Table.META, b"large:", b"large;", 10):
-            kept.disk.apply(Delete(Table.META, place))
+            kept.disk.apply(DeleteRow(Table.META, place))
         kept.crash(0)
         assert name not in kept.store.large
         await kept.settled()
@@ -265,8 +265,8 @@ def test_an_entry_with_a_damaged_key_is_replaced() -> None:
         place = kept.row(Table.TREES, KEYS[0])
         record = kept.disk.get(Table.TREES, place)
         assert record is not None
-        kept.disk.apply(Delete(Table.TREES, place))
-        kept.disk.apply(Put(Table.TREES, place[:3] + bytes([place[3] ^ 4]) + place[4:], record))
+        kept.disk.apply(DeleteRow(Table.TREES, place))
+        kept.disk.apply(PutRow(Table.TREES, place[:3] + bytes([place[3] ^ 4]) + place[4:], record))
         kept.trees.unload(range(PARTITIONS))
         await kept.settled()
         assert kept.disk.get(Table.TREES, place) == record
@@ -295,9 +295,9 @@ def test_objects_older_than_the_index_get_their_entries_at_the_first_start() -> 
         await kept.settled()
         before = kept.indexed(), kept.in_memory()
         for place, _ in kept.disk.scan(Table.TREES, b"", None, 1000):
-            kept.disk.apply(Delete(Table.TREES, place))
+            kept.disk.apply(DeleteRow(Table.TREES, place))
         for place, _ in kept.disk.scan(Table.META, b"", None, 1000):
-            kept.disk.apply(Delete(Table.META, place))
+            kept.disk.apply(DeleteRow(Table.META, place))
         kept.crash(survivors=0)
         await kept.settled()
         assert (kept.indexed(), kept.in_memory()) == before
@@ -315,7 +315,7 @@ def test_an_entry_without_an_object_is_removed() -> None:
         await kept.merge(KEYS[0], state(A, b"x"))
         await kept.settled()
         place = kept.row(Table.OBJECTS, KEYS[0])
-        kept.disk.apply(Delete(Table.OBJECTS, place))
+        kept.disk.apply(DeleteRow(Table.OBJECTS, place))
         await kept.scrubbing.scrub(RING.partition_of(KEYS[0]))
         await asyncio.sleep(1)
         await kept.settled()

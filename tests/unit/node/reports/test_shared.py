@@ -2,12 +2,12 @@ import asyncio
 from unittest.mock import AsyncMock
 
 from dynamo.errors import NotReady
-from dynamo.node.reports.shared import Shared
+from dynamo.node.reports.shared import SingleFlight
 
 
 async def test_callers_share_an_answer_or_a_failure_until_the_stamp_changes():
     failure, stamps = NotReady("joining"), []
-    shared = Shared(AsyncMock(side_effect=[1, failure, 2]), 60, lambda: len(stamps))
+    shared = SingleFlight(AsyncMock(side_effect=[1, failure, 2]), 60, lambda: len(stamps))
     for expected in (1, failure, 2):
         assert (
             await asyncio.gather(shared.get(), shared.get(), return_exceptions=True)
@@ -17,13 +17,13 @@ async def test_callers_share_an_answer_or_a_failure_until_the_stamp_changes():
 
 
 async def test_an_old_answer_is_made_anew():
-    shared = Shared(AsyncMock(side_effect=[1, 2]), 0, int)
+    shared = SingleFlight(AsyncMock(side_effect=[1, 2]), 0, int)
     assert [await shared.get(), await shared.get()] == [1, 2]
 
 
 async def test_a_caller_that_leaves_does_not_take_the_answer_from_the_others():
     ready = asyncio.Event()
-    shared = Shared(ready.wait, 60, int)
+    shared = SingleFlight(ready.wait, 60, int)
     first, second = asyncio.create_task(shared.get()), asyncio.create_task(shared.get())
     await asyncio.sleep(0)
     first.cancel()

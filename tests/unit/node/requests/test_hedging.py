@@ -13,21 +13,21 @@ from dynamo.core.quorum import ReadQuorum
 from dynamo.core.siblings import EMPTY
 from dynamo.errors import PeerLost
 from dynamo.node.requests.job import Job
-from dynamo.node.requests.reads.latencies import SAMPLES, Latencies
+from dynamo.node.requests.reads.latencies import SAMPLES, PeerLatencies
 from dynamo.node.requests.reads.read import Read
 from dynamo.node.requests.reads.read_pages import ReadPages
 from dynamo.node.requests.reads.reader import Reader
-from dynamo.rpc.messages.replicas import MISSING, CopiesHeld, Held, ReplicaGets
+from dynamo.rpc.messages.replicas import MISSING, CopiesHeld, CopyHeld, ReplicaGets
 from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, route
 
 ROUTE = route(())
 OLD = EMPTY.write(b"a" * 8, b"old", {}, 0)
 NEW = OLD.write(b"a" * 8, b"new", OLD.context(), 0)
 HELD = [
-    Held(MISSING),
-    Held(encode_siblings(OLD)),
-    Held(encode_siblings(NEW)),
-    Held(MISSING, may_lack=True),
+    CopyHeld(MISSING),
+    CopyHeld(encode_siblings(OLD)),
+    CopyHeld(encode_siblings(NEW)),
+    CopyHeld(MISSING, may_lack=True),
     PeerLost("gone"),
 ]
 
@@ -65,7 +65,7 @@ async def outcome(replicas, done, held):
             break
         node = min(replicas.names())
         request, reply = replicas.request_to(node), held[node]
-        if isinstance(reply, Held):
+        if isinstance(reply, CopyHeld):
             if request.version_only in (True, [True]):
                 reply = replace(reply, data=clock_of(reply.data))
             if isinstance(request, ReplicaGets):
@@ -111,16 +111,16 @@ async def test_a_read_of_a_moving_partition_asks_those_that_keep_it():
 
 @pytest.mark.parametrize("slots", [(), (Slot(N1),)])
 def test_nobody_is_chosen_if_too_few_can_be_reached(slots):
-    assert Latencies(N5, lambda _: "").choose_among(slots, 2, {N1, N2}) is None
+    assert PeerLatencies(N5, lambda _: "").choose_among(slots, 2, {N1, N2}) is None
 
 
 def test_a_node_that_gives_a_partition_up_reads_its_copy_but_does_not_count():
     slots = route((), new=(N4, N2, N3)).slots
-    assert Latencies(N1, lambda _: "").choose_among(slots, 2, {N2, N3}) == (N1, [N2, N3], [N4])
+    assert PeerLatencies(N1, lambda _: "").choose_among(slots, 2, {N2, N3}) == (N1, [N2, N3], [N4])
 
 
 def test_a_read_of_a_moving_partition_does_not_rely_on_a_slow_peer():
-    latencies = Latencies(N1, lambda _: "")
+    latencies = PeerLatencies(N1, lambda _: "")
     latencies.answered(N3, 0.002)
     latencies.overdue(N2)
     assert latencies.choose_among(ROUTE.slots, 2, {N1, N2}) is None
@@ -144,7 +144,7 @@ async def test_all_are_asked_by_a_newcomer_with_stand_ins_and_if_too_few_keep_a_
 
 
 @pytest.mark.parametrize(
-    "reply", [CopiesHeld([], []), CopiesHeld([b"nonsense"], []), Held(MISSING)]
+    "reply", [CopiesHeld([], []), CopiesHeld([b"nonsense"], []), CopyHeld(MISSING)]
 )
 async def test_an_answer_that_makes_no_sense_does_not_count(reply):
     replicas = Replicas()
@@ -156,7 +156,7 @@ async def test_an_answer_that_makes_no_sense_does_not_count(reply):
 
 
 def test_another_zone_is_asked_only_if_it_is_much_quicker_or_the_own_is_overdue():
-    latencies = Latencies(N3, {N1: "far", N2: "near", N3: "near"}.get)
+    latencies = PeerLatencies(N3, {N1: "far", N2: "near", N3: "near"}.get)
     latencies.answered(N1, 0.002)
     latencies.answered(N2, 0.003)
     assert latencies.choose(ROUTE.slots, 2) == (N3, [N2], [N1])
@@ -169,7 +169,7 @@ def test_another_zone_is_asked_only_if_it_is_much_quicker_or_the_own_is_overdue(
 
 
 def test_the_p95_ignores_rare_and_old_delays():
-    latencies = Latencies(N1, lambda _: "")
+    latencies = PeerLatencies(N1, lambda _: "")
     for took_s in [9.0] * SAMPLES + [0.01] * (SAMPLES - 3) + [5.0] * 3:
         latencies.answered(N2, took_s)
     assert latencies.p95_s(N2) == 0.01

@@ -11,7 +11,7 @@ from dynamo.errors import PlacementAhead, PlacementPassed
 from dynamo.node.requests.reads.read import Read
 from dynamo.node.requests.writes.write import Write
 from dynamo.rpc.messages.base import Done
-from dynamo.rpc.messages.replicas import MISSING, Held, ReplicaPut
+from dynamo.rpc.messages.replicas import MISSING, CopyHeld, ReplicaPut
 from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, route
 
 MOVING = route((), new=(N1, N2, N4))
@@ -46,23 +46,27 @@ def writing(*answers):
 
 
 async def test_an_empty_newcomer_is_awaited_but_not_repaired():
-    replicas, read = reading((N1, Held(STATE)), (N3, Held(clock_of(STATE))))
+    replicas, read = reading((N1, CopyHeld(STATE)), (N3, CopyHeld(clock_of(STATE))))
     assert not read.done.done()
-    replicas.answer(N4, Held(MISSING))
+    replicas.answer(N4, CopyHeld(MISSING))
     assert encode_siblings(read.done.result()) == STATE
-    replicas.answer(N2, Held(clock_of(STATE)))
+    replicas.answer(N2, CopyHeld(clock_of(STATE)))
     assert not replicas.asked
 
 
 async def test_a_newcomer_that_lost_its_disk_does_not_count():
-    _, read = reading((N1, Held(MISSING)), (N3, Held(MISSING)), (N4, Held(MISSING, may_lack=True)))
+    _, read = reading(
+        (N1, CopyHeld(MISSING)), (N3, CopyHeld(MISSING)), (N4, CopyHeld(MISSING, may_lack=True))
+    )
     assert not read.done.done()
 
 
-@pytest.mark.parametrize("before", [[], [(N2, Held(clock_of(STATE)))]], ids=["asked", "fetched"])
+@pytest.mark.parametrize(
+    "before", [[], [(N2, CopyHeld(clock_of(STATE)))]], ids=["asked", "fetched"]
+)
 async def test_a_refused_read_begins_anew_and_repairs_nothing(before):
-    late = [(N3, Held(clock_of(STATE))), (N4, Held(MISSING))]
-    replicas, read = reading((N1, Held(MISSING)), *before, (N2, PASSED), *late)
+    late = [(N3, CopyHeld(clock_of(STATE))), (N4, CopyHeld(MISSING))]
+    replicas, read = reading((N1, CopyHeld(MISSING)), *before, (N2, PASSED), *late)
     assert isinstance(read.done.exception(), PlacementPassed)
     assert not replicas.asked
 

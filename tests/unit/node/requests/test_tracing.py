@@ -16,7 +16,7 @@ from dynamo.node.requests.reads.read import Read
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.writes.write import Write
 from dynamo.rpc.messages.base import Done
-from dynamo.rpc.messages.replicas import MISSING, Held
+from dynamo.rpc.messages.replicas import MISSING, CopyHeld
 from tests.unit.node.replicas import N1, N2, N3, N4, Replicas, quorum_error, route
 
 PRIMARIES = (Slot(N1), Slot(N2), Slot(N3))
@@ -95,8 +95,8 @@ async def test_a_read_tells_who_holds_which_version_and_whom_it_repaired() -> No
     traced = Traced()
     read = traced.read((Slot(N1), Slot(N2), Slot(N4, N3)))
     traced.now_s += 0.002
-    traced.replicas.answer(N1, Held(STATE))
-    traced.replicas.answer(N2, Held(clock_of(encode_siblings(OLD))))
+    traced.replicas.answer(N1, CopyHeld(STATE))
+    traced.replicas.answer(N2, CopyHeld(clock_of(encode_siblings(OLD))))
     await read.done
     assert replicas_of(traced.read_account()) == {
         N1: (Outcome.FOUND, tag(NEW)),
@@ -104,7 +104,7 @@ async def test_a_read_tells_who_holds_which_version_and_whom_it_repaired() -> No
         N4: (Outcome.NO_ANSWER, ""),
     }
     assert not await traced.is_complete()
-    traced.replicas.answer(N4, Held(MISSING))
+    traced.replicas.answer(N4, CopyHeld(MISSING))
     assert replicas_of(traced.read_account())[N4] == (Outcome.MISSING, "")
     assert not await traced.is_complete(), "a repair is under way"
     traced.now_s += 0.003
@@ -121,9 +121,9 @@ async def test_a_read_tells_who_holds_which_version_and_whom_it_repaired() -> No
 async def test_a_receipt_waits_for_objects_that_are_fetched() -> None:
     traced = Traced()
     read = traced.read(r=1)
-    traced.replicas.answer(N1, Held(MISSING))
-    traced.replicas.answer(N2, Held(clock_of(STATE)))
-    traced.replicas.answer(N3, Held(MISSING))
+    traced.replicas.answer(N1, CopyHeld(MISSING))
+    traced.replicas.answer(N2, CopyHeld(clock_of(STATE)))
+    traced.replicas.answer(N3, CopyHeld(MISSING))
     await read.done
     assert not await traced.is_complete()
     traced.replicas.answer(N2, PeerLost("n2 did not answer in time"))
@@ -136,7 +136,7 @@ async def test_failures_and_missing_answers_are_distinguished() -> None:
     read = traced.read()
     traced.replicas.answer(N1, StorageError("the disk cannot be read"))
     traced.replicas.answer(N2, PeerLost("n2 did not answer in time"))
-    traced.replicas.answer(N3, Held(b"nonsense"))
+    traced.replicas.answer(N3, CopyHeld(b"nonsense"))
     with pytest.raises(QuorumError):
         await read.done
     replicas = traced.read_account().replicas

@@ -13,7 +13,7 @@ from dynamo.core.ids import Actor, NodeId
 from dynamo.core.siblings import EMPTY, WHOLE_CONTEXT_ACTORS_MAX, Context, Heads, Siblings
 from dynamo.errors import PeerLost
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
-from dynamo.rpc.messages.replicas import Held
+from dynamo.rpc.messages.replicas import CopyHeld
 from tests.unit.core.model_causality import NOTHING_SHOWN, Event, Message, Replica, Shown, World
 
 KEY = b"k"
@@ -41,7 +41,7 @@ class Replicas:
             self.silent.append(lambda: on_reply(node, PeerLost("no answer")))
             return
         data = bytes(clock_of(encode_siblings(held))) if isinstance(held, Siblings) else held
-        asyncio.get_running_loop().call_soon(on_reply, node, Held(data))
+        asyncio.get_running_loop().call_soon(on_reply, node, CopyHeld(data))
 
     async def whole(self, heads: Heads) -> Context:
         contexts = WholeContexts(NodeId("n0"), lambda key: self.own, self.send)

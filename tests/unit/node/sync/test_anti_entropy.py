@@ -21,7 +21,7 @@ from dynamo.node.stats import Counters
 from dynamo.node.sync import anti_entropy, comparison
 from dynamo.node.sync.anti_entropy import AntiEntropy
 from dynamo.node.sync.comparison import TreeAnswers
-from dynamo.node.sync.divergence import Divergence
+from dynamo.node.sync.divergence import DivergenceChecker
 from dynamo.node.sync.inflow import Inflow
 from dynamo.node.sync.pulling import StatePuller
 from dynamo.node.tasks import Tasks
@@ -29,7 +29,7 @@ from dynamo.rpc.caller import OnReply
 from dynamo.rpc.frames import FRAME_BYTES_MAX, Encoder
 from dynamo.rpc.messages.base import Reply, Request
 from dynamo.rpc.messages.coverage import KeysPage
-from dynamo.rpc.messages.replicas import Held, ReplicaGet, ReplicaPut
+from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet, ReplicaPut
 from dynamo.rpc.messages.sync import (
     ListTreeKeys,
     ReadStates,
@@ -39,13 +39,13 @@ from dynamo.rpc.messages.sync import (
     TreeKeys,
 )
 from dynamo.rpc.server import Respond
-from dynamo.storage.companions import Change
-from dynamo.storage.engine import Operation, Put, Table
+from dynamo.storage.companions import ObjectChange
+from dynamo.storage.engine import Operation, PutRow, Table
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import place_of, seal
-from dynamo.storage.trees import Trees
+from dynamo.storage.trees import MerkleTrees
 from tests.unit.core.cluster.rings import ring_in_order
 from tests.unit.node.asking import ask
 from tests.unit.storage.samples import A, B, Told, key
@@ -105,7 +105,7 @@ class Node:
         view.ring = RING
         view.reachable = {N1, N2}
         self.counters = Counters()
-        self.trees = Trees(engine, PARTITIONS, RING.partition_of, lambda bucket: 3)
+        self.trees = MerkleTrees(engine, PARTITIONS, RING.partition_of, lambda bucket: 3)
         self.objects = ObjectStore(engine, RING.partition_of, random.Random(me), [self.trees])
         self.answers = TreeAnswers(view, self.trees, self.counters, Inflow(lambda: 0.0))
         hints = HintStore(engine, RING.partition_of, bytes_max=2**20, queued_bytes_max=2**20)
@@ -171,12 +171,12 @@ class Node:
 
 def filled(names: Sequence[bytes]) -> Disk:
     """A disk with these keys."""
-    trees = Trees(MemoryEngine(Disk()), PARTITIONS, RING.partition_of, lambda bucket: 3)
+    trees = MerkleTrees(MemoryEngine(Disk()), PARTITIONS, RING.partition_of, lambda bucket: 3)
     operations: list[Operation] = []
     for name in names:
         place = place_of(RING.partition_of(name).to_bytes(2, "big"), name)
-        operations.append(Put(Table.OBJECTS, place, seal(place, name, OLD)))
-        trees.along([Change(place, name, b"", OLD)], operations)
+        operations.append(PutRow(Table.OBJECTS, place, seal(place, name, OLD)))
+        trees.along([ObjectChange(place, name, b"", OLD)], operations)
     disk = Disk()
     for operation in sorted(operations, key=lambda operation: operation.key):
         disk.apply(operation)
@@ -328,7 +328,7 @@ class InvalidPeer:
 
     def answer(self, request: Request, respond: Respond) -> None:
         self.asked += 1
-        respond(self._replies.get(type(request), Held(b"nonsense")))
+        respond(self._replies.get(type(request), CopyHeld(b"nonsense")))
 
 
 @pytest.mark.parametrize(
@@ -390,6 +390,6 @@ async def test_a_report_counts_a_replica_with_an_invalid_answer_as_silent(
         else:
             node.answer(request, lambda reply: on_reply(to, reply))
 
-    divergence = Divergence(view, node.trees, send, random.Random(1), call_timeout_s=1.0)
+    divergence = DivergenceChecker(view, node.trees, send, random.Random(1), call_timeout_s=1.0)
     report = await divergence.report(keys_max=10, timeout_s=10.0)
     assert {tuple(compared.silent) for compared in report.partitions} == {(N2,)}

@@ -19,7 +19,7 @@ from dynamo.rpc.messages.tombstones import (
     TombstonePartitions,
     TombstoneStands,
 )
-from dynamo.storage.engine import Put, Table
+from dynamo.storage.engine import PutRow, Table
 from tests.unit.node.tombstone_cluster import (
     DELETED,
     LIVE,
@@ -111,7 +111,7 @@ async def test_an_entry_whose_key_is_not_deleted_is_removed() -> None:
     )
     assert cluster.owner.list.held == 0
     assert entry is not None
-    cluster.owner.disk.apply(Put(Table.TOMBSTONES, place, entry))
+    cluster.owner.disk.apply(PutRow(Table.TOMBSTONES, place, entry))
     await cluster.owner.look()
     assert not any(kind is TombstoneAsk for _, kind in cluster.asked)
     await cluster.owner.store(key_named(b"other"), LIVE)  # behind it on the way to the disk

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from dynamo.core.cluster.lineage import ID_BYTES, START_BYTES, Mark
+from dynamo.core.cluster.lineage import ID_BYTES, START_BYTES, LineagePoint
 from dynamo.errors import StartupError, StorageError
 from dynamo.storage.disk.lineage import LINEAGE_FILE, LineageFile, LineageMemory, begin, detached
 
@@ -37,7 +37,7 @@ def test_a_detached_lineage_survives_its_file(tmp_path):
 
 async def test_marks_survive_the_file_and_a_later_write_wins_over_a_save(tmp_path):
     store = LineageFile(tmp_path)
-    ticked = replace(begin(store, DRAWN).ticked(), seen={"n2": Mark(DRAWN, 7)})
+    ticked = replace(begin(store, DRAWN).ticked(), seen={"n2": LineagePoint(DRAWN, 7)})
     await store.save(ticked)
     assert store.read() == ticked
     saving = asyncio.create_task(store.save(ticked.ticked()))
@@ -50,7 +50,9 @@ async def test_marks_survive_the_file_and_a_later_write_wins_over_a_save(tmp_pat
 def test_the_file_of_an_earlier_release_is_read(tmp_path):
     fields = {"directory": "01" * 8, "originals": [], "starts": ["02" * 8], "knows_originals": 0}
     (tmp_path / LINEAGE_FILE).write_text(json.dumps(fields))
-    assert not begin(LineageFile(tmp_path), DRAWN).is_behind(Mark(b"\1" * 8 + b"\2" * 8, 99))
+    assert not begin(LineageFile(tmp_path), DRAWN).is_behind(
+        LineagePoint(b"\1" * 8 + b"\2" * 8, 99)
+    )
 
 
 def test_a_node_whose_disk_is_full_goes_by_its_last_start():

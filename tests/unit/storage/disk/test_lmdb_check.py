@@ -14,7 +14,7 @@ from lmdb.verify import verify
 from dynamo.errors import StartupError
 from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_unreadable, require_whole
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
-from dynamo.storage.engine import Delete, Put, Table
+from dynamo.storage.engine import DeleteRow, PutRow, Table
 from tests.unit.storage.engines import NO_LOG, committed
 
 META_BYTES = 2 * 4096
@@ -53,7 +53,7 @@ def reads(monkeypatch):
 
 async def write(engine, value):
     for number in range(100):
-        assert await committed(engine, Put(Table.OBJECTS, b"%d" % number, value)) is None
+        assert await committed(engine, PutRow(Table.OBJECTS, b"%d" % number, value)) is None
 
 
 @pytest.fixture(params=[shutil.copy, shutil.copy2])
@@ -116,8 +116,8 @@ async def test_a_copy_of_a_store_at_work_is_refused_if_it_is_of_two_moments(copy
 async def test_a_file_that_ends_within_a_value_is_refused(tmp_path):
     engine = LmdbEngine(tmp_path, log_limits=NO_LOG)
     for number in range(5):  # so that there is room for the tree before the value
-        assert await committed(engine, Put(Table.META, b"%d" % number, b"v")) is None
-    assert await committed(engine, Put(Table.OBJECTS, b"k", b"v" * 100_000)) is None
+        assert await committed(engine, PutRow(Table.META, b"%d" % number, b"v")) is None
+    assert await committed(engine, PutRow(Table.OBJECTS, b"k", b"v" * 100_000)) is None
     await engine.close()
     data = tmp_path / DATA_FILE
     with data.open("r+b") as file:
@@ -154,7 +154,7 @@ async def test_whatever_the_engine_writes_is_whole(tmp_path):
         for _ in range(rng.randint(1, 10)):
             table, key = rng.choice(list(Table)), b"%d" % rng.randrange(200)
             value = rng.randbytes(rng.choice([10, 1000, 5000, 50_000]))
-            batch.append(Put(table, key, value) if rng.random() < 0.6 else Delete(table, key))
+            batch.append(PutRow(table, key, value) if rng.random() < 0.6 else DeleteRow(table, key))
         assert await committed(engine, *batch) is None
         if number % 10 == 0:
             mark_unreadable(tmp_path)
@@ -186,11 +186,11 @@ async def test_a_value_that_was_replaced_at_once_by_a_shorter_one_is_no_damage(t
 
 async def test_of_several_writes_of_a_key_the_last_is_stored(tmp_path):
     engine = LmdbEngine(tmp_path)
-    batch = [Put(Table.OBJECTS, b"k", b"v" * size) for size in (20_000, 9_000)]
+    batch = [PutRow(Table.OBJECTS, b"k", b"v" * size) for size in (20_000, 9_000)]
     assert await committed(engine, *batch) is None
-    assert await committed(engine, *batch, Delete(Table.OBJECTS, b"k")) is None
+    assert await committed(engine, *batch, DeleteRow(Table.OBJECTS, b"k")) is None
     assert engine.get(Table.OBJECTS, b"k") is None
-    assert await committed(engine, Delete(Table.OBJECTS, b"k"), *batch) is None
+    assert await committed(engine, DeleteRow(Table.OBJECTS, b"k"), *batch) is None
     assert engine.get(Table.OBJECTS, b"k") == b"v" * 9_000
     await engine.close()
     assert verify(str(tmp_path / DATA_FILE)) == []
@@ -199,7 +199,7 @@ async def test_of_several_writes_of_a_key_the_last_is_stored(tmp_path):
 async def test_headers_that_are_wrong_in_both_directions_are_damage(tmp_path):
     engine = LmdbEngine(tmp_path)
     for key in (b"a", b"b"):
-        assert await committed(engine, Put(Table.OBJECTS, key, b"v" * 6_000)) is None
+        assert await committed(engine, PutRow(Table.OBJECTS, key, b"v" * 6_000)) is None
     await engine.close()
     data = bytearray((tmp_path / DATA_FILE).read_bytes())
     overflow, pages = struct.Struct("<HI"), []

@@ -11,7 +11,7 @@ from dynamo.errors import StorageError
 from dynamo.storage.disk.lmdb_check import DATA_FILE
 from dynamo.storage.disk.lmdb_copy import Snapshot
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
-from dynamo.storage.engine import Put, Table
+from dynamo.storage.engine import PutRow, Table
 from tests.unit.storage.engines import NO_LOG, committed
 
 KEYS = 50
@@ -84,7 +84,7 @@ def test_a_copy_of_a_store_at_work_is_of_one_moment(tmp_path, *, compact):
         last = int(engine.get(Table.META, b"last") or b"")
         for number in range(last - KEYS + 1, last + 1):
             assert engine.get(Table.OBJECTS, b"%d" % (number % KEYS)) == b"%d" % number * 999
-        assert await committed(engine, Put(Table.META, b"last", b"0")) is None
+        assert await committed(engine, PutRow(Table.META, b"last", b"0")) is None
         await engine.close()
         return last
 
@@ -102,7 +102,7 @@ async def test_a_compact_copy_leaves_out_what_holds_nothing(tmp_path):
     (tmp_path / "store").mkdir()
     engine = LmdbEngine(tmp_path / "store", log_limits=NO_LOG)
     for value in (b"v" * 10**6, b"v"):
-        assert await committed(engine, Put(Table.OBJECTS, b"k", value)) is None
+        assert await committed(engine, PutRow(Table.OBJECTS, b"k", value)) is None
     await engine.close()
     assert copy(tmp_path / "store", tmp_path / "whole") > 10**6
     assert copy(tmp_path / "store", tmp_path / "compact", compact=True) < 10**5
@@ -110,7 +110,7 @@ async def test_a_compact_copy_leaves_out_what_holds_nothing(tmp_path):
 
 async def test_a_copy_that_is_given_up_holds_nothing_back(tmp_path):
     engine = LmdbEngine(tmp_path)
-    assert await committed(engine, Put(Table.OBJECTS, b"k", b"v" * 10**7)) is None
+    assert await committed(engine, PutRow(Table.OBJECTS, b"k", b"v" * 10**7)) is None
     await engine.close()
     for compact in (False, True):
         with Snapshot(tmp_path, compact=compact) as held:
@@ -122,11 +122,11 @@ async def test_a_copy_that_is_given_up_holds_nothing_back(tmp_path):
 async def test_a_reader_that_was_killed_does_not_let_the_store_grow(tmp_path):
     engine = LmdbEngine(tmp_path, durability="os", log_limits=NO_LOG)
     value = b"v" * 100_000
-    assert await committed(engine, Put(Table.OBJECTS, b"k", value)) is None
+    assert await committed(engine, PutRow(Table.OBJECTS, b"k", value)) is None
     with process(READER, tmp_path) as reader:
         reader.kill()
     for _ in range(50):
-        assert await committed(engine, Put(Table.OBJECTS, b"k", value)) is None
+        assert await committed(engine, PutRow(Table.OBJECTS, b"k", value)) is None
     assert (tmp_path / DATA_FILE).stat().st_size < 10 * len(value)
     await engine.close()
 

@@ -14,7 +14,7 @@ import pytest
 from dynamo.errors import CommitFailed, ConfigError, StartupError, StorageError
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
-from dynamo.storage.engine import Delete, Put, Table
+from dynamo.storage.engine import DeleteRow, PutRow, Table
 from tests.unit.storage.engines import NO_LOG, committed, files_of_at_most, writes_cut_short
 
 OBJECTS = Table.OBJECTS
@@ -29,9 +29,9 @@ async def test_only_what_does_not_fit_the_map_fails(tmp_path):
     small, large = b"v" * 10, b"v" * 2**18
     told = await in_one_group(
         engine,
-        Put(OBJECTS, b"1", small),
-        Put(OBJECTS, b"2", large),
-        Put(OBJECTS, b"3", small),
+        PutRow(OBJECTS, b"1", small),
+        PutRow(OBJECTS, b"2", large),
+        PutRow(OBJECTS, b"3", small),
     )
     assert told[0] is told[2] is None
     assert isinstance(told[1], CommitFailed)
@@ -45,30 +45,34 @@ async def test_a_map_that_filled_up_takes_again_what_fits_after_a_deletion(
     engine = LmdbEngine(tmp_path, map_bytes_max=2**20)
     value = b"v" * 20_000
     stored = 0
-    while await committed(engine, Put(OBJECTS, b"%d" % stored, value)) is None:
+    while await committed(engine, PutRow(OBJECTS, b"%d" % stored, value)) is None:
         stored += 1
     assert stored > 20
     assert len(engine.scan(OBJECTS, b"", None, 1000)) == stored
     for number in range(stored // 2):
-        assert await committed(engine, Delete(OBJECTS, b"%d" % number)) is None
-    assert await committed(engine, Put(OBJECTS, b"fits", value)) is None
+        assert await committed(engine, DeleteRow(OBJECTS, b"%d" % number)) is None
+    assert await committed(engine, PutRow(OBJECTS, b"fits", value)) is None
     await engine.close()
 
 
 async def test_only_what_does_not_fit_the_disk_fails(tmp_path):
     engine = LmdbEngine(tmp_path, log_limits=NO_LOG)
     small, large = b"v" * 10, b"v" * 100_000
-    for operation in (Put(OBJECTS, b"0", large), Delete(OBJECTS, b"0"), Put(OBJECTS, b"0", small)):
+    for operation in (
+        PutRow(OBJECTS, b"0", large),
+        DeleteRow(OBJECTS, b"0"),
+        PutRow(OBJECTS, b"0", small),
+    ):
         await committed(engine, operation)  # now the file has free pages to reuse
     with writes_cut_short(tmp_path):
         for _ in range(3):
             told = await in_one_group(
-                engine, Put(OBJECTS, b"1", large * 10), Put(OBJECTS, b"2", small)
+                engine, PutRow(OBJECTS, b"1", large * 10), PutRow(OBJECTS, b"2", small)
             )
             assert isinstance(told[0], CommitFailed)
             assert told[1] is None
     assert engine.failure is None
-    assert await committed(engine, Put(OBJECTS, b"1", large * 10)) is None
+    assert await committed(engine, PutRow(OBJECTS, b"1", large * 10)) is None
     await engine.close()
     reopened = LmdbEngine(tmp_path)
     assert reopened.scan(OBJECTS, b"", None, 5) == [
@@ -84,7 +88,7 @@ async def test_when_nobody_knows_which_state_is_on_the_disk_nothing_is_stored_an
     tmp_path,
 ):
     engine = LmdbEngine(tmp_path, log_limits=NO_LOG)
-    assert await committed(engine, Put(OBJECTS, b"before", b"1")) is None
+    assert await committed(engine, PutRow(OBJECTS, b"before", b"1")) is None
     # The root of the tree is written through a descriptor of its own.
     (roots,) = (
         int(descriptor)
@@ -95,9 +99,9 @@ async def test_when_nobody_knows_which_state_is_on_the_disk_nothing_is_stored_an
     full = os.open("/dev/full", os.O_WRONLY)
     os.dup2(full, roots)
     os.close(full)
-    error = await committed(engine, Put(OBJECTS, b"lost", b"1"))
+    error = await committed(engine, PutRow(OBJECTS, b"lost", b"1"))
     assert error is engine.failure is not None
-    assert await committed(engine, Put(OBJECTS, b"later", b"1")) is error
+    assert await committed(engine, PutRow(OBJECTS, b"later", b"1")) is error
     await engine.close()
     reopened = LmdbEngine(tmp_path)
     assert reopened.get(OBJECTS, b"before") == b"1"
@@ -125,7 +129,7 @@ async def test_a_store_is_made_wholly_or_not_at_all(tmp_path, room_bytes):
     with files_of_at_most(room_bytes), pytest.raises(StartupError, match=str(tmp_path)):
         LmdbEngine(tmp_path)
     engine = LmdbEngine(tmp_path)
-    assert await committed(engine, Put(OBJECTS, b"k", b"v")) is None
+    assert await committed(engine, PutRow(OBJECTS, b"k", b"v")) is None
     await engine.close()
 
 
@@ -158,7 +162,7 @@ async def test_reads_do_not_keep_old_pages(tmp_path):
     engine = LmdbEngine(tmp_path, log_limits=NO_LOG)
     value = b"v" * 100_000
     for _ in range(50):
-        assert await committed(engine, Put(OBJECTS, b"k", value)) is None
+        assert await committed(engine, PutRow(OBJECTS, b"k", value)) is None
         engine.get(OBJECTS, b"k")
         engine.scan(OBJECTS, b"", None, 1)
     assert (tmp_path / "data.mdb").stat().st_size < 10 * len(value)
@@ -206,7 +210,7 @@ def test_what_was_acknowledged_survives_sigkill(tmp_path, durability):
         engine = LmdbEngine(tmp_path)
         for key in acknowledged:
             assert engine.get(OBJECTS, key) == key * 50
-        assert await committed(engine, Put(OBJECTS, b"k", b"v")) is None
+        assert await committed(engine, PutRow(OBJECTS, b"k", b"v")) is None
         await engine.close()
 
     asyncio.run(check())
@@ -224,7 +228,7 @@ async def filled(engine):
     """Store large values, then small ones, until none fits; returns their keys."""
     keys = []
     for size in (50_000, 500):
-        while await committed(engine, Put(OBJECTS, b"%d" % len(keys), bytes(size))) is None:
+        while await committed(engine, PutRow(OBJECTS, b"%d" % len(keys), bytes(size))) is None:
             keys.append(b"%d" % len(keys))
     return keys
 
@@ -234,8 +238,10 @@ async def test_a_full_store_takes_votes_and_placements_again_and_again(tmp_path)
     await filled(engine)
     for epoch in range(20):
         for name in (b"votes", b"placement"):
-            assert await committed(engine, Put(Table.META, name, bytes([epoch]) * 20_000)) is None
-        assert await committed(engine, Put(OBJECTS, b"more", bytes(5000))) is not None
+            assert (
+                await committed(engine, PutRow(Table.META, name, bytes([epoch]) * 20_000)) is None
+            )
+        assert await committed(engine, PutRow(OBJECTS, b"more", bytes(5000))) is not None
     assert engine.size.room_bytes == 0
     await engine.close()
 
@@ -248,10 +254,10 @@ async def test_a_store_that_many_writers_filled_takes_large_placements(
     key = random.Random(1).randbytes
     refused = False
     while not refused:
-        puts = [Put(OBJECTS, key(12), bytes(1000)) for _ in range(at_once)]
+        puts = [PutRow(OBJECTS, key(12), bytes(1000)) for _ in range(at_once)]
         refused = any(await in_one_group(engine, *puts))
     for name in (b"votes", b"placement") * 10:
-        assert await committed(engine, Put(Table.META, name, bytes(20 * 2048))) is None
+        assert await committed(engine, PutRow(Table.META, name, bytes(20 * 2048))) is None
     await engine.close()
 
 
@@ -266,7 +272,7 @@ async def test_an_emptied_store_counts_its_free_pages_as_room(tmp_path):
     empty = engine.size
     keys = await filled(engine)
     assert engine.size.held_bytes == pytest.approx(empty.room_bytes, rel=0.01)
-    assert await committed(engine, *[Delete(OBJECTS, key) for key in keys]) is None
+    assert await committed(engine, *[DeleteRow(OBJECTS, key) for key in keys]) is None
     await engine.close()
     engine = LmdbEngine(tmp_path, durability="os", map_bytes_max=2**22)
     assert engine.size[:2] == empty[:2]

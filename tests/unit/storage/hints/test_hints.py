@@ -17,7 +17,7 @@ from dynamo.errors import (
     Overloaded,
     StorageError,
 )
-from dynamo.storage.engine import Delete, Table
+from dynamo.storage.engine import DeleteRow, Table
 from dynamo.storage.hints.hint_format import HintCounts, hint_place, row_place
 from dynamo.storage.hints.hint_room import TARGETS_MAX
 from dynamo.storage.hints.hints import BATCH_BYTES_MAX, HintStore
@@ -697,7 +697,7 @@ async def test_a_hint_that_cannot_be_read_speaks_of_nothing_and_goes():
     await opened.merge(N1, K, state(A, b"1"))
     await opened.merge(N1, key(b"2"), state(A, b"2"))
     rot(opened, Table.HINTS, place_of_hint(N1, K))
-    opened.disk.apply(Delete(Table.HINT_ORDER, row_place(N1, 1)))
+    opened.disk.apply(DeleteRow(Table.HINT_ORDER, row_place(N1, 1)))
     opened = Opened(opened.disk)
     assert not opened.store.has_hint(K)
     await opened.settle()

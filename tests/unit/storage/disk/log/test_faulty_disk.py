@@ -21,7 +21,7 @@ from dynamo.errors import NoRoom
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log import log_files
 from dynamo.storage.disk.log.logged_store import LoggedStore, LogLimits
-from dynamo.storage.engine import Delete, Put, Table
+from dynamo.storage.engine import DeleteRow, PutRow, Table
 from tests.search import sized
 
 pytestmark = pytest.mark.linux
@@ -116,11 +116,11 @@ def drawn_change(rng, state):
     for _ in range(rng.randint(1, 4)):
         table, key = rng.choice(TABLES), rng.choice(KEYS)
         if rng.random() < 0.3:
-            batch.append(Delete(table, key))
+            batch.append(DeleteRow(table, key))
             after[table].pop(key, None)
         else:
             after[table][key] = rng.randbytes(rng.choice([0, 20, 900, 5000]))
-            batch.append(Put(table, key, after[table][key]))
+            batch.append(PutRow(table, key, after[table][key]))
     return batch, after
 
 

@@ -14,15 +14,15 @@ from dynamo.storage.disk.log.frames import (
     frame,
     read_generation,
 )
-from dynamo.storage.engine import Delete, Put, Table
+from dynamo.storage.engine import DeleteRow, PutRow, Table
 
 SALT = b"saltsalt"
 GENERATION = 7
 
 BATCHES = [
-    [Put(Table.OBJECTS, b"a", b"1"), Delete(Table.HINTS, b"b")],
-    [Put(Table.OBJECTS, b"c", b"2" * 5000)],
-    [Put(Table.META, b"d", b"3" * 5000)],
+    [PutRow(Table.OBJECTS, b"a", b"1"), DeleteRow(Table.HINTS, b"b")],
+    [PutRow(Table.OBJECTS, b"c", b"2" * 5000)],
+    [PutRow(Table.META, b"d", b"3" * 5000)],
 ]
 
 
@@ -38,7 +38,7 @@ def read(content):
 
 
 WHOLE = file_of(BATCHES)
-OLDER = file_of([[Put(Table.META, b"old", b"")]] * 8, GENERATION - 2)
+OLDER = file_of([[PutRow(Table.META, b"old", b"")]] * 8, GENERATION - 2)
 LAST, END = 4 * BLOCK_BYTES, 6 * BLOCK_BYTES
 
 

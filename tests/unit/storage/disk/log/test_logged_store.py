@@ -18,7 +18,7 @@ from dynamo.storage.disk.log import checkpoint
 from dynamo.storage.disk.log.frames import SALT_BYTES, encode_body
 from dynamo.storage.disk.log.log_files import LogWriter, create_log, read_log
 from dynamo.storage.disk.log.logged_store import LogLimits
-from dynamo.storage.engine import Delete, Put, Table
+from dynamo.storage.engine import DeleteRow, PutRow, Table
 from tests.cluster.harness import eventually
 from tests.unit.storage.engines import committed, files_of_at_most
 
@@ -50,7 +50,7 @@ def steps(monkeypatch):
 
 async def write(engine, numbers, size=1):
     for number in numbers:
-        put = Put(OBJECTS, b"%04d" % number, b"<%d>" % number * size)
+        put = PutRow(OBJECTS, b"%04d" % number, b"<%d>" % number * size)
         assert await committed(engine, put) is None
 
 
@@ -135,7 +135,7 @@ async def test_the_size_includes_what_only_the_log_has(store):
     engine = LmdbEngine(store, map_bytes_max=2**30)
     before = engine.size
     for _ in range(3):
-        await committed(engine, Put(OBJECTS, b"k", bytes(10**6)))
+        await committed(engine, PutRow(OBJECTS, b"k", bytes(10**6)))
     assert engine.size.held_bytes - before.held_bytes == pytest.approx(10**6, rel=0.05)
     assert before.room_bytes - engine.size.room_bytes == pytest.approx(10**6, rel=0.05)
     await engine.close()
@@ -144,7 +144,7 @@ async def test_the_size_includes_what_only_the_log_has(store):
 async def test_writers_that_outrun_a_checkpoint_advance_with_each_of_its_steps(store, steps):
     limits = LogLimits(keys_max=4096, rest_s=3600)
     engine = LmdbEngine(store, log_limits=limits, queued_bytes_max=200_000)
-    batches = ([Put(OBJECTS, b"%d-%d" % (b, k), b"") for k in range(512)] for b in range(100))
+    batches = ([PutRow(OBJECTS, b"%d-%d" % (b, k), b"") for k in range(512)] for b in range(100))
     for _ in range(8 + 4):  # a generation and a half
         assert await committed(engine, *next(batches)) is None
     for step in range(4):
@@ -167,7 +167,7 @@ async def test_a_failed_checkpoint_ends_all_writing_and_loses_nothing(store, mon
     await write(engine, [0])
     with monkeypatch.context() as patched:
         patched.setattr(LmdbStore, "write", fail)
-        told = [await committed(engine, Put(OBJECTS, b"%04d" % n, b"")) for n in range(1, 40)]
+        told = [await committed(engine, PutRow(OBJECTS, b"%04d" % n, b"")) for n in range(1, 40)]
     assert await committed(engine) is engine.failure is not None
     await engine.close()
     assert await numbers_in(store) == list(range(1 + told.count(None)))
@@ -182,11 +182,11 @@ async def test_a_map_is_filled_to_its_end_and_deletes_make_room_again(store):
     await write(engine, [0])
     assert list(store.glob("log.*"))
     stored = 1
-    while await committed(engine, Put(OBJECTS, b"%04d" % stored, bytes(100_000))) is None:
+    while await committed(engine, PutRow(OBJECTS, b"%04d" % stored, bytes(100_000))) is None:
         stored += 1
     assert stored > 75
     for number in range(10):
-        assert await committed(engine, Delete(OBJECTS, b"%04d" % number)) is None
+        assert await committed(engine, DeleteRow(OBJECTS, b"%04d" % number)) is None
     await write(engine, [stored], size=25_000)
     await engine.close()
     assert await numbers_in(store) == list(range(10, stored + 1))
@@ -202,20 +202,20 @@ async def test_a_log_that_no_longer_fits_is_read_and_deletes_let_it_in(store):
         await engine.close()
         engine = LmdbEngine(store, log_limits=LogLimits(rest_s=0))
         assert engine.count(OBJECTS) == 50
-        assert isinstance(await committed(engine, Put(OBJECTS, b"0", b"more")), NoRoom)
-        assert await committed(engine, Put(Table.META, b"fact", b"of a start")) is None
+        assert isinstance(await committed(engine, PutRow(OBJECTS, b"0", b"more")), NoRoom)
+        assert await committed(engine, PutRow(Table.META, b"fact", b"of a start")) is None
         for number in range(10, 40):
-            assert await committed(engine, Delete(OBJECTS, b"%04d" % number)) is None
+            assert await committed(engine, DeleteRow(OBJECTS, b"%04d" % number)) is None
         await write(engine, [60], size=25_000)
         await engine.close()
     assert await numbers_in(store) == list(range(40, 61))
 
 
 def test_the_first_delete_in_the_second_file_needs_no_room_on_the_disk(store):
-    mark, delete = LogMark(1, bytes(SALT_BYTES)), Delete(OBJECTS, b"k")
+    mark, delete = LogMark(1, bytes(SALT_BYTES)), DeleteRow(OBJECTS, b"k")
     create_log(store, mark.salt)
     with closing(LogWriter(store, mark, sync=False)) as log:
-        log.append(encode_body([[Put(OBJECTS, b"k", b"v")]]))
+        log.append(encode_body([[PutRow(OBJECTS, b"k", b"v")]]))
         log.rotate()
         with files_of_at_most(min(file.stat().st_size for file in store.glob("log.*"))):
             log.append(encode_body([[delete]]), use_spare=True)
