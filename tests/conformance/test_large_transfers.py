@@ -46,6 +46,14 @@ async def test_each_kind_moves_from_redis_and_through_a_file(tmp_path):
             assert await at.new.ask("TTL", "z") == pytest.approx(600, abs=120)
 
 
+async def test_chunked_keys_that_fit_one_answer_compare_equal(tmp_path):
+    pairs = [word for pair in enumerate(NAMES[:500]) for word in pair]
+    async with both(tmp_path) as at:
+        await at.old.pipeline(*[(verb, verb, *pairs) for verb in ("ZADD", "HSET", "SADD", "RPUSH")])
+        done = await at.imports()
+        assert (done.exit_code, "4 keys are equal" in done.stdout) == (0, True), done.output
+
+
 async def test_one_differing_member_is_found_and_replaced(tmp_path):
     async with both(tmp_path) as at:
         await at.old.ask("SADD", "s", *NAMES)
