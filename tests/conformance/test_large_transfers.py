@@ -1,6 +1,7 @@
 """Collections that no single answer holds: from Redis, to a file, and back."""
 
 import json
+import time
 
 import pytest
 
@@ -25,7 +26,7 @@ READS = [
 
 async def test_each_kind_moves_from_redis_and_through_a_file(tmp_path):
     file = tmp_path / "keys.csv"
-    async with both(tmp_path) as at:
+    async with both(tmp_path, wall_ms=lambda: round(1000 * time.time())) as at:
         await at.old.pipeline(
             ("ZADD", "z", *(word for n, name in enumerate(NAMES) for word in (n % 77 - 9, name))),
             ("HSET", "h", *(word for name in NAMES for word in (name, name[::-1]))),

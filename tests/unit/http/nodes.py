@@ -52,7 +52,7 @@ class NoNetwork:
 
 
 @asynccontextmanager
-async def running(*, n_val=1, joins=True, engine=None, http_port=0, **settings):
+async def running(*, n_val=1, joins=True, engine=None, http_port=0, wall_ms=None, **settings):
     """A node that is the only one of its cluster, and serves.
 
     Args:
@@ -60,6 +60,7 @@ async def running(*, n_val=1, joins=True, engine=None, http_port=0, **settings):
         joins: False for a node that never joins: it waits for another to found the cluster.
         engine: its storage engine, for tests that inject faults.
         http_port: 0 for a free one.
+        wall_ms: its clock; by default one that stands still.
         settings: of the node.
     """
     founder = Seed(NodeId("n0"), Address("n0", 1))
@@ -88,7 +89,7 @@ async def running(*, n_val=1, joins=True, engine=None, http_port=0, **settings):
         level_lock=MemoryLevelLock(),
         wire=NoNetwork(),
         rng=random.Random(1),
-        wall_ms=lambda: STARTED_AT_MS,
+        wall_ms=wall_ms or (lambda: STARTED_AT_MS),
     )
     await node.start()
     try:
