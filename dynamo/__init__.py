@@ -1,4 +1,4 @@
-"""A leaderless, always-writable key-value store after Amazon's Dynamo (SOSP 2007).
+"""A leaderless key-value store after Amazon's Dynamo (SOSP 2007).
 
 Applications import from here: `from dynamo import SyncClient`. Names are imported on first use, so
 that a node does not load the client, and `dynamo --version` no HTTP library.

@@ -135,10 +135,10 @@ def _examples(*lines: str) -> str:
 )
 @click.version_option(VERSION, prog_name="dynamo")
 def main() -> None:
-    """A leaderless, always-writable key-value store after Amazon's Dynamo.
+    """A key-value store with no leader, after Amazon's Dynamo, for Redis and Riak clients.
 
     `dynamo up` starts a cluster on this machine, and `dynamo prepare` writes the files for one on
-    several. Most other commands use a running cluster, as do all clients of Riak's HTTP API.
+    several. Most other commands use a running cluster, as do Redis clients and Riak's HTTP clients.
     """
 
 

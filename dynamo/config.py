@@ -290,7 +290,7 @@ class NodeConfig:
         queued_bytes_max: bytes of writes that may wait for the disk; further writes are refused. At
             least `object_bytes_max`. While half of it is free, a write of any size is accepted.
         heartbeat_interval_s: seconds between heartbeats to each peer.
-        gossip_interval_s: seconds between exchanges of facts with a random peer.
+        gossip_interval_s: seconds between exchanges of cluster metadata with a random peer.
         suspect_phi: how improbable a peer's silence must be before it is suspected, as -log10 of
             the probability (phi-accrual).
         replica_timeout_s: seconds after which a replica that does not answer counts as failed for a

@@ -77,34 +77,40 @@ Examples:
   dynamo cluster change --commit 8f3a02c1"""
 )
 @asks_nodes
-@click.option("--join", metavar="NODES", multiple=True, callback=_names, help="Take them in.")
+@click.option(
+    "--join",
+    metavar="NODES",
+    multiple=True,
+    callback=_names,
+    help="Add these nodes, which wait to join.",
+)
 @click.option(
     "--leave",
     metavar="NODES",
     multiple=True,
     callback=_names,
-    help="They hand over their data, and end.",
+    help="Decommission these nodes: they hand over their data, and exit.",
 )
 @click.option(
     "--replace",
     metavar="OLD=NEW",
     multiple=True,
     callback=_successors,
-    help="NEW takes the places of OLD, which leaves, or counts as dead if it does not answer.",
+    help="NEW takes the partitions of OLD, which leaves, or counts as dead if it does not answer.",
 )
 @click.option(
     "--dead",
     metavar="NODES",
     multiple=True,
     callback=_names,
-    help="They will never return; the others take their share.",
+    help="Remove these nodes, which will never return; the others take over their partitions.",
 )
 @click.option(
     "--weight",
     metavar="NODE=NUMBER",
     multiple=True,
     callback=_weights,
-    help="Its share relative to others; 0 makes it a gateway.",
+    help="How much data it holds relative to other nodes; 0 makes it a gateway.",
 )
 @click.option(
     "--zone",
@@ -125,7 +131,7 @@ Examples:
 def change(urls: list[str], plan: str | None, as_json: bool, **changes: object) -> None:
     """Show what some changes would do, or begin them with --commit.
 
-    All changes of one command are planned together. Without any, the plan evens out the shares.
+    All changes of one command are planned together. Without any, the plan rebalances the ring.
     """
     if plan is None:
         answer = _ask(urls, lambda client: client.plan_changes(changes))
@@ -151,7 +157,7 @@ def change(urls: list[str], plan: str | None, as_json: bool, **changes: object) 
 )
 @_json_option
 def status(urls: list[str], wait_s: float | None, as_json: bool) -> None:
-    """Show each node's share, how far a move is, and what it waits for."""
+    """Show each node's part of the ring, and the progress of a move (rebalancing)."""
     answer = _ask(urls, lambda client: _when_settled(client, wait_s or 0.0))
     now = checked(answer, MoveStatus)
     if as_json:

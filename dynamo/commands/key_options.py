@@ -107,8 +107,8 @@ ttl = click.option(
 ttl_jitter = click.option(
     "--ttl-jitter",
     type=FiniteRange(min=0, max=1, max_open=True),
-    metavar="SHARE",
-    help="Spread the time by this share: 0.1 makes 60 s 54 to 66 s. Default: the bucket's.",
+    metavar="FRACTION",
+    help="Vary the TTL by this fraction: 0.1 turns 60 s into 54 to 66 s. Default: the bucket's.",
 )
 
 

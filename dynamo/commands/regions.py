@@ -113,7 +113,10 @@ def _warn(report: Regions, confirmed: set[str]) -> None:
 )
 @click.argument("name", callback=region_name)
 def card(urls: list[str], addresses: tuple[str, ...], name: str) -> None:
-    """Name this cluster as a region, and print its card for the others. It holds no secret."""
+    """Name this cluster as a region, and print its card for the others.
+
+    A card has the region's name, certificate authority and addresses. It holds no secret.
+    """
     print_json(msgspec.to_builtins(_ask(urls, lambda regions: regions.card(name, addresses))))
 
 
@@ -169,8 +172,8 @@ def _name(bucket_type: str, bucket: str) -> str:
     "--claims",
     default="",
     metavar="REGION|each",
-    help="Who decides SET NX and the like: one region, and the others refuse them; or each region"
-    " for itself. Required for Redis databases.",
+    help="Who decides conditional writes (claims) such as SET NX: one region, and the others refuse"
+    " them; or each region for itself. Required for Redis databases.",
 )
 @click.option(
     "--deletes",
@@ -189,7 +192,7 @@ def share(
     deletes: Deletes | None,
     yes: bool,
 ) -> None:
-    """Share a bucket, a bucket type or channels, or change the regions of a share.
+    """Replicate (share) a bucket, a bucket type or channels, or change the regions that do.
 
     Run it in each of these regions, first in the one that has the data. In the others the bucket
     must be empty, and answers 503 until it is filled.
@@ -250,7 +253,7 @@ def unshare(urls: list[str], bucket_type: str, bucket: str, prefix: str, yes: bo
 @asks_nodes
 @_other
 def pause(urls: list[str], name: str) -> None:
-    """Stop talking to a region during a long outage, so that new dead keys can be collected.
+    """Stop talking to a region during a long outage, so that new tombstones can be collected.
 
     Run it in all other regions. No write is lost.
     """
@@ -298,7 +301,11 @@ def wait(urls: list[str], timeout_s: int, name: str) -> None:
 @asks_nodes
 @as_json
 def status(urls: list[str], as_json: bool) -> None:
-    """Show the lag of each region and the state of each share.
+    """Show the replication lag of each region and the state of each shared bucket.
+
+    "compared" is the time since the last anti-entropy with a region. Clients can use a shared
+    bucket once its stage is "serving". "dead keys" are tombstones and expired keys that are not
+    collected yet.
 
     The exit status is 5 if a region cannot be reached, its clock or authority needs attention, a
     key is stuck, or a share is not in order.

@@ -62,7 +62,9 @@ class _Seen(NamedTuple):
 def status(urls: list[str], check: bool, wait_s: float | None, as_json: bool) -> None:
     """Show the nodes of a cluster, whether data is safe, and what clients notice.
 
-    One node is asked, and it asks the others.
+    One node is asked, and it asks the others. "level" is the feature level, which `dynamo cluster
+    upgrade` raises. "replicas" counts the partitions of which a node holds a replica, and "hints"
+    the writes that it keeps for other nodes.
     """
     seen = asyncio.run(_when_well(urls, wait_s or 0.0))
     if as_json:

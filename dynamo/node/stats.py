@@ -41,7 +41,7 @@ class Counters:
     read_hits: Annotated[int, "reads of clients that found a value"] = 0
     read_misses: Annotated[int, "reads of clients that found no value"] = 0
     read_expired: Annotated[int, "misses that found an expired value"] = 0
-    stand_ins_asked: Annotated[int, "writes sent to a stand-in because a replica failed"] = 0
+    stand_ins_asked: Annotated[int, "writes sent to a stand-in (fallback) for a failed replica"] = 0
 
     vnode_gets: Annotated[int, "reads this node answered as a replica"] = 0
     vnode_puts: Annotated[int, "writes this node stored as a replica"] = 0
@@ -55,8 +55,8 @@ class Counters:
     read_repairs_missing: Annotated[int, "read repairs of replicas without the key"] = 0
     read_repairs_behind: Annotated[int, "read repairs of replicas with an older state"] = 0
 
-    exchanges: Annotated[int, "completed comparisons with another replica"] = 0
-    exchanges_failed: Annotated[int, "failed comparisons with another replica"] = 0
+    exchanges: Annotated[int, "completed anti-entropy comparisons with another replica"] = 0
+    exchanges_failed: Annotated[int, "failed anti-entropy comparisons with another replica"] = 0
     exchange_hashes_in: Annotated[int, "tree hashes received for comparisons"] = 0
     exchange_hashes_out: Annotated[int, "tree hashes sent for comparisons"] = 0
     exchange_keys_compared: Annotated[int, "keys whose states were compared"] = 0

@@ -121,7 +121,7 @@ class Stores(Part):
             Gauge("hints_held", "hints kept now", lambda: hints.hints_held),
             Gauge("hints_bytes", "size of the hints kept now", lambda: hints.bytes_held),
             Gauge("hints_bytes_max", "maximum size of all hints", lambda: room.bytes_max),
-            Count("hints_refused", "hints refused because there was no room", lambda: room.refused),
+            Count("hints_refused", "hints refused for lack of free space", lambda: room.refused),
             Gauge("tombstones_held", "deleted keys not collected yet", lambda: self.deleted.held),
             Gauge(
                 "refill_nodes_left",
@@ -144,7 +144,7 @@ class Stores(Part):
             Count("commits", "flushes to the disk", lambda: engine.commit_counts.groups),
             Count(
                 "commit_writes",
-                "writes and pages of writes on disk",
+                "single writes and batches of writes stored on disk",
                 lambda: engine.commit_counts.batches,
             ),
             Count(

@@ -66,7 +66,9 @@ class IndexBuilder(Part):
                 lambda: int(self._due.is_set()),
             ),
             Count(
-                "index_entries_mended", "keys whose index entries were wrong", lambda: self._mended
+                "index_entries_mended",
+                "keys whose wrong index entries were repaired",
+                lambda: self._mended,
             ),
         ]
 

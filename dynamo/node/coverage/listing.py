@@ -99,7 +99,7 @@ class KeyLister(Part):
         self._at_work = 0
 
     def figures(self) -> Sequence[Figure]:
-        return [Gauge("list_fsm_active", "listings at work now", lambda: self._at_work)]
+        return [Gauge("list_fsm_active", "key listings in progress", lambda: self._at_work)]
 
     async def keys(
         self,

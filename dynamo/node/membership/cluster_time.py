@@ -86,7 +86,7 @@ class ClusterTime(Part):
             ),
             Gauge(
                 "clock_in_doubt",
-                "1 while this node refuses requests for keys with a TTL, since clocks disagree",
+                "1 while clocks are not synchronised, so that this node refuses keys with a TTL",
                 lambda: int(bool(self.doubt)),
             ),
         ]

@@ -84,8 +84,12 @@ class Upgrade(Part):
 
     def figures(self) -> Sequence[Figure]:
         return [
-            Gauge("cluster_level", "the level of the cluster", lambda: self._view.level),
-            Gauge("level_max", "the highest level that this program knows", lambda: self.level_max),
+            Gauge("cluster_level", "the feature level of the cluster", lambda: self._view.level),
+            Gauge(
+                "level_max",
+                "the highest feature level that this program knows",
+                lambda: self.level_max,
+            ),
         ]
 
     def program(self) -> Program:

@@ -163,7 +163,7 @@ class Links(Part):
             ),
             Count(
                 "opinions_changed",
-                "changes of the opinion of a peer: up, suspect or down",
+                "changes of a peer's state in the failure detector: up, suspect or down",
                 lambda: self.heartbeats.changes,
             ),
             Count("requests_from_peers", "requests from peers", lambda: server.requests_in),

@@ -97,7 +97,11 @@ class Broker(Part):
 
     def figures(self) -> Sequence[Figure]:
         return [
-            Gauge("subscriptions", "to channels and patterns", lambda: self._subscriptions),
+            Gauge(
+                "subscriptions",
+                "subscriptions to channels and patterns",
+                lambda: self._subscriptions,
+            ),
             Count("messages_published", "messages published here", lambda: self._published),
             Count("messages_delivered", "messages to subscribers here", lambda: self._delivered),
             Count(

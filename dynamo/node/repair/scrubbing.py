@@ -86,7 +86,7 @@ class Scrubber(Part):
             Count("scrubbed_rows", "records checked for damage", lambda: self.rows),
             Count(
                 "tree_entries_mended",
-                "wrong entries of the index of the hash trees",
+                "repaired entries of the index of the hash trees (Merkle trees)",
                 lambda: self.entries_mended,
             ),
             Gauge(

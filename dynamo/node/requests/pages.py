@@ -82,11 +82,11 @@ class Pages(Part):
 
     def figures(self) -> Sequence[Figure]:
         def declined(why: Reason) -> Count:
-            meaning = f"keys that a page declined because {why.value}"
+            meaning = f"keys that took the slow path because {why.value}"
             read: Callable[[], int] = partial(self._declined.__getitem__, why)
             return Count(f"keys_declined_{why.name.lower()}", meaning, read)
 
-        paged = Count("keys_paged", "keys that a page served", lambda: self._paged)
+        paged = Count("keys_paged", "keys served in a batch, on the fast path", lambda: self._paged)
         return [paged, *map(declined, Reason)]
 
     def begin(self, job: AnyJob) -> None:

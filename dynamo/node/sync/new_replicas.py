@@ -77,7 +77,11 @@ class IncomingMoves(Part):
 
     def figures(self) -> Sequence[Figure]:
         return [
-            Gauge("placement_epoch", "the placement in use", lambda: self._view.ring.epoch),
+            Gauge(
+                "placement_epoch",
+                "the version of the ring (placement) in use",
+                lambda: self._view.ring.epoch,
+            ),
             Gauge(
                 "move_partitions_left",
                 "moving partitions that this node has yet to copy or compare",

@@ -66,9 +66,15 @@ class Refiller(Part):
     def figures(self) -> Sequence[Figure]:
         return [
             Gauge(
-                "refill_bytes_per_second", "the rate of this node's refill", self._meter.bytes_per_s
+                "refill_bytes_per_second",
+                "the rate at which this node rebuilds a lost disk (refill)",
+                self._meter.bytes_per_s,
             ),
-            Gauge("refill_left_seconds", "until its refill ends; 0 if unknown", self._left_s),
+            Gauge(
+                "refill_left_seconds",
+                "time until that rebuild (refill) ends; 0 if unknown",
+                self._left_s,
+            ),
         ]
 
     def _left_s(self) -> int:

@@ -149,17 +149,17 @@ class RegionReporter(Part):
             ),
             Gauge(
                 "region_shares_unsettled",
-                "shares that serve no client yet, or on which the regions disagree",
+                "shared buckets that serve no client yet, or on which the regions disagree",
                 lambda: sum(bool(s.problem) or s.stage != "serving" for s in report().shares),
             ),
             Gauge(
                 "region_shares_fenced",
-                "shares that take no writes, since this region was restored or is refused",
+                "shared buckets that take no writes, since this region was restored or is refused",
                 lambda: len(self._view.regions.fenced),
             ),
             Gauge(
                 "region_dead_keys",
-                "deleted and expired keys of shares that this node has yet to collect",
+                "tombstones and expired keys of shared buckets that this node has yet to collect",
                 lambda: sum(share.dead_keys for share in report().shares),
             ),
             Count("region_keys_sent", "keys sent to other regions", lambda: counts.keys_sent),
@@ -168,7 +168,7 @@ class RegionReporter(Part):
             ),
             Count(
                 "region_pages_failed",
-                "pages that another region has not confirmed",
+                "batches of keys that another region has not confirmed",
                 lambda: counts.pages_failed,
             ),
             Count("region_bytes_out", "bytes to other regions", lambda: around.link.bytes_out),

@@ -75,10 +75,14 @@ class SessionSearch(Part):
 
     def figures(self) -> Sequence[Figure]:
         return [
-            Count("session_searches", "reads that were behind their token", lambda: self._searches),
+            Count(
+                "session_searches",
+                "reads that asked more nodes because the answer was older than their session token",
+                lambda: self._searches,
+            ),
             Count(
                 "session_searches_failed",
-                "reads that stayed behind their token",
+                "reads that found no answer as new as their session token",
                 lambda: self._failed,
             ),
         ]
