@@ -18,6 +18,17 @@ class AnswerMemory:
         self._large_answers = large_answers
         self._bytes_max = bytes_max
         self._reserved_bytes = 0
+        self._may_exceed = False
+
+    def admit_pop(self) -> None:
+        """Let the next answers exceed the node's limit, since a refusal would lose an element.
+
+        Raises:
+            Overloaded: it is exceeded already, so the pop must not begin.
+        """
+        if self._large_answers.is_exceeded:
+            raise self._large_answers.overloaded()
+        self._may_exceed = True
 
     def add(self, size_bytes: int) -> None:
         """Hold so many bytes more.
@@ -32,7 +43,7 @@ class AnswerMemory:
                 raise BadRequest(
                     f"the answers would exceed {self._bytes_max} bytes; ask for less at once"
                 )
-            self._large_answers.grow(self._reserved_bytes, total_bytes)
+            self._large_answers.grow(self._reserved_bytes, total_bytes, may_exceed=self._may_exceed)
             self._reserved_bytes = total_bytes
         self.size_bytes = total_bytes
 
@@ -45,4 +56,5 @@ class AnswerMemory:
 
     def release(self) -> None:
         """Hold nothing any more."""
+        self._may_exceed = False
         self.shrink_to(0)

@@ -66,14 +66,21 @@ class LargeAnswers:
                 raise self.overloaded() from None
             raise
 
-    def grow(self, size: int, new_size: int) -> None:
+    @property
+    def is_exceeded(self) -> bool:
+        """Whether more than the limit is reserved."""
+        return self.reserved_bytes > self._bytes_max
+
+    def grow(self, size: int, new_size: int, *, may_exceed: bool = False) -> None:
         """Enlarge a reservation of `size` bytes, ahead of those that wait.
+
+        With `may_exceed`, the limit is twice as high.
 
         Raises:
             Overloaded: there is no room; `size` bytes stay reserved.
         """
         others_bytes = self.reserved_bytes - size
-        if others_bytes and others_bytes + new_size > self._bytes_max:
+        if others_bytes and others_bytes + new_size > self._bytes_max * (2 if may_exceed else 1):
             raise self.overloaded()
         self.reserved_bytes = others_bytes + new_size
 

@@ -22,6 +22,7 @@ from dynamo.core.datatypes.operations import (
     Look,
     Operation,
     Outcome,
+    Pop,
     Refusal,
     Script,
     Seen,
@@ -145,6 +146,8 @@ class Operations:
                 shown = partial(self._seen, memory)
                 return self._objects.read(key, NO_OPTIONS, timeout_s, shown, queries=queries)
             self._datatypes.require_strict(key)
+        if memory is not None and Pop in map(type, operations):
+            memory.admit_pop()
         job = self._datatypes.update(key, Update(tuple(operations)), NO_OPTIONS, timeout_s)
         return job.showing(partial(self._results, operations, memory))
 
@@ -172,6 +175,8 @@ class Operations:
                 try:
                     memory.add(len(result.packed))
                 except DynamoError as error:
+                    if not _may_change(operations):
+                        raise
                     raise OutcomeUnknown(f"the update was stored, but {error}") from error
         return job.results
 

@@ -75,6 +75,18 @@ async def test_a_waiter_whose_grant_is_revoked_takes_nothing():
         assert [(await worker.read()).code, await at.talk.ask("LLEN", "q")] == ["NOPERM", 1]
 
 
+@pytest.mark.parametrize("pop", [("LPOP", "q", 1), ("BLPOP", "q", 0.1)])
+async def test_a_node_that_is_short_of_memory_for_answers_loses_no_element(pop):
+    job = b"v" * 2**17
+    async with door() as at:
+        await at.talk.ask("RPUSH", "q", job, job)
+        at.api.answer_memory().add(at.api.memory_bytes_max)
+        assert (await at.talk.ask(*pop))[-1] == job
+        (unread := at.api.answer_memory()).admit_pop()
+        unread.add(len(job))
+        assert [(await at.talk.ask(*pop)).code, await at.talk.ask("LLEN", "q")] == ["TRYAGAIN", 1]
+
+
 async def test_waits_have_limits(monkeypatch):
     monkeypatch.setattr(waiters, "TICKETS_BYTES_MAX", 8000)
     async with door() as at:
