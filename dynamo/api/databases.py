@@ -14,7 +14,7 @@ from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, TOO_MANY
 from dynamo.core.datatypes.operations import LOOK, Delete, Look, Outcome, Restore
-from dynamo.core.generations import FLUSH_LEVEL
+from dynamo.core.features import Feature
 from dynamo.core.ids import Bucket, Key, encode_bucket
 from dynamo.core.quorum import reads_all_writes
 from dynamo.core.reports.keyspace import KeyCount
@@ -59,7 +59,7 @@ class Databases:
         node = self._node
         if not node.serving:
             raise NotReady("this node has not joined its cluster yet")
-        node.view.require_level(2, "the Redis protocol")
+        node.view.require(Feature.REDIS)
         if not node.properties.is_built_in(REDIS_TYPE):
             own = node.properties.of((REDIS_TYPE, b""))
             if own is None or own.sloppy_quorum:
@@ -166,7 +166,7 @@ class Databases:
         missing, they delete key by key what this side has, as all do below level 4.
         """
         node = self._node
-        if node.view.level < FLUSH_LEVEL:
+        if node.view.level < Feature.FLUSH.level:
             await self._delete_listed(databases)
             return
         try:

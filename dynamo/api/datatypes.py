@@ -9,6 +9,7 @@ from dynamo.api.buckets import Buckets
 from dynamo.api.expiry import expires_at_ms
 from dynamo.api.objects import Objects, Trace
 from dynamo.core.buckets.properties import Properties, RequestOptions
+from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.commands.scripts import require_few_scripts
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import object_in
@@ -27,6 +28,7 @@ from dynamo.core.datatypes.operations import (
     ordered_feature,
     touch_from_now,
 )
+from dynamo.core.features import Feature
 from dynamo.core.ids import Key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum, reads_all_writes
 from dynamo.core.session_tokens import SessionState
@@ -90,7 +92,7 @@ class Datatypes:
         query: MemberQuery = EVERY_MEMBER,
     ) -> DatatypeView:
         """Read members of a key. One that holds only plain objects has the kind `OBJECT`."""
-        self._node.view.require_level(2, "a data type")
+        self._node.view.require(Feature.DATA_TYPES)
         view = await self._objects.get(key, asked, timeout_s, trace, session, query)
         content, selected = view.content, view.selected
         if content is not None and selected is None and query is not EVERY_MEMBER:
@@ -110,7 +112,7 @@ class Datatypes:
 
     def require_strict(self, key: Key) -> None:
         """Raise unless the database of a key can keep the promise of `orders_reads`."""
-        self._node.view.require_level(4, "linearizable_reads")
+        self._node.view.require(Feature.ORDERING, "linearizable_reads")
         if key[:2] not in self._node.modes.strict:
             raise BadRequest(f"linearizable_reads {NEEDS_ORDER}; set that property to false")
 
@@ -126,12 +128,12 @@ class Datatypes:
         view = self._node.view
         if len(update.operations) > 1:
             require_few_scripts(update.operations)
-        for operation in update.operations if view.level < 4 else ():
-            view.require_level(2, "a data type")
+        for operation in update.operations if view.level < LEVEL_MAX else ():
+            view.require(Feature.DATA_TYPES)
             if feature := ordered_feature(operation):
-                view.require_level(4, feature)
+                view.require(Feature.ORDERING, feature)
             if feature := feature_of_level_3(operation):
-                view.require_level(3, feature)
+                view.require(Feature.SORTED_SETS, feature)
         read, write = _quorums(self._properties(key.bucket_type, key.bucket), asked)
         is_ordered = False  # in a strict database, the update's mode decides
         if key[:2] not in self._node.modes.strict:
@@ -159,7 +161,7 @@ class Datatypes:
             BadRequest: another operation is refused, or the key would grow beyond a limit.
         """
         node, properties = self._node, self._properties(key.bucket_type, key.bucket)
-        node.view.require_level(2, "a data type")
+        node.view.require(Feature.DATA_TYPES)
         at_ms, operations = expires_at_ms(node, properties, asked), update.operations
         if return_content:
             operations += (Look(EVERY_MEMBER),)
@@ -217,7 +219,9 @@ def _quorums(properties: Properties, asked: RequestOptions) -> tuple[ReadQuorum,
 
 def _only_overwrites(operation: Operation, level: int) -> bool:
     """At level 2 an expiry is lost beside a concurrent update, so it has to be ordered."""
-    return only_overwrites(operation) and (level >= 3 or not names_an_instant(operation))
+    return only_overwrites(operation) and (
+        level >= Feature.MERGED_EXPIRY.level or not names_an_instant(operation)
+    )
 
 
 def _raise_refusal(applied: Applied) -> None:

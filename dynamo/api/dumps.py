@@ -21,6 +21,7 @@ from dynamo.core.dumps.contents import (
     Selection,
 )
 from dynamo.core.dumps.states import Outcome, each_checked
+from dynamo.core.features import Feature
 from dynamo.core.regions.book import overlap
 from dynamo.core.steps import DECODED_BYTES_PER_STEP
 from dynamo.errors import BadRequest, OutcomeUnknown, Overloaded, UnknownBucketType
@@ -134,7 +135,7 @@ class Dumps:
                 self._view.regions.check_serves(key)
                 self._node.regions.channels.note_detached(key)
             if given.pieces:
-                self._view.require_level(4, "a large collection")
+                self._view.require(Feature.LARGE_COLLECTIONS)
                 await self._node.dumping.chunks.restore(
                     [replace(piece, key=generations.tagged(piece.key)) for piece in given.pieces]
                 )

@@ -1,6 +1,7 @@
 """Draws the instant at which a value expires, from its request and its bucket."""
 
 from dynamo.core.buckets.properties import Properties, RequestOptions
+from dynamo.core.features import Feature
 from dynamo.core.lifetimes import Lifetime
 from dynamo.errors import BadRequest
 from dynamo.node.node import Node
@@ -22,20 +23,20 @@ def expires_at_ms(node: Node, properties: Properties, asked: RequestOptions) -> 
     if asked.ttl_s is not None:
         ttl_s = asked.ttl_s
     elif asked.ttl_jitter is None:
-        if not ttl_s or node.view.level < 2:
+        if not ttl_s or node.view.level < Feature.EXPIRY.level:
             return None
     elif not ttl_s:
         raise BadRequest("ttl_jitter needs a ttl_s, in the request or as a property of the bucket")
     if not ttl_s:
         return None
-    node.view.require_level(2, "expiry")
+    node.view.require(Feature.EXPIRY)
     lifetime = Lifetime(ttl_s, jitter if asked.ttl_jitter is None else asked.ttl_jitter)
     return lifetime.expires_at_ms(node.time.sure_ms(), node.rng.random())
 
 
 def dormant_ttls(node: Node) -> list[str]:
     """A sentence for each type or bucket whose stored TTL will take effect with level 2."""
-    if node.view.level >= 2:
+    if node.view.level >= Feature.EXPIRY.level:
         return []
     said = [
         f"values written after the upgrade will expire after {ttl_s:g} s in "

@@ -27,6 +27,7 @@ from dynamo.core.bulk import BYTES_MAX
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import content_now, values_of
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery
+from dynamo.core.features import Feature
 from dynamo.core.ids import Bucket, Key, encode_bucket
 from dynamo.core.lifetimes import lifetime_errors
 from dynamo.core.session_tokens import SessionState
@@ -115,7 +116,7 @@ class Objects:
             BadRequest: it is no token.
             LevelTooLow: the cluster is at level 1.
         """
-        self._node.view.require_level(2, "a session token")
+        self._node.view.require(Feature.SESSION_TOKENS)
         return SessionState.of(tokens)
 
     def get(
@@ -283,7 +284,7 @@ class Objects:
         terms = properties.read_quorum(asked), properties.write_quorum(asked), properties.conflicts
         if asked.ttl_s is None and not properties.lifetime.ttl_s:
             raise BadRequest("a touch needs a ttl_s, in the request or as a property of the bucket")
-        self._node.view.require_level(2, "expiry")
+        self._node.view.require(Feature.EXPIRY)
         at_ms = expires_at_ms(self._node, properties, asked)
         is_touched = await self._coordinator.touch(
             key, at_ms, *terms, timeout_s=timeout_s, trace=trace, session=session

@@ -12,6 +12,7 @@ from dynamo.api.answer_memory import AnswerMemory
 from dynamo.api.databases import Databases
 from dynamo.core.commands.pops import PopRequest
 from dynamo.core.datatypes.operations import LOOK, Outcome, Refusal
+from dynamo.core.features import Feature
 from dynamo.core.ids import Key
 from dynamo.errors import AccessRefused, BadRequest, DynamoError, NotReady
 from dynamo.node.node import Node
@@ -69,7 +70,7 @@ class Pops:
         """
         if not request.wait_s:
             return await self._first(request, client)
-        self._node.view.require_level(4, "a blocking pop")
+        self._node.view.require(Feature.BLOCKING_POPS)
         until_s, waiter = self._clock_s() + request.wait_s, client.waiter
         if popped := await self._retrying(self._first, request, client, until_s):
             return popped

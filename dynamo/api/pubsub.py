@@ -6,10 +6,11 @@ from typing import NamedTuple
 
 from dynamo.api.logins import ConnectionOrigin, LoginCredentials, Logins
 from dynamo.core.cluster.facts import USER, Fact
-from dynamo.core.commands.channels import LEVEL, Topic, introspect
+from dynamo.core.commands.channels import Topic, introspect
 from dynamo.core.commands.command import Words
 from dynamo.core.commands.patterns import Pattern
 from dynamo.core.commands.replies import Reply
+from dynamo.core.features import Feature
 from dynamo.core.steps import Steps
 from dynamo.core.users.channels import NO_CHANNELS, ChannelGrants
 from dynamo.core.users.permissions import Permission
@@ -54,7 +55,7 @@ class PubSub:
 
     def grants_for_script(self, credentials: LoginCredentials | None) -> ChannelGrants:
         """The channels that a script of this user may use."""
-        is_usable = self._node.view.level >= LEVEL
+        is_usable = self._node.view.level >= Feature.PUBSUB.level
         return self._logins.channels(credentials) if is_usable else NO_CHANNELS
 
     def publish(

@@ -6,6 +6,7 @@ from typing import Final
 
 from dynamo.api.buckets import Buckets
 from dynamo.api.pace import WorkBudget
+from dynamo.core.features import Feature
 from dynamo.core.ids import Bucket
 from dynamo.core.queries.query import RangeQuery
 from dynamo.core.queries.rows import term_in
@@ -59,7 +60,7 @@ class Queries:
             UnknownBucketType: the bucket's type is not active.
             BadRequest: `term_regex` is not valid, or the terms are integers.
         """
-        self._view.require_level(3, "a query")
+        self._view.require(Feature.QUERIES)
         properties = self._buckets.properties(*bucket)
         self._view.regions.check_serves(query.bucket)
         terms = None if term_regex is None else TermFilter(term_regex)

@@ -19,6 +19,7 @@ from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.moment import Moment
 from dynamo.core.datatypes.operations import LOOK, Assign, Delete, Remove, Result, Script
+from dynamo.core.features import Feature
 from dynamo.core.ids import Actor, Dot, Key
 from dynamo.core.steps import Steps
 from dynamo.errors import BadRequest
@@ -45,7 +46,7 @@ class Scripts:
 
     def require_usable(self) -> None:
         """Raise `LevelTooLow` while a node of the cluster may not know scripts."""
-        self._node.view.require_level(3, "a script")
+        self._node.view.require(Feature.SCRIPTS)
 
     def cached(self, sha: bytes) -> bytes | None:
         """The source of a script, if this node has it at hand."""

@@ -5,6 +5,7 @@ from typing import Final
 
 from dynamo.api.password_checks import PasswordChecks
 from dynamo.core.cluster.facts import Fact
+from dynamo.core.features import Feature
 from dynamo.core.users.changes import UserChange, UserChanged, UserInfo, UserList
 from dynamo.core.users.doubts import doubts_about
 from dynamo.core.users.passwords import (
@@ -78,9 +79,9 @@ class UserAdmin:
         for grant in change.grant:
             if grant.permission in (Permission.SCRIPT, Permission.INDEX):
                 # Release 0.2.0 would keep this grant, but could neither show nor revoke it.
-                self._view.require_level(3, f"a grant of {grant.permission}")
+                self._view.require(Feature.SCRIPTS, f"a grant of {grant.permission}")
             if grant.permission in OF_CHANNELS:
-                self._view.require_level(4, f"a grant of {grant.permission}")
+                self._view.require(Feature.PUBSUB, f"a grant of {grant.permission}")
         unaware = await self._publisher.publish(fact)
         user = self._book.users.get(name)
         return UserChanged(

@@ -46,8 +46,6 @@ from dynamo.core.ids import (
 from dynamo.core.regions.facts import RegionFacts
 from dynamo.errors import CodecError
 
-FLUSH_LEVEL: Final = 4
-
 FLUSHED_BUCKETS_MAX: Final = 1024
 """Each keeps its fact for ever."""
 

@@ -35,7 +35,6 @@ WHOLE_ACTORS_MAX: Final = 4
 ACTORS_MAX: Final = 1024
 """For one key, in the tokens of one request together. Genuine ones have one for each sibling."""
 
-HOME_LEVEL: Final = 4
 HOME_BYTES: Final = 4
 
 _NO_HOME = bytes(HOME_BYTES)

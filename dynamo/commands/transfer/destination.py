@@ -15,6 +15,7 @@ from dynamo.commands.transfer.records import ImportedValue, ImportEntry
 from dynamo.commands.transfer.requests import Requests
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.datatypes.updates import MEMBERS_MAX
+from dynamo.core.features import Feature
 from dynamo.core.lifetimes import TTL_S_MAX, lifetime_of
 from dynamo.core.transfers import Elements, is_sorted_set
 from dynamo.core.values import value_bytes
@@ -99,9 +100,9 @@ class Destination:
             if not is_alone:
                 raise BadRequest("a Redis key has no siblings: keep one, or give --objects")
             held = redis_values.as_redis_value(value)
-            if limits and limits.level < 3 and is_sorted_set(held):
+            if limits and limits.level < Feature.SORTED_SETS.level and is_sorted_set(held):
                 raise BadRequest("a sorted set needs level 3: run `dynamo cluster upgrade` first")
-            if limits and limits.level < 4 and isinstance(held, Elements):
+            if limits and limits.level < Feature.ORDERING.level and isinstance(held, Elements):
                 raise BadRequest("a list needs level 4: run `dynamo cluster upgrade` first")
             sibling, size_bytes = replace(sibling, redis=held), redis_values.stored_bytes(held)
             if limits and sibling.large is not None:
@@ -120,6 +121,6 @@ class Destination:
                 f"its value takes {size_bytes} bytes, and the nodes' object_bytes_max is"
                 f" {limits.object_bytes_max}"
             )
-        if limits and limits.level < 2 and (at_s is not None or sibling.ttl_s):
+        if limits and limits.level < Feature.EXPIRY.level and (at_s is not None or sibling.ttl_s):
             raise BadRequest("values cannot expire at level 1: run `dynamo cluster upgrade` first")
         return sibling

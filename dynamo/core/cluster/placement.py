@@ -42,6 +42,7 @@ import msgspec
 from dynamo.core.cluster.facts import PLACEMENT, Fact
 from dynamo.core.cluster.replica_counts import Counts, ReplicaCount
 from dynamo.core.cluster.zones import FailureDomains, sites_of
+from dynamo.core.features import Feature
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.core.quorum import N_MAX
 from dynamo.errors import CodecError
@@ -53,8 +54,6 @@ EPOCH_MAX: Final = 2**47
 WEIGHT_MAX: Final = 1000
 ZONE_CHARS_MAX: Final = 64
 
-SEAT_LEVEL: Final = 2
-"""From this level on, a seat may name a machine or have a weight of 0."""
 
 COUNTED: Final = msgspec.Meta(max_length=2**16)
 """No cluster has more partitions, members or settings, so a longer list is not even decoded."""
@@ -108,7 +107,7 @@ class Seat(NamedTuple):
     @property
     def level(self) -> int:
         """The lowest level of a cluster that can have this seat."""
-        return SEAT_LEVEL if self.machine or not self.weight else 1
+        return Feature.MACHINES.level if self.machine or not self.weight else 1
 
     def packed(self) -> tuple[object, ...]:
         """Its fields for msgpack. Release 0.1.0 refuses a fifth, so an empty one is left out."""

@@ -12,8 +12,6 @@ from dynamo.core.users.channels import ChannelGrants
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import LevelTooLow
 
-LEVEL: Final = 4
-
 CHANNEL_BYTES_MAX: Final = 1024
 MESSAGE_BYTES_MAX: Final = 8 * 2**20
 

@@ -21,8 +21,6 @@ from dynamo.core.quorum import Conflicts
 from dynamo.errors import CodecError
 
 NAME: Final = REGIONS + b"book"
-LEVEL: Final = 3
-DELETES_LEVEL: Final = 4
 
 REGIONS_MAX: Final = 8
 ADDRESSES_MAX: Final = 8

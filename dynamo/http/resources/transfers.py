@@ -13,6 +13,7 @@ from dynamo.core.datatypes.members.forms import CHUNKED_MEMBERS_MAX
 from dynamo.core.datatypes.operations import Remove, RemoveElements, Result, SetText, Update
 from dynamo.core.datatypes.updates import MEMBERS_MAX
 from dynamo.core.dumps.contents import decode, encode
+from dynamo.core.features import Feature
 from dynamo.core.ids import Bucket, Key, check_key
 from dynamo.core.transfers import (
     PAGE_BYTES_MAX,
@@ -60,7 +61,9 @@ class TransferRequests:
             config.siblings_bytes_max,
             api.level,
             is_database,
-            MEMBERS_MAX if is_sloppy or api.level < 4 else CHUNKED_MEMBERS_MAX,
+            MEMBERS_MAX
+            if is_sloppy or api.level < Feature.LARGE_COLLECTIONS.level
+            else CHUNKED_MEMBERS_MAX,
             api.cluster_ms(),
         )
         return HttpReply(200, JSON + VARY, msgspec.json.encode(limits))

@@ -8,9 +8,9 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 
 from dynamo.core.buckets.property_settings import DATABASES
+from dynamo.core.features import Feature
 from dynamo.core.figures import Count, Figure
 from dynamo.core.generations import (
-    FLUSH_LEVEL,
     FLUSHED_BUCKETS_MAX,
     NUMBER_MAX,
     Generation,
@@ -74,7 +74,7 @@ class Flusher(Part):
 
     def _check(self, buckets: Sequence[Bucket]) -> None:
         view, known = self._view, self._generations.known
-        view.require_level(FLUSH_LEVEL, "flushing a bucket")
+        view.require(Feature.FLUSH)
         for bucket in buckets:
             view.regions.check_serves(encoded := encode_bucket(bucket))
             view.regions.check_takes_writes(encoded)

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_rules import coerced
+from dynamo.core.features import Feature
 from dynamo.core.ids import BUCKET_BYTES_MAX, Bucket
 from dynamo.core.lifetimes import lifetime_of
 from dynamo.core.regions.book import overlap
@@ -35,7 +36,7 @@ class BucketProperties:
         fact = self._view.properties.changed(bucket, changes, self._view.me)
         current = self._view.properties.of(bucket)
         if current is not None and lifetime_of(changes).ttl_s not in (0, current.lifetime.ttl_s):
-            self._view.require_level(2, "expiry")
+            self._view.require(Feature.EXPIRY)
         if current is not None:
             self._check_share(
                 bucket,

@@ -23,6 +23,7 @@ from collections.abc import Mapping
 from dynamo.core.buckets.bucket_types import decode_type
 from dynamo.core.cluster.facts import TYPE, Fact, decode_fact, encode_fact
 from dynamo.core.cluster.membership import member_name
+from dynamo.core.features import Feature
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.core.lifetimes import lifetime_of
 from dynamo.core.reports.bucket_types import TypeStatus
@@ -106,7 +107,7 @@ class BucketTypes(Part):
         is_anew = book.is_created(name)
         fact = book.creation(name, {**self._type_defaults, **given}, self._view.me)
         if lifetime_of(given).ttl_s:
-            self._view.require_level(2, "expiry")
+            self._view.require(Feature.EXPIRY)
         self._check_not_activating(fact)
         await self._publisher.publish(fact)
         if is_anew:

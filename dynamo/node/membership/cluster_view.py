@@ -35,6 +35,7 @@ from dynamo.core.cluster.placement import Placement, decode_placement
 from dynamo.core.cluster.replica_counts import NVals, Overrides
 from dynamo.core.cluster.ring import PreferenceList, Ring, Route, ring_of
 from dynamo.core.cluster.token_ring import placement_of_tokens
+from dynamo.core.features import Feature
 from dynamo.core.generations import FLUSHED_BUCKETS_MAX, Generations
 from dynamo.core.ids import Bucket, NodeId, decode_key
 from dynamo.core.quorum import N_MAX
@@ -144,7 +145,7 @@ class ClusterView:
         elif kind == LEVEL:
             self.level = decode_level(fact)
             self.facts.replace(fact)
-            if self.level >= 2:
+            if self.level >= Feature.REDIS.level:
                 self.properties.add_built_in()
                 self._n_vals = self._overrides = None
         else:
@@ -157,8 +158,13 @@ class ClusterView:
                 log.exception("a callback for a new fact failed", extra={"fact": repr(fact.name)})
         return True
 
+    def require(self, feature: Feature, title: str = "") -> None:
+        """Raise `LevelTooLow` unless the cluster has a feature. `title` may name a part of it."""
+        if self.level < feature.level:
+            self.require_level(feature.level, title or feature.title)
+
     def require_level(self, level: int, feature: str) -> None:
-        """Check that the cluster's level allows a feature, such as "expiry".
+        """Check that the cluster's level allows something, such as "this dump".
 
         Raises:
             LevelTooLow: it does not.

@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from dynamo.core.cluster.placement import SeatState
+from dynamo.core.features import Feature
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send, call_all
@@ -63,7 +64,7 @@ class RedisAddresses(Part):
         return RedisAddress(*self._own) if self._own and self.is_ready() else RedisAddress("", 0)
 
     async def _step(self) -> None:
-        if self._view.level >= 3:
+        if self._view.level >= Feature.SENTINEL.level:
             await self._ask_next()
         await asyncio.sleep(INTERVAL_S)
 

@@ -1,6 +1,7 @@
 """Publishes changes of users, and finds out which nodes have not heard of them."""
 
 from dynamo.core.cluster.facts import Fact, encode_fact
+from dynamo.core.features import Feature
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send, call_all
@@ -26,7 +27,7 @@ class UserPublisher:
             LevelTooLow: the cluster's level has no users.
             DynamoError: as `Publisher.publish`.
         """
-        self._view.require_level(2, "a user")
+        self._view.require(Feature.USERS)
         await self._publisher.publish(fact, peers_max=0)
         message = GossipExchange([encode_fact(fact)], [])
         requests = dict.fromkeys(sorted(self._view.peers()), message)

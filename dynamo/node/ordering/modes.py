@@ -8,13 +8,12 @@ from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import DATABASES
 from dynamo.core.cluster.facts import LEVEL, PROPERTIES, REGIONS, TYPE, Fact
 from dynamo.core.datatypes.operations import Update, has_one_winner, only_overwrites
+from dynamo.core.features import Feature
 from dynamo.core.ids import Key, encode_bucket
 from dynamo.core.quorum import ReadQuorum, WriteQuorum, are_majorities
 from dynamo.errors import QuorumTooLarge
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.storage.level_lock import LevelLock
-
-ORDERING_LEVEL: Final = 4
 
 _DATABASES: Final = frozenset(DATABASES)
 
@@ -68,7 +67,7 @@ class UpdateModes:
 
     def claims_need_terms(self, key: Key) -> bool:
         """All nodes are prepared for a level before the first of them orders an update."""
-        return key[:2] in _DATABASES and self._lock.level >= ORDERING_LEVEL
+        return key[:2] in _DATABASES and self._lock.level >= Feature.ORDERING.level
 
     def _on_fact(self, fact: Fact) -> None:
         if fact.name[:1] not in (LEVEL, PROPERTIES, TYPE, REGIONS):
@@ -79,7 +78,7 @@ class UpdateModes:
         self.strict = {
             database: properties
             for database, properties in known.items()
-            if view.level >= ORDERING_LEVEL
+            if view.level >= Feature.ORDERING.level
             and _has_majorities(properties)
             and view.regions.book.share_of(encode_bucket(database)) is None
         }

@@ -11,7 +11,8 @@ from typing import Final
 
 import msgspec
 
-from dynamo.core.cluster.placement import SEAT_LEVEL, Placement, SeatState
+from dynamo.core.cluster.placement import Placement, SeatState
+from dynamo.core.features import Feature
 from dynamo.core.moves import transitions
 from dynamo.core.moves.changes import Changes, check_can_decide, planned
 from dynamo.core.moves.due import lacks_counts
@@ -119,7 +120,7 @@ class Plans(Part):
             return in_waves(after, survey, self._wave_bytes_max), preview
 
         if 0 in changes.weight.values():
-            self._view.require_level(SEAT_LEVEL, "a weight of 0")
+            self._view.require(Feature.MACHINES)
         if self._planning >= PLANNING_MAX:
             raise Overloaded(f"{self._view.me} is making {PLANNING_MAX} plans: try again later")
         self._planning += 1

@@ -16,7 +16,8 @@ from collections.abc import Callable, Collection, Iterable, Sequence, Set
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeAlias
 
-from dynamo.core.commands.channels import LEVEL, Audience, Topic
+from dynamo.core.commands.channels import Audience, Topic
+from dynamo.core.features import Feature
 from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.core.ids import NodeId
 from dynamo.errors import DeadlineExceeded, Overloaded
@@ -118,7 +119,7 @@ class Broker(Part):
 
     def audience(self) -> Audience:
         """The subscriptions of the cluster. Raises `LevelTooLow` if it has no channels yet."""
-        self._view.require_level(LEVEL, "publish and subscribe")
+        self._view.require(Feature.PUBSUB)
         self.polls.start()
         return self.table
 

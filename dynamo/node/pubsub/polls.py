@@ -4,7 +4,8 @@ import asyncio
 from collections.abc import Mapping, Set
 from typing import Final
 
-from dynamo.core.commands.channels import LEVEL, Topic
+from dynamo.core.commands.channels import Topic
+from dynamo.core.features import Feature
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send
@@ -53,7 +54,7 @@ class SubscriptionPolls(Part):
         self._poll_all()
 
     def _poll_all(self) -> None:
-        if not self._is_started or self._view.level < LEVEL:
+        if not self._is_started or self._view.level < Feature.PUBSUB.level:
             return
         for node in sorted(self._entered - self._view.peers()):
             self._entered.remove(node)

@@ -14,6 +14,7 @@ import math
 from collections.abc import Iterable
 from typing import Final
 
+from dynamo.core.features import Feature
 from dynamo.core.regions.facts import Inner
 from dynamo.node.regions.proof import SharedRounds
 from dynamo.node.regions.surroundings import Surroundings
@@ -41,7 +42,7 @@ class Pauses:
         around, now_s = self._around, self._around.clock_s()
         book = around.book
         around.objects.minter.enter_region(book.me)
-        if around.view.level >= 4:
+        if around.view.level >= Feature.EXACT_RESETS.level:
             return
         sharing = {region for share in book.shares.values() for region in book.others(share)}
         last_s = [self._heard_s.get(region, -math.inf) for region in sharing]

@@ -11,8 +11,9 @@ from msgspec.structs import replace
 
 from dynamo.core.chunks.heads import roots_of
 from dynamo.core.cluster.facts import Fact
+from dynamo.core.features import Feature
 from dynamo.core.ids import NodeId
-from dynamo.core.regions.book import LEVEL, Book, RegionId, Share
+from dynamo.core.regions.book import Book, RegionId, Share
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
 from dynamo.node.calls import Send, call_all
 from dynamo.node.chunks.copier import ChunkCopier
@@ -186,7 +187,7 @@ class Surroundings:
             BadRequest: the book is too large.
             RequestError: the level is too low, or as for `Publisher.publish`.
         """
-        self.view.require_level(LEVEL, "a region")
+        self.view.require(Feature.REGIONS)
         if book != self.book:
             if len((fact := book.to_fact()).body) > BOOK_BYTES_MAX:
                 raise BadRequest("too many regions and shares were added in this cluster's life")

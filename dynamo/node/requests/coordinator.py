@@ -26,6 +26,7 @@ from dynamo.core.datatypes.operations import (
 )
 from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.deaths import is_dead
+from dynamo.core.features import Feature
 from dynamo.core.ids import Key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Receipt
@@ -194,7 +195,7 @@ class Coordinator:
             OutcomeUnknown: also if an operation with one winner was contested.
             RequestError: as for `get` and `put`, or no replica has seen the update's context.
         """
-        self._env.view.require_level(2, "a data type")
+        self._env.view.require(Feature.DATA_TYPES)
         encoded, until_s = self._encoded(key), self._clock_s() + timeout_s
         if self._regions.fenced and not all(
             type(one) is Script and one.is_read_only for one in update.operations
@@ -315,7 +316,7 @@ class Coordinator:
             if holds_datatype(state):
                 seen, is_typed = state.seen(), True
                 existed = content_of(values_of(state), env.cluster_ms()) is not None
-        elif conflicts is Conflicts.SIBLINGS and env.view.level >= 2:
+        elif conflicts is Conflicts.SIBLINGS and env.view.level >= Feature.DATA_TYPES.level:
             seen = await writer.whole(encoded, context, write, deadline_s)
         deleted = Deleted(existed, not (existed or has_primaries))
         update = Update((Delete(),), dict(seen) if seen else None)

@@ -27,6 +27,7 @@ from dynamo.core.chunks.heads import whole_bytes
 from dynamo.core.codec import decode_siblings, encode_siblings
 from dynamo.core.conflicts import is_live
 from dynamo.core.deaths import death_ms, is_dead, tombstone_for
+from dynamo.core.features import Feature
 from dynamo.core.ids import ACTOR_BYTES, Actor, NodeId, decode_key
 from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.errors import DynamoError, PeerError
@@ -167,7 +168,9 @@ class Evictor:
         """Give the tombstone its dot. Returns the encoded state."""
         # A cache may lose a concurrent write, but must not show a stale one.
         is_cache = self._victims.policy_of(key) is not Eviction.NONE
-        tombstone = tombstone_for(merged, wins=is_cache and self._view.level >= 4)
+        tombstone = tombstone_for(
+            merged, wins=is_cache and self._view.level >= Feature.WINNING_DELETES.level
+        )
 
         def update(own: Siblings, actor: Actor, floor: int) -> Siblings:
             return own.write(actor, tombstone, merged.seen(), floor)

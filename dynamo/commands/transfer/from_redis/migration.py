@@ -33,6 +33,7 @@ from dynamo.commands.transfer.summary import TransferSummary, key_text
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.datatypes.updates import MEMBERS_MAX
 from dynamo.core.expiry import NEVER_MS
+from dynamo.core.features import Feature
 from dynamo.core.ids import KEY_BYTES_MAX
 from dynamo.core.reports.wording import many
 from dynamo.core.transfers import Elements, Limits, is_sorted_set
@@ -198,9 +199,9 @@ class Migration:
             return f"more than {MEMBERS_MAX} members"
         if redis_values.stored_bytes(held.value) > self._limits.object_bytes_max:
             return TOO_LARGE
-        if self._limits.level < 3 and is_sorted_set(held.value):
+        if self._limits.level < Feature.SORTED_SETS.level and is_sorted_set(held.value):
             return "a sorted set, which needs level 3 (`dynamo cluster upgrade`)"
-        if self._limits.level < 4 and isinstance(held.value, Elements):
+        if self._limits.level < Feature.ORDERING.level and isinstance(held.value, Elements):
             return "a list, which needs level 4 (`dynamo cluster upgrade`)"
         return None
 

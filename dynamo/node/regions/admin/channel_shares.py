@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 
-from dynamo.core.commands.channels import LEVEL
+from dynamo.core.features import Feature
 from dynamo.core.regions.book import RegionId
 from dynamo.core.regions.channels import ChannelShareRequest
 from dynamo.core.reports.regions import ChannelShareStatus
@@ -14,7 +14,7 @@ from dynamo.rpc.messages.pubsub import RegionChannels
 
 async def change(around: Surroundings, asked: ChannelShareRequest) -> None:
     """Begin, change or end a share. Raises `BadRequest` for a mistake."""
-    around.view.require_level(LEVEL, "sharing channels")
+    around.view.require(Feature.PUBSUB, "sharing channels")
     fact = around.view.regions.channels.change(around.book, asked)
     await around.publisher.publish(fact, peers_max=FACTS_MAX)
 

@@ -8,11 +8,11 @@ import msgspec
 from msgspec.structs import replace
 
 from dynamo.config import ClusterConfig, NodeConfig
+from dynamo.core.features import Feature
 from dynamo.core.ids import Address
 from dynamo.core.regions import changes
 from dynamo.core.regions.book import (
     ADDRESSES_MAX,
-    LEVEL,
     Card,
     RegionId,
     Share,
@@ -85,7 +85,7 @@ class RegionCommands(Part):
 
     async def card(self, asked: CardRequest) -> Card:
         """The card of this region. The first call names it."""
-        self._view.require_level(LEVEL, "a region")
+        self._view.require(Feature.REGIONS)
         identity = RegionId(self._rng.randbytes(8).hex())
         changes.with_name(self._around.book, asked.name, identity)
         prospects = await self._around.ask_all(ReadProspect(b""))
@@ -108,7 +108,7 @@ class RegionCommands(Part):
 
     async def add(self, card: Card) -> Regions:
         """Link with the region of a card, or take its new addresses and authority."""
-        self._view.require_level(LEVEL, "a region")
+        self._view.require(Feature.REGIONS)
         _checked([*card.addresses])
         book, partitions = self._around.book, self._cluster.partitions
         await self._around.publish_book(

@@ -15,10 +15,9 @@ from msgspec.structs import replace
 
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.generations import FLUSH_LEVEL
+from dynamo.core.features import Feature
 from dynamo.core.regions import changes
 from dynamo.core.regions.book import (
-    DELETES_LEVEL,
     RegionId,
     Share,
     Stage,
@@ -78,7 +77,7 @@ class ShareChanges:
 
     async def _share(self, asked: ShareRequest) -> None:
         if asked.deletes == "win":
-            self._view.require_level(DELETES_LEVEL, "`--deletes win`")
+            self._view.require(Feature.WINNING_DELETES)
         for _ in range(TRIES_MAX):
             if await self._has_shared(asked):
                 return
@@ -104,7 +103,7 @@ class ShareChanges:
         if around.book.entries != book.entries:
             return False
         is_empty = not any(one.holds for one in prospects.values())
-        era = self._view.generations.next_era() if self._view.level >= FLUSH_LEVEL else 0
+        era = self._view.generations.next_era() if self._view.level >= Feature.FLUSH.level else 0
         changed = changes.with_share(
             around.book, share, theirs, is_empty=is_empty, is_undone=is_undone, era=era
         )

@@ -17,9 +17,10 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Final
 
 from dynamo.core.codec import decode_siblings
+from dynamo.core.features import Feature
 from dynamo.core.figures import Count, Figure
 from dynamo.core.ids import NodeId
-from dynamo.core.session_tokens import HOME_BYTES, HOME_LEVEL, SessionEntry, SessionState
+from dynamo.core.session_tokens import HOME_BYTES, SessionEntry, SessionState
 from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.errors import DeadlineExceeded, DynamoError
 from dynamo.node.calls import Send, call, call_all, held_clock
@@ -40,7 +41,7 @@ Abroad = Mapping[str, Callable[[], Awaitable[Siblings]]]
 def home_of(view: ClusterView, key: bytes) -> bytes:
     """The `SessionEntry.home` for what this region has stored of an encoded key."""
     book = view.regions.book
-    if view.level < HOME_LEVEL or not key.startswith(book.prefixes):
+    if view.level < Feature.REGIONAL_TOKENS.level or not key.startswith(book.prefixes):
         return b""
     return bytes.fromhex(book.me)[:HOME_BYTES]
 

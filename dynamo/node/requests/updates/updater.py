@@ -44,6 +44,7 @@ from dynamo.core.datatypes.operations import (
     names_an_instant,
 )
 from dynamo.core.expiry import NEVER_MS
+from dynamo.core.features import Feature
 from dynamo.core.ids import Actor
 from dynamo.core.quorum import ReadQuorum, WriteQuorum, are_majorities
 from dynamo.core.siblings import Siblings, join_contexts
@@ -78,7 +79,9 @@ def keeps_resets(env: Environment, key: bytes, read: ReadQuorum, write: WriteQuo
     """Whether updates of an encoded key use level 4, because they can miss acknowledged ones."""
     book = env.view.regions.book
     is_shared = bool(book.prefixes) and book.share_of(key) is not None
-    return env.view.level >= 4 and (is_shared or not are_majorities(read, write))
+    return env.view.level >= Feature.EXACT_RESETS.level and (
+        is_shared or not are_majorities(read, write)
+    )
 
 
 def begin_read(env: Environment, job: AnyJob) -> None:
@@ -94,7 +97,7 @@ def may_settle(env: Environment, job: AnyJob) -> bool:
 
     Returns whether `settle` has to follow the read.
     """
-    if are_majorities(job.read, job.write) or env.view.level < 3:
+    if are_majorities(job.read, job.write) or env.view.level < Feature.MERGED_EXPIRY.level:
         return False
     primaries = env.view.preference_list(job.encoded, job.write.n).primaries
     if env.view.reachable.issuperset(primaries) and updates.can_shrink(job.state, job.settled_ms):
@@ -185,7 +188,7 @@ def _forest_for(env: Environment, job: AnyJob, update: Update, before: Siblings)
     if all(map(makes_no_members, update.operations)) and not roots_in(before):
         return None
     refusal = ""
-    if env.view.level < 4:
+    if env.view.level < Feature.LARGE_COLLECTIONS.level:
         refusal = "larger keys need level 4 (run `dynamo cluster upgrade`)"
     elif job.write.sloppy:
         refusal = "a stand-in cannot hold a larger key (set the bucket's sloppy_quorum to false)"

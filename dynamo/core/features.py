@@ -1,0 +1,38 @@
+"""The features that need a level of the cluster (`cluster/levels.py`).
+
+A message names its level where it is declared, and so does a stored form.
+"""
+
+import enum
+
+
+@enum.unique
+class Feature(enum.Enum):
+    """Each has the level that introduces it, and its name in a refusal."""
+
+    DATA_TYPES = 2, "a data type"
+    EXPIRY = 2, "expiry"
+    MACHINES = 2, "a weight of 0"  # and several nodes on one machine
+    REDIS = 2, "the Redis protocol"
+    SESSION_TOKENS = 2, "a session token"
+    USERS = 2, "a user"
+
+    MERGED_EXPIRY = 3, "an expiry that survives concurrent updates"
+    QUERIES = 3, "a query"
+    REGIONS = 3, "a region"
+    SCRIPTS = 3, "a script"
+    SENTINEL = 3, "Sentinel"
+    SORTED_SETS = 3, "a sorted set"
+
+    BLOCKING_POPS = 4, "a blocking pop"
+    EXACT_RESETS = 4, "a reset that subtracts only what it has seen"
+    FLUSH = 4, "flushing a bucket"
+    LARGE_COLLECTIONS = 4, "a large collection"
+    ORDERING = 4, "an ordered update"
+    PUBSUB = 4, "publish and subscribe"
+    REGIONAL_TOKENS = 4, "a session token that names its region"
+    WINNING_DELETES = 4, "`--deletes win`"
+
+    def __init__(self, level: int, title: str) -> None:
+        self.level = level
+        self.title = title
