@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from dynamo.config import NodeConfig
+from dynamo.core.backoff import next_pause_s
 from dynamo.core.ids import NodeId
 from dynamo.errors import StartupError
 from dynamo.local.processes import REMOVED_STATUS, configs_of, require_all_run
@@ -76,9 +77,7 @@ async def _run(configs: Sequence[NodeConfig], command: Sequence[str], *, stop_on
 
 def pause_after(pause_s: float, ran_s: float) -> float:
     """The pause before the next start, after a pause and a run of these lengths."""
-    return (
-        PAUSE_S_MIN if ran_s >= 2 * PAUSE_S_MAX else min(max(2 * pause_s, PAUSE_S_MIN), PAUSE_S_MAX)
-    )
+    return next_pause_s(0 if ran_s >= 2 * PAUSE_S_MAX else pause_s, PAUSE_S_MIN, PAUSE_S_MAX)
 
 
 class Supervisor:

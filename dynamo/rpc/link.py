@@ -4,6 +4,7 @@ import asyncio
 import logging
 from typing import Protocol
 
+from dynamo.core.backoff import next_pause_s
 from dynamo.core.ids import NodeId
 from dynamo.errors import PeerError, PeerUnreachable
 from dynamo.rpc.caller import OutgoingConnection
@@ -55,7 +56,7 @@ class PeerLink:
             if await self._connect() >= REDIAL_S_MAX:
                 redial_s = REDIAL_S_MIN
             await asyncio.sleep(self._peers.pause_s(redial_s))
-            redial_s = min(2 * redial_s, REDIAL_S_MAX)
+            redial_s = next_pause_s(redial_s, REDIAL_S_MIN, REDIAL_S_MAX)
             self.attempt = self._loop.create_future()
 
     async def _connect(self) -> float:

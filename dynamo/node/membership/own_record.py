@@ -18,6 +18,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 
+from dynamo.core.backoff import next_pause_s
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.cluster.membership import MemberRecord, MemberState, member_name
 from dynamo.core.cluster.placement import Seat, SeatState
@@ -262,8 +263,10 @@ class OwnRecord(Part):
         if since_s < self._correction_pause_s:
             return
         is_quiet = since_s >= 2 * CORRECTION_PAUSE_S_MAX
-        pause_s = CORRECTION_PAUSE_S_MIN if is_quiet else 2 * self._correction_pause_s
-        self._correction_pause_s = min(pause_s, CORRECTION_PAUSE_S_MAX)
+        last_s = 0 if is_quiet else self._correction_pause_s
+        self._correction_pause_s = next_pause_s(
+            last_s, CORRECTION_PAUSE_S_MIN, CORRECTION_PAUSE_S_MAX
+        )
         self._corrected_s = self._clock_s()
         self._publish(now)
 

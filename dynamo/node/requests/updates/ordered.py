@@ -125,7 +125,7 @@ def release(job: AnyJob) -> None:
         term.leave(job.encoded)
 
 
-async def begin_again(env: Environment, job: AnyJob, error: Outranked, attempts: int) -> None:
+async def begin_again(env: Environment, job: AnyJob, error: Outranked, pause_s: float) -> None:
     """Learn what a replica has promised, and make a job ready for its next attempt.
 
     Raises:
@@ -141,7 +141,7 @@ async def begin_again(env: Environment, job: AnyJob, error: Outranked, attempts:
                 with suppress(DynamoError):
                     partition = env.view.ring.partition_of(job.encoded)
                     await env.terms.acceptor.fetch(NodeId(error.node), [partition])
-            await asyncio.sleep(min(PAUSE_S_MIN * (2 ** min(attempts, 16) - 1), PAUSE_S_MAX))
+            await asyncio.sleep(pause_s)
     except TimeoutError:
         raise DeadlineExceeded(f"request timed out: {error}", definite=True) from None
 

@@ -17,6 +17,7 @@ from functools import partial
 
 from msgspec import Struct
 
+from dynamo.core.backoff import next_pause_s
 from dynamo.core.codec import encode_siblings
 from dynamo.core.conflicts import apply_policy, state_after_write
 from dynamo.core.expiry import expired_dots
@@ -149,7 +150,7 @@ class VersionGenerator:
             else:
                 self._paused_until_s = self._clock_s() + self._pause_s
                 self._is_paused_for_space = self._objects.space.is_low
-                self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
+                self._pause_s = next_pause_s(self._pause_s, PAUSE_S_MIN, PAUSE_S_MAX)
             on_stored(error)
 
         try:

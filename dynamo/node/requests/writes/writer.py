@@ -6,8 +6,8 @@ coordinates it under a new actor (`version_generator.py`). A page may have taken
 """
 
 import math
-from itertools import count
 
+from dynamo.core.backoff import next_pause_s
 from dynamo.core.chunks.forest import Unfinished
 from dynamo.core.chunks.heads import roots_in
 from dynamo.core.codec import clock_of, decode_clock, decode_siblings, decode_value
@@ -74,13 +74,15 @@ class Writer:
 
     async def _forward_or_coordinate(self, job: AnyJob) -> None:
         may_forward = job.forwarded is None or job.is_ordered
-        for attempts in count():
+        pause_s = 0.0
+        while True:
             try:
                 if not (may_forward and await self._forward(job)):
                     await self._coordinate(job)
                 return
             except Outranked as error:
-                await ordered.begin_again(self._env, job, error, attempts)
+                await ordered.begin_again(self._env, job, error, pause_s)
+            pause_s = next_pause_s(pause_s, ordered.PAUSE_S_MIN, ordered.PAUSE_S_MAX)
 
     async def _forward(self, job: AnyJob) -> bool:
         """Returns whether another node has coordinated the write."""
