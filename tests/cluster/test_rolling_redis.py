@@ -1,4 +1,4 @@
-"""Counters, hashes, leases and TTLs stay right while older nodes are upgraded, and after."""
+"""Counters, hashes, locks and TTLs stay right while older nodes are upgraded, and after."""
 
 import asyncio
 import itertools
@@ -15,6 +15,7 @@ from tests.cluster.test_rolling_upgrade import BAD_LOG, NEW, Node, Release, buil
 pytestmark = [pytest.mark.cluster, pytest.mark.thorough, pytest.mark.timeout(900)]
 
 LONG_S = 3600
+ERROR = "an error"
 
 
 class Writer:
@@ -74,6 +75,58 @@ class Writer:
                 assert LONG_S - (time.monotonic() - began_s) - 1 < await client.ttl(name) <= LONG_S
 
 
+class Rivals:
+    """Clients of all three nodes race for one lock, and draw numbers from one counter.
+
+    They go on while a node is down. They also try a lock that is held from the start to the end.
+    """
+
+    def __init__(self, clients):
+        self.clients = clients
+        self.winners, self.numbers, self.stolen = [], [], []
+        self.is_stopped = False
+
+    async def run(self):
+        assert await self.clients[0].set("held", "first", nx=True, ex=LONG_S)
+        lock = 0
+        while not self.is_stopped:
+            self.numbers += await self._each("INCR", "tickets")
+            self.stolen += await self._each("SET", "held", "later", "NX")
+            won = await self._each("SET", f"lock{lock}", "mine", "NX", "EX", LONG_S)
+            self.winners.append(won.count(True))
+            # After an error the lock may be taken or released at any time, so it is given up.
+            if ERROR in won or ERROR in await self._each("DEL", f"lock{lock}"):
+                lock += 1
+                await asyncio.sleep(0.05)
+
+    async def _each(self, *words):
+        async def reply(client):
+            try:
+                return await client.execute_command(*words)
+            except RedisError:
+                return ERROR
+
+        return await asyncio.gather(*map(reply, self.clients))
+
+    async def goes_on(self):
+        wanted = sum(self.winners) + 10
+
+        async def has_locked():
+            return sum(self.winners) >= wanted
+
+        await eventually(has_locked, within_s=60, what="ten further locks")
+
+    async def check(self):
+        assert max(self.winners) == 1
+        assert True not in self.stolen
+        assert await self._each("GET", "held") == [b"first"] * 3
+        counted = int(await self.clients[0].get("tickets"))
+        assert len(self.numbers) - self.numbers.count(ERROR) <= counted <= len(self.numbers)
+        # At the new level a lock has exactly one winner, and each number is drawn once.
+        assert self.winners[-5:] == [1] * 5
+        assert set(self.numbers[-15:]) == set(range(counted - 14, counted + 1))
+
+
 @pytest.mark.parametrize(
     "release", [Release("12f5cc1", "0.2.0"), Release("e2f7086", "0.3.0")], ids=lambda it: it.version
 )
@@ -89,23 +142,27 @@ async def test_redis_keys_are_written_throughout_an_upgrade_and_none_is_wrong(
     for node, port in zip(nodes, ports, strict=True):
         node.settings.write_text(f"{node.settings.read_text()}redis_port = {port}\n")
     writer, began_s = Writer(ports), time.monotonic()
+    rivals = Rivals(writer.clients)
     try:
         await asyncio.gather(*(node.start(old) for node in nodes))
         await whole(nodes)
-        writing = asyncio.create_task(writer.run())
+        writing = asyncio.gather(writer.run(), rivals.run())
         for node, program in [*((node, NEW) for node in nodes), (nodes[0], old), (nodes[0], NEW)]:
-            await writer.goes_on()
+            await asyncio.gather(writer.goes_on(), rivals.goes_on())
             await node.stop()
+            await rivals.goes_on()
             await node.start(program)
             await whole(nodes)
         assert await upgrade(nodes[1]) == (0, "")
         await writer.goes_on()
-        writer.is_stopped = True
+        await rivals.goes_on()
+        writer.is_stopped = rivals.is_stopped = True
         await writing
+        await rivals.check()
         await eventually(lambda: gone(writer), within_s=5, what="the last short TTL is over")
         await writer.check(writer.clients[2], began_s)
     finally:
-        writer.is_stopped = True
+        writer.is_stopped = rivals.is_stopped = True
         await asyncio.gather(*(client.aclose() for client in writer.clients))
         await asyncio.gather(*(node.stop() for node in nodes))
     assert writer.wrong == []
