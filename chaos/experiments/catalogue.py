@@ -19,6 +19,7 @@ from chaos.experiments.hinted_handoff import HintedHandoff
 from chaos.experiments.isolate_one import IsolateOne
 from chaos.experiments.kill_storm import KillStorm
 from chaos.experiments.leader import Leader
+from chaos.experiments.linearizable import OneOrder
 from chaos.experiments.lost_disk import LostDisk
 from chaos.experiments.lost_zone import LostZone
 from chaos.experiments.many_keys import ManyKeys
@@ -38,6 +39,7 @@ from chaos.experiments.slow_replica import SlowReplica
 from chaos.experiments.small_disks import SmallDisks
 from chaos.experiments.soak import Soak
 from chaos.experiments.storage import BadDisks, LostMemory, PowerCut, TimedKills
+from chaos.experiments.token_bucket import TokenBucketCalls
 from chaos.experiments.torn_streams import TornStreams
 from chaos.experiments.wrong_clock import WrongClock
 from chaos.model.links import CutKind
@@ -82,6 +84,8 @@ EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     TwoRegions(),
     Contention(),
     SmallDisks(),
+    OneOrder(),
+    TokenBucketCalls(),
     Matrix(),
 )
 

@@ -1,7 +1,8 @@
 """M: every mode under every fault, for the CAP map.
 
 Unanswered requests and stale reads are counted on registers. Losses are counted on sets, because a
-client that overwrites a register means to.
+client that overwrites a register means to. The linearizable Redis database has strings and counters
+in their place.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -15,6 +16,7 @@ from chaos.experiments import additions
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.half_split import HALVES, SIDES
 from chaos.experiments.measuring import TAIL_S, as_the_ring_says, percent_ok
+from chaos.model.commands import Verb
 from chaos.model.faults import Cut, Killed, Paused, known
 from chaos.model.findings import CapDot, Findings, RuleOutcome
 from chaos.model.links import CutKind, Way, isolate, majorities_ring, preferred
@@ -25,6 +27,8 @@ from chaos.report.charts.cap_map import QUIET as NO_FAULT
 from chaos.report.charts.cap_map import in_words
 from chaos.report.words import percent
 from chaos.trial.plan import NODES, TrialPlan, in_each
+from chaos.workloads.commands import NumberCommands
+from chaos.workloads.redis_clients import LINEARIZABLE
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
 from chaos.workloads.workload import PRELOAD
@@ -44,6 +48,8 @@ MODES: Final = tuple(
 )
 
 REGISTERS, SETS = "registers", "set-add"
+STRINGS, COUNTERS = "strings", "increments"
+_PLAIN, _ADDING = (Verb.GET, Verb.SET), (Verb.INCR,)
 
 CALM: Final = "calm"
 """The trial without a fault."""
@@ -76,6 +82,8 @@ FAULTS: Final = tuple(name for name in HARDSHIPS if name != CALM)
 LOAD: Final = (
     *in_each(MODES, Registers, 8, keys=60, name=REGISTERS),
     *in_each(MODES, SetAdd, 3, keys=6, name=SETS),
+    *in_each([LINEARIZABLE], NumberCommands, 16, keys=60, name=STRINGS, database=0, verbs=_PLAIN),
+    *in_each([LINEARIZABLE], NumberCommands, 3, keys=6, name=COUNTERS, database=1, verbs=_ADDING),
 )
 
 
@@ -87,24 +95,36 @@ def costs(trial: Trial, fault: str) -> Iterator[CapDot]:
     known = noticed(trial) or quiet(trial)
     window = known._replace(until_s=known.until_s - TAIL_S)
     seen = within(read_checks(trial.operations, trial.head.modes, alike=True), *window)
-    registers = [op for op in window.of(only(trial, REGISTERS)) if op.note != PRELOAD]
+    registers = [op for op in window.of(only(trial, REGISTERS, STRINGS)) if op.note != PRELOAD]
     for mode in trial.head.modes:
         if asked := [op for op in registers if op.mode == mode.name]:
-            sets = additions.sets_of(only(trial, SETS), mode)
-            added = sum(len(one.acknowledged) for one in sets)
             yield CapDot(
                 mode=mode.name,
                 fault=fault,
                 unavailable=100 - (percent_ok(asked) or 0.0),
                 stale=staleness(read for read in seen if read.mode == mode.name).percent,
-                lost=percent(sum(len(one.lost) for one in sets), added) or 0.0,
+                lost=_lost_percent(trial, mode) or 0.0,
                 requests=len(asked),
             )
 
 
-def only(trial: Trial, workload: str) -> Trial:
+def _lost_percent(trial: Trial, mode: Mode) -> float | None:
+    if mode.linearizable:  # an increment is kept if its sum is its own, and is reached in the end
+        last = {
+            op.place: sum(map(int, op.shown or ()))
+            for op in trial.last_reads
+            if op.mode == mode.name
+        }
+        sums = [(op.place, int(op.shown[0])) for op in only(trial, COUNTERS).operations if op.shown]
+        kept = sum(number <= last.get(place, 0) for place, number in set(sums))
+        return percent(len(sums) - kept, len(sums))
+    sets = additions.sets_of(only(trial, SETS), mode)
+    return percent(sum(len(one.lost) for one in sets), sum(len(one.acknowledged) for one in sets))
+
+
+def only(trial: Trial, *workloads: str) -> Trial:
     """A trial without the operations of other workloads."""
-    own = tuple(op for op in trial.operations if op.workload == workload)
+    own = tuple(op for op in trial.operations if op.workload in workloads)
     return replace(trial, operations=own)
 
 
@@ -130,7 +150,7 @@ class Matrix(Experiment):
     )
     must_hold = (
         "Modes that keep siblings lose no acknowledged addition under any fault. Strict reads with"
-        " R + W > N are never stale."
+        " R + W > N are never stale. The commands of the linearizable database have one order."
     )
     meets = (SIBLINGS, HINT, UNMET)
     predicted = (

@@ -80,15 +80,25 @@ FOUND_BY = {
 }
 """Bug, the experiment that finds it, and a rule that then does not hold."""
 
+FOUND_BY_SOAK = {
+    "loose_locks_need_no_majority": redis_clients.RULE,
+    "queries_find_expired_values": lists.RULE,
+    "shortest_ttl_counts": expiry.LONGEST,
+}
+SOAK_SEED, SOAK_S = 880, 20
+"""This soak begins with a long split, and has the loads that these rules need."""
+
 ALWAYS = ("never_flushes",)
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(200, func_only=True)]
 
 
-def run(toxiproxy_bin: Path, out: Path, *arguments: str) -> tuple[int, dict[str, str]]:
+def run(
+    toxiproxy_bin: Path, out: Path, *arguments: str, verb: str = "run", seed: int = 1
+) -> tuple[int, dict[str, str]]:
     """The exit status of a run of the lab, and the rules that did not hold with their verdicts."""
     done = subprocess.run(
-        [sys.executable, "-m", "chaos", "run", *arguments, "--seed", "1", "--out", str(out)],
+        [sys.executable, "-m", "chaos", verb, *arguments, "--seed", str(seed), "--out", str(out)],
         cwd=ROOT,
         env=os.environ | {"TOXIPROXY_BIN": str(toxiproxy_bin)},
         stdin=subprocess.DEVNULL,
@@ -119,6 +129,22 @@ def test_a_broken_store_fails_the_experiment_that_is_made_for_it(
     assert broken.get(rule) == "fail", broken
 
 
+@pytest.mark.thorough
+@pytest.mark.parametrize("bug", FOUND_BY_SOAK)
+def test_a_broken_store_fails_the_soak(bug, toxiproxy_bin, tmp_path):
+    command = shlex.join([sys.executable, "-m", "tests.planted", bug])
+    options = ("--duration-s", str(SOAK_S), "--cut", "refuse", "--node-command", command)
+    status, broken = run(toxiproxy_bin, tmp_path, *options, verb="soak", seed=SOAK_SEED)
+    assert (status, broken.get(FOUND_BY_SOAK[bug])) == (FAIL, "fail"), broken
+
+
+@pytest.mark.parametrize(
+    "seed", [1, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(2, 6))]
+)
+def test_a_strict_database_is_linearizable_and_a_loose_one_is_not(seed, toxiproxy_bin, tmp_path):
+    assert run(toxiproxy_bin, tmp_path, "linearizable", seed=seed) == (PASS, {})
+
+
 def test_a_link_that_leads_past_the_mesh_makes_a_run_invalid(
     toxiproxy_bin: Path, tmp_path: Path
 ) -> None:
@@ -144,7 +170,16 @@ def test_the_sound_store_passes_the_experiments_that_move_data(experiment, toxip
 @pytest.mark.thorough
 @pytest.mark.parametrize(
     "experiment",
-    ["timed-kills", "bad-disks", "stalled-move", "many-keys", "lost-zone", "regions", "contention"],
+    [
+        "timed-kills",
+        "bad-disks",
+        "stalled-move",
+        "many-keys",
+        "lost-zone",
+        "regions",
+        "contention",
+        "token-bucket",
+    ],
 )
 def test_the_sound_store_passes_where_rare_bugs_are_found(experiment, toxiproxy_bin, tmp_path):
     assert run(toxiproxy_bin, tmp_path, experiment, "--cut", "drop") == (PASS, {})

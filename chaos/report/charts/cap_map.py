@@ -12,6 +12,7 @@ from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 
 from chaos.model.findings import CapDot, Table
+from chaos.model.modes import LINEARIZABLE_NAME
 from chaos.report.style import INK, LINE, LOST, MUTED, OK, PAPER, Chart, Tips, panel, sheet, write
 from chaos.report.words import clean, number
 
@@ -54,7 +55,7 @@ _COSTS: Final = (
     _Cost(
         lambda dot: dot.lost,
         "Acknowledged additions lost",
-        "elements missing from a set in the end",
+        "missing from a set or counter in the end",
         "lost the most acknowledged additions",
     ),
 )
@@ -69,8 +70,9 @@ class _Mark(NamedTuple):
     shift: float
 
 
-_SIBLINGS: Final = _Mark("keeps both of two writes (siblings)", "o", OK, -0.2)
+_SIBLINGS: Final = _Mark("keeps both writes (siblings)", "o", OK, -0.2)
 _LAST_WRITE: Final = _Mark("keeps the last one (lww)", "D", LOST, 0.2)
+_ORDERED: Final = _Mark("orders them (Redis keys)", "s", INK, 0)
 
 
 def cap_map(dots: Sequence[CapDot]) -> Chart | None:
@@ -106,6 +108,8 @@ def _quorum(dot: CapDot) -> str:
 
 
 def _mark(dot: CapDot) -> _Mark:
+    if dot.mode == LINEARIZABLE_NAME:
+        return _ORDERED
     return _LAST_WRITE if dot.mode.endswith(_LWW) else _SIBLINGS
 
 
@@ -166,7 +170,9 @@ def _name(axes: Axes, fault: str) -> None:
 
 def _explain_marks(axes: Axes, rows: int) -> None:
     """A key right above the axes, beside the name of the fault."""
-    marks = [(one.said, one.shape, one.colour, one.colour) for one in (_SIBLINGS, _LAST_WRITE)]
+    marks = [
+        (one.said, one.shape, one.colour, one.colour) for one in (_SIBLINGS, _LAST_WRITE, _ORDERED)
+    ]
     axes.legend(
         handles=[
             Line2D([], [], ls="none", marker=shape, ms=5, color=edge, mfc=face, label=said)
@@ -176,7 +182,7 @@ def _explain_marks(axes: Axes, rows: int) -> None:
         bbox_to_anchor=(1, 1 + 0.47 / (_ROW_IN * rows)),
         borderaxespad=0,
         borderpad=0,
-        ncols=3,
+        ncols=4,
         frameon=False,
         fontsize=8.6,
         handletextpad=0,

@@ -17,6 +17,7 @@ from chaos.model.findings import Verdict
 from chaos.model.modes import Conflicts, Mode
 from chaos.model.recording import Action, HeldValue, Operation, Outcome, Trial
 from chaos.model.values import Named
+from chaos.workloads.redis_clients import LINEARIZABLE
 from tests.unit.chaos.checkers.histories import LWW, SIBLINGS, Told, fault, marks
 from tests.unit.chaos.experiments.recordings import recording
 
@@ -115,7 +116,7 @@ def test_what_is_stale_and_unanswered_is_counted_while_the_fault_is_known() -> N
 def test_the_matrix_is_every_mode_under_every_fault() -> None:
     trials = Matrix().trials(("refuse", "drop", "stall"), 1)
     assert [trial.name for trial in trials] == list(HARDSHIPS)
-    assert all(trial.modes == MODES for trial in trials)
+    assert all(trial.modes == (*MODES, LINEARIZABLE) for trial in trials)
     assert {trial.cut for trial in trials} == {"", "drop"}
     assert len({mode.name for mode in MODES if mode.conflicts is Conflicts.LWW}) == len(MODES) / 2
 
