@@ -4,48 +4,52 @@ import math
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
-from itertools import pairwise
 from statistics import median
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from chaos.checkers import health, logins, witness
+from chaos.checkers import health, jobs, logins, witness
 from chaos.checkers.support.messages import Breach, ruled, stated
 from chaos.errors import ClusterError
 from chaos.experiments.experiment import Experiment
+from chaos.experiments.measuring import outage_s
 from chaos.experiments.regions import REGION_NODES
 from chaos.host.waiting import until
 from chaos.model.faults import Cut, FaultPlan, Killed, Paused
-from chaos.model.findings import Cost, Findings, RuleOutcome
+from chaos.model.findings import Cost, Findings, JobCounts, RuleOutcome
 from chaos.model.links import CutKind, Way, preferred, split
-from chaos.model.modes import Conflicts, Mode
+from chaos.model.modes import Mode
 from chaos.model.recording import Action, Operation, Outcome, Recording, StoreKind, Trial, region_of
+from chaos.model.windows import Window
 from chaos.trial.plan import NODES, ClientPlan, TrialPlan, in_each
 from chaos.trial.playing import traffics_of
 from chaos.trial.stage import NOTICED_S_MAX, Stage
 from chaos.trial.stores.sentinel import SENTINELS, SERVERS
 from chaos.workloads.logins import Logins
-from chaos.workloads.redis_clients import REDIS, RedisClients
-from dynamo.client.client import Client
+from chaos.workloads.queue import JobQueue
+from chaos.workloads.redis_clients import LOOSE, REDIS, RedisClients
 
 CALM_S: Final = 3.0
 FAULT_S: Final = 6.0
 AFTER_S: Final = 3.0
 
-LOOSE: Final = Mode(r=1, w=1, sloppy=True, conflicts=Conflicts.REDIS)
-
 NEAR: Final = "near"
 """The side of the clients that stand beside the primary, and are cut off with it."""
 FAR: Final = "far"
 
-FAULTS: Final = {"killed": "killed", "cut": "cut off with some clients", "paused": "paused"}
+FAULTS: Final = {
+    "killed": "killed",
+    "cut": "cut off, together with the near clients",
+    "paused": "paused",
+}
 
 
 class Contender(NamedTuple):
     """A way to replicate. `never`: the costs that this store promises to be zero."""
 
     title: str
+    setup: str
     store: StoreKind
     nodes: tuple[str, ...]
     mode: Mode = REDIS
@@ -53,13 +57,23 @@ class Contender(NamedTuple):
     parameters: Mapping[str, object] = {}
     never: tuple[str, ...] = ()
 
+    @property
+    def has_lists(self) -> bool:
+        """Loose and shared databases refuse them."""
+        return not self.mode.sloppy and self.store is not StoreKind.REGIONS
+
 
 CONTENDERS: Final = {
     "redis": Contender(
-        "Redis, defaults", StoreKind.REDIS, (*SERVERS, *SENTINELS), replace(REDIS, r=1, w=1)
+        "Redis, defaults",
+        "a primary, two asynchronous replicas, and three Sentinels for the failover",
+        StoreKind.REDIS,
+        (*SERVERS, *SENTINELS),
+        replace(REDIS, r=1, w=1),
     ),
     "redis-safe": Contender(
         "Redis, safest",
+        "the same, but each write waits for the disk and for one replica (WAIT 1)",
         StoreKind.REDIS,
         (*SERVERS, *SENTINELS),
         replace(REDIS, r=1),
@@ -72,13 +86,23 @@ CONTENDERS: Final = {
         parameters={"wait": 1},
     ),
     "strict": Contender(
-        "dynamo, strict", StoreKind.CLUSTER, NODES[:3], never=("lost", "stale", "locks_shared")
+        "dynamo, strict",
+        "three equal nodes, of which two must answer (the default)",
+        StoreKind.CLUSTER,
+        NODES[:3],
+        never=("lost", "stale", "locks_shared"),
     ),
     "loose": Contender(
-        "dynamo, loose", StoreKind.CLUSTER, NODES[:3], LOOSE, never=("lost", "locks_shared")
+        "dynamo, loose",
+        "the same, but one node is enough, except for locks",
+        StoreKind.CLUSTER,
+        NODES[:3],
+        LOOSE,
+        never=("lost", "locks_shared"),
     ),
     "regions": Contender(
         "dynamo, two regions",
+        "two strict clusters, 40 ms apart; the fault hits all nodes of one",
         StoreKind.REGIONS,
         REGION_NODES,
         parameters={"claims": "eu"},
@@ -103,7 +127,8 @@ class Leader(Experiment):
     )
     must_hold = (
         "In dynamo no acknowledged write is lost, no lock is given twice, and no strict read is"
-        " stale. Redis is measured, not judged."
+        " stale. No job runs twice, and only a pop without an answer loses one. Redis is measured,"
+        " not judged."
     )
     predicted = "Nothing."
 
@@ -111,7 +136,7 @@ class Leader(Experiment):
         return tuple(
             TrialPlan(
                 name=f"{fault}-{name}",
-                title=f"{one.title}: the primary is {said}",
+                title=f"{one.title}: the node in use is {said}",
                 store=one.store,
                 nodes=one.nodes,
                 node=one.settings,
@@ -125,6 +150,7 @@ class Leader(Experiment):
                         [one.mode], RedisClients, 60, name="sessions", keys=6, by_sentinel=True
                     ),
                     *in_each([one.mode], RedisClients, 24, name="locks", keys=80, by_sentinel=True),
+                    *in_each([one.mode] if one.has_lists else [], JobQueue, 24),
                 ),
                 expected_s=CALM_S + FAULT_S + AFTER_S + 10,
             )
@@ -134,8 +160,6 @@ class Leader(Experiment):
 
     async def perform(self, stage: Stage) -> None:
         traffics = traffics_of(stage.plan)
-        if LOOSE in stage.plan.modes:
-            await _loosen(stage, [each.workload.bucket for each in traffics])
         primary = await _primary(stage)
         async with stage.load(*traffics):
             await stage.last(CALM_S, "all is well")
@@ -144,11 +168,21 @@ class Leader(Experiment):
                     said = await broken.enter_async_context(stage.broken(fault))
                 await stage.last(FAULT_S, said)
             await stage.last(AFTER_S, "all is mended")
+        if isinstance(queue := traffics[-1].workload, JobQueue):
+            stage.say("emptying the queue")
+            await _primary(stage)
+            await queue.drain(stage.clients[f"{FAR}1"])
 
     def rules(self, trial: Trial) -> Sequence[RuleOutcome]:
         measured = (witness.probes_passed(trial), witness.check(trial))
         is_ours = trial.head.store is not StoreKind.REDIS
-        return (*measured, *([health.check(trial)] if is_ours else []), _promised(trial))
+        counts = jobs.count(trial)
+        return (
+            *measured,
+            *([health.check(trial)] if is_ours else []),
+            *([jobs.check(trial, counts, is_promised=is_ours)] if counts else []),
+            _promised(trial),
+        )
 
     def conclude(self, recording: Recording) -> Findings:
         costs = tuple(map(cost_of, recording.trials))
@@ -157,7 +191,8 @@ class Leader(Experiment):
             sums[cost.store].append(cost)
         observed = " ".join(
             f"{store}: {sum(c.lost for c in its)} writes lost, {sum(c.stale for c in its)} stale"
-            f" reads, {sum(c.locks_shared for c in its)} locks with two holders."
+            f" reads, {sum(c.locks_shared for c in its)} locks with two holders"
+            f"{_of_jobs([c.jobs for c in its if c.jobs])}."
             for store, its in sums.items()
         )
         return Findings(observed=observed, costs=costs)
@@ -184,13 +219,6 @@ async def _primary(stage: Stage) -> str:
     return await stage.clients[f"{NEAR}1"].redis.master()
 
 
-async def _loosen(stage: Stage, databases: Sequence[str]) -> None:
-    async with Client([stage.lab.nodes[NODES[0]].url], **stage.lab.login) as client:
-        for database in databases:
-            bucket = client.bucket(database, bucket_type=LOOSE.bucket_type)
-            await bucket.set_properties({"sloppy_quorum": True, "r": 1, "w": 1, "dw": 1})
-
-
 def _faults(plan: TrialPlan, primary: str) -> Sequence[FaultPlan]:
     region = region_of(primary)
     hit = tuple(node for node in plan.nodes if region_of(node) == region) if region else (primary,)
@@ -215,7 +243,9 @@ def _faults(plan: TrialPlan, primary: str) -> Sequence[FaultPlan]:
 def cost_of(trial: Trial) -> Cost:
     """What the clients of one trial went through."""
     fault, _, contender = trial.name.partition("-")
-    done = [one for one in trial.operations if one.outcome is Outcome.OK]
+    sent = [one for one in trial.operations if one.workload != jobs.QUEUE]
+    loaded = Window(sent[0].intended_s, max(one.intended_s for one in sent))
+    done = [one for one in sent if one.outcome is Outcome.OK]
     reads = [one for one in done if not one.is_write]
     sets = [one for one in done if one.is_write and one.workload != "locks"]
     holders = Counter(one.place for one in done if one.workload == "locks")
@@ -224,8 +254,8 @@ def cost_of(trial: Trial) -> Cost:
     return Cost(
         store=CONTENDERS[contender].title,
         fault=FAULTS[fault],
-        near_outage_s=_outage_s(trial, [one for one in sets if one.side == NEAR]),
-        far_outage_s=_outage_s(trial, [one for one in sets if one.side == FAR]),
+        near_outage_s=outage_s([one for one in sets if one.side == NEAR], loaded),
+        far_outage_s=outage_s([one for one in sets if one.side == FAR], loaded),
         lost=len(logins.lost(trial)),
         writes=len(logins.acknowledged(trial, Action.PUT)),
         stale=_stale(reads, sets),
@@ -233,7 +263,14 @@ def cost_of(trial: Trial) -> Cost:
         locks_shared=sum(count > 1 for count in holders.values()),
         locks=len(holders),
         set_ms=1000 * median(calm_s or [0.0]),
+        jobs=jobs.count(trial),
+        setup=CONTENDERS[contender].setup,
     )
+
+
+def _of_jobs(counts: Sequence[JobCounts]) -> str:
+    lost, twice = sum(one.lost for one in counts), sum(one.run_twice for one in counts)
+    return f", {lost} jobs lost, {twice} jobs run twice" if counts else ""
 
 
 def _stale(reads: Sequence[Operation], acknowledged: Sequence[Operation]) -> int:
@@ -249,13 +286,6 @@ def _stale(reads: Sequence[Operation], acknowledged: Sequence[Operation]) -> int
         )
         for read in reads
     )
-
-
-def _outage_s(trial: Trial, acknowledged: Sequence[Operation]) -> float:
-    """The longest time in which none of them returned, until the last request was due."""
-    ends_s = [trial.operations[0].intended_s, max(one.intended_s for one in trial.operations)]
-    instants_s = sorted([*ends_s, *(one.returned_s for one in acknowledged)])
-    return max(later - earlier for earlier, later in pairwise(instants_s))
 
 
 def _promised(trial: Trial) -> RuleOutcome:

@@ -1,9 +1,11 @@
 """Ways to replicate side by side: what each fault cost the clients."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from chaos.model.findings import Cost, Table
+from matplotlib.figure import Figure
+
+from chaos.model.findings import Cost, JobCounts, Table
 from chaos.report.style import FAIL, MUTED, OK, WIDTH_IN, Chart, bare, panel, sheet, write
 
 _ROW_IN: Final = 0.27
@@ -11,6 +13,13 @@ _HEAD_IN: Final = 0.55
 _GROUP_IN: Final = 0.36
 _NAMES_IN: Final = 1.65
 _GAP_IN: Final = 0.12
+_NOTE_IN: Final = 0.2
+
+_TERMS: Final = {
+    "the node in use": "the one that all clients talk to: Redis's primary, or any node of dynamo",
+    "near / far": "half of the clients, beside that node (dark bar) / the other half",
+    "jobs": "pushed to a list and popped once; a pop whose answer never arrives loses its job",
+}
 
 
 class _Column(NamedTuple):
@@ -24,15 +33,21 @@ def _share(count: int, of: int) -> list[tuple[float, str]]:
     return [(count / (of or 1), f"{count} of {of}" if count else "0")]
 
 
+def _jobs(cost: Cost, count: Callable[[JobCounts], int]) -> list[tuple[float, str]]:
+    return _share(count(cost.jobs), cost.jobs.pushed) if cost.jobs else [(0, "no lists")]
+
+
 _COLUMNS: Final = (
     _Column(
-        "seconds without\nwrites: near / far",
+        "no writes for\nnear / far, s",
         lambda cost: [(s, f"{s:.1f}") for s in (cost.near_outage_s, cost.far_outage_s)],
     ),
     _Column("acknowledged\nwrites lost", lambda cost: _share(cost.lost, cost.writes)),
     _Column("stale\nreads", lambda cost: _share(cost.stale, cost.reads)),
     _Column("locks with\ntwo holders", lambda cost: _share(cost.locks_shared, cost.locks)),
-    _Column("median SET before\nthe fault, ms", lambda cost: [(cost.set_ms, f"{cost.set_ms:.1f}")]),
+    _Column("jobs\nlost", lambda cost: _jobs(cost, lambda jobs: jobs.lost)),
+    _Column("jobs\nrun twice", lambda cost: _jobs(cost, lambda jobs: jobs.run_twice)),
+    _Column("SET without\na fault, ms", lambda cost: [(cost.set_ms, f"{cost.set_ms:.1f}")]),
 )
 
 
@@ -41,7 +56,9 @@ def costs(found: Sequence[Cost]) -> Chart | None:
     if not found:
         return None
     faults = tuple(dict.fromkeys(cost.fault for cost in found))
-    figure = sheet(_HEAD_IN + _GROUP_IN * len(faults) + _ROW_IN * len(found) + _GAP_IN)
+    notes = {cost.store: cost.setup for cost in found if cost.setup} | _TERMS
+    rows_in = _GROUP_IN * len(faults) + _ROW_IN * len(found)
+    figure = sheet(_HEAD_IN + rows_in + _NOTE_IN * (len(notes) + 1) + _GAP_IN)
     width_in, top_in = (WIDTH_IN - _NAMES_IN) / len(_COLUMNS), _HEAD_IN
     for fault in faults:
         rows = [cost for cost in found if cost.fault == fault]
@@ -53,13 +70,13 @@ def costs(found: Sequence[Cost]) -> Chart | None:
             )
             bare(axes)
             longest = max(length for cost in found for length, _ in column.bars(cost))
-            axes.set(xlim=(0, 1.9 * longest or 1), ylim=(len(rows) - 0.5, -0.5))
+            axes.set(xlim=(0, 3 * longest or 1), ylim=(len(rows) - 0.5, -0.5))
             axes.axvline(0, color=MUTED, linewidth=1.2)
             if fault == faults[0]:
                 write(axes, column.title, (0, 1), (0, 28), "xy", weight="bold", va="bottom")
             if place == 0:
                 at_pt = (-_NAMES_IN * 72 + 8, 6)
-                write(axes, f"The primary is {fault}", (0, 1), at_pt, "xy", weight="bold")
+                write(axes, f"The node in use is {fault}", (0, 1), at_pt, "xy", weight="bold")
             for row, cost in enumerate(rows):
                 bars = column.bars(cost)
                 colour, thickness = OK if cost.store.startswith("dynamo") else FAIL, 0.8 / len(bars)
@@ -71,8 +88,9 @@ def costs(found: Sequence[Cost]) -> Chart | None:
                 if place == 0:
                     write(axes, cost.store, (0, row), (-6, 0), ha="right", va="center")
         top_in += height_in
+    _explain(figure, top_in + _NOTE_IN, notes)
     rows_said = (
-        {"store": cost.store, "the primary is": cost.fault}
+        {"store": cost.store, "the node in use is": cost.fault}
         | {
             column.title.replace("\n", " "): " / ".join(label for _, label in column.bars(cost))
             for column in _COLUMNS
@@ -82,8 +100,19 @@ def costs(found: Sequence[Cost]) -> Chart | None:
     return Chart(
         name="costs",
         heading="What each fault cost the clients",
-        said="Shorter is better. The near clients stand beside the primary, and are cut off with"
-        " it. Seconds without writes: the longest time in which no SET of a group was answered.",
+        said="Shorter is better. The first column has the longest time in which no SET of those"
+        " clients was answered, and the last the median latency.",
         figure=figure,
         data=Table.of("Costs", "", rows_said),
     )
+
+
+def _explain(figure: Figure, top_in: float, notes: Mapping[str, str]) -> None:
+    """A line for each name, so that the picture can stand alone."""
+    height_in, width_in = _NOTE_IN * len(notes), WIDTH_IN - _NAMES_IN
+    axes = panel(figure, top_in=top_in, height_in=height_in, left_in=_NAMES_IN, width_in=width_in)
+    bare(axes)
+    axes.set(xlim=(0, 1), ylim=(len(notes) - 0.5, -0.5))
+    for row, (name, meaning) in enumerate(notes.items()):
+        write(axes, name, (0, row), (-6, 0), ha="right", va="center")
+        write(axes, meaning, (0, row), (4, 0), va="center", color=MUTED)

@@ -74,7 +74,8 @@ def test_each_cost_is_counted_from_what_clients_were_told():
     assert (cost.locks_shared, cost.locks) == (1, 1)
     measured = (cost.near_outage_s, cost.far_outage_s, cost.set_ms)
     assert measured == pytest.approx((5, 4, 2), abs=0.01)
-    assert costs([cost]).data.rows[0][2:] == ("5.0 / 4.0", "1 of 2", "1 of 2", "1 of 1", "2.0")
+    shown = ("5.0 / 4.0", "1 of 2", "1 of 2", "1 of 1", "no lists", "no lists", "2.0")
+    assert costs([cost]).data.rows[0][2:] == shown
 
 
 def test_the_timeline_marks_the_stale_reads_and_lost_writes_of_redis_clients():
