@@ -135,11 +135,11 @@ class SmallDisks(Experiment):
                     stage.figures[EVICTED] = sum(
                         of["evicted_keys_total"] for of in figures.values()
                     )
-                    return
-                stage.say("writing small keys until one is refused")
-                await asyncio.gather(*(one.fill() for one in writers))
-                stage.figures[FITTED] = min(one.stored for one in writers)
-        await _recover(stage, writers)
+                else:
+                    stage.say("writing small keys until one is refused")
+                    await asyncio.gather(*(one.fill() for one in writers))
+                    stage.figures[FITTED] = min(one.stored for one in writers)
+        await (_repair(stage) if evicts else _recover(stage, writers))
 
     def rules(self, trial: Trial) -> Sequence[RuleOutcome]:
         """Hints are dropped for space, and reads across regions may be stale."""
@@ -198,6 +198,16 @@ class _Writer:
                 await self.write(SMALL_BYTES)
 
         await asyncio.gather(*(in_turn(self.refused) for _ in range(FILLERS)))
+
+
+async def _repair(stage: Stage) -> None:
+    """Compare the disks, since a hash tree also has a repair that is about to fail for space."""
+
+    async def is_stored() -> bool:
+        return not await stage.differing()
+
+    stage.say("waiting until every replica has made space for what it lacks")
+    await until(is_stored, within_s=stage.plan.convergence_s_max)
 
 
 async def _recover(stage: Stage, writers: Sequence[_Writer]) -> None:
