@@ -21,6 +21,7 @@ LOAD = (
     *in_each([REDIS], RedisClients, 60, name="leases", keys=1),
     *in_each([REDIS], RedisClients, 40, name="counters", keys=2),
     *in_each([Mode(r=2, w=3, sloppy=False, conflicts=Conflicts.SET)], Tallies, 15, keys=3),
+    *in_each([Mode(r=2, w=2, sloppy=False, conflicts=Conflicts.COUNTER)], Tallies, 20, keys=2),
     *in_each([Mode(r=1, w=3, sloppy=False)], Once, 10, keys=240, burst=2),
     *in_each([Mode(r=1, w=1, sloppy=True, token=True)], Deletes, 20, keys=3),
 )

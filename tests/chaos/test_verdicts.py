@@ -13,7 +13,16 @@ from pathlib import Path
 
 import pytest
 
-from chaos.checkers import copies, expiry, integrity, lists, redis_clients, sessions
+from chaos.checkers import (
+    commands,
+    copies,
+    datatypes,
+    expiry,
+    integrity,
+    lists,
+    redis_clients,
+    sessions,
+)
 
 ROOT = Path(__file__).parents[2]
 
@@ -37,7 +46,7 @@ FOUND_BY = {
     "checkpoint_moves_the_mark_first": ("timed-kills", LOST),
     "checks_conditions_after_writing": ("baseline", REFUSED),
     "compares_counts_of_keys": ("lost-disk", EQUAL),
-    "counters_merge_to_the_older": ("contention", redis_clients.RULE),
+    "counters_merge_to_the_older": ("contention", datatypes.RULE),
     "counts_its_own_vote_twice": ("quorum-is-not-atomic", OVERLAP),
     "counts_stand_ins_in_strict_mode": ("half-split", PREDICTED),
     "cuts_long_values": ("baseline", "every value that is read was written to its key"),
@@ -75,7 +84,7 @@ FOUND_BY = {
     "reuses_dots_after_a_restart": ("lost-memory", LOST),
     "tokens_are_ignored": ("contention", sessions.RULE),
     "trusts_its_own_clock": ("expiry", expiry.ON_TIME),
-    "updates_skip_the_read": ("contention", redis_clients.RULE),
+    "updates_skip_the_read": ("linearizable", commands.RULE),
     "winner_is_not_confirmed": ("contention", expiry.ONE_HOLDER),
 }
 """Bug, the experiment that finds it, and a rule that then does not hold."""
