@@ -3,10 +3,13 @@
 The search is Wing and Gong's, as in `linearizability.py`, whose shortcuts do not hold for commands
 that read and write at once. It has another instead. A command with an unknown outcome may take
 effect at any later time, so it is placed only right before a reply that needs it. The number in
-that reply says which are needed, so they add no branch to the search.
+that reply says which are needed, so they add no branch to the search. And since most numbers can be
+there only once, none is passed while a reply that has found it is still to be placed.
 """
 
 import math
+from bisect import insort
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import islice
 from operator import attrgetter
@@ -87,14 +90,26 @@ def histories(trial: Trial, modes: Sequence[str]) -> dict[Place, list[Operation]
 
 def search(history: Sequence[Operation]) -> Unexplained | Unknown | None:
     """None if the commands on one key, which is missing at first, have an order."""
+    result = _search(history, STEPS_MAX, looks_ahead=True)
+    if isinstance(result, Unexplained):  # looking ahead stops before the reply that is wrong
+        clearer = _search(history, STEPS_MAX // 10, looks_ahead=False)
+        return clearer if isinstance(clearer, Unexplained) else result
+    return result
+
+
+def _search(
+    history: Sequence[Operation], steps_max: int, *, looks_ahead: bool
+) -> Unexplained | Unknown | None:
     history = sorted(history, key=attrgetter("invoked_s"))
     answered = [one for one in history if one.is_answered]
     unknown = [one for one in history if one.outcome is Outcome.INFO and one.is_write]
     left = [_Position(0, 0, _NOTHING)]
-    tried, furthest = set(left), None
+    tried, furthest, steps = set(left), None, 0
+    is_deleted = any(one.note == Verb.GETDEL for one in history)
+    finders = _finders(answered, is_deleted=is_deleted) if looks_ahead else {}
     while left:
-        if len(tried) > STEPS_MAX:
-            return Unknown(steps=STEPS_MAX)
+        if steps > steps_max:
+            return Unknown(steps=steps_max)
         here = left.pop()
         if not (options := dict(_may_be_next(answered, here.answered))):
             return None
@@ -106,14 +121,42 @@ def search(history: Sequence[Operation]) -> Unexplained | Unknown | None:
             for number, one in enumerate(unknown)
             if one.invoked_s <= due.returned_s and not here.unknown >> number & 1
         }
-        for bit, one in reversed(options.items()):
+        steps += len(options)
+        # The lowest numbers that are still to be found, of those that follow from this assignment.
+        waiting = [it for it in finders.get(here.held // STRIDE, ()) if not it[1] & here.answered][
+            :2
+        ]
+        for bit, one in reversed(_reads_first(options, here.held).items()):
             found, leaves = _effect(one, here.held)
+            wanted = next((number for number, finder in waiting if finder != bit), None)
+            if wanted is not None and not here.held <= found <= leaves <= wanted:
+                continue
             if (needed := _bridge(here.held, found, begun)) is not None:
                 there = _Position(here.answered | bit, here.unknown | needed, leaves)
                 if there not in tried:
                     tried.add(there)
                     left.append(there)
     return furthest
+
+
+def _finders(
+    answered: Sequence[Operation], *, is_deleted: bool
+) -> dict[int, list[tuple[int, int]]]:
+    """By assignment, the numbers that replies have found, in order, each with its reply's bit.
+
+    Those that count from nothing are left out if a delete lets them return.
+    """
+    finders = defaultdict[int, list[tuple[int, int]]](list)
+    for number, one in enumerate(answered):
+        if (found := _effect(one, _NO_NUMBER)[0]) >= (STRIDE if is_deleted else _NOTHING):
+            insort(finders[found // STRIDE], (found, 1 << number))
+    return finders
+
+
+def _reads_first(options: dict[int, Operation], held: int) -> dict[int, Operation]:
+    """A command that finds this number and leaves it can stand in the way of no other."""
+    reads = (bit for bit, one in options.items() if _effect(one, held) == (held, held))
+    return {bit: options[bit] for bit in islice(reads, 1)} or options
 
 
 def _may_be_next(answered: Sequence[Operation], placed: int) -> Iterator[tuple[int, Operation]]:

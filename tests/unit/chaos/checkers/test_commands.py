@@ -34,13 +34,13 @@ def has_order(left, held=0):
     )
 
 
-def drawn(rng, length, *, forgets=0.0, verbs=tuple(Verb), unknown=0.35):
+def drawn(rng, length, *, forgets=0.0, verbs=tuple(Verb), unknown=0.35, slow_s=2):
     """The history of a server that forgets this share of the acknowledged commands."""
     told, held = Told(mode=LINEARIZABLE, head={"modes": (LINEARIZABLE,)}), 0
     for now_s in range(1, length + 1):
         verb = rng.choice(verbs)
         action = Action.GET if verb is Verb.GET else Action.PUT
-        one = told.add(action, at=(now_s - 2 * rng.random(), now_s + 2 * rng.random()))
+        one = told.add(action, at=(now_s - slow_s * rng.random(), now_s + slow_s * rng.random()))
         one = replace(one, note=verb.value, written=str(now_s * STRIDE))
         shown, after = applied(one, held)
         is_unknown = rng.random() < unknown
@@ -62,6 +62,11 @@ def test_it_agrees_with_trying_every_order():
 
 def test_hundreds_of_unknown_outcomes_do_not_exhaust_it():
     assert commands.search(drawn(Random(1), 600).operations) is None
+
+
+def test_commands_that_pile_up_do_not_exhaust_it():
+    assert commands.search(drawn(Random(1), 600, verbs=[Verb.TAKE], slow_s=60).operations) is None
+    assert commands.search(drawn(Random(1), 300, slow_s=10).operations) is None
 
 
 def test_an_increment_that_is_missing_in_the_end_breaks_the_rule():
