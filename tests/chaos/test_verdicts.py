@@ -77,6 +77,7 @@ FOUND_BY = {
     "merges_by_wall_clock": ("siblings-or-clocks", LOST),
     "never_compares_the_last_partition": ("lost-disk", EQUAL),
     "never_flushes": ("power-cut", LOST),
+    "own_copy_ignored": ("contention", expiry.ONE_HOLDER),
     "pages_ignore_witnesses": ("contention", redis_clients.RULE),
     "prunes_long_clocks": ("kill-storm", "no deleted or replaced value comes back"),
     "repairs_with_the_older_state": ("read-repair", "one read repairs the replicas of its key"),

@@ -50,6 +50,7 @@ from dynamo.storage.objects import ObjectStore
 from tests.planted.cluster_bugs import CLUSTER_BUGS
 from tests.planted.data_bugs import DATA_BUGS
 from tests.planted.expiry_bugs import drops_by_time, shortest_ttl_counts, trusts_its_own_clock
+from tests.planted.ordering_bugs import own_copy_ignored
 from tests.planted.query_bugs import queries_find_expired_values
 from tests.planted.replacing import Bug, Wrong, replaced
 from tests.planted.request_bugs import REQUEST_BUGS
@@ -390,6 +391,7 @@ BUGS: Final[Mapping[str, Bug]] = {
         drops_by_time,
         trusts_its_own_clock,
         shortest_ttl_counts,
+        own_copy_ignored,
         queries_find_expired_values,
         *CLUSTER_BUGS,
         *DATA_BUGS,
