@@ -60,7 +60,7 @@ async def test_damaged_input_never_fails_inside(caplog):
     assert [record for record in caplog.records if record.levelno >= logging.ERROR] == []
 
 
-@pytest.mark.parametrize("name", ["FCALL", "XADD", "SUNION", "SPUBLISH", "WAIT"])
+@pytest.mark.parametrize("name", ["FCALL", "XADD", "SUNIONSTORE", "SPUBLISH", "WAIT"])
 async def test_what_the_store_cannot_do_is_refused_with_a_reason(name):
     async with door() as at:
         assert (await at.talk.ask(name, "k", 1)).startswith(f"UNSUPPORTED {name} is not ")

@@ -22,7 +22,11 @@ PAUSE_S_MAX: Final = 0.2
 
 
 class Unreplicated(Outranked):
-    """A majority must store the state of the job before its update may replace it (rule 7)."""
+    """A majority must store the state that an update has found before it is replaced (rule 7)."""
+
+    def __init__(self, found: Siblings) -> None:
+        super().__init__()
+        self.found = found
 
 
 def take_ballot(env: Environment, job: AnyJob) -> bool:
@@ -70,8 +74,7 @@ def stamping(env: Environment, job: AnyJob, found: Siblings) -> OrderPosition | 
         return OrderPosition(job.stamp, base, is_agreed=False, is_blind=True)
     is_agreed = _is_agreed(job, found)
     if unstamped and not (is_agreed or _is_replicated(job, unstamped)):
-        job.state = found
-        raise Unreplicated
+        raise Unreplicated(found)
     return OrderPosition(job.stamp, b"" if unstamped else base, is_agreed)
 
 

@@ -15,6 +15,7 @@ from dynamo.core.datatypes.versions import pack
 from dynamo.core.ids import NodeId
 from dynamo.core.needs import fewest, needs_of
 from dynamo.core.quorum import WriteQuorum
+from dynamo.core.siblings import Siblings
 from dynamo.core.tally import QuorumVerdict, Tally
 from dynamo.errors import DeadlineExceeded, DynamoError, PlacementPassed
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, each_reply
@@ -176,14 +177,14 @@ class WritePages:
         """Let the next write of a key build on none of the earlier detached ones."""
         self._versions.forget(job.encoded)
 
-    async def replicate(self, job: AnyJob) -> None:
+    async def replicate(self, job: AnyJob, found: Siblings) -> None:
         """Bring the state that an update has found to a majority, under the update's stamp."""
         if self.env.loop.time() >= min(job.deadline_s, job.sends_until_s):
             raise DeadlineExceeded(definite=True)
-        job.written, job.minted_by = encode_siblings(job.state), None
+        job.written, job.minted_by = encode_siblings(found), None
         self._start(job, self.attempt(job, self.route_of(job)), None)
         await self.until_met(job)
-        job.replicated = job.stamp, job.state.clock()
+        job.replicated = job.stamp, found.clock()
 
     async def until_met(self, job: AnyJob) -> None:
         """Wait for the quorum of a write that has begun. For errors see `Coordinator.put`."""

@@ -132,8 +132,8 @@ class Writer:
             if job.writing is None:
                 await self._prepare(job)
             await self._store(job)
-        except ordered.Unreplicated:
-            await self._pages.replicate(job)
+        except ordered.Unreplicated as unreplicated:
+            await self._pages.replicate(job, unreplicated.found)
             raise
 
     async def _prepare(self, job: AnyJob) -> None:

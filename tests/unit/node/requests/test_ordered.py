@@ -1,0 +1,26 @@
+"""The steps of an ordered update that a batch may take twice."""
+
+import pytest
+
+from dynamo.api.databases import DATABASES
+from dynamo.core.codec import encode_value
+from dynamo.core.datatypes.operations import Delete, Update
+from dynamo.core.datatypes.versions import Version, to_value
+from dynamo.core.ids import Key
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.siblings import EMPTY
+from dynamo.node.requests.updates import ordered
+from tests.unit.http.nodes import running
+
+
+async def test_a_merging_write_that_arrives_after_the_read_is_never_taken_for_replicated():
+    arrived = EMPTY.write(b"a" * 8, encode_value(to_value(Version({}), 0)), {}, 0)
+    quorums = ReadQuorum(n=1, r=1, sloppy=False), WriteQuorum(n=1, w=1, sloppy=False)
+    async with running() as node:
+        coordinator, key = node.coordinator, Key(*DATABASES[0], b"k")
+        delete = coordinator.update(key, Update((Delete(),)), *quorums, timeout_s=5)
+        await ordered.await_ballot(coordinator._env, delete)
+        delete.route, delete.holders = node.view.route(delete.encoded, 1, sloppy=False), 1
+        for _ in range(2):
+            with pytest.raises(ordered.Unreplicated):
+                ordered.stamping(coordinator._env, delete, arrived)
