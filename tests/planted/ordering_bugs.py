@@ -10,7 +10,7 @@ from dynamo.core.datatypes import updates
 from dynamo.core.siblings import EMPTY
 from dynamo.core.stamps import OrderPosition, cluster_of, instant_of, term_ballot, term_of
 from dynamo.node.ordering.acceptor import Acceptor
-from dynamo.node.ordering.modes import UpdateModes
+from dynamo.node.ordering.modes import UpdateMode, UpdateModes
 from dynamo.node.ordering.terms import Terms
 from dynamo.node.requests.updates import ordered, updater
 from dynamo.storage.promises import PromiseStore
@@ -210,6 +210,13 @@ def expiry_not_written():
 
 
 # -- merging -------------------------------------------------------------------------------------
+
+
+@contextmanager
+def updates_merge():
+    """Nothing is ordered, as at level 3."""
+    with _always(UpdateModes, "of", UpdateMode.MERGE), claims_without_a_term():
+        yield
 
 
 def stamps_outrank_merging_writes():

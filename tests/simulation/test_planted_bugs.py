@@ -14,7 +14,7 @@ from dynamo.core.ids import Actor, Key, NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError
 from tests.planted import bugs as planted
-from tests.planted import query_bugs, script_bugs
+from tests.planted import ordering_bugs, query_bugs, script_bugs
 from tests.planted.bugs import Bug
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import held, primaries
@@ -242,7 +242,8 @@ def test_scripts_without_a_second_read_are_found_as_two_winners() -> None:
         commands = Commands(styles=["multi"], pause_s=0.1, paused=0.5)
         return replace(plan, commands=commands, mix=replace(plan.mix, clients=0), trouble_s=12.0)
 
-    check_found(script_bugs.scripts_never_decide, "winners", change)
+    with ordering_bugs.updates_merge():  # an ordered script needs no second read
+        check_found(script_bugs.scripts_never_decide, "winners", change)
 
 
 def test_a_state_too_large_for_a_message_is_found_as_a_broken_protocol() -> None:

@@ -4,8 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from dynamo.node.ordering.modes import UpdateMode, UpdateModes
-from tests.planted.replacing import replaced
+from tests.planted.ordering_bugs import updates_merge
 from tests.search import SEARCH
 from tests.simulation.ordering.keys import PLAIN_READS
 from tests.simulation.ordering.messages import MessageFaults
@@ -47,10 +46,7 @@ def test_a_rule_that_ordering_keeps_is_broken_if_updates_merge(rule):
     plan = replace(BROKEN_BY_MERGING[rule], databases=[PLAIN_READS])
     for seed in range(SEEDS_MAX):
         assert not follow(seed, plan).violations
-        with (
-            replaced(UpdateModes, "of", lambda _: lambda *_: UpdateMode.MERGE),
-            replaced(UpdateModes, "claims_need_terms", lambda _: lambda *_: False),
-        ):
+        with updates_merge():
             if any(one.rule == rule for one in follow(seed, plan).violations):
                 return
     pytest.fail(f"no world of {SEEDS_MAX} breaks the rule {rule!r}")
