@@ -8,13 +8,18 @@ lock    strings that clients set if they are missing: each has at most one winne
 
 import asyncio
 from collections import Counter
+from contextlib import suppress
 from dataclasses import replace
+from unittest.mock import patch
 
+from dynamo.core.chunks.chunk import decode_chunk
+from dynamo.core.chunks.forest import Forest
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import content_of, values_of
 from dynamo.core.datatypes.operations import Add, Increment, Remove, SetText, Update
+from dynamo.core.ids import encode_key
 from dynamo.core.quorum import Conflicts
-from dynamo.errors import DynamoError
+from dynamo.errors import ChunksMissing, DynamoError
 from tests.simulation.support.asking import get, key_of
 from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.support.process import ProcessDied
@@ -38,10 +43,23 @@ async def update(world, at, key, read, write, *operations, context=None, is_orde
     return applied.results
 
 
-def value_in(state):
+def value_in(state, forest=None):
     """What a client is shown of a state in which nothing expires."""
-    content = content_of(values_of(state), 0)
+    content = content_of(values_of(state), 0, forest)
     return content and content.value
+
+
+class _ChunksAnywhere:
+    """The chunks of a key that any running node has."""
+
+    def __init__(self, world, key):
+        self._world, self._key = world, encode_key(key)
+
+    def load(self, chunk_id):
+        for node in self._world.running():
+            if (data := node.replica.chunks.of(self._key).stored(chunk_id)) is not None:
+                return decode_chunk(data)
+        raise ChunksMissing(ids=(chunk_id,))
 
 
 def keys_in(bucket_type):
@@ -79,16 +97,15 @@ class DatatypeClients:
         member, adds = self._new_member(self._tally)
         operations = Add(Kind.MAP, (member,), (MEMBERS,)), Increment(Kind.MAP, 1, (COUNT,))
         adds[member], _ = await self._update(self._tally, *operations)
-        if (state := await self._read(self._tally)) is not None:
-            self._check_tally(value_in(state))
+        _, tally = await self._read(self._tally)
+        self._check_tally(tally)
 
     async def _add(self, _left_s):
         member, adds = self._new_member(self._cart)
         adds[member], _ = await self._update(self._cart, Add(Kind.SET, (member,)))
 
     async def _remove(self, _left_s):
-        state = await self._read(self._cart)
-        members = state is not None and value_in(state)
+        state, members = await self._read(self._cart)
         if not members:
             return
         await asyncio.sleep(self._rng.choice([0.0, 0.0, 2.0]))
@@ -142,7 +159,13 @@ class DatatypeClients:
             f"read {name}",
             lambda at, read, _: get(self._world, at, key_of(name), read, timeout_s=TIMEOUT_S),
         )
-        return state
+        with suppress(ChunksMissing):  # a later write may have freed them
+            return state, None if state is None else self._value(name, state)
+        return None, None
+
+    def _value(self, name, state):
+        with patch("dynamo.core.chunks.forest.SLICE_STEPS", 10**9):
+            return value_in(state, Forest(_ChunksAnywhere(self._world, key_of(name))))
 
     async def _ask(self, what, request):
         """How a request at any node ended, and its answer."""
@@ -173,10 +196,10 @@ class DatatypeClients:
         """`held` gives the state of a key on its replicas in the end."""
         if not self._plan.datatype_keys:
             return []
-        tally = value_in(held(self._tally))
+        tally = self._value(self._tally, held(self._tally))
         self._check_tally(tally)
         self._check_members(self._tally, (tally or {}).get(MEMBERS, []), set(), set())
-        cart = value_in(held(self._cart)) or []
+        cart = self._value(self._cart, held(self._cart)) or []
         self._check_members(self._cart, cart, self._may_be_removed, self._removed)
         # A majority holds only while no disk forgets, and while all count the same replicas.
         if not (self._plan.has_losses or self._plan.mix.follows_n_val):
