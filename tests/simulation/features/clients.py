@@ -15,7 +15,7 @@ class FeatureClients:
     """Clients of one feature, with the rules for what they are told.
 
     Attributes:
-        share: of the worlds with Redis clients in which they work.
+        share: of the worlds with Redis clients that draw them. A world keeps at most two.
         excused: errors that nodes may log because of them.
         keys: each `Key` whose replicas must become equal before `judge` is called.
         counts: what happened, by names that the swarm prints.

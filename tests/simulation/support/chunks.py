@@ -78,7 +78,7 @@ def small_chunks(leaf_bytes, slice_chunks=key_chunks.SLICE_CHUNKS, cache_bytes=2
 def chunks_of_seed(seed):
     """The sizes that a seed of the swarm draws. With most, nearly all collections are chunked."""
     rng = random.Random(f"{seed}/chunks")
-    leaf_bytes = rng.choice((8, 8, 24, 64, forest.LEAF_BYTES))
+    leaf_bytes = rng.choice((8, forest.LEAF_BYTES, 24, 64, forest.LEAF_BYTES))
     pauses_often = rng.random() < 0.25
     with (
         small_chunks(leaf_bytes, rng.choice((16, 128)), rng.choice((2**18, 2**24))),

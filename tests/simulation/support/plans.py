@@ -140,9 +140,17 @@ def draw(seed: int, features: Mapping[str, type] = FEATURES) -> Plan:
     if seed >= NAMED_SEEDS and (not plan.has_losses or plan.losses_are_noticed):
         plan = _with_commands(random.Random(f"{seed}/commands"), plan)
         plan = _with_sorted_sets(random.Random(f"{seed}/sorted sets"), plan)
-    for name, feature in features.items() if plan.commands.styles else ():
-        if (rng := random.Random(f"{seed}/feature {name}")).random() < feature.share:
-            plan = feature.adapt(replace(plan, features=[*plan.features, feature]), rng)
+    if plan.commands.styles:
+        plan = _with_features(random.Random(f"{seed}/features"), plan, features)
+    return plan
+
+
+def _with_features(rng: random.Random, plan: Plan, features: Mapping[str, type]) -> Plan:
+    """Each costs seconds of CPU, and more in a large cluster. So a world has one or two at most."""
+    drawn = [feature for feature in features.values() if rng.random() < feature.share]
+    rng.shuffle(drawn)
+    for feature in drawn[: 2 if plan.options.nodes <= 5 else 1]:
+        plan = feature.adapt(replace(plan, features=[*plan.features, feature]), rng)
     return plan
 
 
