@@ -8,7 +8,7 @@ from typing import NamedTuple
 from dynamo.api.buckets import Buckets
 from dynamo.api.expiry import expires_at_ms
 from dynamo.api.objects import Objects, Trace
-from dynamo.core.buckets.properties import Properties, RequestOptions
+from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.commands.scripts import require_few_scripts
 from dynamo.core.datatypes.content import Content
@@ -136,7 +136,7 @@ class Datatypes:
                 view.require(Feature.SORTED_SETS, feature)
         read, write = _quorums(self._properties(key.bucket_type, key.bucket), asked)
         is_ordered = False  # in a strict database, the update's mode decides
-        if key[:2] not in self._node.modes.strict:
+        if asked is not NO_OPTIONS or key[:2] not in self._node.modes.strict:
             overwrites = all(map(_only_overwrites, update.operations, repeat(view.level)))
             is_ordered = not (overwrites and reads_all_writes(read, write))
         return self._node.coordinator.update(
