@@ -254,6 +254,7 @@ def test_an_honest_node_is_not_taken_for_an_old_one_after(trouble):
             else:
                 store.write(replace(store.read(), ticks={}, seen={}))
             await world.start_all()
+            await asyncio.sleep(2)  # n1 has to notice that its connection is to the old process
             await put(world, "n1", KEYS[0], "more", W3)
             await asyncio.sleep(2)
         assert not any(map(shut_out, world.machines.values()))

@@ -104,7 +104,9 @@ def history(seed, *, declines):
 
     settings = replace(Options().settings, anti_entropy=False, siblings_max=4)
     # A claim dates from its read, whose length differs too.
-    with replaced(updater, "Moment", lambda right: lambda now, _, *rest: right(now, now, *rest)):
+    with replaced(
+        updater, "Moment", lambda right: lambda now, _, *a, **k: right(now, now, *a, **k)
+    ):
         in_world(seed, Options(nodes=4, settings=settings), scenario)
     return told, figures
 

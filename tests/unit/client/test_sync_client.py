@@ -36,7 +36,11 @@ def surface(kind):
     }
 
 
-@pytest.mark.parametrize("awaited", [Client, BucketClient, *DataTypeKey.__subclasses__()])
+def leaves(kind):
+    return [leaf for below in kind.__subclasses__() for leaf in leaves(below)] or [kind]
+
+
+@pytest.mark.parametrize("awaited", [Client, BucketClient, *leaves(DataTypeKey)])
 def test_it_has_the_methods_and_arguments_of_the_asynchronous_client(awaited):
     assert surface(getattr(sync_client, f"Sync{awaited.__name__}")) == surface(awaited)
 

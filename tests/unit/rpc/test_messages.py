@@ -34,9 +34,13 @@ def test_the_messages_of_level_1_keep_their_fields_and_their_bytes():
     for number, (name, names, sample) in LEVEL_1.items():
         message = parsed(number, msgpack.unpackb(bytes.fromhex(sample)))
         assert type(message).__name__ == name
-        assert (",".join(message.__struct_fields__) or "-") == names
+        fields = message.__struct_fields__
+        added = message.added if number in REQUESTS else 0
+        assert (",".join(fields[: len(fields) - added]) or "-") == names
         sent = (
-            encoder.request(1, message, 1, 0) if number in REQUESTS else encoder.reply(1, message)
+            encoder.request(1, message, 1, 0, is_level_1=True)
+            if number in REQUESTS
+            else encoder.reply(1, message)
         )
         assert sent.hex().endswith(sample), name
 
@@ -64,7 +68,7 @@ def test_every_list_has_a_limit():
 
 
 def test_an_unknown_field_is_skipped_and_a_missing_one_gets_its_default():
-    assert parsed(2, [b"k", b"s", "", 3, {"later": 1}]) == ReplicaPut(b"k", b"s", "", 3)
+    assert parsed(2, [b"k", b"s", "", 3, b"", {"later": 1}]) == ReplicaPut(b"k", b"s", "", 3)
     assert parsed(2, [b"k", b"s", ""]) == ReplicaPut(b"k", b"s", "", 0)
 
 
