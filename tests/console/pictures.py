@@ -2,8 +2,8 @@
 
     python -m tests.console.pictures DIRECTORY [--minutes 4]
 
-Three real nodes get traffic, and one is killed. Thirty nodes are canned answers. The picture in the
-README is `3-down-overview-1440-light.png`.
+Five real nodes get traffic, and n2 is killed. Thirty nodes are canned answers. The picture in the
+README is `5-down-overview-1440-light.png`.
 """
 
 import argparse
@@ -54,8 +54,8 @@ async def traffic(client):
 
 async def main(directory, data, half_s):
     async with (
-        LocalCluster(data, nodes=3, base_port=free_base_port(3)) as cluster,
-        Client(cluster.urls[:2]) as client,
+        LocalCluster(data, nodes=5, base_port=free_base_port(5)) as cluster,
+        Client([cluster.urls[0], *cluster.urls[2:]]) as client,
         chromium() as browser,
     ):
         await client.create_bucket_type("shop", {"allow_mult": True})
@@ -66,10 +66,10 @@ async def main(directory, data, half_s):
         busy = asyncio.create_task(traffic(client))
         tab = Tab(await browser.new_page(), cluster.urls[0])
         await asyncio.sleep(half_s)
-        await take(tab, directory, "3-well")
-        await cluster.nodes["n3"].kill()
+        await take(tab, directory, "5-well")
+        await cluster.nodes["n2"].kill()
         await asyncio.sleep(half_s)
-        await take(tab, directory, "3-down")
+        await take(tab, directory, "5-down")
         for scene, per_machine in (("30", 1), ("30-on-5-machines", 6)):
             tab = Tab(await browser.new_page(), cluster.urls[0])
             await thirty_nodes(tab, per_machine=per_machine)
