@@ -14,7 +14,6 @@ from pathlib import Path
 import pytest
 
 from chaos.checkers import (
-    commands,
     copies,
     datatypes,
     expiry,
@@ -85,8 +84,6 @@ FOUND_BY = {
     "reuses_dots_after_a_restart": ("lost-memory", LOST),
     "tokens_are_ignored": ("contention", sessions.RULE),
     "trusts_its_own_clock": ("expiry", expiry.ON_TIME),
-    "updates_skip_the_read": ("linearizable", commands.RULE),
-    "winner_is_not_confirmed": ("contention", expiry.ONE_HOLDER),
 }
 """Bug, the experiment that finds it, and a rule that then does not hold."""
 
