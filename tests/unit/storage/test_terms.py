@@ -25,7 +25,7 @@ def test_rows_are_in_the_order_of_term_and_key_and_give_both_back(pairs):
 def test_objects_are_changed_in_one_place_which_every_companion_follows():
     """A second way to the table would store states without their index entries."""
     package = Path(dynamo.__file__).parent
-    changing = re.compile(r"\b(Put|Delete)\(\s*(Table\.OBJECTS|_TABLE)")
+    changing = re.compile(r"\b(PutRow|DeleteRow)\(\s*(Table\.OBJECTS|_TABLE)")
     users = [path for path in package.rglob("*.py") if "Table.OBJECTS" in path.read_text()]
     [store] = [path for path in users if changing.search(path.read_text())]
     methods = store.read_text().split("    def ")

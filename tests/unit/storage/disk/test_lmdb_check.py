@@ -21,13 +21,13 @@ META_BYTES = 2 * 4096
 
 WRITER = """
 import asyncio, os, pathlib, signal, sys
-from dynamo.storage.engine import Put, Table
+from dynamo.storage.engine import PutRow, Table
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 
 async def write():
     engine = LmdbEngine(pathlib.Path(sys.argv[1]))
     told = asyncio.get_running_loop().create_future()
-    engine.commit([Put(Table.OBJECTS, b"k", b"v" * 100_000)], told.set_result)
+    engine.commit([PutRow(Table.OBJECTS, b"k", b"v" * 100_000)], told.set_result)
     assert await told is None
     os.kill(os.getpid(), signal.SIGKILL)
 

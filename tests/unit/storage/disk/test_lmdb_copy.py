@@ -20,7 +20,7 @@ KEYS = 50
 # values are large, so that pages are reused all the time.
 WRITER = f"""
 import asyncio, pathlib, sys
-from dynamo.storage.engine import Put, Table
+from dynamo.storage.engine import PutRow, Table
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.log.logged_store import LogLimits
 
@@ -30,7 +30,7 @@ async def write_until_killed():
     for number in range(10**9):
         told = asyncio.get_running_loop().create_future()
         key, text = b"%d" % (number % {KEYS}), b"%d" % number
-        batch = [Put(Table.META, b"last", text), Put(Table.OBJECTS, key, text * 999)]
+        batch = [PutRow(Table.META, b"last", text), PutRow(Table.OBJECTS, key, text * 999)]
         engine.commit(batch, told.set_result)
         assert await told is None
         if number == {KEYS}:

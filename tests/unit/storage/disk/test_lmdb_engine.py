@@ -171,7 +171,7 @@ async def test_reads_do_not_keep_old_pages(tmp_path):
 
 WRITER = """
 import asyncio, pathlib, sys
-from dynamo.storage.engine import Put, Table
+from dynamo.storage.engine import PutRow, Table
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.log.logged_store import LogLimits
 
@@ -184,7 +184,7 @@ async def write_until_killed():
         for number in range(10**9):
             told = loop.create_future()
             key = b"%d-%d" % (writer, number)
-            engine.commit([Put(Table.OBJECTS, key, key * 50)], told.set_result)
+            engine.commit([PutRow(Table.OBJECTS, key, key * 50)], told.set_result)
             assert await told is None
             print(key.decode(), flush=True)
 
