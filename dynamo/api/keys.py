@@ -1,6 +1,6 @@
 """Runs the jobs of a request for many keys: in order for each key, side by side for different ones.
 
-Nothing is atomic: each key fares as in a request of its own. Those at work share pages, and count
+Nothing is atomic: each key fares as in a request of its own. Those at work share batches, and count
 as one request each for admission.
 """
 

@@ -35,8 +35,8 @@ from dynamo.core.siblings import Context
 from dynamo.core.values import Value, value_bytes
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, ObjectTooLarge
 from dynamo.node.node import Node
+from dynamo.node.requests.batcher import BATCH_KEYS_MAX
 from dynamo.node.requests.coordinator import Deleted as Deleted
-from dynamo.node.requests.pages import PAGE_KEYS_MAX
 from dynamo.node.requests.tracing import Trace as Trace
 
 _T = TypeVar("_T")
@@ -368,7 +368,7 @@ class Objects:
             return self.put(Key(*bucket, name), value, context, own, left_s)
 
         names = [one.key for one in puts]
-        return await self._keys.many(names, put, timeout_s, admitted=1, at_once=PAGE_KEYS_MAX)
+        return await self._keys.many(names, put, timeout_s, admitted=1, at_once=BATCH_KEYS_MAX)
 
     async def delete_many(
         self,

@@ -235,7 +235,7 @@ class Node(Assembly):
     async def stop(self) -> None:
         """End all jobs and connections, then wait for pending commits."""
         await self._tasks.close()
-        await self.coordinator.pages.close()
+        await self.coordinator.batcher.close()
         await self.regions.close()
         self.broker.feed.close()
         await self.links.close()

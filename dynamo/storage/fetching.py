@@ -130,10 +130,10 @@ class Fetcher:
         self.fetch(keys, until_s, partial(_resolve, ended), indexed=True)
         return await ended
 
-    def for_page(
+    def for_batch(
         self, keys: Iterable[bytes], until_s: float, then: Callable[[], None], *, indexed: bool
     ) -> None:
-        """Fetch the small objects of a page, up to a deadline. Large ones are for no page."""
+        """Fetch the small objects of a batch, up to a deadline. Large ones are for no batch."""
         small = [key for key in keys if key not in self._large]
         self.fetch(small, until_s, lambda _is_in_time: then(), indexed=indexed)
 

@@ -6,7 +6,7 @@ peers are shown durable states only (`object_reader.py`).
 
 Each change runs from reading the newest state to queueing the commit without giving way to other
 tasks. This is the key's lock: the event loop runs nothing in between, and no other process has the
-directory open. The changes of a *page* of keys are one commit; a single change is a page of one.
+directory open. The changes of a *batch* of keys are one commit; a single change is a batch of one.
 
 If a commit fails, later writes that were built on its state may still be stored, with that state in
 them. That is right: the failed write was reported as in doubt, not as undone. Other replicas may
@@ -48,8 +48,8 @@ _ROOM_BYTES_MIN = 16 * 2**20
 _RANGE_KEYS_MIN = 24
 """Fewer keys are looked up faster than a range is."""
 
-_PAGE_BYTES_MAX = 4 * 2**20
-"""Of the states that a page holds in memory while it is made."""
+_BATCH_BYTES_MAX = 4 * 2**20
+"""Of the states that a batch holds in memory while it is made."""
 
 Update = Callable[[Siblings, Actor, int], Siblings]
 """The state after a write: of the state before, the actor to mint as, and its floor.
@@ -72,7 +72,7 @@ class ObjectStore(ObjectReader):
         minter: mints the dots of its writes.
         chunks: those of the large collections.
         space: how much is free.
-        on_written: called with the keys of each page of writes that is coordinated here.
+        on_written: called with the keys of each batch of writes that is coordinated here.
         is_flushed: whether a key is of a past generation, so that a merge need not store it.
     """
 
@@ -114,7 +114,7 @@ class ObjectStore(ObjectReader):
 
     @property
     def has_room(self) -> bool:
-        """Whether the disk is far from full, so that a page will hardly fail as a whole."""
+        """Whether the disk is far from full, so that a batch will hardly fail as a whole."""
         return self._engine.size.room_bytes > self._engine.queued_bytes + _ROOM_BYTES_MIN
 
     def newest(self, key: bytes) -> bytes | None:
@@ -140,21 +140,21 @@ class ObjectStore(ObjectReader):
 
     # -- changes ---------------------------------------------------------------------------------
 
-    def _change_of(self, key: bytes, page: dict[bytes, ObjectChange]) -> ObjectChange:
-        """The change of a key in a page. A new one changes nothing yet."""
-        change = page.get(key)
+    def _change_of(self, key: bytes, batch: dict[bytes, ObjectChange]) -> ObjectChange:
+        """The change of a key in a batch. A new one changes nothing yet."""
+        change = batch.get(key)
         if change is None:
             place = self._place(key)
             pending = self._pending.get(place)
             held = (self._committed(place) or b"") if pending is None else pending[0]
-            change = page[key] = ObjectChange(place, key, held, held)
+            change = batch[key] = ObjectChange(place, key, held, held)
         return change
 
     def merge(self, key: bytes, incoming: bytes, on_done: OnCommit) -> None:
-        """`merge_page` for one key."""
-        self.merge_page(((key, incoming),), on_done)
+        """`merge_batch` for one key."""
+        self.merge_batch(((key, incoming),), on_done)
 
-    def merge_page(self, states: Iterable[tuple[bytes, bytes]], on_done: OnCommit) -> None:
+    def merge_batch(self, states: Iterable[tuple[bytes, bytes]], on_done: OnCommit) -> None:
         """Merge keys' states from another replica; `on_done` is called once all are durable.
 
         A tombstone that was just collected here is not stored again.
@@ -170,19 +170,19 @@ class ObjectStore(ObjectReader):
         if len(states) >= _RANGE_KEYS_MIN and (new := self._new_range(states)):
             self._commit(new, on_done, {})
             return
-        page: dict[bytes, ObjectChange] = {}
+        batch: dict[bytes, ObjectChange] = {}
         awaited: _Awaited = {}
         held_bytes = 0
         for key, incoming in states:
-            if held_bytes > _PAGE_BYTES_MAX:
-                self._queue(page.values(), awaited)
-                page, held_bytes = {}, 0
-            change = self._change_of(key, page)
+            if held_bytes > _BATCH_BYTES_MAX:
+                self._queue(batch.values(), awaited)
+                batch, held_bytes = {}, 0
+            change = self._change_of(key, batch)
             held = change.after
             is_newer = held and supersedes(incoming, held)
             change.after = incoming if is_newer else self._merged(key, held, incoming)
             held_bytes += len(held)
-        self._commit(page.values(), on_done, awaited)
+        self._commit(batch.values(), on_done, awaited)
 
     def _new_range(self, states: Sequence[tuple[bytes, bytes]]) -> list[ObjectChange] | None:
         """The changes for a range of which nothing is here, as in a copy. One seek shows that."""
@@ -231,23 +231,23 @@ class ObjectStore(ObjectReader):
         merged = ours.merge(theirs)
         return held if merged is ours else encode_siblings(merged)
 
-    def write_page(self, writes: Iterable[tuple[bytes, Update]], on_done: OnCommit) -> list[bytes]:
+    def write_batch(self, writes: Iterable[tuple[bytes, Update]], on_done: OnCommit) -> list[bytes]:
         """Coordinate writes of keys: mint their dots, and store the new states.
 
         Returns:
             The encoded states to send to the other replicas. `on_done` is called once all are
-            durable here. If they are large, the page ends early and has fewer: a very large one
-            is alone in its page.
+            durable here. If they are large, the batch ends early and has fewer: a very large one
+            is alone in its batch.
 
         Raises:
             Overloaded: too much waits for the disk; nothing was stored.
             StorageError: the disk cannot be read; nothing was stored, nor if an update raises.
         """
-        page: dict[bytes, ObjectChange] = {}
+        batch: dict[bytes, ObjectChange] = {}
         states: list[bytes] = []
         size_bytes = 0
         for key, update in writes:
-            change = self._change_of(key, page)
+            change = self._change_of(key, batch)
             held = change.after
             if not held and change.place not in self._pending and self._is_missed(key):
                 self._lose(change.place)
@@ -256,16 +256,16 @@ class ObjectStore(ObjectReader):
             # Minted only now: a loss or a drop found above has changed the actor.
             after = encode_siblings(update(state, *self.minter.mint()))
             size_bytes += len(held) + len(after)
-            if states and size_bytes > _PAGE_BYTES_MAX:
+            if states and size_bytes > _BATCH_BYTES_MAX:
                 break
             if after != held:
                 change.after = after
             states.append(after)
-            if size_bytes > _PAGE_BYTES_MAX:
+            if size_bytes > _BATCH_BYTES_MAX:
                 break
-        self._commit(page.values(), on_done, {})
+        self._commit(batch.values(), on_done, {})
         if self.on_written is not None:
-            self.on_written(page.keys())
+            self.on_written(batch.keys())
         return states
 
     def _is_missed(self, key: bytes) -> bool:
@@ -321,7 +321,7 @@ class ObjectStore(ObjectReader):
         for place in lost:
             self._in_doubt(place)
 
-    def collect_page(
+    def collect_batch(
         self, keys: Iterable[bytes], is_agreed: Callable[[bytes, bytes], bool], on_done: OnCommit
     ) -> list[bytes]:
         """Remove dead objects that all replicas are about to collect. Returns the keys that stay.
@@ -335,16 +335,16 @@ class ObjectStore(ObjectReader):
             Overloaded: too much waits for the disk; some may be removed anyway.
             StorageError: the disk cannot be read; likewise.
         """
-        page: dict[bytes, ObjectChange] = {}
+        batch: dict[bytes, ObjectChange] = {}
         awaited: _Awaited = {}
         kept, held_bytes, now_s = [], 0, asyncio.get_running_loop().time()
         # A removal needs free space too, and on a full disk only a small one may find it.
-        bytes_max = _PAGE_BYTES_MAX if self.has_room else 0
+        bytes_max = _BATCH_BYTES_MAX if self.has_room else 0
         for key in keys:
             if held_bytes > bytes_max:
-                self._queue(page.values(), awaited)
-                page, held_bytes = {}, 0
-            change = self._change_of(key, page)
+                self._queue(batch.values(), awaited)
+                batch, held_bytes = {}, 0
+            change = self._change_of(key, batch)
             if not (state := change.before):
                 continue
             if is_agreed(key, state):
@@ -352,8 +352,8 @@ class ObjectStore(ObjectReader):
                 self._collected.add(key, state, now_s)
                 change.after, held_bytes = b"", held_bytes + len(state)
             else:
-                kept.append(page.pop(key).key)
-        self._commit(page.values(), on_done, awaited)
+                kept.append(batch.pop(key).key)
+        self._commit(batch.values(), on_done, awaited)
         return kept
 
     def _before_removal(self, encoded: bytes, *, is_dead: bool) -> None:
@@ -382,9 +382,9 @@ class ObjectStore(ObjectReader):
 
     # -- commits ---------------------------------------------------------------------------------
 
-    def _commit(self, page: Iterable[ObjectChange], on_done: OnCommit, awaited: _Awaited) -> None:
-        """Queue a page, and call `on_done` when it and the `awaited` commits have ended."""
-        self._queue(page, awaited)
+    def _commit(self, batch: Iterable[ObjectChange], on_done: OnCommit, awaited: _Awaited) -> None:
+        """Queue a batch, and call `on_done` when it and the `awaited` commits have ended."""
+        self._queue(batch, awaited)
         if not awaited:
             asyncio.get_running_loop().call_soon(on_done, None)
         elif len(awaited) > 1:
@@ -392,16 +392,16 @@ class ObjectStore(ObjectReader):
         for followers in awaited.values():
             followers.append(on_done)
 
-    def _queue(self, page: Iterable[ObjectChange], awaited: _Awaited) -> None:
+    def _queue(self, batch: Iterable[ObjectChange], awaited: _Awaited) -> None:
         """Queue the changes as one commit. Await it, and the pending ones of unchanged keys."""
         pending = self._pending
         changes: list[ObjectChange] = []
-        batch: list[Operation] = []
-        for change in page:
+        operations: list[Operation] = []
+        for change in batch:
             place, after = change.place, change.after
             if after is not change.before:
                 changes.append(change)
-                batch.append(
+                operations.append(
                     PutRow(_TABLE, place, seal(place, change.key, after))
                     if after
                     else DeleteRow(_TABLE, place)
@@ -410,8 +410,8 @@ class ObjectStore(ObjectReader):
                 awaited[id(earlier[1])] = earlier[1]
         if changes:
             followers: list[OnCommit] = []
-            on_queued = [companion.along(changes, batch) for companion in self._companions]
-            self._engine.commit(batch, partial(self._ended, changes, followers))
+            on_queued = [companion.along(changes, operations) for companion in self._companions]
+            self._engine.commit(operations, partial(self._ended, changes, followers))
             for queued in on_queued:
                 queued()
             for change in changes:

@@ -38,7 +38,7 @@ from dynamo.node.requests.writes import version_generator as minting
 from dynamo.node.requests.writes import write as writes
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
-from dynamo.node.requests.writes.write_pages import WritePages
+from dynamo.node.requests.writes.write_batches import WriteBatches
 from dynamo.node.stores import Stores
 from dynamo.node.sync import comparison
 from dynamo.node.tombstones.collector import TombstoneCollector
@@ -89,7 +89,7 @@ def acknowledges_before_commit() -> Iterator[None]:
     with (
         replaced(Replica, "put", wrong_put),
         replaced(BatchAnswers, "put", wrong_put),
-        replaced(ObjectStore, "write_page", wrong_write),
+        replaced(ObjectStore, "write_batch", wrong_write),
         replaced(LmdbEngine, "_write", slow_disk),
     ):
         yield
@@ -121,7 +121,7 @@ def counts_stand_ins_in_strict_mode() -> Iterator[None]:
         return route
 
     def wrong_stand_ins(right: Wrong) -> Wrong:
-        def stand_ins(it: WritePages, key: bytes, quorum: WriteQuorum) -> list[NodeId]:
+        def stand_ins(it: WriteBatches, key: bytes, quorum: WriteQuorum) -> list[NodeId]:
             found: list[NodeId] = right(it, key, replace(quorum, sloppy=True))
             return found
 
@@ -129,7 +129,7 @@ def counts_stand_ins_in_strict_mode() -> Iterator[None]:
 
     with (
         replaced(ClusterView, "route", wrong_route),
-        replaced(WritePages, "_stand_ins", wrong_stand_ins),
+        replaced(WriteBatches, "_stand_ins", wrong_stand_ins),
     ):
         yield
 

@@ -21,7 +21,7 @@ from dynamo.node.repair.handoff import Handoff
 from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.reads.latencies import PeerLatencies
-from dynamo.node.requests.writes import write_pages
+from dynamo.node.requests.writes import write_batches
 from dynamo.node.requests.writes.version_generator import Store
 from dynamo.node.requests.writes.write import Write
 from dynamo.node.sync.comparison import TreeAnswers
@@ -72,7 +72,7 @@ def counts_its_own_vote_twice() -> Iterator[None]:
     def wrong_add(right: Wrong) -> Wrong:
         return lambda it, job, route, needed, size: right(it, job, route, max(needed - 1, 1), size)
 
-    with replaced(Write, "on_reply", wrong), replaced(write_pages._Sent, "add", wrong_add):
+    with replaced(Write, "on_reply", wrong), replaced(write_batches._Sent, "add", wrong_add):
         yield
 
 
@@ -101,7 +101,7 @@ def drops_every_500th_write() -> Iterator[None]:
     count = 0
 
     def wrong(right: Wrong) -> Wrong:
-        def begin(it: write_pages.WritePages, jobs: list[Any]) -> None:
+        def begin(it: write_batches.WriteBatches, jobs: list[Any]) -> None:
             nonlocal count
             for job in [job for job in jobs if isinstance(job.change, Store)]:
                 count += 1
@@ -115,7 +115,7 @@ def drops_every_500th_write() -> Iterator[None]:
 
         return begin
 
-    with replaced(write_pages.WritePages, "begin", wrong):
+    with replaced(write_batches.WriteBatches, "begin", wrong):
         yield
 
 

@@ -9,7 +9,7 @@ from dynamo.core.siblings import Siblings
 from dynamo.node.calls import DONE
 from dynamo.node.coverage.scans import Coverage
 from dynamo.node.replica.batches import BatchAnswers
-from dynamo.node.requests.reads.read_pages import ReadPages
+from dynamo.node.requests.reads.read_batches import ReadBatches
 from dynamo.node.sync.orphans import Orphans
 from dynamo.storage.disk.log import log_files, logged_store
 from dynamo.storage.disk.log.checkpoint import Checkpoint
@@ -85,7 +85,7 @@ def hedge_answers_with_what_it_has():
 
         return hedge
 
-    return replaced(ReadPages, "hedge", wrong)
+    return replaced(ReadBatches, "hedge", wrong)
 
 
 def batch_hides_failed_writes():

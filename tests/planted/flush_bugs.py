@@ -7,7 +7,7 @@ from dynamo.node.generations import quorum
 from dynamo.node.generations.flusher import Flusher
 from dynamo.node.generations.guard import GenerationGuard
 from dynamo.node.generations.sweeper import GenerationSweeper
-from dynamo.node.requests import pages
+from dynamo.node.requests import batcher
 from tests.planted.replacing import replaced
 
 
@@ -27,7 +27,7 @@ def gossip_will_tell():
 
 def no_second_attempt():
     """A request that hears of a flush ends in the generation in which it began."""
-    return replaced(pages, "retry_flushed", lambda _: lambda *_: None)
+    return replaced(batcher, "retry_flushed", lambda _: lambda *_: None)
 
 
 def counts_from_its_own():

@@ -13,7 +13,7 @@ from dynamo.node.placement import voter
 from dynamo.node.placement.leaving import Decommissioner
 from dynamo.node.requests.reads import read as reads
 from dynamo.node.requests.writes import write as writes
-from dynamo.node.requests.writes.write_pages import WritePages
+from dynamo.node.requests.writes.write_batches import WriteBatches
 from dynamo.node.sync.new_replicas import IncomingMoves
 from dynamo.storage.hints.hints import HintStore
 from tests.planted.replacing import replaced
@@ -71,8 +71,8 @@ def the_stage_is_not_on_disk():
 
 def a_refused_write_keeps_its_answers():
     def wrong(right):
-        def attempt(pages, job, route):
-            before, anew = job.writing, right(pages, job, route)
+        def attempt(batches, job, route):
+            before, anew = job.writing, right(batches, job, route)
             for node in before._tally.good if before else ():
                 anew._tally.asked(f"earlier {node}", None)
                 anew._tally.succeeded(f"earlier {node}")
@@ -80,7 +80,7 @@ def a_refused_write_keeps_its_answers():
 
         return attempt
 
-    return replaced(WritePages, "attempt", wrong)
+    return replaced(WriteBatches, "attempt", wrong)
 
 
 def a_stand_in_replaces_a_refusal():

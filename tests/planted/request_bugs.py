@@ -4,7 +4,7 @@ from dynamo.api.objects import Objects, PutResult
 from dynamo.core.datatypes.merging import trees
 from dynamo.errors import DynamoError, QuorumError
 from dynamo.node.requests.job import Reason
-from dynamo.node.requests.reads.read_pages import ReadPages
+from dynamo.node.requests.reads.read_batches import ReadBatches
 from dynamo.node.requests.reads.searching import SessionSearch
 from dynamo.node.requests.updates import updater
 from dynamo.node.requests.writes.version_generator import Store
@@ -24,7 +24,7 @@ def pages_ignore_witnesses():
 
         return hand_over
 
-    return replaced(ReadPages, "hand_over", wrong)
+    return replaced(ReadBatches, "hand_over", wrong)
 
 
 def counters_merge_to_the_older():

@@ -198,7 +198,7 @@ def test_what_was_read_too_long_ago_is_not_written():
 
     async def scenario(world):
         await world.start_all()
-        reads = world.node("n1").coordinator.pages._reads
+        reads = world.node("n1").coordinator.batcher._reads
         with replaced(reads, "_were_read", slow), pytest.raises(DeadlineExceeded):
             await update(world, "n1", KEY, *TWO, PLUS_ONE)
         assert not holders(world, KEY)

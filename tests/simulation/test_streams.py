@@ -51,7 +51,7 @@ def asked(monkeypatch):
 async def hold(world, names, keys, encoded=V):
     async def store(node):
         rows = [(encode_key(key), encoded) for key in keys]
-        await committed(lambda on_commit: node.stores.objects.merge_page(rows, on_commit))
+        await committed(lambda on_commit: node.stores.objects.merge_batch(rows, on_commit))
 
     await asyncio.gather(*(world.call(name, store) for name in names))
 

@@ -1,4 +1,4 @@
-"""A page and a job that goes on alone give the same answers, and store the same bytes."""
+"""A batch and a job that goes on alone give the same answers, and store the same bytes."""
 
 import asyncio
 from collections import Counter
@@ -81,14 +81,16 @@ def history(seed, *, declines):
         await world.start_all()
         contexts, now_ms = {}, world.node("n1").cluster_ms()
         for node in world.running():
-            pages = node.coordinator.pages
+            batcher = node.coordinator.batcher
             # The ways differ in speed, and so in the time of a write and in the order of the keys.
-            object.__setattr__(pages._env, "cluster_ms", lambda: now_ms)
+            object.__setattr__(batcher._env, "cluster_ms", lambda: now_ms)
             node.time.now_ms = node.time.passed_ms = lambda: now_ms
             minter = node.stores.objects.minter
             minter.mint = lambda minter=minter: (minter.actor, 0)
             if declines:
-                pages._serve = lambda page, to=pages._decline: [to(j, Reason.LATE) for j in page]
+                batcher._serve = lambda batch, to=batcher._decline: [
+                    to(j, Reason.LATE) for j in batch
+                ]
         for number in range(12):
             await world.call(rng.choice(world.names), lambda node: wave(node, contexts))
             await asyncio.sleep(0.5)
@@ -100,7 +102,7 @@ def history(seed, *, declines):
                 merge(encode_key(KEYS[0]), encode_siblings(missed), lambda _: None)
             await asyncio.sleep(0.1)
         for node in world.running():
-            figures.update(named(node.coordinator.pages.figures()))
+            figures.update(named(node.coordinator.batcher.figures()))
 
     settings = replace(Options().settings, anti_entropy=False, siblings_max=4)
     # A claim dates from its read, whose length differs too.

@@ -56,7 +56,7 @@ class PulledHeads:
         if self._is_fresh(arrived_s):
             plain = [one for one in states if not roots_of(one[1])]
             states = [one for one in states if roots_of(one[1])]
-            await committed(partial(self._objects.merge_page, plain))
+            await committed(partial(self._objects.merge_batch, plain))
         await asyncio.gather(*map(work, [iter(states)] * KEYS_AT_ONCE))
         checked(errors[0] if errors else None)
 

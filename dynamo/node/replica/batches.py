@@ -88,14 +88,14 @@ class BatchAnswers(Part):
                 for key, stamp in zip(request.keys, request.stamps, strict=False):
                     self._replica.check_stamp(key, stamp)
                 states = zip(request.keys, request.states, strict=True)
-                self._objects.merge_page(states, lambda error: respond(self._outcome(error)))
+                self._objects.merge_batch(states, lambda error: respond(self._outcome(error)))
                 if request.epoch == ANY_EPOCH and len(request.keys) >= _BACKLOG_KEYS_MIN:
                     self._on_backlog()
                 return
         self._put_each(request, respond)
 
     def _put_each(self, request: ReplicaPuts, respond: Respond) -> None:
-        """Most keys of a refused page may be sound, and a full disk still takes deletes."""
+        """Most keys of a refused batch may be sound, and a full disk still takes deletes."""
         awaited, failed = len(request.keys), PutsFailed([], [], [], [])
 
         def ended(position: int, error: DynamoError | None) -> None:

@@ -1,7 +1,7 @@
 """Makes the jobs for the reads and writes of clients. Every node can do this (Dynamo 4.5, 6.4).
 
-A read is coordinated by the node that receives it, a write by a primary of its key. `pages.py` says
-how. Arguments that all jobs have:
+A read is coordinated by the node that receives it, a write by a primary of its key. `batcher.py`
+says how. Arguments that all jobs have:
 
     timeout_s    for the whole job
     trace        the record for the receipt, if the client wants one
@@ -35,10 +35,10 @@ from dynamo.core.siblings import Context, Siblings
 from dynamo.core.touches import touch_until
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError, NotReady, QuorumError
+from dynamo.node.requests.batcher import Batcher
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.job import AnyJob, Job
 from dynamo.node.requests.observing import Notable, Observers
-from dynamo.node.requests.pages import Pages
 from dynamo.node.requests.reads.searching import SessionSearch
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.updates.updater import keeps_resets, quorums_for
@@ -109,8 +109,8 @@ class Coordinator:
         self._wall_ms = wall_ms
         self._observers = observers
         self.on_notable, self.on_sample = observers.on_notable, observers.on_sample
-        self.pages = Pages(env, versions, contexts, searching, observers)
-        self._begin = self.pages.begin
+        self.batcher = Batcher(env, versions, contexts, searching, observers)
+        self._begin = self.batcher.begin
         self.forwarded = ForwardedWrites(env, self._begin, is_serving)
 
     def _encoded(self, key: Key) -> bytes:
@@ -286,7 +286,7 @@ class Coordinator:
         Raises:
             RequestError: as for `get` and `put`.
         """
-        env, writer, deadline_s = self._env, self.pages.writer, self._clock_s() + timeout_s
+        env, writer, deadline_s = self._env, self.batcher.writer, self._clock_s() + timeout_s
         existed = has_primaries = True
         encoded = self._encoded(key)
 

@@ -1,7 +1,8 @@
 """A job: what a client asks of one key, from its door to the replicas and back.
 
-It is the same for a read, a put, a touch and an update. A page serves it if it is a usual one.
-Otherwise the page declines it, and it goes on alone from where the page has left it (`pages.py`).
+It is the same for a read, a put, a touch and an update. A batch serves it if it is a usual one.
+Otherwise the batch declines it, and it goes on alone from where the batch has left it
+(`batcher.py`).
 """
 
 import asyncio
@@ -37,7 +38,7 @@ NO_WRITE: Final = WriteQuorum(n=1, w=1)
 
 
 class Reason(enum.Enum):
-    """Why a page declines a key. Each has a counter with this help text."""
+    """Why a batch declines a key. Each has a counter with this help text."""
 
     TRACE = "a receipt was asked for"
     CONTEXT = "a session token or a context needed more than the usual read"
@@ -57,7 +58,7 @@ class Job(Struct, Generic[_T], eq=False):
     """Nothing happens until it is awaited or begun, which is done once.
 
     Attributes:
-        begins: `Pages.begin`.
+        begins: `Batcher.begin`.
         shown: makes the result of a job that has succeeded.
         encoded: the key.
         deadline_s: by the loop's clock.
@@ -75,10 +76,10 @@ class Job(Struct, Generic[_T], eq=False):
 
         on_done: None once it has ended or was cancelled.
         owner: the task that awaits it.
-        task: runs it after a page has declined it.
+        task: runs it after a batch has declined it.
         route: by which it was forwarded or is coordinated here.
-        answer: of the primary to which a page has forwarded it.
-        reading: the read that has taken over from a page.
+        answer: of the primary to which a batch has forwarded it.
+        reading: the read that has taken over from a batch.
         has_read: `state` is what R replicas hold.
         sends_until_s: loop time after which its state must not be sent any more.
         settled_ms: see `Moment`.
@@ -195,7 +196,7 @@ class Job(Struct, Generic[_T], eq=False):
 AnyJob = Job[Any]
 
 Accept = Callable[[list[AnyJob]], None]
-"""Takes the jobs that a page has done."""
+"""Takes the jobs that a batch has done."""
 
 Decline = Callable[[AnyJob, Reason], None]
 """Takes a job that has to go on alone."""

@@ -176,7 +176,7 @@ class Evictor:
             return own.write(actor, tombstone, merged.seen(), floor)
 
         if has_copy:
-            return commits.begin(partial(self._stores.objects.write_page, [(key, update)]))[0]
+            return commits.begin(partial(self._stores.objects.write_batch, [(key, update)]))[0]
         # A hint may lack earlier dots of this node's actor (`core/actors.py`).
         return encode_siblings(update(EMPTY, Actor(self._host.rng.randbytes(ACTOR_BYTES)), 0))
 

@@ -144,7 +144,7 @@ class StatePuller(Part):
             try:
                 states = states_in(reply)
                 self.pulled_bytes += sum(map(len, chain.from_iterable(states)))
-                self._objects.merge_page(states, lambda error: end(error or reply))
+                self._objects.merge_batch(states, lambda error: end(error or reply))
             except ChunksMissing:
                 refused.append((reply, asyncio.get_running_loop().time()))
                 end(reply)

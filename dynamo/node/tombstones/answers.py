@@ -208,7 +208,7 @@ class TombstoneAnswers(Part):
             respond(TombstonesKept(sorted(digests if error else kept)))
 
         try:
-            kept = self._objects.collect_page(digests, partial(_is_agreed, digests, now_ms), ended)
+            kept = self._objects.collect_batch(digests, partial(_is_agreed, digests, now_ms), ended)
         except DynamoError as error:  # the collector asks again later
             ended(error)
 

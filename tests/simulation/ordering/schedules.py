@@ -252,7 +252,7 @@ def _merge(key, state, node, on_done):
 
 
 def _collect(key, node, on_done):
-    node.stores.objects.collect_page(
+    node.stores.objects.collect_batch(
         [key], lambda _, state: is_dead(state, node.wall_ms()), on_done
     )
 

@@ -129,7 +129,7 @@ def add_members(node, **tokens):
 
 
 class HeldJobs:
-    """Lets the pages of a node decline these jobs, and holds them until the test lets them go.
+    """Lets the batches of a node decline these jobs, and holds them until the test lets them go.
 
     Attributes:
         let_go: set it, and all go on.
@@ -142,15 +142,15 @@ class HeldJobs:
     def __init__(self, node, holds):
         self.let_go, self.keys = asyncio.Event(), []
         self.waiting = self.waiting_max = self.cancelled = 0
-        pages, self._holds = node.coordinator.pages, holds
-        serve, self._alone, pages._alone = pages._serve, pages._alone, self._held
+        batcher, self._holds = node.coordinator.batcher, holds
+        serve, self._alone, batcher._alone = batcher._serve, batcher._alone, self._held
 
-        def decline(page):
-            for job in filter(holds, page):
-                pages._decline(job, Reason.LATE)
-            serve([job for job in page if not holds(job)])
+        def decline(batch):
+            for job in filter(holds, batch):
+                batcher._decline(job, Reason.LATE)
+            serve([job for job in batch if not holds(job)])
 
-        pages._serve = decline
+        batcher._serve = decline
 
     async def _held(self, job):
         if not self._holds(job):

@@ -131,4 +131,4 @@ class Opened:
 
 def write_one(store, key, update, on_done):
     """A page of one write; returns its encoded state."""
-    return store.write_page([(key, update)], on_done)[0]
+    return store.write_batch([(key, update)], on_done)[0]

@@ -327,7 +327,7 @@ async def test_a_value_that_a_dump_brings_back_after_its_collection_makes_no_dot
     tombstone = await opened.write(
         K, lambda held, me, floor: held.write(me, TOMBSTONE, context, floor)
     )
-    opened.store.collect_page([K], lambda _, state: state == tombstone, told)
+    opened.store.collect_batch([K], lambda _, state: state == tombstone, told)
     assert await told.error() is None
     await opened.merge(K, dumped)
     written = decode_siblings(await opened.write(K, blind(b"2")))
@@ -342,7 +342,7 @@ async def test_a_value_that_a_dump_brings_back_after_its_collection_makes_no_dot
 async def test_a_page_is_one_commit_in_which_a_key_may_come_twice():
     opened, told, other = Opened(), Told(), key(b"other")
     states = [(K, state(A, b"1")), (other, state(A, b"2")), (K, state(B, b"3"))]
-    opened.store.merge_page(states, told)
+    opened.store.merge_batch(states, told)
     assert await told.error() is None
     assert texts(opened.store.get(K)) == [value(b"1"), value(b"3")]
     assert texts(opened.store.get(other)) == [value(b"2")]
@@ -353,7 +353,7 @@ async def test_a_page_fails_with_the_pending_commit_of_a_key_that_it_does_not_ch
     opened, told = Opened(), Told()
     opened.engine.fail_next_commit(Fault.FULL)
     opened.store.merge(K, state(A, b"1"), Told())
-    opened.store.merge_page([(K, state(A, b"1")), (key(b"other"), state(A, b"2"))], told)
+    opened.store.merge_batch([(K, state(A, b"1")), (key(b"other"), state(A, b"2"))], told)
     assert isinstance(await told.error(), CommitFailed)
 
 
@@ -362,14 +362,14 @@ async def test_a_page_holds_only_a_few_large_states_at_a_time():
     for name in names:
         await opened.write(name, blind(bytes(3 * 2**20)))
     told = Told()
-    assert len(opened.store.write_page([(name, blind(b"x")) for name in names], told)) == 1
+    assert len(opened.store.write_batch([(name, blind(b"x")) for name in names], told)) == 1
     assert await told.error() is None
     told, small, large = Told(), key(b"small"), key(b"large")
     page = [(small, blind(b"x")), (large, blind(bytes(5 * 2**20)))]
-    assert len(opened.store.write_page(page, told)) == 1
+    assert len(opened.store.write_batch(page, told)) == 1
     assert (await told.error(), opened.store.newest(large)) == (None, None)
     told, batches = Told(), opened.engine.commit_counts.batches
-    opened.store.merge_page([(name, state(B, b"y")) for name in names], told)
+    opened.store.merge_batch([(name, state(B, b"y")) for name in names], told)
     assert await told.error() is None
     assert all(value(b"y") in texts(opened.store.get(name)) for name in names)
     assert opened.engine.commit_counts.batches == batches + 2

@@ -21,7 +21,7 @@ BUCKET = range_of(partition_prefix(PARTITION) + prefixes_of(INSIDE[0])[0])
 async def filled():
     opened = Opened()
     await opened.load()
-    opened.store.merge_page([(name, state(A, b"v")) for name in INSIDE + OUTSIDE], Told())
+    opened.store.merge_batch([(name, state(A, b"v")) for name in INSIDE + OUTSIDE], Told())
     await opened.barrier()
     return opened
 
@@ -67,6 +67,6 @@ async def test_a_copied_range_is_merged_with_a_write_that_came_first(name, where
         opened.store.merge(name, state(B, b"written"), Told())
     if where == "on the disk":
         await opened.barrier()
-    opened.store.merge_page(page, told := Told())
+    opened.store.merge_batch(page, told := Told())
     assert await told.error() is None
     assert all(text in opened.store.get(name) for text in (b"copied", b"written"))

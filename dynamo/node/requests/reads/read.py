@@ -1,6 +1,6 @@
 """A read that asks all replicas: counts answers, fetches missing values, repairs primaries.
 
-Most reads ask fewer, and come here only if something is unusual (`read_pages.py`).
+Most reads ask fewer, and come here only if something is unusual (`read_batches.py`).
 
 One replica is asked for the whole object, the others only for its clock. Nearly always all clocks
 are equal, and one object crosses the network. If they differ, the objects with unknown values are
@@ -131,7 +131,7 @@ class Read:
         answers: Mapping[NodeId, tuple[bytes, float]],
         unasked: list[NodeId],
     ) -> None:
-        """Instead of `start`: continue the read of a page, which has asked some of the nodes.
+        """Instead of `start`: continue the read of a batch, which has asked some of the nodes.
 
         Args:
             began_s: its start, by the stopwatch.

@@ -32,7 +32,7 @@ class Reader:
             )
 
     async def read(self, job: AnyJob, until_s: float) -> None:
-        """Give a job the merged state of the replicas that answer, unless a page has done so."""
+        """Give a job the merged state of the replicas that answer, unless a batch has done so."""
         env = self._env
         while not job.has_read:
             read = job.reading = job.reading or self._read_all(job)

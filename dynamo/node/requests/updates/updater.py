@@ -1,4 +1,4 @@
-"""The steps of an update of a data type. A page takes 1 to 4, if they need nothing more.
+"""The steps of an update of a data type. A batch takes 1 to 4, if they need nothing more.
 
 In a strict Redis database `ordered.py` adds a ballot to step 2 and a stamp to step 3, and steps 5
 and 6 are not needed.

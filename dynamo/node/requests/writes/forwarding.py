@@ -1,7 +1,7 @@
 """Forwards writes to a primary of their key, which coordinates them.
 
 The new version then continues from the primary's copy. Any other coordinator would add an actor to
-the key's clock. A page makes the first attempt; whatever else than success comes of it, the job
+the key's clock. A batch makes the first attempt; whatever else than success comes of it, the job
 takes as the answer to its own first attempt.
 
 An update that needs a term goes to the first primary that any path reaches, so that no two nodes
@@ -52,7 +52,7 @@ class WriteForwarder:
         self._decline = decline
 
     def begin(self, job: AnyJob, route: Route, node: NodeId) -> None:
-        """Forward a write of a page to the first node of `coordinators_before`."""
+        """Forward a write of a batch to the first node of `coordinators_before`."""
         env = self._env
         if (remaining_s := job.deadline_s - env.loop.time()) <= 0 or job.on_done is None:
             self._decline(job, Reason.LATE)

@@ -130,7 +130,7 @@ class VersionGenerator:
     def change_own_copies(
         self, writes: Sequence[tuple[bytes, Update]], on_stored: OnCommit
     ) -> list[bytes]:
-        """Change a page of encoded keys. Returns the encoded states to send to the other replicas.
+        """Change a batch of encoded keys. Returns the encoded states to send to the other replicas.
 
         There are fewer if the keys are large. There are none if the own copies cannot be written
         now; `on_stored` is not called then.
@@ -154,7 +154,7 @@ class VersionGenerator:
             on_stored(error)
 
         try:
-            states = self._objects.write_page(writes, stored)
+            states = self._objects.write_batch(writes, stored)
         except StorageError as error:
             log.error("own copy cannot be read", extra={"reason": str(error)})
             return []

@@ -1,6 +1,6 @@
 """Coordinates one write: sends it to replicas, counts answers, replaces nodes that fail.
 
-Most writes need none of this, and come here only if something is unusual (`write_pages.py`).
+Most writes need none of this, and come here only if something is unusual (`write_batches.py`).
 
 A write continues after its answer, so that it reaches N nodes and not only W: later replies still
 count, and a primary that fails late is still replaced by a stand-in. If there is no stand-in left,
@@ -168,7 +168,9 @@ class Write:
             self._keep_hints_for_unplaced()
 
     def take_over(self, state: bytes, began_s: float, stored: Replies, stamp: bytes = b"") -> None:
-        """Instead of `start`: continue a write that a page has sent, and some nodes have stored."""
+        """Instead of `start`: continue a write that a batch has sent, and some nodes have
+        stored.
+        """
         self._state, self._stamp, self._began_s = state, stamp, began_s
         for node in self._waiting.keys() & stored.keys():
             self._replies[node] = stored[node]

@@ -2,7 +2,7 @@
 
 A write is coordinated by a primary of its key, because its new version continues from the primary's
 copy; other nodes forward it to one. If no primary can be reached, the node that received the write
-coordinates it under a new actor (`version_generator.py`). A page may have taken the first steps.
+coordinates it under a new actor (`version_generator.py`). A batch may have taken the first steps.
 """
 
 import math
@@ -35,7 +35,7 @@ from dynamo.node.requests.writes.forwarding import WriteForwarder, coordinators_
 from dynamo.node.requests.writes.version_generator import Store
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
 from dynamo.node.requests.writes.write import tally_of
-from dynamo.node.requests.writes.write_pages import WritePages, stored_bytes
+from dynamo.node.requests.writes.write_batches import WriteBatches, stored_bytes
 
 
 class Writer:
@@ -45,13 +45,13 @@ class Writer:
         self,
         env: Environment,
         reader: Reader,
-        pages: WritePages,
+        batches: WriteBatches,
         forwarding: WriteForwarder,
         contexts: WholeContexts,
     ) -> None:
         self._env = env
         self._reader = reader
-        self._pages = pages
+        self._batches = batches
         self._forwarding = forwarding
         self._contexts = contexts
 
@@ -64,7 +64,7 @@ class Writer:
             self._env.epochs.check(job.forwarded[1])
         try:
             if (sender := relayed_for(job)) is not None:
-                await self._forwarding.relay(job, self._pages.route_of(job), sender)
+                await self._forwarding.relay(job, self._batches.route_of(job), sender)
             else:
                 await self._forward_or_coordinate(job)
         finally:
@@ -88,7 +88,7 @@ class Writer:
         """Returns whether another node has coordinated the write."""
         env, change, route = self._env, job.change, job.route
         if route is None:
-            route, bytes_max = self._pages.route_of(job), env.state_bytes_max
+            route, bytes_max = self._batches.route_of(job), env.state_bytes_max
             is_for_here = route.is_coordinator(env.me) and not job.is_ordered
             if isinstance(change, Store):
                 if len(change.value) > bytes_max and env.view.peers():
@@ -100,11 +100,11 @@ class Writer:
                 raise BadRequest(f"the update has {size} bytes, the most is {bytes_max}")
             if is_for_here:
                 return False
-        elif job.answer is None:  # a page has begun to coordinate it
+        elif job.answer is None:  # a batch has begun to coordinate it
             return False
         if not await self._forwarding.forward(job, route):
             would_outbid = job.mode.needs_term and env.terms.held(job.encoded) is None
-            return would_outbid and await self._forwarding.detour(job, self._pages.route_of(job))
+            return would_outbid and await self._forwarding.detour(job, self._batches.route_of(job))
         if job.return_state and not job.written:  # it was too large for the answer
             n, sloppy = job.write.n, job.write.sloppy
             read = ReadQuorum(n=n, r=n - job.write.needed + 1, sloppy=sloppy)
@@ -127,13 +127,13 @@ class Writer:
         try:
             if isinstance(job.error, ChunksMissing | Unfinished):  # `_store` meets it again
                 job.error = None
-            if job.error is not None:  # of a page that had only this job
+            if job.error is not None:  # of a batch that had only this job
                 job.result()
             if job.writing is None:
                 await self._prepare(job)
             await self._store(job)
         except ordered.Unreplicated as unreplicated:
-            await self._pages.replicate(job, unreplicated.found)
+            await self._batches.replicate(job, unreplicated.found)
             raise
 
     async def _prepare(self, job: AnyJob) -> None:
@@ -156,7 +156,7 @@ class Writer:
             await updater.settle(env, job, until_s)
 
     async def _store(self, job: AnyJob) -> None:
-        """Begin a write unless a page has, and wait for its quorum."""
+        """Begin a write unless a batch has, and wait for its quorum."""
         env, fetcher, is_detached = self._env, self._env.replica.fetcher, False
         while job.writing is None:
             until_s = min(job.deadline_s, job.sends_until_s)
@@ -169,12 +169,12 @@ class Writer:
                 raise DeadlineExceeded(definite=True)
             job.sends_until_s = min(job.sends_until_s, env.loop.time() + env.stragglers_s_max)
             try:
-                self._pages.begin_alone(job, is_detached=is_detached)
+                self._batches.begin_alone(job, is_detached=is_detached)
                 break
             except (ChunksMissing, Unfinished) as obstacle:
                 job.updated = job.minted_by = None
                 is_detached = await self._overcome(job, obstacle, until_s)
-        await self._pages.until_met(job)
+        await self._batches.until_met(job)
 
     async def _overcome(
         self, job: AnyJob, obstacle: ChunksMissing | Unfinished, until_s: float
@@ -184,11 +184,11 @@ class Writer:
         if isinstance(obstacle, Unfinished):
             await forests.finish(key, obstacle, until_s)
             return False
-        can_spare = self._pages.can_spare_own_copy(job)
+        can_spare = self._batches.can_spare_own_copy(job)
         try:
             return not await forests.catch_up(key, roots, obstacle, until_s, can_spare=can_spare)
         except ChunksMissing:  # perhaps those of a detached write that no node has stored
-            self._pages.forget_detached(job)
+            self._batches.forget_detached(job)
             raise
 
     def conclude(self, job: AnyJob) -> None:

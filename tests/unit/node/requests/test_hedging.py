@@ -15,7 +15,7 @@ from dynamo.errors import PeerLost
 from dynamo.node.requests.job import Job
 from dynamo.node.requests.reads.latencies import SAMPLES, PeerLatencies
 from dynamo.node.requests.reads.read import Read
-from dynamo.node.requests.reads.read_pages import ReadPages
+from dynamo.node.requests.reads.read_batches import ReadBatches
 from dynamo.node.requests.reads.reader import Reader
 from dynamo.rpc.messages.replicas import MISSING, CopiesHeld, CopyHeld, ReplicaGets
 from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, route
@@ -33,7 +33,7 @@ HELD = [
 
 
 def begun(replicas, way, quorum):
-    """The future of a job whose page has begun to read it; None if the page declines at once."""
+    """The future of a job whose batch has begun to read it; None if the batch declines at once."""
     view = SimpleNamespace(ring=Ring(1), route=lambda *_, **__: way)
     nothing = SimpleNamespace(own_copies=lambda *_: [])
     env = replicas.around(
@@ -49,8 +49,8 @@ def begun(replicas, way, quorum):
         tasks.append(asyncio.ensure_future(alone(job)))
         tasks[0].add_done_callback(done.set_result)
 
-    pages = ReadPages(env, lambda jobs: done.set_result(jobs[0].state), decline)
-    pages.begin([Job(None, None, None, b"key", env.loop.time() + 9, read=quorum)])
+    batches = ReadBatches(env, lambda jobs: done.set_result(jobs[0].state), decline)
+    batches.begin([Job(None, None, None, b"key", env.loop.time() + 9, read=quorum)])
     if tasks:
         tasks[0].cancel()
     return None if tasks else done

@@ -1,9 +1,9 @@
-"""Gives writes their dots, stores them and sends them. Those of a page share one commit.
+"""Gives writes their dots, stores them and sends them. Those of a batch share one commit.
 
-If all primaries can be reached and any W of them will do, a page sends one message to each and
+If all primaries can be reached and any W of them will do, a batch sends one message to each and
 counts their answers. At the first failure or deadline it makes a `Write` for each key, tells it
 the answers so far, and leaves stand-ins, hints and errors to that. So a write that has begun is
-never made again. If a page cannot begin, nothing was stored, and each job finds its own error.
+never made again. If a batch cannot begin, nothing was stored, and each job finds its own error.
 """
 
 import logging
@@ -38,8 +38,8 @@ def stored_bytes(job: AnyJob) -> int:
     return 2 * (len(change.value) if isinstance(change, Store) else len(pack(change)))
 
 
-class WritePages:
-    """Makes the writes that this node coordinates, for pages and for jobs alone."""
+class WriteBatches:
+    """Makes the writes that this node coordinates, for batches and for jobs alone."""
 
     def __init__(
         self, env: Environment, versions: VersionGenerator, accept: Accept, decline: Decline
@@ -54,16 +54,16 @@ class WritePages:
         """The nodes that a write goes to now."""
         return self.env.view.route(job.encoded, job.write.n, sloppy=job.write.sloppy)
 
-    # -- pages -----------------------------------------------------------------------------------
+    # -- batches -----------------------------------------------------------------------------------
 
     def begin(self, jobs: list[AnyJob]) -> None:
-        """Begin the writes of a page."""
+        """Begin the writes of a batch."""
         env, fetcher, now_s = self.env, self.env.replica.fetcher, self.env.loop.time()
         # A full disk still takes deletes, so they must not share a commit with other writes.
         is_full, may_wait = len(jobs) > 1 and not env.replica.has_room, fetcher.is_needed
         if (space := env.replica.space).is_near and not is_full:
             is_full = space.would_wait(sum(map(stored_bytes, jobs)))
-        page: list[tuple[AnyJob, Route, int | Write]] = []
+        batch: list[tuple[AnyJob, Route, int | Write]] = []
         view, last = env.view, None
         for job in jobs:
             route, quorum = job.route, job.write
@@ -78,32 +78,32 @@ class WritePages:
             else:
                 preference = route.preference
                 is_whole = route.slots is preference.slots and not preference.sets
-                if is_whole and quorum is not last:  # most jobs of a page need the same
+                if is_whole and quorum is not last:  # most jobs of a batch need the same
                     last, enough = quorum, fewest(needs_of(quorum, (), (), preference.machines))
                 if is_whole and enough and enough[1] is None and enough[0] <= len(route.slots):
-                    page.append((job, route, enough[0]))
+                    batch.append((job, route, enough[0]))
                     continue
                 try:
-                    page.append((job, route, self.attempt(job, route)))
+                    batch.append((job, route, self.attempt(job, route)))
                 except DynamoError:
                     self.decline(job, Reason.PLACEMENT)
-        if page:
-            self._commit(page)
+        if batch:
+            self._commit(batch)
 
-    def _commit(self, page: list[tuple[AnyJob, Route, int | Write]]) -> None:
+    def _commit(self, batch: list[tuple[AnyJob, Route, int | Write]]) -> None:
         """Each job comes with the answers that it needs, or with a `Write` that counts them."""
         sent, unwritten = [_Sent(self)], []
         started: list[Write | _Sent] = []
-        changes = [self._change_of(job) for job, _, _ in page]
+        changes = [self._change_of(job) for job, _, _ in batch]
         try:
             states = self._versions.change_own_copies(changes, partial(self._stored, started))
         except Exception as error:
             states = []
-            if len(page) == 1:  # to try again would load a node that has too much to do
-                page[0][0].error = error
-        for job, _, _ in page[len(states) :]:
+            if len(batch) == 1:  # to try again would load a node that has too much to do
+                batch[0][0].error = error
+        for job, _, _ in batch[len(states) :]:
             self.decline(job, Reason.FAILED)
-        for (job, route, needed), state in zip(page, states, strict=False):
+        for (job, route, needed), state in zip(batch, states, strict=False):
             job.written, size_bytes = state, len(job.encoded) + len(state)
             has_won = job.updated is not None and job.updated.has_won
             ordered.note_written(job)
@@ -229,7 +229,7 @@ class WritePages:
         job.writing = write
         try:
             write.start(job.written, stored_by=stored_by, stamp=job.stamp)
-        except Exception:  # the other writes of a page must still be sent; this has its deadline
+        except Exception:  # the other writes of a batch must still be sent; this has its deadline
             log.exception("a write could not be sent")
         return write
 
@@ -242,8 +242,8 @@ class WritePages:
 class _Sent:
     """Writes of one epoch that fit into one message to each primary, and the answers to them."""
 
-    def __init__(self, pages: WritePages) -> None:
-        self._pages = pages
+    def __init__(self, batches: WriteBatches) -> None:
+        self._batches = batches
         self.jobs: list[tuple[AnyJob, Route]] = []
         self.size_bytes = 0
         self._left: list[int] = []  # the answers that each job still needs
@@ -264,7 +264,7 @@ class _Sent:
         job.acks = needed
 
     def send(self) -> "_Sent":
-        env, epoch = self._pages.env, self.jobs[0][1].epoch
+        env, epoch = self._batches.env, self.jobs[0][1].epoch
         keys, states = [job.encoded for job, _ in self.jobs], [job.written for job, _ in self.jobs]
         stamps = if_any([job.stamp for job, _ in self.jobs])
         self._sent_s = env.stopwatch_s()
@@ -286,7 +286,7 @@ class _Sent:
         return self
 
     def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
-        env, places, left = self._pages.env, self._asked[node], self._left
+        env, places, left = self._batches.env, self._asked[node], self._left
         if self._writes or type(reply) is not Done:
             self._hand_over(Reason.FAILED)
             for at, own in zip(places, each_reply(reply, len(places)), strict=True):
@@ -305,7 +305,7 @@ class _Sent:
                 )
                 met.append(job)
         if met:
-            self._pages.accept(met)
+            self._batches.accept(met)
 
     def expire(self) -> None:
         """The time of a job is up. Alone, each has its own deadline."""
@@ -315,13 +315,13 @@ class _Sent:
         """Also writes that have met their quorums go on, so that they reach N nodes."""
         if self._writes:
             return
-        self._pages.env.deadlines.remove(self)
+        self._batches.env.deadlines.remove(self)
         for (job, route), left in zip(self.jobs, self._left, strict=True):
-            write = self._pages.attempt(job, route)
+            write = self._batches.attempt(job, route)
             write.take_over(job.written, self._sent_s, self._replies, job.stamp)
             self._writes.append(write)
             if left > 0:
                 job.writing = write
-                self._pages.decline(job, why)
+                self._batches.decline(job, why)
             else:
                 write.done.set_result(None)

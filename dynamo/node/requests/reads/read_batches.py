@@ -1,6 +1,6 @@
-"""The reads of a page ask only as many primaries as their quorums need, the quickest ones.
+"""The reads of a batch ask only as many primaries as their quorums need, the quickest ones.
 
-A page decides one case: enough of them answer from complete copies, with the same clock, and this
+A batch decides one case: enough of them answer from complete copies, with the same clock, and this
 counts as an answer (`notfound_ok`). If a peer takes longer than its 95th percentile, the next
 primary is asked as well. In any other case the key's answers go to a `Read`, which asks the
 remaining primaries at once and decides by its tally.
@@ -34,13 +34,13 @@ TIMER_S_MIN: Final = 0.001
 
 
 class _Key(Struct, eq=False):
-    """One read in a page.
+    """One read in a batch.
 
     Attributes:
         sources: are asked for the object, and the other nodes for its clock.
         answers: those objects and clocks, and when they came.
         hedges: how many spares were asked.
-        is_open: the page may still decide it.
+        is_open: the batch may still decide it.
         of_all: has taken over, and gets the further answers.
     """
 
@@ -64,8 +64,8 @@ class _Key(Struct, eq=False):
         return untraced_account(self.me, self.job.began_s, slots, {}, replies)
 
 
-class ReadPages:
-    """Begins the reads of pages, and has what they share."""
+class ReadBatches:
+    """Begins the reads of batches, and has what they share."""
 
     def __init__(self, env: Environment, were_read: Accept, decline: Decline) -> None:
         self.env = env
@@ -83,7 +83,7 @@ class ReadPages:
             if route is None or quorum.n != job.write.n or quorum.sloppy != job.write.sloppy:
                 route = route_of(job.encoded, quorum.n, sloppy=quorum.sloppy)
             preference = route.preference
-            if quorum is not last or preference.sets:  # most jobs of a page need the same
+            if quorum is not last or preference.sets:  # most jobs of a batch need the same
                 enough = fewest(needs_of(quorum, route.slots, preference.sets, preference.machines))
                 last = None if preference.sets else quorum
             choice = None
@@ -179,10 +179,10 @@ class ReadPages:
 
 
 class _Questions:
-    """The messages that a page is about to send."""
+    """The messages that a batch is about to send."""
 
-    def __init__(self, pages: ReadPages) -> None:
-        self._pages = pages
+    def __init__(self, batches: ReadBatches) -> None:
+        self._batches = batches
         self._open: dict[NodeId, _Question] = {}
 
     def ask(self, node: NodeId, key: _Key, version_only: bool) -> None:
@@ -190,7 +190,7 @@ class _Questions:
         if question is None or len(question.keys) == KEYS_MAX:
             if question is not None:
                 question.send()
-            question = self._open[node] = _Question(self._pages, node)
+            question = self._open[node] = _Question(self._batches, node)
         question.keys.append(key)
         question.version_only.append(version_only)
 
@@ -202,17 +202,17 @@ class _Questions:
 class _Question:
     """Reads of one epoch from one peer. They share a timer, and are one sample of its latency."""
 
-    def __init__(self, pages: ReadPages, node: NodeId) -> None:
-        self._pages = pages
+    def __init__(self, batches: ReadBatches, node: NodeId) -> None:
+        self._batches = batches
         self._node = node
         self._is_overdue = False
         self.keys: list[_Key] = []
         self.version_only: list[bool] = []
 
     def send(self) -> None:
-        env, jobs = self._pages.env, [key.job for key in self.keys]
+        env, jobs = self._batches.env, [key.job for key in self.keys]
         self._sent_s = env.stopwatch_s()
-        patience_s = max(self._pages.latencies.p95_s(self._node), TIMER_S_MIN)
+        patience_s = max(self._batches.latencies.p95_s(self._node), TIMER_S_MIN)
         self._timer = env.loop.call_later(patience_s, self._ring, self._sent_s + patience_s)
         env.deadlines.add(self, min([job.deadline_s for job in jobs]))
         epoch = self.keys[0].route.epoch
@@ -221,43 +221,43 @@ class _Question:
         env.send(self._node, request, env.replica_timeout_s, self._on_reply)
 
     def _ring(self, due_s: float) -> None:
-        pages = self._pages
-        if due_s - pages.env.stopwatch_s() > TIMER_S_MIN / 4:
-            self._timer = pages.env.loop.call_later(TIMER_S_MIN, self._ring, due_s)
+        batches = self._batches
+        if due_s - batches.env.stopwatch_s() > TIMER_S_MIN / 4:
+            self._timer = batches.env.loop.call_later(TIMER_S_MIN, self._ring, due_s)
             return
-        self._is_overdue, questions = True, _Questions(pages)
-        pages.latencies.overdue(self._node)
+        self._is_overdue, questions = True, _Questions(batches)
+        batches.latencies.overdue(self._node)
         for key in self.keys:
             if key.is_open:
-                pages.hedge(key, self._node, questions)
+                batches.hedge(key, self._node, questions)
         questions.send()
 
     def expire(self) -> None:
         """The time of a job is up. Alone, each has its own deadline."""
         for key in self.keys:
             if key.is_open:
-                self._pages.hand_over(key, Reason.LATE, needs_object=False)
+                self._batches.hand_over(key, Reason.LATE, needs_object=False)
 
     def _on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
-        pages, env = self._pages, self._pages.env
+        batches, env = self._batches, self._batches.env
         self._timer.cancel()
         env.deadlines.remove(self)
         if not is_answer(reply, len(self.keys)):
             # A peer that refuses quickly is not a quick one.
-            pages.latencies.answered(node, env.replica_timeout_s, was_overdue=self._is_overdue)
+            batches.latencies.answered(node, env.replica_timeout_s, was_overdue=self._is_overdue)
             self._failed(
                 reply if isinstance(reply, DynamoError) else PeerLost("a senseless answer")
             )
             return
         came_s, skipped, decided = env.stopwatch_s(), reply.skipped, []
-        pages.latencies.answered(node, came_s - self._sent_s, was_overdue=self._is_overdue)
+        batches.latencies.answered(node, came_s - self._sent_s, was_overdue=self._is_overdue)
         for at, (key, data) in enumerate(zip(self.keys, reply.data, strict=True)):
             if key.of_all is not None:
                 key.of_all.ask(node) if at in skipped else key.of_all.on_reply(node, CopyHeld(data))
             elif not key.is_open:
                 continue
             elif at in skipped:
-                pages.leave(key, Reason.LARGE)
+                batches.leave(key, Reason.LARGE)
             else:
                 clock: bytes | None = data
                 if not self.version_only[at]:
@@ -266,15 +266,15 @@ class _Question:
                     key.clock = clock
                 key.answers[node] = data, came_s
                 if clock is None or clock != key.clock or not (data or key.job.read.notfound_ok):
-                    pages.hand_over(key, Reason.DIFFER, needs_object=False)
+                    batches.hand_over(key, Reason.DIFFER, needs_object=False)
                 elif len(key.answers) > len(key.choice.witnesses) and key.state is not None:
                     decided.append(key)
-        pages.decided(decided)
+        batches.decided(decided)
 
     def _failed(self, error: DynamoError) -> None:
         for key in self.keys:
             if key.is_open:
-                self._pages.hand_over(key, Reason.FAILED, needs_object=self._node in key.sources)
+                self._batches.hand_over(key, Reason.FAILED, needs_object=self._node in key.sources)
             if key.of_all is not None:
                 key.of_all.on_reply(self._node, error)
 

@@ -1,9 +1,9 @@
-"""The two ways of a job. All jobs of one turn of the loop are a *page*, which needs no task.
+"""The two ways of a job. All jobs of one turn of the loop are a *batch*, which needs no task.
 
-A page sends one message to each peer, and counts the answers in integers. It can only accept a key
+A batch sends one message to each peer, and counts the answers in integers. It can only accept a key
 or decline it. A job that it declines goes on alone in a task (`reads/reader.py`,
 `writes/writer.py`), which has a tally, stand-ins and hints, and makes every refusal. The job takes
-over what the page has sent and heard, so nothing is waited for twice, and no write is repeated.
+over what the batch has sent and heard, so nothing is waited for twice, and no write is repeated.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.flushed import retry_flushed
 from dynamo.node.requests.job import AnyJob, Reason
 from dynamo.node.requests.observing import Observers
-from dynamo.node.requests.reads.read_pages import ReadPages
+from dynamo.node.requests.reads.read_batches import ReadBatches
 from dynamo.node.requests.reads.reader import Reader
 from dynamo.node.requests.reads.searching import SessionSearch
 from dynamo.node.requests.updates import ordered, updater
@@ -37,24 +37,24 @@ from dynamo.node.requests.writes.forwarding import WriteForwarder, coordinators_
 from dynamo.node.requests.writes.version_generator import Store, VersionGenerator
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
 from dynamo.node.requests.writes.write import tally_of
-from dynamo.node.requests.writes.write_pages import WritePages
+from dynamo.node.requests.writes.write_batches import WriteBatches
 from dynamo.node.requests.writes.writer import Writer
 
 log = logging.getLogger(__name__)
 
-PAGE_KEYS_MAX: Final = 256
+BATCH_KEYS_MAX: Final = 256
 """So many writes take the event loop for about 10 ms."""
 
-PAGED_BYTES_MAX: Final = 16 * 2**10
-"""A larger change gains nothing from a page."""
+BATCHED_BYTES_MAX: Final = 16 * 2**10
+"""A larger change gains nothing from a batch."""
 
 COLD_S_MAX: Final = 0.25
-"""How long a page waits for a cold disk. Alone, a read can do without the own copy."""
+"""How long a batch waits for a cold disk. Alone, a read can do without the own copy."""
 
 LARGE_UPDATES_MAX: Final = 6
 
 
-class Pages(Part):
+class Batcher(Part):
     """Begins and ends all jobs of a node."""
 
     def __init__(
@@ -67,9 +67,9 @@ class Pages(Part):
     ) -> None:
         self._env = env
         self._observers = observers
-        self._bytes_max = min(PAGED_BYTES_MAX, env.state_bytes_max)
-        self._reads = ReadPages(env, self._were_read, self._decline)
-        self._writes = WritePages(env, versions, self._accept, self._decline)
+        self._bytes_max = min(BATCHED_BYTES_MAX, env.state_bytes_max)
+        self._reads = ReadBatches(env, self._were_read, self._decline)
+        self._writes = WriteBatches(env, versions, self._accept, self._decline)
         self._forwarding = WriteForwarder(env, self._accept, self._decline)
         self._reader = Reader(env, searching)
         self.members = MemberReads(env)
@@ -77,7 +77,7 @@ class Pages(Part):
         self._open: list[AnyJob] = []
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_closed = False
-        self._paged = 0
+        self._batched = 0
         self._declined = Counter[Reason]()
 
     def figures(self) -> Sequence[Figure]:
@@ -86,11 +86,13 @@ class Pages(Part):
             read: Callable[[], int] = partial(self._declined.__getitem__, why)
             return Count(f"keys_declined_{why.name.lower()}", meaning, read)
 
-        paged = Count("keys_paged", "keys served in a batch, on the fast path", lambda: self._paged)
-        return [paged, *map(declined, Reason)]
+        batched = Count(
+            "keys_paged", "keys served in a batch, on the fast path", lambda: self._batched
+        )
+        return [batched, *map(declined, Reason)]
 
     def begin(self, job: AnyJob) -> None:
-        """Add a job to the page of this turn."""
+        """Add a job to the batch of this turn."""
         job.began_s = self._env.stopwatch_s()
         if not self._open:
             self._env.loop.call_soon(self._begin_open)
@@ -104,25 +106,25 @@ class Pages(Part):
         while self._tasks:
             await asyncio.wait(self._tasks)
 
-    # -- pages -----------------------------------------------------------------------------------
+    # -- batches -----------------------------------------------------------------------------------
 
     def _begin_open(self) -> None:
         jobs, self._open, fetcher = self._open, [], self._env.replica.fetcher
         self._observers.began(jobs)
-        for start in range(0, len(jobs), PAGE_KEYS_MAX):
-            page = jobs[start : start + PAGE_KEYS_MAX]
+        for start in range(0, len(jobs), BATCH_KEYS_MAX):
+            batch = jobs[start : start + BATCH_KEYS_MAX]
             if fetcher.is_cold:
-                keys, patient_s = [job.encoded for job in page], self._env.loop.time() + COLD_S_MAX
-                until_s = min(patient_s, *(job.deadline_s for job in page))
-                writes = any(job.change is not None for job in page)
-                fetcher.for_page(keys, until_s, partial(self._serve, page), indexed=writes)
+                keys, patient_s = [job.encoded for job in batch], self._env.loop.time() + COLD_S_MAX
+                until_s = min(patient_s, *(job.deadline_s for job in batch))
+                writes = any(job.change is not None for job in batch)
+                fetcher.for_batch(keys, until_s, partial(self._serve, batch), indexed=writes)
             else:
-                self._serve(page)
+                self._serve(batch)
 
-    def _serve(self, page: list[AnyJob]) -> None:
+    def _serve(self, batch: list[AnyJob]) -> None:
         reads: list[AnyJob] = []
         writes: list[AnyJob] = []
-        for job in page:
+        for job in batch:
             if job.trace is not None:
                 self._decline(job, Reason.TRACE)
             elif job.change is None:
@@ -135,7 +137,7 @@ class Pages(Part):
             self._writes.begin(writes)
 
     def _is_for_here(self, job: AnyJob, change: Store | Update) -> bool:
-        """Whether this page goes on with a write. If not, it is forwarded or declined."""
+        """Whether this batch goes on with a write. If not, it is forwarded or declined."""
         env, quorum = self._env, job.write
         route = env.view.route(job.encoded, quorum.n, sloppy=quorum.sloppy)
         is_coordinator, why = route.is_coordinator(env.me), None
@@ -199,7 +201,7 @@ class Pages(Part):
             return True
 
     def _accept(self, jobs: list[AnyJob]) -> None:
-        self._paged += len(jobs)
+        self._batched += len(jobs)
         self._end(jobs)
 
     # -- alone -----------------------------------------------------------------------------------
