@@ -1,7 +1,7 @@
 """The two ways of a job. All jobs of one turn of the loop are a *batch*, which needs no task.
 
 A batch sends one message to each peer, and counts the answers in integers. It can only accept a key
-or decline it. A job that it declines goes on alone in a task (`reads/reader.py`,
+or decline it. A job that it declines takes the slow path in a task (`reads/reader.py`,
 `writes/writer.py`), which has a tally, stand-ins and hints, and makes every refusal. The job takes
 over what the batch has sent and heard, so nothing is waited for twice, and no write is repeated.
 """
@@ -49,7 +49,7 @@ BATCHED_BYTES_MAX: Final = 16 * 2**10
 """A larger change gains nothing from a batch."""
 
 COLD_S_MAX: Final = 0.25
-"""How long a batch waits for a cold disk. Alone, a read can do without the own copy."""
+"""How long a batch waits for a cold disk. On the slow path, a read can do without the own copy."""
 
 LARGE_UPDATES_MAX: Final = 6
 
@@ -99,7 +99,7 @@ class Batcher(Part):
         self._open.append(job)
 
     async def close(self) -> None:
-        """End the jobs that go on alone. Those that are declined later end at once."""
+        """End the jobs that take the slow path. Those that are declined later end at once."""
         self._is_closed = True
         for task in self._tasks:
             task.cancel()
@@ -204,17 +204,17 @@ class Batcher(Part):
         self._batched += len(jobs)
         self._end(jobs)
 
-    # -- alone -----------------------------------------------------------------------------------
+    # -- slow path ---------------------------------------------------------------------------------
 
     def _decline(self, job: AnyJob, why: Reason) -> None:
         self._declined[why] += 1
-        job.task = task = self._env.loop.create_task(self._alone(job), name="job")
+        job.task = task = self._env.loop.create_task(self._slow_path(job), name="job")
         self._tasks.add(task)
-        task.add_done_callback(partial(self._ended_alone, job))
+        task.add_done_callback(partial(self._ended_slow_path, job))
         if self._is_closed or job.on_done is None:
             task.cancel()
 
-    async def _alone(self, job: AnyJob) -> None:
+    async def _slow_path(self, job: AnyJob) -> None:
         try:
             await (self._reader.get(job) if job.change is None else self.writer.write(job))
             await self.members.answer(job)
@@ -223,7 +223,7 @@ class Batcher(Part):
         except Exception as error:  # whatever it is, the request must hear of it
             job.error = error
 
-    def _ended_alone(self, job: AnyJob, task: asyncio.Task[None]) -> None:
+    def _ended_slow_path(self, job: AnyJob, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if task.cancelled():
             job.error = None if job.on_done is None else OutcomeUnknown("this node is stopping")

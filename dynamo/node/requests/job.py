@@ -1,7 +1,7 @@
 """A job: what a client asks of one key, from its door to the replicas and back.
 
 It is the same for a read, a put, a touch and an update. A batch serves it if it is a usual one.
-Otherwise the batch declines it, and it goes on alone from where the batch has left it
+Otherwise the batch declines it, and it takes the slow path from where the batch has left it
 (`batcher.py`).
 """
 
@@ -70,7 +70,8 @@ class Job(Struct, Generic[_T], eq=False):
         forwarded: the peer that sent it, and its message.
         is_counted: it is a request of a client of this node.
         is_timed: it is a sample of the latency. Few keys of a request for many are.
-        turns: limits how many jobs of one request read alone, as their values may be large.
+        turns: limits how many jobs of one request read on the slow path, as their values may be
+            large.
         shown_in_steps: takes the place of `shown` for one who awaits it.
         queries: of a read, in case it finds a large collection; None if its heads are enough.
 
@@ -199,4 +200,4 @@ Accept = Callable[[list[AnyJob]], None]
 """Takes the jobs that a batch has done."""
 
 Decline = Callable[[AnyJob, Reason], None]
-"""Takes a job that has to go on alone."""
+"""Takes a job that has to take the slow path."""

@@ -143,7 +143,7 @@ class HeldJobs:
         self.let_go, self.keys = asyncio.Event(), []
         self.waiting = self.waiting_max = self.cancelled = 0
         batcher, self._holds = node.coordinator.batcher, holds
-        serve, self._alone, batcher._alone = batcher._serve, batcher._alone, self._held
+        serve, self._slow_path, batcher._slow_path = batcher._serve, batcher._slow_path, self._held
 
         def decline(batch):
             for job in filter(holds, batch):
@@ -154,13 +154,13 @@ class HeldJobs:
 
     async def _held(self, job):
         if not self._holds(job):
-            return await self._alone(job)
+            return await self._slow_path(job)
         self.keys.append(job.key)
         self.waiting += 1
         self.waiting_max = max(self.waiting, self.waiting_max)
         try:
             await self.let_go.wait()
-            return await self._alone(job)
+            return await self._slow_path(job)
         except asyncio.CancelledError:
             self.cancelled += 1
             raise

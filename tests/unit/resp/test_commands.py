@@ -25,7 +25,7 @@ DEFINITE = QuorumError("W", needed=2, got=1, definite=True)
 def fail_updates(at, errors):
     """Updates of these keys raise these errors."""
     alone = HeldUpdates(at)
-    write = alone._alone
+    write = alone._slow_path
     alone.let_go.set()
 
     async def failing(job):
@@ -33,7 +33,7 @@ def fail_updates(at, errors):
         if job.error is None:
             await write(job)
 
-    alone._alone = failing
+    alone._slow_path = failing
 
 
 async def test_edge_values_options_and_wrong_types_are_answered_as_by_redis():
@@ -206,7 +206,7 @@ async def test_commands_that_have_not_begun_in_time_are_refused(monkeypatch):
             job.error = OutcomeUnknown("no answer")
 
         held = HeldUpdates(at)
-        held._alone = hang
+        held._slow_path = hang
         held.let_go.set()
         replies = await at.talk.pipeline(*[("INCR", "a")] * 3)
         assert [reply.code for reply in replies] == ["ERR", "TRYAGAIN", "TRYAGAIN"]

@@ -1,4 +1,6 @@
-"""The read of a job that goes on alone: it asks all replicas, and again if they have changed."""
+"""The read of a job that takes the slow path: it asks all replicas, and again if they have
+changed.
+"""
 
 import asyncio
 

@@ -39,7 +39,7 @@ def stored_bytes(job: AnyJob) -> int:
 
 
 class WriteBatches:
-    """Makes the writes that this node coordinates, for batches and for jobs alone."""
+    """Makes the writes that this node coordinates, for batches and for the slow path."""
 
     def __init__(
         self, env: Environment, versions: VersionGenerator, accept: Accept, decline: Decline
@@ -138,9 +138,9 @@ class WriteBatches:
         for one in started:
             one.on_reply(self.env.me, outcome)
 
-    # -- alone -----------------------------------------------------------------------------------
+    # -- slow path ---------------------------------------------------------------------------------
 
-    def begin_alone(self, job: AnyJob, *, is_detached: bool = False) -> None:
+    def begin_slow_path(self, job: AnyJob, *, is_detached: bool = False) -> None:
         """Begin a write from the own copy, or else detached. `until_met` follows in this turn."""
         env, versions = self.env, self._versions
         if env.loop.time() >= min(job.deadline_s, job.sends_until_s):

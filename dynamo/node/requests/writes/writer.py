@@ -1,4 +1,4 @@
-"""The write of a job that goes on alone, be it a put, a touch or an update.
+"""The write of a job that takes the slow path, be it a put, a touch or an update.
 
 A write is coordinated by a primary of its key, because its new version continues from the primary's
 copy; other nodes forward it to one. If no primary can be reached, the node that received the write
@@ -169,7 +169,7 @@ class Writer:
                 raise DeadlineExceeded(definite=True)
             job.sends_until_s = min(job.sends_until_s, env.loop.time() + env.stragglers_s_max)
             try:
-                self._batches.begin_alone(job, is_detached=is_detached)
+                self._batches.begin_slow_path(job, is_detached=is_detached)
                 break
             except (ChunksMissing, Unfinished) as obstacle:
                 job.updated = job.minted_by = None
