@@ -88,7 +88,7 @@ def history(seed, *, declines):
             minter = node.stores.objects.minter
             minter.mint = lambda minter=minter: (minter.actor, 0)
             if declines:
-                batcher._serve = lambda batch, to=batcher._decline: [
+                batcher._serve = lambda batch, to=batcher._fall_back: [
                     to(j, Reason.LATE) for j in batch
                 ]
         for number in range(12):

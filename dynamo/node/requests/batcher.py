@@ -1,7 +1,7 @@
 """The two ways of a job. All jobs of one turn of the loop are a *batch*, which needs no task.
 
 A batch sends one message to each peer, and counts the answers in integers. It can only accept a key
-or decline it. A job that it declines takes the slow path in a task (`reads/reader.py`,
+or let it fall back. A job that falls back takes the slow path in a task (`reads/reader.py`,
 `writes/writer.py`), which has a tally, stand-ins and hints, and makes every refusal. The job takes
 over what the batch has sent and heard, so nothing is waited for twice, and no write is repeated.
 """
@@ -68,9 +68,9 @@ class Batcher(Part):
         self._env = env
         self._observers = observers
         self._bytes_max = min(BATCHED_BYTES_MAX, env.state_bytes_max)
-        self._reads = ReadBatches(env, self._were_read, self._decline)
-        self._writes = WriteBatches(env, versions, self._accept, self._decline)
-        self._forwarding = WriteForwarder(env, self._accept, self._decline)
+        self._reads = ReadBatches(env, self._were_read, self._fall_back)
+        self._writes = WriteBatches(env, versions, self._accept, self._fall_back)
+        self._forwarding = WriteForwarder(env, self._accept, self._fall_back)
         self._reader = Reader(env, searching)
         self.members = MemberReads(env)
         self.writer = Writer(env, self._reader, self._writes, self._forwarding, contexts)
@@ -78,18 +78,18 @@ class Batcher(Part):
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_closed = False
         self._batched = 0
-        self._declined = Counter[Reason]()
+        self._fallbacks = Counter[Reason]()
 
     def figures(self) -> Sequence[Figure]:
-        def declined(why: Reason) -> Count:
+        def fallbacks(why: Reason) -> Count:
             meaning = f"keys that took the slow path because {why.value}"
-            read: Callable[[], int] = partial(self._declined.__getitem__, why)
+            read: Callable[[], int] = partial(self._fallbacks.__getitem__, why)
             return Count(f"keys_declined_{why.name.lower()}", meaning, read)
 
         batched = Count(
             "keys_paged", "keys served in a batch, on the fast path", lambda: self._batched
         )
-        return [batched, *map(declined, Reason)]
+        return [batched, *map(fallbacks, Reason)]
 
     def begin(self, job: AnyJob) -> None:
         """Add a job to the batch of this turn."""
@@ -99,7 +99,7 @@ class Batcher(Part):
         self._open.append(job)
 
     async def close(self) -> None:
-        """End the jobs that take the slow path. Those that are declined later end at once."""
+        """End the jobs that take the slow path. Those that fall back later end at once."""
         self._is_closed = True
         for task in self._tasks:
             task.cancel()
@@ -126,7 +126,7 @@ class Batcher(Part):
         writes: list[AnyJob] = []
         for job in batch:
             if job.trace is not None:
-                self._decline(job, Reason.TRACE)
+                self._fall_back(job, Reason.TRACE)
             elif job.change is None:
                 reads.append(job)
             elif self._is_for_here(job, job.change):
@@ -137,7 +137,7 @@ class Batcher(Part):
             self._writes.begin(writes)
 
     def _is_for_here(self, job: AnyJob, change: Store | Update) -> bool:
-        """Whether this batch goes on with a write. If not, it is forwarded or declined."""
+        """Whether this batch goes on with a write. If not, it is forwarded or falls back."""
         env, quorum = self._env, job.write
         route = env.view.route(job.encoded, quorum.n, sloppy=quorum.sloppy)
         is_coordinator, why = route.is_coordinator(env.me), None
@@ -153,10 +153,10 @@ class Batcher(Part):
                 return False
             why = None if is_coordinator else Reason.PLACEMENT
         if why := why or _obstacle(route, quorum, change):
-            self._decline(job, why)
+            self._fall_back(job, why)
             return False
         if not ordered.take_ballot(env, job):
-            self._decline(job, Reason.TERM)
+            self._fall_back(job, Reason.TERM)
             return False
         job.route = route
         if isinstance(change, Store):
@@ -170,14 +170,14 @@ class Batcher(Part):
         for job in jobs:
             change = job.change
             if job.known or (job.session if change is None else change.context):
-                self._decline(job, Reason.CONTEXT)
+                self._fall_back(job, Reason.CONTEXT)
             elif change is None:
                 if self.members.answer_now(job):
                     reads.append(job)
                 else:
-                    self._decline(job, Reason.CHUNKS)
+                    self._fall_back(job, Reason.CHUNKS)
             elif not job.mode.is_stamped and self._may_settle(job):
-                self._decline(job, Reason.EXPIRY)
+                self._fall_back(job, Reason.EXPIRY)
             else:
                 updates.append(job)
         if reads:
@@ -206,8 +206,8 @@ class Batcher(Part):
 
     # -- slow path ---------------------------------------------------------------------------------
 
-    def _decline(self, job: AnyJob, why: Reason) -> None:
-        self._declined[why] += 1
+    def _fall_back(self, job: AnyJob, why: Reason) -> None:
+        self._fallbacks[why] += 1
         job.task = task = self._env.loop.create_task(self._slow_path(job), name="job")
         self._tasks.add(task)
         task.add_done_callback(partial(self._ended_slow_path, job))

@@ -1,7 +1,7 @@
 """A job: what a client asks of one key, from its door to the replicas and back.
 
 It is the same for a read, a put, a touch and an update. A batch serves it if it is a usual one.
-Otherwise the batch declines it, and it takes the slow path from where the batch has left it
+Otherwise it falls back, and takes the slow path from where the batch has left it
 (`batcher.py`).
 """
 
@@ -38,7 +38,7 @@ NO_WRITE: Final = WriteQuorum(n=1, w=1)
 
 
 class Reason(enum.Enum):
-    """Why a batch declines a key. Each has a counter with this help text."""
+    """Why a key falls back to the slow path. Each has a counter with this help text."""
 
     TRACE = "a receipt was asked for"
     CONTEXT = "a session token or a context needed more than the usual read"
@@ -77,7 +77,7 @@ class Job(Struct, Generic[_T], eq=False):
 
         on_done: None once it has ended or was cancelled.
         owner: the task that awaits it.
-        task: runs it after a batch has declined it.
+        task: runs it after it has fallen back to the slow path.
         route: by which it was forwarded or is coordinated here.
         answer: of the primary to which a batch has forwarded it.
         reading: the read that has taken over from a batch.
@@ -199,5 +199,5 @@ AnyJob = Job[Any]
 Accept = Callable[[list[AnyJob]], None]
 """Takes the jobs that a batch has done."""
 
-Decline = Callable[[AnyJob, Reason], None]
+FallBack = Callable[[AnyJob, Reason], None]
 """Takes a job that has to take the slow path."""

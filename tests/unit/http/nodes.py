@@ -145,12 +145,12 @@ class HeldJobs:
         batcher, self._holds = node.coordinator.batcher, holds
         serve, self._slow_path, batcher._slow_path = batcher._serve, batcher._slow_path, self._held
 
-        def decline(batch):
+        def fall_back(batch):
             for job in filter(holds, batch):
-                batcher._decline(job, Reason.LATE)
+                batcher._fall_back(job, Reason.LATE)
             serve([job for job in batch if not holds(job)])
 
-        batcher._serve = decline
+        batcher._serve = fall_back
 
     async def _held(self, job):
         if not self._holds(job):

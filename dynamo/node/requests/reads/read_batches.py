@@ -21,7 +21,7 @@ from dynamo.core.needs import fewest, needs_of
 from dynamo.core.receipts import Account
 from dynamo.errors import CodecError, DynamoError, PeerLost
 from dynamo.node.requests.environment import Environment
-from dynamo.node.requests.job import Accept, AnyJob, Decline, Reason
+from dynamo.node.requests.job import Accept, AnyJob, FallBack, Reason
 from dynamo.node.requests.reads.late_checks import LateChecks, is_answer
 from dynamo.node.requests.reads.latencies import PeerLatencies, ReplicaChoice
 from dynamo.node.requests.reads.read import Read
@@ -67,12 +67,12 @@ class _Key(Struct, eq=False):
 class ReadBatches:
     """Begins the reads of batches, and has what they share."""
 
-    def __init__(self, env: Environment, were_read: Accept, decline: Decline) -> None:
+    def __init__(self, env: Environment, were_read: Accept, fall_back: FallBack) -> None:
         self.env = env
         self.latencies = PeerLatencies(env.me, self._zone_of)
         self._checks = LateChecks(env, self.latencies)
         self._were_read = were_read
-        self._decline = decline
+        self._fall_back = fall_back
 
     def begin(self, jobs: list[AnyJob]) -> None:
         """Read the own copies, and send one message to each peer."""
@@ -94,7 +94,7 @@ class ReadBatches:
                 elif me not in preference.newcomers:
                     choice = self.latencies.choose_among(route.slots, needed, among)
             if choice is None:
-                self._decline(job, Reason.PLACEMENT)
+                self._fall_back(job, Reason.PLACEMENT)
             else:
                 keys.append(_Key(job, me, route, choice, (choice.source,), {}))
         own = [key.job.encoded for key in keys if key.choice.source == me]
@@ -175,7 +175,7 @@ class ReadBatches:
     def leave(self, key: _Key, why: Reason) -> None:
         """Decline a key. Unless it was handed over, it is read anew."""
         key.is_open = False
-        self._decline(key.job, why)
+        self._fall_back(key.job, why)
 
 
 class _Questions:

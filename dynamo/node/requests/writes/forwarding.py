@@ -35,7 +35,7 @@ from dynamo.errors import (
     QuorumError,
 )
 from dynamo.node.requests.environment import Environment
-from dynamo.node.requests.job import Accept, AnyJob, Decline, Reason
+from dynamo.node.requests.job import Accept, AnyJob, FallBack, Reason
 from dynamo.node.requests.writes.version_generator import Store
 from dynamo.rpc.messages.base import Request
 from dynamo.rpc.messages.replicas import ForwardPut, ForwardUpdate, PutDone, UpdateDone
@@ -46,16 +46,16 @@ _unpack_results = unpacker(list[Result], "the results of an update")
 class WriteForwarder:
     """Sends writes to other nodes, which coordinate them."""
 
-    def __init__(self, env: Environment, accept: Accept, decline: Decline) -> None:
+    def __init__(self, env: Environment, accept: Accept, fall_back: FallBack) -> None:
         self._env = env
         self._accept = accept
-        self._decline = decline
+        self._fall_back = fall_back
 
     def begin(self, job: AnyJob, route: Route, node: NodeId) -> None:
         """Forward a write of a batch to the first node of `coordinators_before`."""
         env = self._env
         if (remaining_s := job.deadline_s - env.loop.time()) <= 0 or job.on_done is None:
-            self._decline(job, Reason.LATE)
+            self._fall_back(job, Reason.LATE)
             return
         message = self._message(job, node, route.epoch)
         env.send(node, message, remaining_s, partial(self._answered, job, route))
@@ -71,7 +71,7 @@ class WriteForwarder:
                     return
         if not (isinstance(reply, PeerError) and reply.definite):  # the job waits for a dial
             job.route, job.answer = route, reply
-        self._decline(job, Reason.FAILED)
+        self._fall_back(job, Reason.FAILED)
 
     async def forward(self, job: AnyJob, route: Route) -> bool:
         """Offer a write to the primaries that come before this node, in their order.

@@ -20,7 +20,7 @@ from dynamo.core.tally import QuorumVerdict, Tally
 from dynamo.errors import DeadlineExceeded, DynamoError, PlacementPassed
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, each_reply
 from dynamo.node.requests.environment import Environment
-from dynamo.node.requests.job import Accept, AnyJob, Decline, Reason
+from dynamo.node.requests.job import Accept, AnyJob, FallBack, Reason
 from dynamo.node.requests.tracing import Replies, untraced_account
 from dynamo.node.requests.updates import ordered, updater
 from dynamo.node.requests.writes.version_generator import Store, VersionGenerator
@@ -42,11 +42,11 @@ class WriteBatches:
     """Makes the writes that this node coordinates, for batches and for the slow path."""
 
     def __init__(
-        self, env: Environment, versions: VersionGenerator, accept: Accept, decline: Decline
+        self, env: Environment, versions: VersionGenerator, accept: Accept, fall_back: FallBack
     ) -> None:
         self.env = env
         self.accept = accept
-        self.decline = decline
+        self.fall_back = fall_back
         self._versions = versions
         self._bytes_max = min(BATCH_BYTES_MAX, env.state_bytes_max)
 
@@ -70,11 +70,13 @@ class WriteBatches:
             if route is None or (job.has_read and not view.still_goes_by(route)):
                 route = job.route = self.route_of(job)
             if now_s >= job.deadline_s or now_s >= job.sends_until_s or job.on_done is None:
-                self.decline(job, Reason.LATE)
+                self.fall_back(job, Reason.LATE)
             elif is_full or (may_wait and fetcher.would_wait(job.encoded)):
-                self.decline(job, Reason.LARGE if fetcher.size_bytes(job.encoded) else Reason.DISK)
+                self.fall_back(
+                    job, Reason.LARGE if fetcher.size_bytes(job.encoded) else Reason.DISK
+                )
             elif not (route.is_coordinator(env.me) and self._own_copy_counts(job)):
-                self.decline(job, Reason.PLACEMENT)
+                self.fall_back(job, Reason.PLACEMENT)
             else:
                 preference = route.preference
                 is_whole = route.slots is preference.slots and not preference.sets
@@ -86,7 +88,7 @@ class WriteBatches:
                 try:
                     batch.append((job, route, self.attempt(job, route)))
                 except DynamoError:
-                    self.decline(job, Reason.PLACEMENT)
+                    self.fall_back(job, Reason.PLACEMENT)
         if batch:
             self._commit(batch)
 
@@ -102,7 +104,7 @@ class WriteBatches:
             if len(batch) == 1:  # to try again would load a node that has too much to do
                 batch[0][0].error = error
         for job, _, _ in batch[len(states) :]:
-            self.decline(job, Reason.FAILED)
+            self.fall_back(job, Reason.FAILED)
         for (job, route, needed), state in zip(batch, states, strict=False):
             job.written, size_bytes = state, len(job.encoded) + len(state)
             has_won = job.updated is not None and job.updated.has_won
@@ -111,10 +113,10 @@ class WriteBatches:
                 unwritten.append(job)
             elif isinstance(needed, Write):
                 started.append(self._start(job, needed, self.env.me))
-                self.decline(job, Reason.PLACEMENT)
+                self.fall_back(job, Reason.PLACEMENT)
             elif has_won or size_bytes > self._bytes_max:
                 started.append(self._start(job, self.attempt(job, route), self.env.me))
-                self.decline(job, Reason.CLAIM if has_won else Reason.LARGE)
+                self.fall_back(job, Reason.CLAIM if has_won else Reason.LARGE)
             else:
                 room_bytes = self._bytes_max - sent[-1].size_bytes
                 if len(sent[-1].jobs) == KEYS_MAX or size_bytes > room_bytes:
@@ -322,6 +324,6 @@ class _Sent:
             self._writes.append(write)
             if left > 0:
                 job.writing = write
-                self._batches.decline(job, why)
+                self._batches.fall_back(job, why)
             else:
                 write.done.set_result(None)

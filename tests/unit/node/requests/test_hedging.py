@@ -45,11 +45,11 @@ def begun(replicas, way, quorum):
         await Reader(env, None).get(job)
         return job.state
 
-    def decline(job, _why):
+    def fall_back(job, _why):
         tasks.append(asyncio.ensure_future(alone(job)))
         tasks[0].add_done_callback(done.set_result)
 
-    batches = ReadBatches(env, lambda jobs: done.set_result(jobs[0].state), decline)
+    batches = ReadBatches(env, lambda jobs: done.set_result(jobs[0].state), fall_back)
     batches.begin([Job(None, None, None, b"key", env.loop.time() + 9, read=quorum)])
     if tasks:
         tasks[0].cancel()
