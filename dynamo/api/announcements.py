@@ -1,7 +1,7 @@
 """What announces comes after what it announces, so that no worker sees an id before its data.
 
-The jobs of a pipeline run side by side. One that pushes to a list waits for its turn, and is
-withheld if a write before it has failed. Nobody knows beforehand whether a script pushes or
+The key requests of a pipeline run side by side. One that pushes to a list waits for its turn, and
+is withheld if a write before it has failed. Nobody knows beforehand whether a script pushes or
 publishes. So it is tried at once, has no effect if it does, and is then repeated in its turn.
 """
 
@@ -11,7 +11,7 @@ from dynamo.errors import DynamoError, NotReady
 
 
 class OutOfTurn(Exception):
-    """A job announces, and has had no effect because its turn has not come."""
+    """A key request announces, and has had no effect because its turn has not come."""
 
 
 def withheld() -> DynamoError:
@@ -20,14 +20,14 @@ def withheld() -> DynamoError:
 
 
 class AnnouncementOrder:
-    """The turns of the jobs of one pipeline, by their places.
+    """The turns of the key requests of one pipeline, by their places.
 
-    A job has its turn when all earlier ones have ended, and the others of its MULTI have ended or
-    wait for their own turns.
+    A key request has its turn when all earlier ones have ended, and the others of its MULTI have
+    ended or wait for their own turns.
     """
 
     def __init__(self, ends: Sequence[int]) -> None:
-        """`ends` has for each job the first place after its command or MULTI."""
+        """`ends` has for each key request the first place after its command or MULTI."""
         self._ends = ends
         self._ended: set[int] = set()
         self._waiting: set[int] = set()
@@ -35,23 +35,23 @@ class AnnouncementOrder:
         self._first_failed_write = len(ends)
 
     def may_announce(self, at: int) -> bool:
-        """Whether a job has its turn, and is not withheld."""
+        """Whether a key request has its turn, and is not withheld."""
         return self._has_turn(at) and self._first_failed_write >= self._ends[at]
 
     def wait(self, at: int) -> None:
-        """A job is `OutOfTurn`. Raises `withheld` if waiting cannot help."""
+        """A key request is `OutOfTurn`. Raises `withheld` if waiting cannot help."""
         if self._first_failed_write < self._ends[at]:
             raise withheld()
         self._waiting.add(at)
 
     def end(self, at: int, *, is_failed_write: bool) -> None:
-        """A job has its result."""
+        """A key request has its result."""
         self._ended.add(at)
         if is_failed_write:
             self._first_failed_write = min(self._first_failed_write, at)
 
     def next_turn(self) -> int | None:
-        """The job whose wait is over, if any. Must follow `wait` and `end`."""
+        """The key request whose wait is over, if any. Must follow `wait` and `end`."""
         while self._first_open in self._ended:
             self._first_open += 1
         while self._first_at_work in self._ended or self._first_at_work in self._waiting:

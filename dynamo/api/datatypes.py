@@ -36,7 +36,7 @@ from dynamo.core.siblings import WHOLE_CONTEXT_ACTORS_MAX, Context
 from dynamo.errors import BadRequest, DynamoError, NotPresent, OutcomeUnknown
 from dynamo.node.node import Node
 from dynamo.node.requests.coordinator import Applied
-from dynamo.node.requests.job import Job
+from dynamo.node.requests.key_request import KeyRequest
 
 _RESULTS = attrgetter("results")
 
@@ -118,7 +118,7 @@ class Datatypes:
 
     def update(
         self, key: Key, update: Update, asked: RequestOptions, timeout_s: float
-    ) -> Job[list[Result]]:
+    ) -> KeyRequest[list[Result]]:
         """Apply operations, and tell the result of each.
 
         One node orders all such updates of a key while it can be reached, so that two clients do

@@ -1,4 +1,5 @@
-"""Runs the jobs of a request for many keys: in order for each key, side by side for different ones.
+"""Runs the key requests of a request for many keys: in order for each key, side by side for
+different ones.
 
 Nothing is atomic: each key fares as in a request of its own. Those at work share batches, and count
 as one request each for admission.
@@ -14,18 +15,18 @@ from dynamo.api.announcements import AnnouncementOrder, OutOfTurn
 from dynamo.api.pace import WorkBudget
 from dynamo.core.steps import DECODED_BYTES_PER_STEP
 from dynamo.errors import DeadlineExceeded, DynamoError, Overloaded
-from dynamo.node.requests.job import Job as Job
+from dynamo.node.requests.key_request import KeyRequest as KeyRequest
 
 _T = TypeVar("_T")
 
-Work: TypeAlias = Job[_T] | Coroutine[Any, Any, _T]
-"""One job, or the steps of a request that needs a task. Either is awaited."""
+Work: TypeAlias = KeyRequest[_T] | Coroutine[Any, Any, _T]
+"""One key request, or the steps of a request that needs a task. Either is awaited."""
 
 AT_ONCE_MAX: Final = 64
 """Keys of one request that are at work, unless it says otherwise."""
 
 _ALONE_AT_ONCE: Final = 8
-_JOB_STEPS: Final = 16
+_KEY_REQUEST_STEPS: Final = 16
 
 
 class Keys:
@@ -101,8 +102,8 @@ class _Run(Generic[_T]):
         for at in reversed(range(len(keys))):
             lanes.setdefault(keys[at], []).append(at)
         self._ready = deque(sorted(lanes.values(), key=lambda lane: lane[-1]))
-        self._running: dict[Job[_T] | asyncio.Task[_T], list[int]] = {}
-        self._ended: deque[Job[_T] | asyncio.Task[_T]] = deque()
+        self._running: dict[KeyRequest[_T] | asyncio.Task[_T], list[int]] = {}
+        self._ended: deque[KeyRequest[_T] | asyncio.Task[_T]] = deque()
         self._woken: asyncio.Future[None] = self._loop.create_future()
         self.results: list[_T | DynamoError] = [DeadlineExceeded(definite=True)] * len(keys)
 
@@ -110,7 +111,7 @@ class _Run(Generic[_T]):
         """Begin what may begin, and take what has ended. Returns how many places that are."""
         count, pace = 0, self._pace
         while self._ready and len(self._running) < at_once and not pace.is_due:
-            pace.steps += _JOB_STEPS
+            pace.steps += _KEY_REQUEST_STEPS
             try:
                 self._begin(lane := self._ready.popleft())
             except OutOfTurn:
@@ -122,7 +123,7 @@ class _Run(Generic[_T]):
             await self._woken
         while self._ended and not pace.is_due:
             one = self._ended.popleft()
-            if isinstance(one, Job):
+            if isinstance(one, KeyRequest):
                 pace.steps += one.size_bytes // DECODED_BYTES_PER_STEP
             lane = self._running.pop(one)
             try:
@@ -138,7 +139,7 @@ class _Run(Generic[_T]):
         if (left_s := self._deadline_s - self._loop.time()) <= 0:
             raise DeadlineExceeded(definite=True)
         work = self._work(at := lane[-1], left_s)
-        if isinstance(work, Job):
+        if isinstance(work, KeyRequest):
             work.is_timed, work.turns = at % AT_ONCE_MAX == 0, self._turns
             work.owner = asyncio.current_task()
             work.begin(self._on_done)
@@ -148,7 +149,7 @@ class _Run(Generic[_T]):
             task.add_done_callback(self._on_done)
             self._running[task] = lane
 
-    def _on_done(self, one: Job[_T] | asyncio.Task[_T]) -> None:
+    def _on_done(self, one: KeyRequest[_T] | asyncio.Task[_T]) -> None:
         self._ended.append(one)
         if not self._woken.done():
             self._woken.set_result(None)

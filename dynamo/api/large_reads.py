@@ -20,7 +20,7 @@ from dynamo.core.ids import Dot, Key
 from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Encoded, Siblings
 from dynamo.errors import DeadlineExceeded, Overloaded
-from dynamo.node.requests.job import Job
+from dynamo.node.requests.key_request import KeyRequest
 
 _T = TypeVar("_T")
 
@@ -51,7 +51,7 @@ class LargeReads:
         if len(self._keys) > _KEYS_MAX:
             self._keys.popitem(last=False)
 
-    async def in_turn(self, read: Job[_T]) -> _T:
+    async def in_turn(self, read: KeyRequest[_T]) -> _T:
         """Await a read once fewer than `AT_ONCE_MAX` large values are being read.
 
         Raises:

@@ -18,7 +18,7 @@ from msgspec import structs
 
 from dynamo.api.buckets import Buckets
 from dynamo.api.expiry import expires_at_ms
-from dynamo.api.keys import Job, Keys, Work
+from dynamo.api.keys import KeyRequest, Keys, Work
 from dynamo.api.large_reads import VALUE_BYTES, LargeReads, view_in_steps
 from dynamo.api.views import ObjectView, view_of
 from dynamo.core.buckets.properties import Properties, RequestOptions
@@ -138,30 +138,38 @@ class Objects:
         key: Key,
         asked: RequestOptions,
         timeout_s: float,
-        shown: Callable[[Job[Any]], _T],
+        shown: Callable[[KeyRequest[Any]], _T],
         trace: Trace | None = None,
         session: SessionState | None = None,
-        shown_in_steps: Callable[[Job[Any]], Coroutine[Any, Any, _T]] | None = None,
+        shown_in_steps: Callable[[KeyRequest[Any]], Coroutine[Any, Any, _T]] | None = None,
         queries: Sequence[MemberQuery] = (),
     ) -> Work[_T]:
-        """Read a key, for any result; see `Job`.
+        """Read a key, for any result; see `KeyRequest`.
 
         Raises:
             Overloaded: too many large values are being read.
         """
         properties = self._properties(key.bucket_type, key.bucket)
-        job: Job[Any] = self._coordinator.get(
+        request: KeyRequest[Any] = self._coordinator.get(
             key, properties.read_quorum(asked), timeout_s=timeout_s, trace=trace, session=session
         )
-        job.conflicts, job.shown, job.shown_in_steps = properties.conflicts, shown, shown_in_steps
-        job.queries = queries
-        return self._large.in_turn(job) if self._large.expects(key) else job
+        request.conflicts, request.shown, request.shown_in_steps = (
+            properties.conflicts,
+            shown,
+            shown_in_steps,
+        )
+        request.queries = queries
+        return self._large.in_turn(request) if self._large.expects(key) else request
 
-    def _counted(self, job: Job[Any], view: ObjectView | None = None) -> ObjectView:
+    def _counted(self, request: KeyRequest[Any], view: ObjectView | None = None) -> ObjectView:
         if view is None:
-            view = view_of(job.state, job.conflicts, self._sure_ms, not job.primaries, job.seen)
-        if job.size_bytes > VALUE_BYTES and any(len(v.body) > VALUE_BYTES for _, v in view.values):
-            self._large.note(job.key)
+            view = view_of(
+                request.state, request.conflicts, self._sure_ms, not request.primaries, request.seen
+            )
+        if request.size_bytes > VALUE_BYTES and any(
+            len(v.body) > VALUE_BYTES for _, v in view.values
+        ):
+            self._large.note(request.key)
         if view.exists:
             self._counters.read_hits += 1
         else:
@@ -169,21 +177,21 @@ class Objects:
             self._counters.read_expired += view.expired > 0
         return view
 
-    async def _in_steps(self, job: Job[Any]) -> ObjectView:
-        return self._counted(job, await self._uncounted(job))
+    async def _in_steps(self, request: KeyRequest[Any]) -> ObjectView:
+        return self._counted(request, await self._uncounted(request))
 
-    async def _uncounted(self, job: Job[Any]) -> ObjectView:
-        seen = job.state, job.conflicts, self._sure_ms, not job.primaries
-        if job.seen is not None:
-            return view_of(*seen, job.seen)
-        return view_of(*seen) if job.size_bytes <= VALUE_BYTES else await view_in_steps(*seen)
+    async def _uncounted(self, request: KeyRequest[Any]) -> ObjectView:
+        seen = request.state, request.conflicts, self._sure_ms, not request.primaries
+        if request.seen is not None:
+            return view_of(*seen, request.seen)
+        return view_of(*seen) if request.size_bytes <= VALUE_BYTES else await view_in_steps(*seen)
 
-    def content_in(self, job: Job[Any]) -> Content | None:
+    def content_in(self, request: KeyRequest[Any]) -> Content | None:
         """What a `read` has found, as a data type. As `get`, without the cost of a view."""
-        values = values_of(job.state)
-        content = content_now(values, self._sure_ms) if job.seen is None else job.seen.found
-        if job.size_bytes > VALUE_BYTES and len(values[0].body) > VALUE_BYTES:
-            self._large.note(job.key)
+        values = values_of(request.state)
+        content = content_now(values, self._sure_ms) if request.seen is None else request.seen.found
+        if request.size_bytes > VALUE_BYTES and len(values[0].body) > VALUE_BYTES:
+            self._large.note(request.key)
         if content is not None:
             self._counters.read_hits += 1
         else:
@@ -230,7 +238,7 @@ class Objects:
         session: SessionState | None = None,
         *,
         return_object: bool = False,
-    ) -> Job[PutResult]:
+    ) -> KeyRequest[PutResult]:
         """Store a value, which replaces what `context` covers.
 
         It expires after the TTL of the request, or else of the bucket.
@@ -247,7 +255,7 @@ class Objects:
             self._large.note(key)
         if (at_ms := expires_at_ms(self._node, properties, asked)) is not None:
             value = replace(value, expires_at_ms=at_ms)
-        job = self._coordinator.put(
+        request = self._coordinator.put(
             key,
             value,
             context,
@@ -259,11 +267,15 @@ class Objects:
             session=session,
         )
         if at_ms is None and not return_object:
-            return job.showing(_only_stored)
-        return job.showing(partial(self._stored, at_ms, return_object))
+            return request.showing(_only_stored)
+        return request.showing(partial(self._stored, at_ms, return_object))
 
-    def _stored(self, at_ms: int | None, return_object: bool, job: Job[Any]) -> PutResult:
-        view = view_of(job.state, job.conflicts, self._cluster_ms) if return_object else None
+    def _stored(
+        self, at_ms: int | None, return_object: bool, request: KeyRequest[Any]
+    ) -> PutResult:
+        view = (
+            view_of(request.state, request.conflicts, self._cluster_ms) if return_object else None
+        )
         return PutResult(view, self._left_ms(at_ms))
 
     async def touch(
@@ -333,10 +345,10 @@ class Objects:
                     f"an answer holds {BYTES_MAX} bytes of values: ask for this key again, or alone"
                 )
 
-        def shown(job: Job[Any]) -> ObjectView:
-            size_bytes = job.size_bytes + (job.seen.size_bytes if job.seen else 0)
-            take(sizes_bytes.setdefault(job.key.key, size_bytes), _AHEAD_BYTES)
-            return self._counted(job)
+        def shown(request: KeyRequest[Any]) -> ObjectView:
+            size_bytes = request.size_bytes + (request.seen.size_bytes if request.seen else 0)
+            take(sizes_bytes.setdefault(request.key.key, size_bytes), _AHEAD_BYTES)
+            return self._counted(request)
 
         def get(at: int, left_s: float) -> Work[ObjectView]:
             take(0)
@@ -391,5 +403,5 @@ class Objects:
         return properties
 
 
-def _only_stored(_job: Job[Any]) -> PutResult:
+def _only_stored(_key_request: KeyRequest[Any]) -> PutResult:
     return _STORED

@@ -10,7 +10,7 @@ from dynamo.api.admission import Admission
 from dynamo.api.announcements import AnnouncementOrder, OutOfTurn
 from dynamo.api.answer_memory import AnswerMemory
 from dynamo.api.datatypes import Datatypes
-from dynamo.api.keys import Job, Keys, Work
+from dynamo.api.keys import KeyRequest, Keys, Work
 from dynamo.api.objects import Objects
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.datatypes.content import Content, ContentNode, Kind
@@ -98,14 +98,14 @@ class Operations:
         operation: Operation,
         timeout_s: float,
         memory: AnswerMemory,
-        on_done: Callable[[Job[Sequence[Outcome]]], None],
-    ) -> Job[Sequence[Outcome]] | None:
+        on_done: Callable[[KeyRequest[Sequence[Outcome]]], None],
+    ) -> KeyRequest[Sequence[Outcome]] | None:
         """Begin one operation without a task; `end` must follow. None if `run` has to do it."""
         try:
             work = self._work(key, (operation,), timeout_s, memory)
         except DynamoError:
             return None
-        if not isinstance(work, Job):
+        if not isinstance(work, KeyRequest):
             work.close()
         elif not self._admission.is_closed:
             self._admission.begin()
@@ -113,14 +113,14 @@ class Operations:
             return work
         return None
 
-    def end(self, job: Job[Sequence[Outcome]]) -> Done:
+    def end(self, request: KeyRequest[Sequence[Outcome]]) -> Done:
         """What became of an operation. One that has not ended is given up."""
         self._admission.end()
-        if not job.is_over:
-            job.cancel()
+        if not request.is_over:
+            request.cancel()
             return OutcomeUnknown("nobody waits for it")
         try:
-            outcomes = job.result()
+            outcomes = request.result()
         except DynamoError as error:
             return error.with_traceback(None)  # whose frames hold the value
         return self._looked(outcomes, 1) if type(outcomes[0]) is Seen else outcomes
@@ -148,23 +148,23 @@ class Operations:
             self._datatypes.require_strict(key)
         if memory is not None and Pop in map(type, operations):
             memory.admit_pop()
-        job = self._datatypes.update(key, Update(tuple(operations)), NO_OPTIONS, timeout_s)
-        return job.showing(partial(self._results, operations, memory))
+        request = self._datatypes.update(key, Update(tuple(operations)), NO_OPTIONS, timeout_s)
+        return request.showing(partial(self._results, operations, memory))
 
-    def _seen(self, memory: AnswerMemory | None, job: Job[Any]) -> Sequence[Outcome]:
-        content = self._objects.content_in(job)
-        seen = job.seen or Seen(content)
+    def _seen(self, memory: AnswerMemory | None, request: KeyRequest[Any]) -> Sequence[Outcome]:
+        content = self._objects.content_in(request)
+        seen = request.seen or Seen(content)
         if memory is not None and content is not None:
             is_string = content.kind is Kind.STRING
-            memory.add(job.size_bytes if is_string else _size_bytes(content, seen))
+            memory.add(request.size_bytes if is_string else _size_bytes(content, seen))
         return (seen,)
 
     def _results(
-        self, operations: Sequence[Operation], memory: AnswerMemory | None, job: Job[Any]
+        self, operations: Sequence[Operation], memory: AnswerMemory | None, request: KeyRequest[Any]
     ) -> Sequence[Outcome]:
-        if job.results and job.results[0].refusal is Refusal.TOO_EARLY:
+        if request.results and request.results[0].refusal is Refusal.TOO_EARLY:
             raise OutOfTurn
-        for operation, result in zip(operations, job.results, strict=False):
+        for operation, result in zip(operations, request.results, strict=False):
             if type(operation) is Look or getattr(
                 operation, "returns_old", type(operation) is Take
             ):
@@ -178,7 +178,7 @@ class Operations:
                     if not _may_change(operations):
                         raise
                     raise OutcomeUnknown(f"the update was stored, but {error}") from error
-        return job.results
+        return request.results
 
 
 def is_read(operations: Sequence[Operation]) -> bool:

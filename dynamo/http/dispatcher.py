@@ -1,7 +1,8 @@
 """What happens to every request: admission, handler, errors, limits.
 
 A connection reads a `HttpRequest`, calls `admit` and `handle`, awaits `answer`, and sends what that
-returns. If the request is one job, it begins that instead, and calls `answer_now` at its end.
+returns. If the request is one key request, it begins that instead, and calls `answer_now` at its
+end.
 """
 
 import logging
@@ -112,12 +113,14 @@ class Dispatcher:
     def answer_now(
         self, request: HttpRequest, ended: PendingReply
     ) -> HttpReply | Awaitable[HttpReply]:
-        """The answer to a job that has ended, if it is a small one; else what `answer` takes."""
-        job = ended.job
-        if job.size_bytes > AT_ONCE_BYTES_MAX or job.return_state:
+        """The answer to a key request that has ended, if it is a small one; else what `answer`
+        takes.
+        """
+        key_request = ended.key_request
+        if key_request.size_bytes > AT_ONCE_BYTES_MAX or key_request.return_state:
             return ended
         try:
-            reply = ended.render(job.result())
+            reply = ended.render(key_request.result())
         except Exception as error:
             reply = self._failed(request, error)
         if reply.body and (len(reply.body) > AT_ONCE_BYTES_MAX or request.derived[_takes_gzip]):

@@ -1,29 +1,31 @@
-"""The answer to a request that is one job, for which a connection needs no task."""
+"""The answer to a request that is one key request, for which a connection needs no task."""
 
 from collections.abc import Awaitable, Callable, Generator
 from typing import Any, TypeVar
 
 from msgspec import Struct
 
-from dynamo.api.keys import Job, Work
+from dynamo.api.keys import KeyRequest, Work
 from dynamo.http.reply import HttpReply
 
 _T = TypeVar("_T")
 
 
 class PendingReply(Struct):
-    """A job that has not begun, and what makes the answer of its result. It can be awaited too."""
+    """A key request that has not begun, and what makes the answer of its result. It can be
+    awaited too.
+    """
 
-    job: Job[Any]
+    key_request: KeyRequest[Any]
     render: Callable[[Any], HttpReply]
 
     def __await__(self) -> Generator[Any, None, HttpReply]:
-        return self.render((yield from self.job.__await__()))
+        return self.render((yield from self.key_request.__await__()))
 
 
 def rendered(work: Work[_T], render: Callable[[_T], HttpReply]) -> Awaitable[HttpReply]:
     """The answer that `render` makes of a result."""
-    return PendingReply(work, render) if isinstance(work, Job) else _in_task(work, render)
+    return PendingReply(work, render) if isinstance(work, KeyRequest) else _in_task(work, render)
 
 
 async def _in_task(work: Awaitable[_T], render: Callable[[_T], HttpReply]) -> HttpReply:

@@ -70,7 +70,7 @@ class RedisConnection(asyncio.Protocol):
         self._timer: asyncio.TimerHandle | None = None
         self._counted_bytes = 0
         self._is_idle = False  # the task waits for the next command, and for nothing else
-        self._has_job = self._is_wake_due = self._is_broken = False
+        self._has_key_request = self._is_wake_due = self._is_broken = False
         self._is_blocked = self._is_paused = self._has_ended = self._is_over_limit = False
 
     # -- what the transport and the server tell --------------------------------------------------
@@ -106,14 +106,14 @@ class RedisConnection(asyncio.Protocol):
             session.feed(data)
             self._regulate(session)
             if self._is_idle and not (self._counted_bytes or self._clients.is_stopped):
-                self._is_idle, self._has_job = False, session.begin(self._on_done)
-                if self._has_job and not session.has_input:
+                self._is_idle, self._has_key_request = False, session.begin(self._on_done)
+                if self._has_key_request and not session.has_input:
                     return
             self._wake()
 
-    def _on_done(self, _job: object) -> None:
+    def _on_done(self, _key_request: object) -> None:
         """A command that came alone has ended. Its reply is mostly sent without the task."""
-        session, self._has_job = self._session, False
+        session, self._has_key_request = self._session, False
         assert session is not None, "otherwise the job is cancelled"
         try:
             is_next = not (self.client.mailbox or self._transport.get_write_buffer_size())
@@ -264,8 +264,8 @@ class RedisConnection(asyncio.Protocol):
 
     def _wake(self) -> None:
         self._end_needless_wait()
-        self._is_idle, self._is_wake_due = False, self._has_job
-        if not self._has_job and self._woken is not None and not self._woken.done():
+        self._is_idle, self._is_wake_due = False, self._has_key_request
+        if not self._has_key_request and self._woken is not None and not self._woken.done():
             self._woken.set_result(None)
 
     def _send(self, data: bytes | bytearray) -> None:

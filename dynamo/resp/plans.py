@@ -16,13 +16,17 @@ from dynamo.resp.failures import reply_to
 
 async def run(client: RedisClient, plans: Sequence[CommandPlan]) -> Iterable[Reply]:
     """The reply to each plan, rendered when it is taken. Its steps for one key are one update."""
-    of_plans = [_jobs(plan) for plan in plans]
-    jobs = [job for some in of_plans for job in some]
+    of_plans = [_key_requests(plan) for plan in plans]
+    key_requests = [key_request for some in of_plans for key_request in some]
     order = None
     if any(announces(one) or type(one) is Script for plan in plans for _, one in plan.steps):
         ends = zip(accumulate(map(len, of_plans)), of_plans, strict=True)
         order = AnnouncementOrder([end for end, some in ends for _ in some])
-    done = await client.api.operations.run(jobs, TIMEOUT_S, client.memory, order) if jobs else []
+    done = (
+        await client.api.operations.run(key_requests, TIMEOUT_S, client.memory, order)
+        if key_requests
+        else []
+    )
     return _replies(client, plans, of_plans, iter(done))
 
 
@@ -32,9 +36,9 @@ def _replies(
     of_plans: Sequence[Sequence[Step]],
     rest: Iterator[Done],
 ) -> Iterator[Reply]:
-    """A message is published when its reply is rendered, and so after all earlier jobs."""
-    for plan, jobs in zip(plans, of_plans, strict=True):
-        reply = reply_of(client, plan, jobs, done := [next(rest) for _ in jobs])
+    """A message is published when its reply is rendered, and so after all earlier key requests."""
+    for plan, key_requests in zip(plans, of_plans, strict=True):
+        reply = reply_of(client, plan, key_requests, done := [next(rest) for _ in key_requests])
         if isinstance(reply, Failure) and writes(plan):
             client.has_failed_write |= any(isinstance(one, DynamoError) for one in done)
         yield reply
@@ -68,7 +72,7 @@ def failure(client: RedisClient, error: Failure | DynamoError) -> Failure:
     return reply_to(error)
 
 
-def _jobs(plan: CommandPlan) -> list[Step]:
+def _key_requests(plan: CommandPlan) -> list[Step]:
     """The keys of a MULTI announce in the order of their last pushes, or else last scripts."""
     by_key: dict[Key, list[Operation]] = {}
     for key, operation in plan.steps:
@@ -82,16 +86,16 @@ def _jobs(plan: CommandPlan) -> list[Step]:
 
 
 def reply_of(
-    client: RedisClient, plan: CommandPlan, jobs: Sequence[Step], done: Sequence[Done]
+    client: RedisClient, plan: CommandPlan, key_requests: Sequence[Step], done: Sequence[Done]
 ) -> Reply:
-    """The reply to a plan whose jobs have ended so."""
+    """The reply to a plan whose key requests have ended so."""
     if len(done) == 1 and not isinstance(done[0], DynamoError):
         return plan.render(done[0])
-    if (error := failure_of(jobs, done)) is not None:
+    if (error := failure_of(key_requests, done)) is not None:
         return failure(client, error)
     by_key = {
         key: iter(outcomes)
-        for (key, _), outcomes in zip(jobs, done, strict=True)
+        for (key, _), outcomes in zip(key_requests, done, strict=True)
         if not isinstance(outcomes, DynamoError)
     }
     return plan.render([next(by_key[key]) for key, _ in plan.steps])

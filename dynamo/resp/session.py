@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from dynamo.api.databases import DATABASES
-from dynamo.api.keys import Job
+from dynamo.api.keys import KeyRequest
 from dynamo.core.commands.command import CommandPlan, Words, ready
 from dynamo.core.commands.replies import OK, Failure, Reply, StatusReply, short, unsupported
 from dynamo.core.datatypes.operations import Outcome
@@ -73,7 +73,7 @@ class RedisSession:
         self._calls: list[Call] = []  # the commands of the batch that were not refused
         self._began_s = 0.0
         self._waiting: tuple[Command, Words, Awaitable[None] | None] | None = None  # ends it
-        self._job: Job[Sequence[Outcome]] | None = None
+        self._key_request: KeyRequest[Sequence[Outcome]] | None = None
         self._replies: list[Reply] | None = None  # if it has been run
 
     @property
@@ -116,15 +116,17 @@ class RedisSession:
         self._collect()
         if len(batch) == 1 == len(batch[0].steps) and not (self._waiting or client.pace.is_due):
             key, operation = batch[0].steps[0]
-            self._job = self._operations.begin(key, operation, TIMEOUT_S, client.memory, on_done)
-        return self._job is not None
+            self._key_request = self._operations.begin(
+                key, operation, TIMEOUT_S, client.memory, on_done
+            )
+        return self._key_request is not None
 
     def end(self, *, may_send: bool) -> bytes | None:
         """The reply to what was begun, if it is a short one. Otherwise `answer` has to follow."""
-        client, job, self._job = self._client, self._job, None
-        if job is None:
+        client, key_request, self._key_request = self._client, self._key_request, None
+        if key_request is None:
             return None
-        plan, done = self._batch[0], self._operations.end(job)
+        plan, done = self._batch[0], self._operations.end(key_request)
         if isinstance(done, DynamoError):
             ((key, operation),) = plan.steps
             reply = plans.reply_of(client, plan, [(key, [operation])], [done])

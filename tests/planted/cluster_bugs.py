@@ -70,7 +70,9 @@ def counts_its_own_vote_twice() -> Iterator[None]:
         return on_reply
 
     def wrong_add(right: Wrong) -> Wrong:
-        return lambda it, job, route, needed, size: right(it, job, route, max(needed - 1, 1), size)
+        return lambda it, key_request, route, needed, size: right(
+            it, key_request, route, max(needed - 1, 1), size
+        )
 
     with replaced(Write, "on_reply", wrong), replaced(write_batches._Sent, "add", wrong_add):
         yield
@@ -101,17 +103,21 @@ def drops_every_500th_write() -> Iterator[None]:
     count = 0
 
     def wrong(right: Wrong) -> Wrong:
-        def begin(it: write_batches.WriteBatches, jobs: list[Any]) -> None:
+        def begin(it: write_batches.WriteBatches, key_requests: list[Any]) -> None:
             nonlocal count
-            for job in [job for job in jobs if isinstance(job.change, Store)]:
+            for key_request in [
+                key_request for key_request in key_requests if isinstance(key_request.change, Store)
+            ]:
                 count += 1
                 if not count % EVERY:
-                    job.written = it._versions.detached(job.change, lambda encoded: None)
-                    it._versions.forget(job.encoded)
-                    job.acks = job.write.needed
-                    jobs.remove(job)
-                    it.accept([job])
-            right(it, jobs)
+                    key_request.written = it._versions.detached(
+                        key_request.change, lambda encoded: None
+                    )
+                    it._versions.forget(key_request.encoded)
+                    key_request.acks = key_request.write.needed
+                    key_requests.remove(key_request)
+                    it.accept([key_request])
+            right(it, key_requests)
 
         return begin
 

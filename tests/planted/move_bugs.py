@@ -71,8 +71,8 @@ def the_stage_is_not_on_disk():
 
 def a_refused_write_keeps_its_answers():
     def wrong(right):
-        def attempt(batches, job, route):
-            before, anew = job.writing, right(batches, job, route)
+        def attempt(batches, key_request, route):
+            before, anew = key_request.writing, right(batches, key_request, route)
             for node in before._tally.good if before else ():
                 anew._tally.asked(f"earlier {node}", None)
                 anew._tally.succeeded(f"earlier {node}")

@@ -3,7 +3,7 @@
 from dynamo.api.objects import Objects, PutResult
 from dynamo.core.datatypes.merging import trees
 from dynamo.errors import DynamoError, QuorumError
-from dynamo.node.requests.job import Reason
+from dynamo.node.requests.key_request import Reason
 from dynamo.node.requests.reads.read_batches import ReadBatches
 from dynamo.node.requests.reads.searching import SessionSearch
 from dynamo.node.requests.updates import updater
@@ -52,11 +52,11 @@ def failed_updates_claim_no_effect():
     """An update that misses its quorum is refused, although its coordinator has stored it."""
 
     def wrong(right):
-        async def coordinate(writer, job):
+        async def coordinate(writer, key_request):
             try:
-                await right(writer, job)
+                await right(writer, key_request)
             except DynamoError as error:
-                error.definite |= not isinstance(job.change, Store)
+                error.definite |= not isinstance(key_request.change, Store)
                 raise
 
         return coordinate

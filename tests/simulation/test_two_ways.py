@@ -1,4 +1,4 @@
-"""A batch and a job that goes on alone give the same answers, and store the same bytes."""
+"""A batch and a key request that goes on alone give the same answers, and store the same bytes."""
 
 import asyncio
 from collections import Counter
@@ -17,7 +17,7 @@ from dynamo.core.siblings import EMPTY
 from dynamo.core.touches import touch_until
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
-from dynamo.node.requests.job import Reason
+from dynamo.node.requests.key_request import Reason
 from dynamo.node.requests.updates import updater
 from tests.planted.replacing import replaced
 from tests.simulation.support.asking import key_of
@@ -69,7 +69,7 @@ async def answer(job):
 
 
 def history(seed, *, declines):
-    """All answers and stored states of some waves of jobs, and the figures of the nodes."""
+    """All answers and stored states of some waves of key requests, and the figures of the nodes."""
     rng, told, figures = Random(seed), [], Counter()
 
     async def wave(node, contexts):

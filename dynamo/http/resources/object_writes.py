@@ -93,7 +93,7 @@ class ObjectWrites:
             if isinstance(body, HttpReply):
                 return at_once(body)
             at = target if target.key else replace(target, key=self._drawn().encode())
-            job = api.objects.put(
+            key_request = api.objects.put(
                 Key(at.bucket_type, at.bucket, at.key),
                 described.value(body, links, api.wall_ms()),
                 context,
@@ -103,7 +103,7 @@ class ObjectWrites:
                 wanted.session,
                 return_object=wanted.return_body,
             )
-            return PendingReply(job, partial(self._answer, request, at, at is not target))
+            return PendingReply(key_request, partial(self._answer, request, at, at is not target))
 
         timeout_s = wanted.within_s(api.config.request_timeout_s)
         has_conditions = (

@@ -1,8 +1,8 @@
 """One client connection: its requests are answered one at a time, in order.
 
 A request is admitted or refused in the callback that reads it, so a refusal needs no task. Nor does
-a request that is one job with a small answer. All others run in one task that lives as long as the
-connection. Job and task are cancelled when the client disconnects.
+a request that is one key request with a small answer. All others run in one task that lives as long
+as the connection. Key request and task are cancelled when the client disconnects.
 One timer bounds all waits between two requests; a request only moves its deadline.
 """
 
@@ -122,7 +122,7 @@ class HttpConnection(asyncio.Protocol):
             self._dispatcher.admission.end()
             self._clients.heads.release(self._admitted.large_head_bytes)
             if isinstance(handled := self._handled.pop(), PendingReply):
-                handled.job.cancel()
+                handled.key_request.cancel()
             elif isinstance(handled, Coroutine):
                 handled.close()
         if self._task is not None:
@@ -187,11 +187,11 @@ class HttpConnection(asyncio.Protocol):
         self._is_busy = True
         self._handled.append(handled := self._dispatcher.handle(request))
         if type(handled) is PendingReply:
-            handled.job.begin(self._on_done)
+            handled.key_request.begin(self._on_done)
         else:
             self._wake_task()
 
-    def _on_done(self, _job: object) -> None:
+    def _on_done(self, _key_request: object) -> None:
         request, ended = self._admitted, self._handled.pop()
         assert request is not None, "otherwise the job is cancelled"
         assert type(ended) is PendingReply

@@ -338,9 +338,9 @@ class KeyLister(Part):
         try:
             if roots_in(state := await read()) and len(state) > 1:
                 # Only its chunks tell whether the siblings have removed all of each other.
-                (job := read()).queries = ()
-                state = await job
-                if job.seen is not None and job.seen.found is None:
+                (request := read()).queries = ()
+                state = await request
+                if request.seen is not None and request.seen.found is None:
                     return set()
         except QuorumError:
             # The log names the key, so that an operator need not look for it among a million.

@@ -1,9 +1,11 @@
-"""The two ways of a job. All jobs of one turn of the loop are a *batch*, which needs no task.
+"""The two ways of a key request. All key requests of one turn of the loop are a *batch*, which
+needs no task.
 
 A batch sends one message to each peer, and counts the answers in integers. It can only accept a key
-or let it fall back. A job that falls back takes the slow path in a task (`reads/reader.py`,
-`writes/writer.py`), which has a tally, stand-ins and hints, and makes every refusal. The job takes
-over what the batch has sent and heard, so nothing is waited for twice, and no write is repeated.
+or let it fall back. A key request that falls back takes the slow path in a task (`reads/reader.py`,
+`writes/writer.py`), which has a tally, stand-ins and hints, and makes every refusal. The key
+request takes over what the batch has sent and heard, so nothing is waited for twice, and no write
+is repeated.
 """
 
 import asyncio
@@ -27,7 +29,7 @@ from dynamo.node.part import Part
 from dynamo.node.requests.collections.member_reads import MemberReads
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.flushed import retry_flushed
-from dynamo.node.requests.job import AnyJob, Reason
+from dynamo.node.requests.key_request import AnyKeyRequest, Reason
 from dynamo.node.requests.observing import Observers
 from dynamo.node.requests.reads.read_batches import ReadBatches
 from dynamo.node.requests.reads.reader import Reader
@@ -55,7 +57,7 @@ LARGE_UPDATES_MAX: Final = 6
 
 
 class Batcher(Part):
-    """Begins and ends all jobs of a node."""
+    """Begins and ends all key requests of a node."""
 
     def __init__(
         self,
@@ -74,7 +76,7 @@ class Batcher(Part):
         self._reader = Reader(env, searching)
         self.members = MemberReads(env)
         self.writer = Writer(env, self._reader, self._writes, self._forwarding, contexts)
-        self._open: list[AnyJob] = []
+        self._open: list[AnyKeyRequest] = []
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_closed = False
         self._batched = 0
@@ -91,15 +93,15 @@ class Batcher(Part):
         )
         return [batched, *map(fallbacks, Reason)]
 
-    def begin(self, job: AnyJob) -> None:
-        """Add a job to the batch of this turn."""
-        job.began_s = self._env.stopwatch_s()
+    def begin(self, request: AnyKeyRequest) -> None:
+        """Add a key request to the batch of this turn."""
+        request.began_s = self._env.stopwatch_s()
         if not self._open:
             self._env.loop.call_soon(self._begin_open)
-        self._open.append(job)
+        self._open.append(request)
 
     async def close(self) -> None:
-        """End the jobs that take the slow path. Those that fall back later end at once."""
+        """End the key requests that take the slow path. Those that fall back later end at once."""
         self._is_closed = True
         for task in self._tasks:
             task.cancel()
@@ -109,147 +111,161 @@ class Batcher(Part):
     # -- batches -----------------------------------------------------------------------------------
 
     def _begin_open(self) -> None:
-        jobs, self._open, fetcher = self._open, [], self._env.replica.fetcher
-        self._observers.began(jobs)
-        for start in range(0, len(jobs), BATCH_KEYS_MAX):
-            batch = jobs[start : start + BATCH_KEYS_MAX]
+        requests, self._open, fetcher = self._open, [], self._env.replica.fetcher
+        self._observers.began(requests)
+        for start in range(0, len(requests), BATCH_KEYS_MAX):
+            batch = requests[start : start + BATCH_KEYS_MAX]
             if fetcher.is_cold:
-                keys, patient_s = [job.encoded for job in batch], self._env.loop.time() + COLD_S_MAX
-                until_s = min(patient_s, *(job.deadline_s for job in batch))
-                writes = any(job.change is not None for job in batch)
+                keys, patient_s = (
+                    [request.encoded for request in batch],
+                    self._env.loop.time() + COLD_S_MAX,
+                )
+                until_s = min(patient_s, *(request.deadline_s for request in batch))
+                writes = any(request.change is not None for request in batch)
                 fetcher.for_batch(keys, until_s, partial(self._serve, batch), indexed=writes)
             else:
                 self._serve(batch)
 
-    def _serve(self, batch: list[AnyJob]) -> None:
-        reads: list[AnyJob] = []
-        writes: list[AnyJob] = []
-        for job in batch:
-            if job.trace is not None:
-                self._fall_back(job, Reason.TRACE)
-            elif job.change is None:
-                reads.append(job)
-            elif self._is_for_here(job, job.change):
-                (writes if type(job.change) is Store else reads).append(job)
+    def _serve(self, batch: list[AnyKeyRequest]) -> None:
+        reads: list[AnyKeyRequest] = []
+        writes: list[AnyKeyRequest] = []
+        for request in batch:
+            if request.trace is not None:
+                self._fall_back(request, Reason.TRACE)
+            elif request.change is None:
+                reads.append(request)
+            elif self._is_for_here(request, request.change):
+                (writes if type(request.change) is Store else reads).append(request)
         if reads:
             self._reads.begin(reads)
         if writes:
             self._writes.begin(writes)
 
-    def _is_for_here(self, job: AnyJob, change: Store | Update) -> bool:
+    def _is_for_here(self, request: AnyKeyRequest, change: Store | Update) -> bool:
         """Whether this batch goes on with a write. If not, it is forwarded or falls back."""
-        env, quorum = self._env, job.write
-        route = env.view.route(job.encoded, quorum.n, sloppy=quorum.sloppy)
+        env, quorum = self._env, request.write
+        route = env.view.route(request.encoded, quorum.n, sloppy=quorum.sloppy)
         is_coordinator, why = route.is_coordinator(env.me), None
         if _size_bytes(change) > self._bytes_max:
             why = Reason.LARGE
-        elif job.forwarded is not None and (
-            not is_coordinator or job.forwarded[1].epoch != route.epoch or relayed_for(job)
+        elif request.forwarded is not None and (
+            not is_coordinator or request.forwarded[1].epoch != route.epoch or relayed_for(request)
         ):
             why = Reason.PLACEMENT
-        elif job.is_ordered or not is_coordinator:
+        elif request.is_ordered or not is_coordinator:
             if before := coordinators_before(env.me, route):
-                self._forwarding.begin(job, route, before[0])
+                self._forwarding.begin(request, route, before[0])
                 return False
             why = None if is_coordinator else Reason.PLACEMENT
         if why := why or _obstacle(route, quorum, change):
-            self._fall_back(job, why)
+            self._fall_back(request, why)
             return False
-        if not ordered.take_ballot(env, job):
-            self._fall_back(job, Reason.TERM)
+        if not ordered.take_ballot(env, request):
+            self._fall_back(request, Reason.TERM)
             return False
-        job.route = route
+        request.route = route
         if isinstance(change, Store):
-            job.sends_until_s = env.loop.time() + env.stragglers_s_max
+            request.sends_until_s = env.loop.time() + env.stragglers_s_max
         else:
-            updater.begin_read(env, job)
+            updater.begin_read(env, request)
         return True
 
-    def _were_read(self, jobs: list[AnyJob]) -> None:
+    def _were_read(self, requests: list[AnyKeyRequest]) -> None:
         reads, updates = [], []
-        for job in jobs:
-            change = job.change
-            if job.known or (job.session if change is None else change.context):
-                self._fall_back(job, Reason.CONTEXT)
+        for request in requests:
+            change = request.change
+            if request.known or (request.session if change is None else change.context):
+                self._fall_back(request, Reason.CONTEXT)
             elif change is None:
-                if self.members.answer_now(job):
-                    reads.append(job)
+                if self.members.answer_now(request):
+                    reads.append(request)
                 else:
-                    self._fall_back(job, Reason.CHUNKS)
-            elif not job.mode.is_stamped and self._may_settle(job):
-                self._fall_back(job, Reason.EXPIRY)
+                    self._fall_back(request, Reason.CHUNKS)
+            elif not request.mode.is_stamped and self._may_settle(request):
+                self._fall_back(request, Reason.EXPIRY)
             else:
-                updates.append(job)
+                updates.append(request)
         if reads:
             self._accept(reads)
         if updates:
             self._begin_updates(updates)
 
-    def _begin_updates(self, jobs: list[AnyJob]) -> None:
+    def _begin_updates(self, requests: list[AnyKeyRequest]) -> None:
         """Those of large collections take about a millisecond each, so a turn has only a few."""
-        if len(jobs) > LARGE_UPDATES_MAX:
-            large = (at for at, job in enumerate(jobs) if roots_in(job.state))
+        if len(requests) > LARGE_UPDATES_MAX:
+            large = (at for at, request in enumerate(requests) if roots_in(request.state))
             if stop := next(islice(large, LARGE_UPDATES_MAX, None), None):
-                self._env.loop.call_soon(self._begin_updates, jobs[stop:])
-                jobs = jobs[:stop]
-        self._writes.begin(jobs)
+                self._env.loop.call_soon(self._begin_updates, requests[stop:])
+                requests = requests[:stop]
+        self._writes.begin(requests)
 
-    def _may_settle(self, job: AnyJob) -> bool:
+    def _may_settle(self, request: AnyKeyRequest) -> bool:
         try:
-            return updater.may_settle(self._env, job)
-        except CodecError:  # the job finds that too
+            return updater.may_settle(self._env, request)
+        except CodecError:  # the key request finds that too
             return True
 
-    def _accept(self, jobs: list[AnyJob]) -> None:
-        self._batched += len(jobs)
-        self._end(jobs)
+    def _accept(self, requests: list[AnyKeyRequest]) -> None:
+        self._batched += len(requests)
+        self._end(requests)
 
     # -- slow path ---------------------------------------------------------------------------------
 
-    def _fall_back(self, job: AnyJob, why: Reason) -> None:
+    def _fall_back(self, request: AnyKeyRequest, why: Reason) -> None:
         self._fallbacks[why] += 1
-        job.task = task = self._env.loop.create_task(self._slow_path(job), name="job")
+        request.task = task = self._env.loop.create_task(self._slow_path(request), name="job")
         self._tasks.add(task)
-        task.add_done_callback(partial(self._ended_slow_path, job))
-        if self._is_closed or job.on_done is None:
+        task.add_done_callback(partial(self._ended_slow_path, request))
+        if self._is_closed or request.on_done is None:
             task.cancel()
 
-    async def _slow_path(self, job: AnyJob) -> None:
+    async def _slow_path(self, request: AnyKeyRequest) -> None:
         try:
-            await (self._reader.get(job) if job.change is None else self.writer.write(job))
-            await self.members.answer(job)
+            await (
+                self._reader.get(request) if request.change is None else self.writer.write(request)
+            )
+            await self.members.answer(request)
         except DynamoError as error:
-            job.error = error.with_traceback(None)  # whose frames hold the value
+            request.error = error.with_traceback(None)  # whose frames hold the value
         except Exception as error:  # whatever it is, the request must hear of it
-            job.error = error
+            request.error = error
 
-    def _ended_slow_path(self, job: AnyJob, task: asyncio.Task[None]) -> None:
+    def _ended_slow_path(self, request: AnyKeyRequest, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if task.cancelled():
-            job.error = None if job.on_done is None else OutcomeUnknown("this node is stopping")
-        for attempt in job.reading, job.writing:
+            request.error = (
+                None if request.on_done is None else OutcomeUnknown("this node is stopping")
+            )
+        for attempt in request.reading, request.writing:
             if attempt is not None:
                 attempt.done.cancel()
-        job.task = job.reading = job.writing = job.answer = None
-        self._end([job])
+        request.task = request.reading = request.writing = request.answer = None
+        self._end([request])
 
-    def _end(self, jobs: list[AnyJob]) -> None:
+    def _end(self, requests: list[AnyKeyRequest]) -> None:
         if self._env.view.generations.known:
-            retry_flushed(self._env.view.generations, jobs)
-        for job in jobs:
-            if job.term is not None:
-                ordered.release(job)
-            if job.error is None and (job.updated or job.return_state or job.session):
-                self.writer.conclude(job)
-        self._observers.ended(jobs)
-        for job in jobs:
-            on_done, job.on_done, job.account, job.is_over = job.on_done, None, None, True
+            retry_flushed(self._env.view.generations, requests)
+        for request in requests:
+            if request.term is not None:
+                ordered.release(request)
+            if request.error is None and (
+                request.updated or request.return_state or request.session
+            ):
+                self.writer.conclude(request)
+        self._observers.ended(requests)
+        for request in requests:
+            on_done, request.on_done, request.account, request.is_over = (
+                request.on_done,
+                None,
+                None,
+                True,
+            )
             if on_done is None:
-                job.error = None
+                request.error = None
                 continue
             try:
-                on_done(job)
-            except Exception:  # the other jobs must still be told
+                on_done(request)
+            except Exception:  # the other key requests must still be told
                 log.exception("the end of a request could not be handled")
 
 
@@ -267,5 +283,5 @@ def _obstacle(route: Route, quorum: WriteQuorum, change: Store | Update) -> Reas
 def _size_bytes(change: Store | Update) -> float:
     try:
         return len(change.value if isinstance(change, Store) else pack(change))
-    except OverflowError:  # of a number; it must not fail the other jobs
+    except OverflowError:  # of a number; it must not fail the other key requests
         return math.inf

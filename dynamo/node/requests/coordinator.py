@@ -1,9 +1,10 @@
-"""Makes the jobs for the reads and writes of clients. Every node can do this (Dynamo 4.5, 6.4).
+"""Makes the key requests for the reads and writes of clients. Every node can do this (Dynamo 4.5,
+6.4).
 
 A read is coordinated by the node that receives it, a write by a primary of its key. `batcher.py`
-says how. Arguments that all jobs have:
+says how. Arguments that all key requests have:
 
-    timeout_s    for the whole job
+    timeout_s    for the whole key request
     trace        the record for the receipt, if the client wants one
     session      a read finds all that it knows of the key; what is read or written is added to it
 """
@@ -37,7 +38,7 @@ from dynamo.core.values import Value
 from dynamo.errors import DynamoError, NotReady, QuorumError
 from dynamo.node.requests.batcher import Batcher
 from dynamo.node.requests.environment import Environment
-from dynamo.node.requests.job import AnyJob, Job
+from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest
 from dynamo.node.requests.observing import Notable, Observers
 from dynamo.node.requests.reads.searching import SessionSearch
 from dynamo.node.requests.tracing import Trace
@@ -114,7 +115,9 @@ class Coordinator:
         self.forwarded = ForwardedWrites(env, self._begin, is_serving)
 
     def _encoded(self, key: Key) -> bytes:
-        """The key of a job. Raises `NotReady` while this region is being filled with its bucket."""
+        """The key of a key request. Raises `NotReady` while this region is being filled with its
+        bucket.
+        """
         encoded = self._env.view.generations.encode(key)
         if self._regions.book.closed:
             self._regions.check_serves(encoded)
@@ -128,7 +131,7 @@ class Coordinator:
         timeout_s: float,
         trace: Trace | None = None,
         session: SessionState | None = None,
-    ) -> Job[Siblings]:
+    ) -> KeyRequest[Siblings]:
         """The merged state of `key` on the replicas that answer; EMPTY if it was never written.
 
         Raises:
@@ -136,7 +139,9 @@ class Coordinator:
             DeadlineExceeded: the read took too long.
         """
         until_s = self._clock_s() + timeout_s
-        return Job(self._begin, _STATE, key, self._encoded(key), until_s, trace, session, quorum)
+        return KeyRequest(
+            self._begin, _STATE, key, self._encoded(key), until_s, trace, session, quorum
+        )
 
     def put(
         self,
@@ -150,7 +155,7 @@ class Coordinator:
         return_state: bool = False,
         trace: Trace | None = None,
         session: SessionState | None = None,
-    ) -> Job[WriteResult]:
+    ) -> KeyRequest[WriteResult]:
         """Store `value`, which replaces the values that `context` covers.
 
         A forwarded write with a trace returns when its receipt is complete. This can be long after
@@ -170,11 +175,13 @@ class Coordinator:
             self._regions.check_takes_writes(encoded)
         if session is not None and conflicts is not Conflicts.SIBLINGS:
             context = session.covering(encoded, context)
-        job = Job(self._begin, _written, key, encoded, self._clock_s() + timeout_s, trace, session)
-        job.change = Store(encoded, encode_value(value), context, conflicts)
-        job.write, job.conflicts = quorum, conflicts
-        job.return_state = return_state or session is not None
-        return job
+        request = KeyRequest(
+            self._begin, _written, key, encoded, self._clock_s() + timeout_s, trace, session
+        )
+        request.change = Store(encoded, encode_value(value), context, conflicts)
+        request.write, request.conflicts = quorum, conflicts
+        request.return_state = return_state or session is not None
+        return request
 
     def update(
         self,
@@ -187,7 +194,7 @@ class Coordinator:
         is_ordered: bool = False,
         trace: Trace | None = None,
         session: SessionState | None = None,
-    ) -> Job[Applied]:
+    ) -> KeyRequest[Applied]:
         """Apply operations to a data type; `updates/updater.py` has the steps.
 
         Raises:
@@ -208,11 +215,13 @@ class Coordinator:
         if (strict := modes.strict.get(key[:2])) is not None and write.n != strict.n_val:
             read, write = strict.read_quorum(), strict.write_quorum()  # majorities of all replicas
         read, write = quorums_for(update, read, write)
-        job = Job(self._begin, _applied, key, encoded, until_s, trace, session, read, write, update)
-        job.mode = modes.of(key, update, read, write)
-        job.is_ordered = is_ordered or job.mode.needs_term
-        job.known = session.covering(encoded, {}) if session else None
-        return job
+        request = KeyRequest(
+            self._begin, _applied, key, encoded, until_s, trace, session, read, write, update
+        )
+        request.mode = modes.of(key, update, read, write)
+        request.is_ordered = is_ordered or request.mode.needs_term
+        request.known = session.covering(encoded, {}) if session else None
+        return request
 
     async def touch(
         self,
@@ -339,9 +348,9 @@ class Coordinator:
         return deleted
 
 
-def _written(job: AnyJob) -> WriteResult:
-    return WriteResult(job.acks, job.state if job.return_state else None)
+def _written(request: AnyKeyRequest) -> WriteResult:
+    return WriteResult(request.acks, request.state if request.return_state else None)
 
 
-def _applied(job: AnyJob) -> Applied:
-    return Applied(job.acks, job.results, job.clock)
+def _applied(request: AnyKeyRequest) -> Applied:
+    return Applied(request.acks, request.results, request.clock)

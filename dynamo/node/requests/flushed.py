@@ -1,7 +1,7 @@
 """Makes a request again if its bucket was flushed meanwhile (`core/generations.py`).
 
 What the first attempt has written is flushed, so a write does not count twice. The second attempt
-is a job of its own, because late replies to the first still use that one's key and state.
+is a key request of its own, because late replies to the first still use that one's key and state.
 """
 
 from collections.abc import Callable, Iterable
@@ -13,28 +13,32 @@ from msgspec.structs import replace
 from dynamo.core.generations import Generations
 from dynamo.core.quorum import Conflicts
 from dynamo.errors import DynamoError
-from dynamo.node.requests.job import AnyJob, Job
+from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest
 from dynamo.node.requests.writes.version_generator import Store
 
-_FIELDS: Final = Job.__struct_fields__
+_FIELDS: Final = KeyRequest.__struct_fields__
 _REQUEST_FIELDS: Final = _FIELDS[: _FIELDS.index("on_done")]
 _RESULT_FIELDS: Final = _FIELDS[_FIELDS.index("error") :]
 
-_OnDone = Callable[[AnyJob], None]
+_OnDone = Callable[[AnyKeyRequest], None]
 
 
-def retry_flushed(generations: Generations, ending: Iterable[AnyJob]) -> None:
-    """Let those of these jobs whose generation has passed go on in the current one.
+def retry_flushed(generations: Generations, ending: Iterable[AnyKeyRequest]) -> None:
+    """Let those of these key requests whose generation has passed go on in the current one.
 
-    A forwarded job is made again by its sender.
+    A forwarded key request is made again by its sender.
     """
-    for job in ending:
-        if job.on_done and job.forwarded is None and not generations.is_current(job.encoded):
-            job.on_done = partial(_retry, generations, job.on_done)
+    for request in ending:
+        if (
+            request.on_done
+            and request.forwarded is None
+            and not generations.is_current(request.encoded)
+        ):
+            request.on_done = partial(_retry, generations, request.on_done)
 
 
-def _retry(generations: Generations, on_done: _OnDone, first: AnyJob) -> None:
-    again: AnyJob = Job(*(getattr(first, name) for name in _REQUEST_FIELDS))
+def _retry(generations: Generations, on_done: _OnDone, first: AnyKeyRequest) -> None:
+    again: AnyKeyRequest = KeyRequest(*(getattr(first, name) for name in _REQUEST_FIELDS))
     again.encoded, again.owner = generations.encode(first.key), first.owner
     if isinstance(change := first.change, Store):
         again.change = change = replace(change, key=again.encoded)
@@ -46,7 +50,7 @@ def _retry(generations: Generations, on_done: _OnDone, first: AnyJob) -> None:
     again.begin(partial(_conclude, first))
 
 
-def _conclude(first: AnyJob, again: AnyJob) -> None:
+def _conclude(first: AnyKeyRequest, again: AnyKeyRequest) -> None:
     if first.change is not None and isinstance(again.error, DynamoError):
         # Until the flush, others may have read what the first attempt has written.
         again.error.definite &= getattr(first.error, "definite", False)

@@ -1,4 +1,6 @@
-"""Counts and times jobs, and tells observers of a sample, and of those that failed or were slow."""
+"""Counts and times key requests, and tells observers of a sample, and of those that failed or were
+slow.
+"""
 
 import random
 from collections.abc import Callable, Sequence
@@ -12,7 +14,7 @@ from dynamo.core.ids import Key
 from dynamo.core.receipts import Receipt
 from dynamo.errors import DynamoError
 from dynamo.node.pacing import Pacer
-from dynamo.node.requests.job import AnyJob
+from dynamo.node.requests.key_request import AnyKeyRequest
 from dynamo.node.requests.writes.version_generator import Store
 from dynamo.node.stats import Distribution, Stats
 
@@ -52,7 +54,7 @@ class Notable(NamedTuple):
 
 
 class Observers:
-    """What a node notes of its jobs, whichever way they take.
+    """What a node notes of its key requests, whichever way they take.
 
     Attributes:
         on_notable: called with the first `NOTABLE_PER_S_MAX` slow and failed ones of each second.
@@ -77,44 +79,60 @@ class Observers:
         self.on_notable: list[Callable[[Notable], None]] = []
         self.on_sample: list[Callable[[Key, Kind], None]] = []
 
-    def began(self, jobs: Sequence[AnyJob]) -> None:
-        """Count the requests among these jobs."""
-        stats, jobs = self._stats, [job for job in jobs if job.is_counted]
-        if gets := [job.change for job in jobs].count(None):
+    def began(self, key_requests: Sequence[AnyKeyRequest]) -> None:
+        """Count the requests among these key requests."""
+        stats, key_requests = (
+            self._stats,
+            [key_request for key_request in key_requests if key_request.is_counted],
+        )
+        if gets := [key_request.change for key_request in key_requests].count(None):
             stats.counters.node_gets += gets
             stats.gets_at_work += gets
             stats.gets.add(gets)
-        if puts := len(jobs) - gets:
+        if puts := len(key_requests) - gets:
             stats.counters.node_puts += puts
             stats.puts_at_work += puts
             stats.puts.add(puts)
         at = 0
-        while (at := at + self._until_sample) <= len(jobs):
+        while (at := at + self._until_sample) <= len(key_requests):
             self._until_sample = next(self._gaps)
             for sampled in self.on_sample:
-                sampled(jobs[at - 1].key, _kind_of(jobs[at - 1]))
-        self._until_sample = at - len(jobs)
+                sampled(key_requests[at - 1].key, _kind_of(key_requests[at - 1]))
+        self._until_sample = at - len(key_requests)
 
-    def ended(self, jobs: Sequence[AnyJob]) -> None:
-        """Note what became of jobs that have begun."""
+    def ended(self, key_requests: Sequence[AnyKeyRequest]) -> None:
+        """Note what became of key requests that have begun."""
         stats, now_s = self._stats, self._stopwatch_s()
-        gets: list[AnyJob] = []
-        puts: list[AnyJob] = []
-        for job in jobs:
-            if job.error is not None or now_s - job.began_s >= SLOW_S:
-                self._report_job(job, now_s - job.began_s)
-            if job.is_counted:
-                (gets if job.change is None else puts).append(job)
+        gets: list[AnyKeyRequest] = []
+        puts: list[AnyKeyRequest] = []
+        for key_request in key_requests:
+            if key_request.error is not None or now_s - key_request.began_s >= SLOW_S:
+                self._report_request(key_request, now_s - key_request.began_s)
+            if key_request.is_counted:
+                (gets if key_request.change is None else puts).append(key_request)
         if gets:
             stats.gets_at_work -= len(gets)
-            found = [job for job in gets if job.has_read and job.error is None]
-            for job, size_bytes in zip(found, stats.answered(map(_STATE, found)), strict=True):
-                job.size_bytes = size_bytes
-            self._time(stats.get_latency, [now_s - job.began_s for job in gets if job.is_timed])
+            found = [
+                key_request
+                for key_request in gets
+                if key_request.has_read and key_request.error is None
+            ]
+            for key_request, size_bytes in zip(
+                found, stats.answered(map(_STATE, found)), strict=True
+            ):
+                key_request.size_bytes = size_bytes
+            self._time(
+                stats.get_latency,
+                [now_s - key_request.began_s for key_request in gets if key_request.is_timed],
+            )
         if puts:
             stats.puts_at_work -= len(puts)
             # With a trace, the time includes the wait for the receipt.
-            took_s = [now_s - job.began_s for job in puts if job.is_timed and job.trace is None]
+            took_s = [
+                now_s - key_request.began_s
+                for key_request in puts
+                if key_request.is_timed and key_request.trace is None
+            ]
             self._time(stats.put_latency, took_s)
 
     def _time(self, latency: Distribution, took_s: list[float]) -> None:
@@ -122,24 +140,36 @@ class Observers:
             latency.add_all(took_s)
             self._pacer.observe_all(took_s)
 
-    def _report_job(self, job: AnyJob, took_s: float) -> None:
-        error = job.error if isinstance(job.error, DynamoError) else None
-        if error is not None and job.is_counted:
-            self._stats.counters.reads_unmet += job.change is None
-            self._stats.counters.writes_unmet += job.change is not None
-        if not (job.is_counted or (job.forwarded and job.account)) or not self.allows(error):
+    def _report_request(self, key_request: AnyKeyRequest, took_s: float) -> None:
+        error = key_request.error if isinstance(key_request.error, DynamoError) else None
+        if error is not None and key_request.is_counted:
+            self._stats.counters.reads_unmet += key_request.change is None
+            self._stats.counters.writes_unmet += key_request.change is not None
+        if not (
+            key_request.is_counted or (key_request.forwarded and key_request.account)
+        ) or not self.allows(error):
             return
         receipt = Receipt()
-        if job.account is not None:
+        if key_request.account is not None:
             took_ms = round(took_s * 1000, 3)
-            known = replace(job.account(), took_ms=took_ms, met_ms=None if error else took_ms)
-            if job.forwarded is not None:
-                known = replace(known, forwarded_by=job.forwarded[0])
-            is_reading = job.sends_until_s and not (job.has_read or isinstance(job.change, Store))
-            receipt = (
-                Receipt(read=known) if job.change is None or is_reading else Receipt(write=known)
+            known = replace(
+                key_request.account(), took_ms=took_ms, met_ms=None if error else took_ms
             )
-        self.report(Notable(job.key, _kind_of(job), took_s, error, receipt, job.owner))
+            if key_request.forwarded is not None:
+                known = replace(known, forwarded_by=key_request.forwarded[0])
+            is_reading = key_request.sends_until_s and not (
+                key_request.has_read or isinstance(key_request.change, Store)
+            )
+            receipt = (
+                Receipt(read=known)
+                if key_request.change is None or is_reading
+                else Receipt(write=known)
+            )
+        self.report(
+            Notable(
+                key_request.key, _kind_of(key_request), took_s, error, receipt, key_request.owner
+            )
+        )
 
     def allows(self, error: DynamoError | None) -> bool:
         """Count a request that ended so. Returns whether it may be told."""
@@ -154,8 +184,8 @@ class Observers:
             noted(request)
 
 
-def _kind_of(job: AnyJob) -> Kind:
-    change = job.change
+def _kind_of(key_request: AnyKeyRequest) -> Kind:
+    change = key_request.change
     if isinstance(change, Store) and is_tombstone(change.value):
         return "put" if decode_value(change.value).is_touch else "delete"
     return "get" if change is None else "put"

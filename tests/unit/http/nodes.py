@@ -15,7 +15,7 @@ from dynamo.core.ids import Address, NodeId
 from dynamo.core.moves.transitions import seated
 from dynamo.node.membership import joining
 from dynamo.node.node import Node
-from dynamo.node.requests.job import Reason
+from dynamo.node.requests.key_request import Reason
 from dynamo.storage.disk.lineage import LineageMemory
 from dynamo.storage.level_lock import MemoryLevelLock
 from dynamo.storage.memory_engine import Disk, MemoryEngine
@@ -129,14 +129,15 @@ def add_members(node, **tokens):
 
 
 class HeldJobs:
-    """Lets the batches of a node decline these jobs, and holds them until the test lets them go.
+    """Lets the batches of a node decline these key requests, and holds them until the test lets
+    them go.
 
     Attributes:
         let_go: set it, and all go on.
         keys: of all that were held.
-        waiting: jobs held now.
-        waiting_max: most jobs held at once.
-        cancelled: jobs whose client left.
+        waiting: key requests held now.
+        waiting_max: most key requests held at once.
+        cancelled: key requests whose client left.
     """
 
     def __init__(self, node, holds):
@@ -146,21 +147,21 @@ class HeldJobs:
         serve, self._slow_path, batcher._slow_path = batcher._serve, batcher._slow_path, self._held
 
         def fall_back(batch):
-            for job in filter(holds, batch):
-                batcher._fall_back(job, Reason.LATE)
-            serve([job for job in batch if not holds(job)])
+            for key_request in filter(holds, batch):
+                batcher._fall_back(key_request, Reason.LATE)
+            serve([key_request for key_request in batch if not holds(key_request)])
 
         batcher._serve = fall_back
 
-    async def _held(self, job):
-        if not self._holds(job):
-            return await self._slow_path(job)
-        self.keys.append(job.key)
+    async def _held(self, key_request):
+        if not self._holds(key_request):
+            return await self._slow_path(key_request)
+        self.keys.append(key_request.key)
         self.waiting += 1
         self.waiting_max = max(self.waiting, self.waiting_max)
         try:
             await self.let_go.wait()
-            return await self._slow_path(job)
+            return await self._slow_path(key_request)
         except asyncio.CancelledError:
             self.cancelled += 1
             raise
@@ -170,7 +171,7 @@ class HeldJobs:
 
 class HeldReads(HeldJobs):
     def __init__(self, node):
-        super().__init__(node, lambda job: job.change is None)
+        super().__init__(node, lambda key_request: key_request.change is None)
 
 
 async def until(condition):

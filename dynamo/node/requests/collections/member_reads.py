@@ -32,7 +32,7 @@ from dynamo.node.calls import call
 from dynamo.node.chunks.answers import PIN_S_MIN
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.node.requests.environment import Environment
-from dynamo.node.requests.job import AnyJob
+from dynamo.node.requests.key_request import AnyKeyRequest
 from dynamo.rpc.messages.members import MembersSelected, SelectMembers
 
 LARGE_BYTES: Final = 2**20
@@ -92,7 +92,7 @@ class _QueryRun:
 
 
 class MemberReads(Part):
-    """Gives the jobs that have `queries` and find a head what they have `seen`."""
+    """Gives the key requests that have `queries` and find a head what they have `seen`."""
 
     def __init__(self, env: Environment) -> None:
         self._env = env
@@ -103,27 +103,32 @@ class MemberReads(Part):
     def handlers(self) -> Handlers:
         return {SelectMembers: self._select}
 
-    def answer_now(self, job: AnyJob) -> bool:
+    def answer_now(self, key_request: AnyKeyRequest) -> bool:
         """Returns False if `answer` has to follow."""
-        if job.queries is not None and roots_in(job.state):
+        if key_request.queries is not None and roots_in(key_request.state):
             with suppress(DynamoError):  # `answer` meets it again
-                job.seen = self._at_once(
-                    job.encoded, job.state, job.queries, self._env.time.sure_ms
+                key_request.seen = self._at_once(
+                    key_request.encoded,
+                    key_request.state,
+                    key_request.queries,
+                    self._env.time.sure_ms,
                 )
-            return job.seen is not None
+            return key_request.seen is not None
         return True
 
-    async def answer(self, job: AnyJob) -> None:
+    async def answer(self, key_request: AnyKeyRequest) -> None:
         """Raises a `DynamoError` if the chunks cannot be read in time."""
         env = self._env
-        if job.queries is None or not roots_in(job.state):
+        if key_request.queries is None or not roots_in(key_request.state):
             return
-        now_ms = time_for(values_of(job.state), env.time.sure_ms)
-        if env.me not in env.view.primaries(job.encoded):
-            job.seen = await self._at_a_primary(job, job.queries, now_ms)
-        if job.seen is None:
+        now_ms = time_for(values_of(key_request.state), env.time.sure_ms)
+        if env.me not in env.view.primaries(key_request.encoded):
+            key_request.seen = await self._at_a_primary(key_request, key_request.queries, now_ms)
+        if key_request.seen is None:
             async with AsyncExitStack() as held:
-                job.seen = await self._in_slices(job, job.queries, now_ms, held)
+                key_request.seen = await self._in_slices(
+                    key_request, key_request.queries, now_ms, held
+                )
 
     def _at_once(
         self, key: bytes, state: Siblings, queries: Sequence[MemberQuery], now_ms: Callable[[], int]
@@ -146,39 +151,47 @@ class MemberReads(Part):
         self._turn_steps = 0
 
     async def _in_slices(
-        self, job: AnyJob, queries: Sequence[MemberQuery], now_ms: int, held: AsyncExitStack
+        self,
+        key_request: AnyKeyRequest,
+        queries: Sequence[MemberQuery],
+        now_ms: int,
+        held: AsyncExitStack,
     ) -> Seen:
-        env, key, roots, work = self._env, job.encoded, roots_in(job.state), None
+        env, key, roots, work = self._env, key_request.encoded, roots_in(key_request.state), None
         is_large = False
-        while env.loop.time() < job.deadline_s:
+        while env.loop.time() < key_request.deadline_s:
             work = work or _QueryRun(
-                self._forests.for_read(key), job.state, queries, lambda: now_ms
+                self._forests.for_read(key), key_request.state, queries, lambda: now_ms
             )
             if not is_large and (is_large := work.size_bytes > LARGE_BYTES):
                 try:
-                    async with asyncio.timeout_at(min(job.deadline_s, env.loop.time() + PIN_S_MIN)):
+                    async with asyncio.timeout_at(
+                        min(key_request.deadline_s, env.loop.time() + PIN_S_MIN)
+                    ):
                         await held.enter_async_context(self._large)
                 except TimeoutError:
                     raise Overloaded("too many large collections are being read") from None
             await self._forests.next_slice()
             work.forest.steps = 0
             try:
-                if seen := await env.chunks.read(key, roots, work.advance, job.deadline_s):
+                if seen := await env.chunks.read(key, roots, work.advance, key_request.deadline_s):
                     self._forests.succeeded(key, work.forest)
                     return seen
             except Unfinished as unfinished:
-                await self._forests.finish(key, unfinished, job.deadline_s)
+                await self._forests.finish(key, unfinished, key_request.deadline_s)
                 work = None
         raise DeadlineExceeded(definite=True)
 
     async def _at_a_primary(
-        self, job: AnyJob, queries: Sequence[MemberQuery], now_ms: int
+        self, key_request: AnyKeyRequest, queries: Sequence[MemberQuery], now_ms: int
     ) -> Seen | None:
         """None if no primary has the answer at once. This node then fetches the chunks."""
         env = self._env
-        request = SelectMembers(job.encoded, encode_siblings(job.state), pack(queries), now_ms)
-        nodes = [node for node in env.chunks.sources(job.encoded) if node != env.me]
-        while nodes and (left_s := job.deadline_s - env.loop.time()) > 0:
+        request = SelectMembers(
+            key_request.encoded, encode_siblings(key_request.state), pack(queries), now_ms
+        )
+        nodes = [node for node in env.chunks.sources(key_request.encoded) if node != env.me]
+        while nodes and (left_s := key_request.deadline_s - env.loop.time()) > 0:
             try:
                 reply = await call(env.send, nodes[0], request, min(left_s, env.replica_timeout_s))
             except DynamoError:

@@ -21,7 +21,7 @@ from dynamo.core.needs import fewest, needs_of
 from dynamo.core.receipts import Account
 from dynamo.errors import CodecError, DynamoError, PeerLost
 from dynamo.node.requests.environment import Environment
-from dynamo.node.requests.job import Accept, AnyJob, FallBack, Reason
+from dynamo.node.requests.key_request import Accept, AnyKeyRequest, FallBack, Reason
 from dynamo.node.requests.reads.late_checks import LateChecks, is_answer
 from dynamo.node.requests.reads.latencies import PeerLatencies, ReplicaChoice
 from dynamo.node.requests.reads.read import Read
@@ -44,7 +44,7 @@ class _Key(Struct, eq=False):
         of_all: has taken over, and gets the further answers.
     """
 
-    job: AnyJob
+    key_request: AnyKeyRequest
     me: NodeId
     route: Route
     choice: ReplicaChoice
@@ -61,7 +61,7 @@ class _Key(Struct, eq=False):
         source, witnesses, spares = self.choice
         slots = [(node, None) for node in (source, *witnesses, *spares[: self.hedges])]
         replies: Replies = {node: (self.clock or b"", at) for node, (_, at) in self.answers.items()}
-        return untraced_account(self.me, self.job.began_s, slots, {}, replies)
+        return untraced_account(self.me, self.key_request.began_s, slots, {}, replies)
 
 
 class ReadBatches:
@@ -74,16 +74,20 @@ class ReadBatches:
         self._were_read = were_read
         self._fall_back = fall_back
 
-    def begin(self, jobs: list[AnyJob]) -> None:
+    def begin(self, key_requests: list[AnyKeyRequest]) -> None:
         """Read the own copies, and send one message to each peer."""
         env, me, route_of = self.env, self.env.me, self.env.view.route
         questions, keys, last = _Questions(self), [], None
-        for job in jobs:
-            quorum, route = job.read, job.route  # an update has that of its write
-            if route is None or quorum.n != job.write.n or quorum.sloppy != job.write.sloppy:
-                route = route_of(job.encoded, quorum.n, sloppy=quorum.sloppy)
+        for key_request in key_requests:
+            quorum, route = key_request.read, key_request.route  # an update has that of its write
+            if (
+                route is None
+                or quorum.n != key_request.write.n
+                or quorum.sloppy != key_request.write.sloppy
+            ):
+                route = route_of(key_request.encoded, quorum.n, sloppy=quorum.sloppy)
             preference = route.preference
-            if quorum is not last or preference.sets:  # most jobs of a batch need the same
+            if quorum is not last or preference.sets:  # most key requests of a batch need the same
                 enough = fewest(needs_of(quorum, route.slots, preference.sets, preference.machines))
                 last = None if preference.sets else quorum
             choice = None
@@ -94,10 +98,10 @@ class ReadBatches:
                 elif me not in preference.newcomers:
                     choice = self.latencies.choose_among(route.slots, needed, among)
             if choice is None:
-                self._fall_back(job, Reason.PLACEMENT)
+                self._fall_back(key_request, Reason.PLACEMENT)
             else:
-                keys.append(_Key(job, me, route, choice, (choice.source,), {}))
-        own = [key.job.encoded for key in keys if key.choice.source == me]
+                keys.append(_Key(key_request, me, route, choice, (choice.source,), {}))
+        own = [key.key_request.encoded for key in keys if key.choice.source == me]
         states, now_s = iter(env.replica.own_copies(own, [False] * len(own))), env.stopwatch_s()
         decided: list[_Key] = []
         for key in keys:
@@ -105,10 +109,10 @@ class ReadBatches:
             if source != me:
                 questions.ask(source, key, False)
             elif (state := next(states)) is None:
-                is_large = env.replica.fetcher.size_bytes(key.job.encoded)
+                is_large = env.replica.fetcher.size_bytes(key.key_request.encoded)
                 self.leave(key, Reason.LARGE if is_large else Reason.DISK)
                 continue
-            elif not (state or key.job.read.notfound_ok):
+            elif not (state or key.key_request.read.notfound_ok):
                 self.leave(key, Reason.DIFFER)
                 continue
             else:
@@ -127,25 +131,25 @@ class ReadBatches:
 
     def decided(self, keys: list[_Key]) -> None:
         """Enough primaries agree about these keys."""
-        jobs, expect = [], self._checks.expect
+        key_requests, expect = [], self._checks.expect
         for key in keys:
-            job, answers = key.job, key.answers
+            key_request, answers = key.key_request, key.answers
             assert key.state is not None, "a source has answered"
             try:
-                job.state = decode_siblings(key.state)
+                key_request.state = decode_siblings(key.state)
             except CodecError:
                 self.hand_over(key, Reason.FAILED, needs_object=False)
                 continue
-            key.is_open, job.has_read, job.account = False, True, key.account
-            job.primaries = job.holders = len(answers)
-            jobs.append(job)
-            if job.change is None and job.is_counted:
+            key.is_open, key_request.has_read, key_request.account = False, True, key.account
+            key_request.primaries = key_request.holders = len(answers)
+            key_requests.append(key_request)
+            if key_request.change is None and key_request.is_counted:
                 preference = key.route.preference
                 for node in dict(key.route.slots) if key.hedges else key.choice.spares:
                     if node not in answers and node not in preference.newcomers:
-                        expect(node, job.encoded, key.clock or b"", job.read.n)
-        if jobs:
-            self._were_read(jobs)
+                        expect(node, key_request.encoded, key.clock or b"", key_request.read.n)
+        if key_requests:
+            self._were_read(key_requests)
 
     def hedge(self, key: _Key, late: NodeId, questions: "_Questions") -> None:
         """A node takes longer than usual. While a partition moves, a spare may not count."""
@@ -163,19 +167,19 @@ class ReadBatches:
 
     def hand_over(self, key: _Key, why: Reason, *, needs_object: bool) -> None:
         """Let a read of all primaries continue with the answers so far."""
-        job, unasked = key.job, key.choice.spares[key.hedges :]
-        job.reading = key.of_all = read = Read(
-            self.env, job.encoded, key.route, job.read, None, job.ballot
+        key_request, unasked = key.key_request, key.choice.spares[key.hedges :]
+        key_request.reading = key.of_all = read = Read(
+            self.env, key_request.encoded, key.route, key_request.read, None, key_request.ballot
         )
-        job.account = read.account
+        key_request.account = read.account
         sources = {*key.sources, *unasked[:needs_object]}
-        read.take_over(job.began_s, sources, key.answers, unasked)
+        read.take_over(key_request.began_s, sources, key.answers, unasked)
         self.leave(key, why)
 
     def leave(self, key: _Key, why: Reason) -> None:
         """Decline a key. Unless it was handed over, it is read anew."""
         key.is_open = False
-        self._fall_back(key.job, why)
+        self._fall_back(key.key_request, why)
 
 
 class _Questions:
@@ -210,14 +214,16 @@ class _Question:
         self.version_only: list[bool] = []
 
     def send(self) -> None:
-        env, jobs = self._batches.env, [key.job for key in self.keys]
+        env, key_requests = self._batches.env, [key.key_request for key in self.keys]
         self._sent_s = env.stopwatch_s()
         patience_s = max(self._batches.latencies.p95_s(self._node), TIMER_S_MIN)
         self._timer = env.loop.call_later(patience_s, self._ring, self._sent_s + patience_s)
-        env.deadlines.add(self, min([job.deadline_s for job in jobs]))
+        env.deadlines.add(self, min([key_request.deadline_s for key_request in key_requests]))
         epoch = self.keys[0].route.epoch
-        ballots = if_any([job.ballot for job in jobs])
-        request = ReplicaGets([job.encoded for job in jobs], self.version_only, epoch, ballots)
+        ballots = if_any([key_request.ballot for key_request in key_requests])
+        request = ReplicaGets(
+            [key_request.encoded for key_request in key_requests], self.version_only, epoch, ballots
+        )
         env.send(self._node, request, env.replica_timeout_s, self._on_reply)
 
     def _ring(self, due_s: float) -> None:
@@ -233,7 +239,7 @@ class _Question:
         questions.send()
 
     def expire(self) -> None:
-        """The time of a job is up. Alone, each has its own deadline."""
+        """The time of a key request is up. Alone, each has its own deadline."""
         for key in self.keys:
             if key.is_open:
                 self._batches.hand_over(key, Reason.LATE, needs_object=False)
@@ -265,7 +271,11 @@ class _Question:
                 if not key.answers:
                     key.clock = clock
                 key.answers[node] = data, came_s
-                if clock is None or clock != key.clock or not (data or key.job.read.notfound_ok):
+                if (
+                    clock is None
+                    or clock != key.clock
+                    or not (data or key.key_request.read.notfound_ok)
+                ):
                     batches.hand_over(key, Reason.DIFFER, needs_object=False)
                 elif len(key.answers) > len(key.choice.witnesses) and key.state is not None:
                     decided.append(key)

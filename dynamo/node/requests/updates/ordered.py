@@ -15,7 +15,7 @@ from dynamo.core.stamps import OrderPosition, cluster_of, highest, is_own, term_
 from dynamo.errors import DeadlineExceeded, DynamoError, Outranked
 from dynamo.node.ordering.terms import Term
 from dynamo.node.requests.environment import Environment
-from dynamo.node.requests.job import AnyJob
+from dynamo.node.requests.key_request import AnyKeyRequest
 
 PAUSE_S_MIN: Final = 0.002
 PAUSE_S_MAX: Final = 0.2
@@ -29,53 +29,55 @@ class Unreplicated(Outranked):
         self.found = found
 
 
-def take_ballot(env: Environment, job: AnyJob) -> bool:
-    """Give a job the ballot for its read, if it needs one. False if `await_ballot` has to."""
-    if job.mode.needs_term:
-        if (term := env.terms.held(job.encoded)) is None:
+def take_ballot(env: Environment, request: AnyKeyRequest) -> bool:
+    """Give a key request the ballot for its read, if it needs one. False if `await_ballot`
+    has to.
+    """
+    if request.mode.needs_term:
+        if (term := env.terms.held(request.encoded)) is None:
             return False
-        job.ballot = env.terms.ballot_in(term)
-        if not job.ballot:
+        request.ballot = env.terms.ballot_in(term)
+        if not request.ballot:
             return False
-        job.term = term
-        term.enter(job.encoded)
-    elif job.mode.is_stamped:
-        job.ballot = env.terms.set_ballot()
+        request.term = term
+        term.enter(request.encoded)
+    elif request.mode.is_stamped:
+        request.ballot = env.terms.set_ballot()
     return True
 
 
-async def await_ballot(env: Environment, job: AnyJob) -> None:
+async def await_ballot(env: Environment, request: AnyKeyRequest) -> None:
     """As `take_ballot`, and become the coordinator of the key for it."""
-    if take_ballot(env, job):
+    if take_ballot(env, request):
         return
     try:
-        async with asyncio.timeout_at(job.deadline_s):
-            await env.terms.prepare(job.encoded)
+        async with asyncio.timeout_at(request.deadline_s):
+            await env.terms.prepare(request.encoded)
     except TimeoutError:
         raise DeadlineExceeded(definite=True) from None
-    if not take_ballot(env, job):
+    if not take_ballot(env, request):
         raise Outranked
 
 
-def stamping(env: Environment, job: AnyJob, found: Siblings) -> OrderPosition | None:
-    """Give a job its stamp. `found` is what it has read, merged with the own copy.
+def stamping(env: Environment, request: AnyKeyRequest, found: Siblings) -> OrderPosition | None:
+    """Give a key request its stamp. `found` is what it has read, merged with the own copy.
 
     A claim only shows the stamp to the replicas, and its value gets none.
     """
-    base, unstamped = _base_of(found, cluster_of(job.ballot))
-    job.stamp = env.terms.stamp(base, job.ballot)
-    if job.term is not None:
-        _check_term(env, job, job.term, base)
-    elif not env.terms.acceptor.admits(job.encoded, job.stamp):
+    base, unstamped = _base_of(found, cluster_of(request.ballot))
+    request.stamp = env.terms.stamp(base, request.ballot)
+    if request.term is not None:
+        _check_term(env, request, request.term, base)
+    elif not env.terms.acceptor.admits(request.encoded, request.stamp):
         raise Outranked
-    if not job.mode.is_stamped:
+    if not request.mode.is_stamped:
         return None
-    if job.term is None and not unstamped:
-        return OrderPosition(job.stamp, base, is_agreed=False, is_blind=True)
-    is_agreed = _is_agreed(job, found)
-    if unstamped and not (is_agreed or _is_replicated(job, unstamped)):
+    if request.term is None and not unstamped:
+        return OrderPosition(request.stamp, base, is_agreed=False, is_blind=True)
+    is_agreed = _is_agreed(request, found)
+    if unstamped and not (is_agreed or _is_replicated(request, unstamped)):
         raise Unreplicated(found)
-    return OrderPosition(job.stamp, b"" if unstamped else base, is_agreed)
+    return OrderPosition(request.stamp, b"" if unstamped else base, is_agreed)
 
 
 def _base_of(state: Siblings, cluster: bytes) -> tuple[bytes, Context]:
@@ -90,59 +92,63 @@ def _base_of(state: Siblings, cluster: bytes) -> tuple[bytes, Context]:
     return base, unstamped
 
 
-def _check_term(env: Environment, job: AnyJob, term: Term, base: bytes) -> None:
+def _check_term(env: Environment, request: AnyKeyRequest, term: Term, base: bytes) -> None:
     if term_of(base) > term.name:  # repair has brought it before any replica has refused
         env.terms.acceptor.promises.promise({term.partition: term_of(base)}, 0, _ignore)
-    if job.mode.is_stamped and base < term.last_stamps.get(job.encoded, b""):
+    if request.mode.is_stamped and base < term.last_stamps.get(request.encoded, b""):
         term.is_over = True  # the own disk has failed, so rule 2 has to do the work of rule 3
     if not env.terms.is_current(term):
         raise Outranked
 
 
-def _is_agreed(job: AnyJob, found: Siblings) -> bool:
+def _is_agreed(request: AnyKeyRequest, found: Siblings) -> bool:
     """While a partition moves, a read overlooks that a new replica holds nothing."""
     if found.is_empty:
         return True
-    is_moving = job.route is None or bool(job.route.preference.sets)
-    return job.holders > 0 and not is_moving and found.entries == job.state.entries
+    is_moving = request.route is None or bool(request.route.preference.sets)
+    return request.holders > 0 and not is_moving and found.entries == request.state.entries
 
 
-def _is_replicated(job: AnyJob, dots: Context) -> bool:
-    if job.replicated is None:
+def _is_replicated(request: AnyKeyRequest, dots: Context) -> bool:
+    if request.replicated is None:
         return False
-    stamp, clock = job.replicated
-    is_as_high = term_of(stamp) == term_of(job.stamp) and (job.term or stamp <= job.stamp)
+    stamp, clock = request.replicated
+    is_as_high = term_of(stamp) == term_of(request.stamp) and (
+        request.term or stamp <= request.stamp
+    )
     return bool(is_as_high) and clock.has_seen(dots)
 
 
-def note_written(job: AnyJob) -> None:
+def note_written(request: AnyKeyRequest) -> None:
     """The update's state is in the own copy, or on its way there."""
-    if job.term is not None and job.updated is not None and job.updated.is_stamped:
-        job.term.last_stamps[job.encoded] = job.stamp
+    if request.term is not None and request.updated is not None and request.updated.is_stamped:
+        request.term.last_stamps[request.encoded] = request.stamp
 
 
-def release(job: AnyJob) -> None:
+def release(request: AnyKeyRequest) -> None:
     """An attempt of an update has ended."""
-    if (term := job.term) is not None:
-        job.term = None
-        term.leave(job.encoded)
+    if (term := request.term) is not None:
+        request.term = None
+        term.leave(request.encoded)
 
 
-async def begin_again(env: Environment, job: AnyJob, error: Outranked, pause_s: float) -> None:
-    """Learn what a replica has promised, and make a job ready for its next attempt.
+async def begin_again(
+    env: Environment, request: AnyKeyRequest, error: Outranked, pause_s: float
+) -> None:
+    """Learn what a replica has promised, and make a key request ready for its next attempt.
 
     Raises:
         DeadlineExceeded: no time is left; definite.
     """
-    release(job)
-    job.route = job.updated = job.minted_by = job.writing = None
-    job.state, job.has_read, job.sends_until_s = EMPTY, False, 0.0
-    job.ballot = job.stamp = job.written = b""
+    release(request)
+    request.route = request.updated = request.minted_by = request.writing = None
+    request.state, request.has_read, request.sends_until_s = EMPTY, False, 0.0
+    request.ballot = request.stamp = request.written = b""
     try:
-        async with asyncio.timeout_at(job.deadline_s):
+        async with asyncio.timeout_at(request.deadline_s):
             if error.node:
                 with suppress(DynamoError):
-                    partition = env.view.ring.partition_of(job.encoded)
+                    partition = env.view.ring.partition_of(request.encoded)
                     await env.terms.acceptor.fetch(NodeId(error.node), [partition])
             await asyncio.sleep(pause_s)
     except TimeoutError:

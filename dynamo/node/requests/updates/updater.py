@@ -51,7 +51,7 @@ from dynamo.core.siblings import Siblings, join_contexts
 from dynamo.errors import DynamoError, OutcomeUnknown, QuorumError, RequestError
 from dynamo.node.ordering.modes import UpdateMode
 from dynamo.node.requests.environment import Environment
-from dynamo.node.requests.job import AnyJob, Job
+from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest
 from dynamo.node.requests.updates import ordered
 
 SETTLING_S_MAX: Final = 0.25
@@ -84,58 +84,66 @@ def keeps_resets(env: Environment, key: bytes, read: ReadQuorum, write: WriteQuo
     )
 
 
-def begin_read(env: Environment, job: AnyJob) -> None:
+def begin_read(env: Environment, request: AnyKeyRequest) -> None:
     """Note the times that count from the start of an update's read."""
-    job.sends_until_s = env.loop.time() + env.stragglers_s_max
-    if not job.mode.is_stamped:
+    request.sends_until_s = env.loop.time() + env.stragglers_s_max
+    if not request.mode.is_stamped:
         passed_ms = env.time.passed_ms() - updates.SETTLED_MS
-        job.settled_ms = env.view.regions.settled_ms(job.encoded, passed_ms)
+        request.settled_ms = env.view.regions.settled_ms(request.encoded, passed_ms)
 
 
-def may_settle(env: Environment, job: AnyJob) -> bool:
+def may_settle(env: Environment, request: AnyKeyRequest) -> bool:
     """Unless the quorums are strict majorities, only a read of all primaries settles a life.
 
     Returns whether `settle` has to follow the read.
     """
-    if are_majorities(job.read, job.write) or env.view.level < Feature.MERGED_EXPIRY.level:
+    if are_majorities(request.read, request.write) or env.view.level < Feature.MERGED_EXPIRY.level:
         return False
-    primaries = env.view.preference_list(job.encoded, job.write.n).primaries
-    if env.view.reachable.issuperset(primaries) and updates.can_shrink(job.state, job.settled_ms):
+    primaries = env.view.preference_list(request.encoded, request.write.n).primaries
+    if env.view.reachable.issuperset(primaries) and updates.can_shrink(
+        request.state, request.settled_ms
+    ):
         return True
-    job.settled_ms = 0
+    request.settled_ms = 0
     return False
 
 
-async def settle(env: Environment, job: AnyJob, until_s: float) -> None:
+async def settle(env: Environment, request: AnyKeyRequest, until_s: float) -> None:
     """Add what all primaries hold, or else settle nothing."""
-    n = min(job.read.n, len(env.view.preference_list(job.encoded, job.write.n).primaries))
+    n = min(
+        request.read.n, len(env.view.preference_list(request.encoded, request.write.n).primaries)
+    )
     until_s = min(until_s, env.loop.time() + SETTLING_S_MAX)
     try:
-        job.state = job.state.merge(await read_again(job, replace(job.read, r=n, pr=n), until_s))
+        request.state = request.state.merge(
+            await read_again(request, replace(request.read, r=n, pr=n), until_s)
+        )
     except RequestError:
-        job.settled_ms = 0
+        request.settled_ms = 0
 
 
-async def read_before(env: Environment, job: AnyJob, until_s: float) -> None:
+async def read_before(env: Environment, request: AnyKeyRequest, until_s: float) -> None:
     """Add what all replicas hold that can be reached, if the client has seen more than R of them.
 
     Only a removal needs its context to be seen. All else is concurrent with what is missed.
     """
-    update = job.change
+    update = request.change
     assert isinstance(update, Update)
-    share = env.view.regions.book.share_of(job.encoded)
+    share = env.view.regions.book.share_of(request.encoded)
     sparing = (Remove,) if share and share.deletes_win else (Remove, Delete)
     removes = update.context and any(type(one) in sparing for one in update.operations)
     needed = (update.context or {}) if removes else {}
-    wanted = join_contexts(job.known or {}, needed)
-    if not wanted or job.state.clock().has_seen(wanted):
+    wanted = join_contexts(request.known or {}, needed)
+    if not wanted or request.state.clock().has_seen(wanted):
         return
-    reachable = len(env.view.route(job.encoded, job.write.n, sloppy=job.write.sloppy).slots)
-    everywhere = replace(job.read, r=min(reachable, job.read.n))
-    job.holders = 0
+    reachable = len(
+        env.view.route(request.encoded, request.write.n, sloppy=request.write.sloppy).slots
+    )
+    everywhere = replace(request.read, r=min(reachable, request.read.n))
+    request.holders = 0
     with suppress(QuorumError):
-        job.state = job.state.merge(await read_again(job, everywhere, until_s))
-    if not job.state.clock().has_seen(needed):
+        request.state = request.state.merge(await read_again(request, everywhere, until_s))
+    if not request.state.clock().has_seen(needed):
         unseen = RequestError(
             "no replica that can be reached has seen this context; read the key again"
         )
@@ -143,25 +151,29 @@ async def read_before(env: Environment, job: AnyJob, until_s: float) -> None:
         raise unseen
 
 
-def apply(env: Environment, job: AnyJob, held: Siblings, actor: Actor, floor: int) -> Siblings:
-    """The state of a key after an update, which has read `job.state`. It may be called twice."""
-    time, update, before = env.time, job.change, held.merge(job.state)
+def apply(
+    env: Environment, request: AnyKeyRequest, held: Siblings, actor: Actor, floor: int
+) -> Siblings:
+    """The state of a key after an update, which has read `request.state`. It may be called
+    twice.
+    """
+    time, update, before = env.time, request.change, held.merge(request.state)
     assert isinstance(update, Update)
     needs_time = time.doubt and (
         updates.expires_by(before, NEVER_MS) or any(map(names_an_instant, update.operations))
     )
     now_ms = time.sure_ms() if needs_time else time.now_ms()
-    since_read_s = env.loop.time() - (job.sends_until_s - env.stragglers_s_max)
+    since_read_s = env.loop.time() - (request.sends_until_s - env.stragglers_s_max)
     regions, level = env.view.regions, env.view.level
-    share = regions.book.share_of(job.encoded) if regions.book.prefixes else None
-    forest = _forest_for(env, job, update, before)
-    stamping = ordered.stamping(env, job, before) if job.ballot else None
-    if stamping is not None or not keeps_resets(env, job.encoded, job.read, job.write):
+    share = regions.book.share_of(request.encoded) if regions.book.prefixes else None
+    forest = _forest_for(env, request, update, before)
+    stamping = ordered.stamping(env, request, before) if request.ballot else None
+    if stamping is not None or not keeps_resets(env, request.encoded, request.read, request.write):
         level = min(level, 3)
     moment = Moment(
         now_ms,
         now_ms - round(1000 * since_read_s),
-        job.settled_ms,
+        request.settled_ms,
         level,
         share is not None and share.deletes_win,
         regions.is_remote,
@@ -174,50 +186,53 @@ def apply(env: Environment, job: AnyJob, held: Siblings, actor: Actor, floor: in
         before, actor, floor, update, moment, env.state_bytes_max, env.run_script
     )
     if updated.has_won and share is not None:
-        regions.check_claims(job.encoded)
+        regions.check_claims(request.encoded)
     if forest is not None and (forest.made or forest.has_resumed):
-        env.forests.succeeded(job.encoded, forest, roots_in(updated.state))
-    job.updated = updated
-    job.minted_by = actor if updated.is_changed else None
-    job.is_final = updated.state is before and stamping is not None and stamping.is_agreed
+        env.forests.succeeded(request.encoded, forest, roots_in(updated.state))
+    request.updated = updated
+    request.minted_by = actor if updated.is_changed else None
+    request.is_final = updated.state is before and stamping is not None and stamping.is_agreed
     return updated.state
 
 
-def _forest_for(env: Environment, job: AnyJob, update: Update, before: Siblings) -> Forest | None:
+def _forest_for(
+    env: Environment, request: AnyKeyRequest, update: Update, before: Siblings
+) -> Forest | None:
     """None for the usual updates of strings, which need none."""
     if all(map(makes_no_members, update.operations)) and not roots_in(before):
         return None
     refusal = ""
     if env.view.level < Feature.LARGE_COLLECTIONS.level:
         refusal = "larger keys need level 4 (run `dynamo cluster upgrade`)"
-    elif job.write.sloppy:
+    elif request.write.sloppy:
         refusal = "a stand-in cannot hold a larger key (set the bucket's sloppy_quorum to false)"
-    elif job.key[:2] == SCRIPTS_BUCKET:
+    elif request.key[:2] == SCRIPTS_BUCKET:
         refusal = "stored scripts keep the order in which they were added"
-    return env.forests.for_update(job.encoded, refusal)
+    return env.forests.for_update(request.encoded, refusal)
 
 
 async def confirm(
-    env: Environment, job: AnyJob, write: Callable[[AnyJob], Awaitable[None]]
+    env: Environment, request: AnyKeyRequest, write: Callable[[AnyKeyRequest], Awaitable[None]]
 ) -> None:
     """Check that nobody else in this region has written the key, and mark the claim as won."""
-    won, sends_until_s = job.updated, env.loop.time() + env.stragglers_s_max
+    won, sends_until_s = request.updated, env.loop.time() + env.stragglers_s_max
     assert won is not None, "it has won"
 
     def check_alone(state: Siblings) -> None:
         known = won.state.seen()
         unseen = (one for one, counter in state.seen().items() if counter > known.get(one, 0))
-        if any(one != job.minted_by and not env.view.regions.is_remote(one) for one in unseen):
+        if any(one != request.minted_by and not env.view.regions.is_remote(one) for one in unseen):
             raise OutcomeUnknown("another node has written the key at the same time")
 
     try:
-        check_alone(await (second := read_again(job, job.read, job.deadline_s)))
-        if not job.ballot and env.modes.claims_need_terms(job.key):  # the level is being raised
-            fenced = read_again(job, job.read, job.deadline_s)
-            fenced.change, fenced.write, fenced.mode = Update(()), job.write, UpdateMode.CLAIM
+        check_alone(await (second := read_again(request, request.read, request.deadline_s)))
+        # the level is being raised
+        if not request.ballot and env.modes.claims_need_terms(request.key):
+            fenced = read_again(request, request.read, request.deadline_s)
+            fenced.change, fenced.write, fenced.mode = Update(()), request.write, UpdateMode.CLAIM
             check_alone(await fenced)
         if won.confirm is not None:
-            second.change, second.write = Update((won.confirm,)), job.write
+            second.change, second.write = Update((won.confirm,)), request.write
             second.sends_until_s = sends_until_s
             await write(second)
             if second.minted_by is None and second.updated is not None:  # the claim is gone
@@ -226,7 +241,9 @@ async def confirm(
         raise OutcomeUnknown(f"the update was stored, but not confirmed: {error}") from error
 
 
-def read_again(job: AnyJob, quorum: ReadQuorum, until_s: float) -> Job[Siblings]:
+def read_again(request: AnyKeyRequest, quorum: ReadQuorum, until_s: float) -> KeyRequest[Siblings]:
     """A further read for a write. It is no request of a client."""
     state = attrgetter("state")
-    return Job(job.begins, state, job.key, job.encoded, until_s, read=quorum, is_counted=False)
+    return KeyRequest(
+        request.begins, state, request.key, request.encoded, until_s, read=quorum, is_counted=False
+    )

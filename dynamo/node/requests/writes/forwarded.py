@@ -1,4 +1,4 @@
-"""Takes the writes that peers forward to this node (`forwarding.py` sends them) as jobs."""
+"""Takes the writes that peers forward to this node (`forwarding.py` sends them) as key requests."""
 
 from collections.abc import Callable
 from functools import lru_cache, partial
@@ -13,7 +13,7 @@ from dynamo.core.receipts import encode_receipt
 from dynamo.errors import DynamoError, NotReady, OutcomeUnknown, Overloaded, ProtocolError
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.node.requests.environment import Environment
-from dynamo.node.requests.job import AnyJob, Job
+from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.updates.updater import quorums_for
 from dynamo.node.requests.writes.version_generator import Store
@@ -32,7 +32,10 @@ class ForwardedWrites(Part):
     """
 
     def __init__(
-        self, env: Environment, begins: Callable[[AnyJob], None], is_serving: Callable[[], bool]
+        self,
+        env: Environment,
+        begins: Callable[[AnyKeyRequest], None],
+        is_serving: Callable[[], bool],
     ) -> None:
         self._env = env
         self._begins = begins
@@ -51,37 +54,47 @@ class ForwardedWrites(Part):
         if len(numbers) != 6 or not 0 < numbers[0] <= N_MAX:
             raise ProtocolError(f"{numbers!r:.80} is not a valid write quorum")
         trace = Trace(self._env.stopwatch_s) if request.trace else None
-        job = Job(self._begins, self._reply, decode_key(encoded), encoded, asked.deadline_s, trace)
-        job.write, job.forwarded, job.is_counted = _write(*numbers), (asked.node, request), False
+        key_request = KeyRequest(
+            self._begins, self._reply, decode_key(encoded), encoded, asked.deadline_s, trace
+        )
+        key_request.write, key_request.forwarded, key_request.is_counted = (
+            _write(*numbers),
+            (asked.node, request),
+            False,
+        )
         if isinstance(request, ForwardPut):
             decode_value(request.value)
             context = decode_context(request.context) if request.context else {}
-            job.change = Store(encoded, request.value, context, _conflicts(request.policy))
-            job.return_state = request.return_state
+            key_request.change = Store(encoded, request.value, context, _conflicts(request.policy))
+            key_request.return_state = request.return_state
         else:
-            job.change = update = _unpack_update(request.update)
-            job.known = decode_context(request.known) if request.known else None
-            read = _read(job.write.n, request.r, request.pr, job.write.sloppy)
-            job.read, job.write = quorums_for(update, read, job.write)
-            job.mode = self._env.modes.of(job.key, update, job.read, job.write)
-            job.is_ordered = job.mode.needs_term
-        job.begin(partial(self._respond, asked))
+            key_request.change = update = _unpack_update(request.update)
+            key_request.known = decode_context(request.known) if request.known else None
+            read = _read(key_request.write.n, request.r, request.pr, key_request.write.sloppy)
+            key_request.read, key_request.write = quorums_for(update, read, key_request.write)
+            key_request.mode = self._env.modes.of(
+                key_request.key, update, key_request.read, key_request.write
+            )
+            key_request.is_ordered = key_request.mode.needs_term
+        key_request.begin(partial(self._respond, asked))
         self.at_work += 1
 
-    def _reply(self, job: AnyJob) -> PutDone | UpdateDone:
-        receipt = "" if job.trace is None else encode_receipt(job.trace.receipt())
-        if not isinstance(job.change, Store):
-            return UpdateDone(job.acks, pack(job.results), job.clock, receipt)
-        is_sent = job.return_state and len(job.written) <= self._env.state_bytes_max
-        return PutDone(job.acks, job.written if is_sent else b"", receipt)
+    def _reply(self, key_request: AnyKeyRequest) -> PutDone | UpdateDone:
+        receipt = "" if key_request.trace is None else encode_receipt(key_request.trace.receipt())
+        if not isinstance(key_request.change, Store):
+            return UpdateDone(
+                key_request.acks, pack(key_request.results), key_request.clock, receipt
+            )
+        is_sent = key_request.return_state and len(key_request.written) <= self._env.state_bytes_max
+        return PutDone(key_request.acks, key_request.written if is_sent else b"", receipt)
 
-    def _respond(self, asked: Asked, job: AnyJob) -> None:
+    def _respond(self, asked: Asked, key_request: AnyKeyRequest) -> None:
         self.at_work -= 1
         try:
-            asked.respond(job.result())
+            asked.respond(key_request.result())
         except DynamoError as error:
-            if job.trace is not None:
-                job.trace.attach_to(error)
+            if key_request.trace is not None:
+                key_request.trace.attach_to(error)
             asked.respond(error.with_traceback(None))  # its frames hold the value, in a cycle
         except Exception:
             asked.respond(OutcomeUnknown(f"{self._env.me} failed to coordinate the write"))

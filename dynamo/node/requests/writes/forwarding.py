@@ -1,8 +1,8 @@
 """Forwards writes to a primary of their key, which coordinates them.
 
 The new version then continues from the primary's copy. Any other coordinator would add an actor to
-the key's clock. A batch makes the first attempt; whatever else than success comes of it, the job
-takes as the answer to its own first attempt.
+the key's clock. A batch makes the first attempt; whatever else than success comes of it, the key
+request takes as the answer to its own first attempt.
 
 An update that needs a term goes to the first primary that any path reaches, so that no two nodes
 outbid each other. With the primaries A, B, C and the link from B to A cut, B sends through C. It
@@ -35,7 +35,7 @@ from dynamo.errors import (
     QuorumError,
 )
 from dynamo.node.requests.environment import Environment
-from dynamo.node.requests.job import Accept, AnyJob, FallBack, Reason
+from dynamo.node.requests.key_request import Accept, AnyKeyRequest, FallBack, Reason
 from dynamo.node.requests.writes.version_generator import Store
 from dynamo.rpc.messages.base import Request
 from dynamo.rpc.messages.replicas import ForwardPut, ForwardUpdate, PutDone, UpdateDone
@@ -51,29 +51,36 @@ class WriteForwarder:
         self._accept = accept
         self._fall_back = fall_back
 
-    def begin(self, job: AnyJob, route: Route, node: NodeId) -> None:
+    def begin(self, key_request: AnyKeyRequest, route: Route, node: NodeId) -> None:
         """Forward a write of a batch to the first node of `coordinators_before`."""
         env = self._env
-        if (remaining_s := job.deadline_s - env.loop.time()) <= 0 or job.on_done is None:
-            self._fall_back(job, Reason.LATE)
+        if (
+            remaining_s := key_request.deadline_s - env.loop.time()
+        ) <= 0 or key_request.on_done is None:
+            self._fall_back(key_request, Reason.LATE)
             return
-        message = self._message(job, node, route.epoch)
-        env.send(node, message, remaining_s, partial(self._answered, job, route))
+        message = self._message(key_request, node, route.epoch)
+        env.send(node, message, remaining_s, partial(self._answered, key_request, route))
 
     def _answered(
-        self, job: AnyJob, route: Route, node: NodeId, reply: PutDone | UpdateDone | DynamoError
+        self,
+        key_request: AnyKeyRequest,
+        route: Route,
+        node: NodeId,
+        reply: PutDone | UpdateDone | DynamoError,
     ) -> None:
         if not isinstance(reply, DynamoError):
             with suppress(OutcomeUnknown):
-                _take(job, node, reply)
-                if job.written or not job.return_state:
-                    self._accept([job])
+                _take(key_request, node, reply)
+                if key_request.written or not key_request.return_state:
+                    self._accept([key_request])
                     return
-        if not (isinstance(reply, PeerError) and reply.definite):  # the job waits for a dial
-            job.route, job.answer = route, reply
-        self._fall_back(job, Reason.FAILED)
+        # the key request waits for a dial
+        if not (isinstance(reply, PeerError) and reply.definite):
+            key_request.route, key_request.answer = route, reply
+        self._fall_back(key_request, Reason.FAILED)
 
-    async def forward(self, job: AnyJob, route: Route) -> bool:
+    async def forward(self, key_request: AnyKeyRequest, route: Route) -> bool:
         """Offer a write to the primaries that come before this node, in their order.
 
         Returns False if certainly none has tried, so that this node has to coordinate it.
@@ -82,9 +89,9 @@ class WriteForwarder:
         while True:
             try:
                 nodes = coordinators_before(env.me, route)
-                is_done = await self._to_one_of(job, nodes, route.epoch)
+                is_done = await self._to_one_of(key_request, nodes, route.epoch)
             except PlacementPassed:  # nothing was stored
-                await env.catch_up(route, job.deadline_s)
+                await env.catch_up(route, key_request.deadline_s)
             except QuorumError as error:
                 if error.definite and route.is_coordinator(env.me):  # it may reach more replicas
                     return False
@@ -92,11 +99,13 @@ class WriteForwarder:
             else:
                 if is_done or route.epoch == env.view.ring.epoch:
                     return is_done
-            route = env.view.route(job.encoded, job.write.n, sloppy=job.write.sloppy)
-            if route.is_coordinator(env.me) and not job.is_ordered:
+            route = env.view.route(
+                key_request.encoded, key_request.write.n, sloppy=key_request.write.sloppy
+            )
+            if route.is_coordinator(env.me) and not key_request.is_ordered:
                 return False
 
-    async def detour(self, job: AnyJob, route: Route) -> bool:
+    async def detour(self, key_request: AnyKeyRequest, route: Route) -> bool:
         """Offer an update to the earlier primaries that are out of reach, through the later ones.
 
         Returns False if certainly none has tried.
@@ -107,14 +116,16 @@ class WriteForwarder:
             return False
         try:
             for node in primaries[len(earlier) + 1 :]:
-                if node in env.view.reachable and await self._to(job, node, route.epoch, True):
+                if node in env.view.reachable and await self._to(
+                    key_request, node, route.epoch, True
+                ):
                     return True
         except PlacementPassed:
-            await env.catch_up(route, job.deadline_s)
+            await env.catch_up(route, key_request.deadline_s)
             raise Outranked from None
         return False
 
-    async def relay(self, job: AnyJob, route: Route, sender: NodeId) -> None:
+    async def relay(self, key_request: AnyKeyRequest, route: Route, sender: NodeId) -> None:
         """The other end of `detour`.
 
         Raises:
@@ -123,14 +134,14 @@ class WriteForwarder:
         earlier = [*takewhile(sender.__ne__, route.preference.primaries)]
         nodes = [node for node in coordinators_before(self._env.me, route) if node in earlier]
         try:
-            if await self._to_one_of(job, nodes, route.epoch):
+            if await self._to_one_of(key_request, nodes, route.epoch):
                 return
         except QuorumError as error:
             if not error.definite:
                 raise
         raise NotReady(f"{self._env.me} reaches no coordinator that comes before {sender}")
 
-    async def _to_one_of(self, job: AnyJob, nodes: list[NodeId], epoch: int) -> bool:
+    async def _to_one_of(self, key_request: AnyKeyRequest, nodes: list[NodeId], epoch: int) -> bool:
         """If a primary reaches too few replicas, the next one is asked, because it may reach more.
 
         Raises:
@@ -144,10 +155,10 @@ class WriteForwarder:
         too_few: QuorumError | None = None
         for node in nodes:
             try:
-                if await self._to(job, node, epoch):
+                if await self._to(key_request, node, epoch):
                     return True
             except Overloaded as error:
-                if overloaded is not None or job.mode.needs_term:
+                if overloaded is not None or key_request.mode.needs_term:
                     raise
                 overloaded = error
             except QuorumError as error:
@@ -158,29 +169,33 @@ class WriteForwarder:
             raise refused
         return False
 
-    async def _to(self, job: AnyJob, node: NodeId, epoch: int, is_relay: bool = False) -> bool:
+    async def _to(
+        self, key_request: AnyKeyRequest, node: NodeId, epoch: int, is_relay: bool = False
+    ) -> bool:
         """Forward the write to `node`. False if it cannot be reached or does not serve."""
         env = self._env
-        reply: Any = job.answer
-        job.answer = None
+        reply: Any = key_request.answer
+        key_request.answer = None
         if reply is None:
-            sent_s, remaining_s = env.stopwatch_s(), job.deadline_s - env.loop.time()
+            sent_s, remaining_s = env.stopwatch_s(), key_request.deadline_s - env.loop.time()
             if remaining_s <= 0:
                 raise DeadlineExceeded(definite=True)
-            message: Request[Any] = self._message(job, node, epoch, is_relay)
+            message: Request[Any] = self._message(key_request, node, epoch, is_relay)
             try:
                 reply = await env.epochs.call(node, message, remaining_s)
             except DynamoError as error:
                 reply = error.with_traceback(None)
-            if job.trace is not None:
-                job.trace.receipt_came(node, env.me, reply.receipt, env.stopwatch_s() - sent_s)
+            if key_request.trace is not None:
+                key_request.trace.receipt_came(
+                    node, env.me, reply.receipt, env.stopwatch_s() - sent_s
+                )
         if not isinstance(reply, DynamoError):
-            _take(job, node, reply)
+            _take(key_request, node, reply)
             return True
         is_lost = isinstance(reply, PeerError)
         if isinstance(reply, PlacementAhead | NotReady) or (is_lost and reply.definite):
             return False
-        if is_lost and env.loop.time() >= job.deadline_s:
+        if is_lost and env.loop.time() >= key_request.deadline_s:
             raise DeadlineExceeded
         if is_lost:
             raise OutcomeUnknown(f"the connection to {node}, which coordinated the write, was lost")
@@ -188,31 +203,31 @@ class WriteForwarder:
         raise reply
 
     def _message(
-        self, job: AnyJob, node: NodeId, epoch: int, is_relay: bool = False
+        self, key_request: AnyKeyRequest, node: NodeId, epoch: int, is_relay: bool = False
     ) -> ForwardPut | ForwardUpdate:
         """Note an attempt, and make its message; `forwarded.py` has the inverse."""
-        me, change, w = self._env.me, job.change, job.write
+        me, change, w = self._env.me, key_request.change, key_request.write
         self._env.counters.coord_redirs += 1
-        job.account = partial(Account, coordinator=node, forwarded_by=me)
-        if job.trace is not None:
-            job.trace.forwarded(node, me)
-        key, is_traced = job.encoded, job.trace is not None
+        key_request.account = partial(Account, coordinator=node, forwarded_by=me)
+        if key_request.trace is not None:
+            key_request.trace.forwarded(node, me)
+        key, is_traced = key_request.encoded, key_request.trace is not None
         quorum = [w.n, w.w, w.pw, w.dw, w.node_confirms, int(w.sloppy)]
         if isinstance(change, Store):
             context = encode_context(change.context) if change.context else b""
-            policy, returns = change.conflicts, job.return_state
+            policy, returns = change.conflicts, key_request.return_state
             return ForwardPut(key, change.value, context, quorum, policy, returns, is_traced, epoch)
-        known, r = encode_context(job.known) if job.known else b"", job.read
+        known, r = encode_context(key_request.known) if key_request.known else b"", key_request.read
         return ForwardUpdate(
             key, pack(change), known, r.needed, r.pr, quorum, is_traced, epoch, is_relay
         )
 
 
-def relayed_for(job: AnyJob) -> NodeId | None:
+def relayed_for(key_request: AnyKeyRequest) -> NodeId | None:
     """The node that has sent an update only to have it passed on."""
-    if job.forwarded is None:
+    if key_request.forwarded is None:
         return None
-    sender, request = job.forwarded
+    sender, request = key_request.forwarded
     return sender if type(request) is ForwardUpdate and request.is_relay else None
 
 
@@ -223,21 +238,21 @@ def coordinators_before(me: NodeId, route: Route) -> list[NodeId]:
     return [*takewhile(me.__ne__, nodes)]
 
 
-def _take(job: AnyJob, node: NodeId, reply: PutDone | UpdateDone) -> None:
-    """Give a job the answer of the node that has coordinated it.
+def _take(key_request: AnyKeyRequest, node: NodeId, reply: PutDone | UpdateDone) -> None:
+    """Give a key request the answer of the node that has coordinated it.
 
     Raises:
         OutcomeUnknown: it makes no sense. A `CodecError` would mean that nothing was stored.
     """
-    job.acks = min(max(reply.acks, 0), N_MAX)
+    key_request.acks = min(max(reply.acks, 0), N_MAX)
     if isinstance(reply, PutDone):
-        job.written = reply.state
+        key_request.written = reply.state
         return
-    assert isinstance(job.change, Update), "the reply fits its request"
+    assert isinstance(key_request.change, Update), "the reply fits its request"
     try:
         decode_clock(reply.clock)
-        job.clock, job.results = reply.clock, _unpack_results(reply.results)
-        if len(job.results) != len(job.change.operations):
-            raise CodecError(f"{len(job.results)} results")
+        key_request.clock, key_request.results = reply.clock, _unpack_results(reply.results)
+        if len(key_request.results) != len(key_request.change.operations):
+            raise CodecError(f"{len(key_request.results)} results")
     except CodecError as error:
         raise OutcomeUnknown(f"{node} stored the update, but its answer makes no sense") from error

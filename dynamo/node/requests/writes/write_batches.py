@@ -3,7 +3,8 @@
 If all primaries can be reached and any W of them will do, a batch sends one message to each and
 counts their answers. At the first failure or deadline it makes a `Write` for each key, tells it
 the answers so far, and leaves stand-ins, hints and errors to that. So a write that has begun is
-never made again. If a batch cannot begin, nothing was stored, and each job finds its own error.
+never made again. If a batch cannot begin, nothing was stored, and each key request finds its own
+error.
 """
 
 import logging
@@ -20,7 +21,7 @@ from dynamo.core.tally import QuorumVerdict, Tally
 from dynamo.errors import DeadlineExceeded, DynamoError, PlacementPassed
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, each_reply
 from dynamo.node.requests.environment import Environment
-from dynamo.node.requests.job import Accept, AnyJob, FallBack, Reason
+from dynamo.node.requests.key_request import Accept, AnyKeyRequest, FallBack, Reason
 from dynamo.node.requests.tracing import Replies, untraced_account
 from dynamo.node.requests.updates import ordered, updater
 from dynamo.node.requests.writes.version_generator import Store, VersionGenerator
@@ -32,9 +33,9 @@ from dynamo.storage.objects import Update
 log = logging.getLogger(__name__)
 
 
-def stored_bytes(job: AnyJob) -> int:
+def stored_bytes(key_request: AnyKeyRequest) -> int:
     """About how much a write adds to its coordinator's disk: a copy, and perhaps a hint."""
-    change = job.change
+    change = key_request.change
     return 2 * (len(change.value) if isinstance(change, Store) else len(pack(change)))
 
 
@@ -50,90 +51,101 @@ class WriteBatches:
         self._versions = versions
         self._bytes_max = min(BATCH_BYTES_MAX, env.state_bytes_max)
 
-    def route_of(self, job: AnyJob) -> Route:
+    def route_of(self, key_request: AnyKeyRequest) -> Route:
         """The nodes that a write goes to now."""
-        return self.env.view.route(job.encoded, job.write.n, sloppy=job.write.sloppy)
+        return self.env.view.route(
+            key_request.encoded, key_request.write.n, sloppy=key_request.write.sloppy
+        )
 
     # -- batches -----------------------------------------------------------------------------------
 
-    def begin(self, jobs: list[AnyJob]) -> None:
+    def begin(self, key_requests: list[AnyKeyRequest]) -> None:
         """Begin the writes of a batch."""
         env, fetcher, now_s = self.env, self.env.replica.fetcher, self.env.loop.time()
         # A full disk still takes deletes, so they must not share a commit with other writes.
-        is_full, may_wait = len(jobs) > 1 and not env.replica.has_room, fetcher.is_needed
+        is_full, may_wait = len(key_requests) > 1 and not env.replica.has_room, fetcher.is_needed
         if (space := env.replica.space).is_near and not is_full:
-            is_full = space.would_wait(sum(map(stored_bytes, jobs)))
-        batch: list[tuple[AnyJob, Route, int | Write]] = []
+            is_full = space.would_wait(sum(map(stored_bytes, key_requests)))
+        batch: list[tuple[AnyKeyRequest, Route, int | Write]] = []
         view, last = env.view, None
-        for job in jobs:
-            route, quorum = job.route, job.write
-            if route is None or (job.has_read and not view.still_goes_by(route)):
-                route = job.route = self.route_of(job)
-            if now_s >= job.deadline_s or now_s >= job.sends_until_s or job.on_done is None:
-                self.fall_back(job, Reason.LATE)
-            elif is_full or (may_wait and fetcher.would_wait(job.encoded)):
+        for key_request in key_requests:
+            route, quorum = key_request.route, key_request.write
+            if route is None or (key_request.has_read and not view.still_goes_by(route)):
+                route = key_request.route = self.route_of(key_request)
+            if (
+                now_s >= key_request.deadline_s
+                or now_s >= key_request.sends_until_s
+                or key_request.on_done is None
+            ):
+                self.fall_back(key_request, Reason.LATE)
+            elif is_full or (may_wait and fetcher.would_wait(key_request.encoded)):
                 self.fall_back(
-                    job, Reason.LARGE if fetcher.size_bytes(job.encoded) else Reason.DISK
+                    key_request,
+                    Reason.LARGE if fetcher.size_bytes(key_request.encoded) else Reason.DISK,
                 )
-            elif not (route.is_coordinator(env.me) and self._own_copy_counts(job)):
-                self.fall_back(job, Reason.PLACEMENT)
+            elif not (route.is_coordinator(env.me) and self._own_copy_counts(key_request)):
+                self.fall_back(key_request, Reason.PLACEMENT)
             else:
                 preference = route.preference
                 is_whole = route.slots is preference.slots and not preference.sets
-                if is_whole and quorum is not last:  # most jobs of a batch need the same
+                if is_whole and quorum is not last:  # most key requests of a batch need the same
                     last, enough = quorum, fewest(needs_of(quorum, (), (), preference.machines))
                 if is_whole and enough and enough[1] is None and enough[0] <= len(route.slots):
-                    batch.append((job, route, enough[0]))
+                    batch.append((key_request, route, enough[0]))
                     continue
                 try:
-                    batch.append((job, route, self.attempt(job, route)))
+                    batch.append((key_request, route, self.attempt(key_request, route)))
                 except DynamoError:
-                    self.fall_back(job, Reason.PLACEMENT)
+                    self.fall_back(key_request, Reason.PLACEMENT)
         if batch:
             self._commit(batch)
 
-    def _commit(self, batch: list[tuple[AnyJob, Route, int | Write]]) -> None:
-        """Each job comes with the answers that it needs, or with a `Write` that counts them."""
+    def _commit(self, batch: list[tuple[AnyKeyRequest, Route, int | Write]]) -> None:
+        """Each key request comes with the answers that it needs, or with a `Write` that counts
+        them.
+        """
         sent, unwritten = [_Sent(self)], []
         started: list[Write | _Sent] = []
-        changes = [self._change_of(job) for job, _, _ in batch]
+        changes = [self._change_of(key_request) for key_request, _, _ in batch]
         try:
             states = self._versions.change_own_copies(changes, partial(self._stored, started))
         except Exception as error:
             states = []
             if len(batch) == 1:  # to try again would load a node that has too much to do
                 batch[0][0].error = error
-        for job, _, _ in batch[len(states) :]:
-            self.fall_back(job, Reason.FAILED)
-        for (job, route, needed), state in zip(batch, states, strict=False):
-            job.written, size_bytes = state, len(job.encoded) + len(state)
-            has_won = job.updated is not None and job.updated.has_won
-            ordered.note_written(job)
-            if not state or job.is_final:
-                unwritten.append(job)
+        for key_request, _, _ in batch[len(states) :]:
+            self.fall_back(key_request, Reason.FAILED)
+        for (key_request, route, needed), state in zip(batch, states, strict=False):
+            key_request.written, size_bytes = state, len(key_request.encoded) + len(state)
+            has_won = key_request.updated is not None and key_request.updated.has_won
+            ordered.note_written(key_request)
+            if not state or key_request.is_final:
+                unwritten.append(key_request)
             elif isinstance(needed, Write):
-                started.append(self._start(job, needed, self.env.me))
-                self.fall_back(job, Reason.PLACEMENT)
+                started.append(self._start(key_request, needed, self.env.me))
+                self.fall_back(key_request, Reason.PLACEMENT)
             elif has_won or size_bytes > self._bytes_max:
-                started.append(self._start(job, self.attempt(job, route), self.env.me))
-                self.fall_back(job, Reason.CLAIM if has_won else Reason.LARGE)
+                started.append(
+                    self._start(key_request, self.attempt(key_request, route), self.env.me)
+                )
+                self.fall_back(key_request, Reason.CLAIM if has_won else Reason.LARGE)
             else:
                 room_bytes = self._bytes_max - sent[-1].size_bytes
-                if len(sent[-1].jobs) == KEYS_MAX or size_bytes > room_bytes:
+                if len(sent[-1].key_requests) == KEYS_MAX or size_bytes > room_bytes:
                     sent.append(_Sent(self))
-                sent[-1].add(job, route, needed, size_bytes)
-        started += [some.send() for some in sent if some.jobs]
+                sent[-1].add(key_request, route, needed, size_bytes)
+        started += [some.send() for some in sent if some.key_requests]
         if unwritten:
             self.accept(unwritten)
 
-    def _own_copy_counts(self, job: AnyJob) -> bool:
+    def _own_copy_counts(self, key_request: AnyKeyRequest) -> bool:
         """If not, this node is sent the write as other replicas are, and may refuse it."""
-        return not job.ballot or self.env.terms.acceptor.knows_promises(job.encoded)
+        return not key_request.ballot or self.env.terms.acceptor.knows_promises(key_request.encoded)
 
-    def _change_of(self, job: AnyJob) -> tuple[bytes, Update]:
-        if isinstance(job.change, Store):
-            return job.encoded, partial(self._versions.state_after, job.change)
-        return job.encoded, partial(updater.apply, self.env, job)
+    def _change_of(self, key_request: AnyKeyRequest) -> tuple[bytes, Update]:
+        if isinstance(key_request.change, Store):
+            return key_request.encoded, partial(self._versions.state_after, key_request.change)
+        return key_request.encoded, partial(updater.apply, self.env, key_request)
 
     def _stored(self, started: list["Write | _Sent"], error: DynamoError | None) -> None:
         outcome = self.env.replica.outcome(error)
@@ -142,95 +154,108 @@ class WriteBatches:
 
     # -- slow path ---------------------------------------------------------------------------------
 
-    def begin_slow_path(self, job: AnyJob, *, is_detached: bool = False) -> None:
+    def begin_slow_path(self, key_request: AnyKeyRequest, *, is_detached: bool = False) -> None:
         """Begin a write from the own copy, or else detached. `until_met` follows in this turn."""
         env, versions = self.env, self._versions
-        if env.loop.time() >= min(job.deadline_s, job.sends_until_s):
+        if env.loop.time() >= min(key_request.deadline_s, key_request.sends_until_s):
             raise DeadlineExceeded(definite=True)
-        job.route = route = self.route_of(job)
-        write, change = self.attempt(job, route), self._change_of(job)
+        key_request.route = route = self.route_of(key_request)
+        write, change = self.attempt(key_request, route), self._change_of(key_request)
         started: list[Write | _Sent] = []
         has_copy = route.is_coordinator(env.me) and not is_detached
         states = has_copy and versions.change_own_copies([change], partial(self._stored, started))
         if states:
-            job.written = states[0]
-        elif isinstance(job.change, Store):
-            job.written = versions.detached(job.change, write.check)
+            key_request.written = states[0]
+        elif isinstance(key_request.change, Store):
+            key_request.written = versions.detached(key_request.change, write.check)
         else:
-            job.written = versions.change_detached(*change, write.check)
-        ordered.note_written(job)
-        if not job.written or job.is_final:
+            key_request.written = versions.change_detached(*change, write.check)
+        ordered.note_written(key_request)
+        if not key_request.written or key_request.is_final:
             return
-        if states and self._own_copy_counts(job):
-            started.append(self._start(job, write, env.me))
+        if states and self._own_copy_counts(key_request):
+            started.append(self._start(key_request, write, env.me))
         else:
-            self._start(job, write, None)
+            self._start(key_request, write, None)
 
-    def can_spare_own_copy(self, job: AnyJob) -> bool:
+    def can_spare_own_copy(self, key_request: AnyKeyRequest) -> bool:
         """Whether the other primaries in reach are enough for a write."""
-        route = self.route_of(job)
+        route = self.route_of(key_request)
         others = [
             slot for slot in route.slots if slot.node != self.env.me and not slot.stands_in_for
         ]
-        tally = Tally(job.write, others, route.preference.sets, route.preference.machines)
+        tally = Tally(key_request.write, others, route.preference.sets, route.preference.machines)
         return tally.verdict is not QuorumVerdict.LOST
 
-    def forget_detached(self, job: AnyJob) -> None:
+    def forget_detached(self, key_request: AnyKeyRequest) -> None:
         """Let the next write of a key build on none of the earlier detached ones."""
-        self._versions.forget(job.encoded)
+        self._versions.forget(key_request.encoded)
 
-    async def replicate(self, job: AnyJob, found: Siblings) -> None:
+    async def replicate(self, key_request: AnyKeyRequest, found: Siblings) -> None:
         """Bring the state that an update has found to a majority, under the update's stamp."""
-        if self.env.loop.time() >= min(job.deadline_s, job.sends_until_s):
+        if self.env.loop.time() >= min(key_request.deadline_s, key_request.sends_until_s):
             raise DeadlineExceeded(definite=True)
-        job.written, job.minted_by = encode_siblings(found), None
-        self._start(job, self.attempt(job, self.route_of(job)), None)
-        await self.until_met(job)
-        job.replicated = job.stamp, found.clock()
+        key_request.written, key_request.minted_by = encode_siblings(found), None
+        self._start(key_request, self.attempt(key_request, self.route_of(key_request)), None)
+        await self.until_met(key_request)
+        key_request.replicated = key_request.stamp, found.clock()
 
-    async def until_met(self, job: AnyJob) -> None:
+    async def until_met(self, key_request: AnyKeyRequest) -> None:
         """Wait for the quorum of a write that has begun. For errors see `Coordinator.put`."""
         env, is_first = self.env, True
         try:
-            while (write := job.writing) is not None:
-                env.deadlines.add(write, job.deadline_s)
+            while (write := key_request.writing) is not None:
+                env.deadlines.add(write, key_request.deadline_s)
                 try:
                     await write.done
-                    job.acks = write.acks
+                    key_request.acks = write.acks
                     break
                 except PlacementPassed:
                     is_first = False
                 finally:
                     env.deadlines.remove(write)
                 # The replicas have changed. The new ones get the same state, with the same dot.
-                await env.catch_up(write.route, min(job.deadline_s, job.sends_until_s))
-                self._start(job, self.attempt(job, self.route_of(job)), None)
+                await env.catch_up(
+                    write.route, min(key_request.deadline_s, key_request.sends_until_s)
+                )
+                self._start(
+                    key_request, self.attempt(key_request, self.route_of(key_request)), None
+                )
         except DynamoError as error:
             is_nowhere = is_first and error.definite
-            error.definite = is_nowhere and self._versions.take_back(job.encoded, job.written)
+            error.definite = is_nowhere and self._versions.take_back(
+                key_request.encoded, key_request.written
+            )
             raise
-        if job.writing and job.trace is not None:
-            job.trace.write_is_met()
+        if key_request.writing and key_request.trace is not None:
+            key_request.trace.write_is_met()
 
-    def attempt(self, job: AnyJob, route: Route) -> Write:
+    def attempt(self, key_request: AnyKeyRequest, route: Route) -> Write:
         """The write with one placement, not started yet.
 
         Raises:
             QuorumError: too few nodes can be asked; definite.
         """
         env = self.env
-        notes = None if job.trace is None else job.trace.begin_write(env.me)
-        check_room, until_s = env.replica.check_room, job.sends_until_s
+        notes = None if key_request.trace is None else key_request.trace.begin_write(env.me)
+        check_room, until_s = env.replica.check_room, key_request.sends_until_s
         write = Write(
-            env, job.encoded, route, job.write, self._stand_ins, check_room, until_s, notes
+            env,
+            key_request.encoded,
+            route,
+            key_request.write,
+            self._stand_ins,
+            check_room,
+            until_s,
+            notes,
         )
-        job.account = write.account
+        key_request.account = write.account
         return write
 
-    def _start(self, job: AnyJob, write: Write, stored_by: NodeId | None) -> Write:
-        job.writing = write
+    def _start(self, key_request: AnyKeyRequest, write: Write, stored_by: NodeId | None) -> Write:
+        key_request.writing = write
         try:
-            write.start(job.written, stored_by=stored_by, stamp=job.stamp)
+            write.start(key_request.written, stored_by=stored_by, stamp=key_request.stamp)
         except Exception:  # the other writes of a batch must still be sent; this has its deadline
             log.exception("a write could not be sent")
         return write
@@ -246,31 +271,36 @@ class _Sent:
 
     def __init__(self, batches: WriteBatches) -> None:
         self._batches = batches
-        self.jobs: list[tuple[AnyJob, Route]] = []
+        self.key_requests: list[tuple[AnyKeyRequest, Route]] = []
         self.size_bytes = 0
-        self._left: list[int] = []  # the answers that each job still needs
-        self._asked: dict[NodeId, list[int]] = {}  # the places of a node's jobs
+        self._left: list[int] = []  # the answers that each key request still needs
+        self._asked: dict[NodeId, list[int]] = {}  # the places of a node's key requests
         self._replies: Replies = {}
         self._writes: list[Write] = []  # once they have taken over
 
-    def add(self, job: AnyJob, route: Route, needed: int, size_bytes: int) -> None:
-        asked, at = self._asked, len(self.jobs)
+    def add(self, key_request: AnyKeyRequest, route: Route, needed: int, size_bytes: int) -> None:
+        asked, at = self._asked, len(self.key_requests)
         for node, _ in route.slots:
             if node in asked:
                 asked[node].append(at)
             else:
                 asked[node] = [at]
-        self.jobs.append((job, route))
+        self.key_requests.append((key_request, route))
         self._left.append(needed)
         self.size_bytes += size_bytes
-        job.acks = needed
+        key_request.acks = needed
 
     def send(self) -> "_Sent":
-        env, epoch = self._batches.env, self.jobs[0][1].epoch
-        keys, states = [job.encoded for job, _ in self.jobs], [job.written for job, _ in self.jobs]
-        stamps = if_any([job.stamp for job, _ in self.jobs])
+        env, epoch = self._batches.env, self.key_requests[0][1].epoch
+        keys, states = (
+            [key_request.encoded for key_request, _ in self.key_requests],
+            [key_request.written for key_request, _ in self.key_requests],
+        )
+        stamps = if_any([key_request.stamp for key_request, _ in self.key_requests])
         self._sent_s = env.stopwatch_s()
-        env.deadlines.add(self, min([job.deadline_s for job, _ in self.jobs]))
+        env.deadlines.add(
+            self, min([key_request.deadline_s for key_request, _ in self.key_requests])
+        )
         for node, places in self._asked.items():
             if node == env.me:
                 continue
@@ -301,16 +331,16 @@ class _Sent:
         for at in places:
             left[at] -= 1
             if not left[at]:
-                job, route = self.jobs[at]
-                job.account = partial(
+                key_request, route = self.key_requests[at]
+                key_request.account = partial(
                     untraced_account, env.me, self._sent_s, route.slots, {}, self._replies
                 )
-                met.append(job)
+                met.append(key_request)
         if met:
             self._batches.accept(met)
 
     def expire(self) -> None:
-        """The time of a job is up. Alone, each has its own deadline."""
+        """The time of a key request is up. Alone, each has its own deadline."""
         self._hand_over(Reason.LATE)
 
     def _hand_over(self, why: Reason) -> None:
@@ -318,12 +348,12 @@ class _Sent:
         if self._writes:
             return
         self._batches.env.deadlines.remove(self)
-        for (job, route), left in zip(self.jobs, self._left, strict=True):
-            write = self._batches.attempt(job, route)
-            write.take_over(job.written, self._sent_s, self._replies, job.stamp)
+        for (key_request, route), left in zip(self.key_requests, self._left, strict=True):
+            write = self._batches.attempt(key_request, route)
+            write.take_over(key_request.written, self._sent_s, self._replies, key_request.stamp)
             self._writes.append(write)
             if left > 0:
-                job.writing = write
-                self._batches.fall_back(job, why)
+                key_request.writing = write
+                self._batches.fall_back(key_request, why)
             else:
                 write.done.set_result(None)

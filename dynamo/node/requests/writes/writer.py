@@ -1,4 +1,4 @@
-"""The write of a job that takes the slow path, be it a put, a touch or an update.
+"""The write of a key request that takes the slow path, be it a put, a touch or an update.
 
 A write is coordinated by a primary of its key, because its new version continues from the primary's
 copy; other nodes forward it to one. If no primary can be reached, the node that received the write
@@ -26,7 +26,7 @@ from dynamo.errors import (
     QuorumError,
 )
 from dynamo.node.requests.environment import Environment
-from dynamo.node.requests.job import AnyJob
+from dynamo.node.requests.key_request import AnyKeyRequest
 from dynamo.node.requests.reads.reader import Reader
 from dynamo.node.requests.reads.searching import home_of
 from dynamo.node.requests.tracing import Trace
@@ -39,7 +39,7 @@ from dynamo.node.requests.writes.write_batches import WriteBatches, stored_bytes
 
 
 class Writer:
-    """Coordinates or forwards the writes of jobs. For errors see `Coordinator.put`."""
+    """Coordinates or forwards the writes of key requests. For errors see `Coordinator.put`."""
 
     def __init__(
         self,
@@ -55,41 +55,45 @@ class Writer:
         self._forwarding = forwarding
         self._contexts = contexts
 
-    async def write(self, job: AnyJob) -> None:
-        """Finish a job that changes its key."""
-        if job.forwarded is None:
-            await self._forward_or_coordinate(job)
+    async def write(self, request: AnyKeyRequest) -> None:
+        """Finish a key request that changes its key."""
+        if request.forwarded is None:
+            await self._forward_or_coordinate(request)
             return
-        if job.route is None:  # again, as the job began after the request had arrived
-            self._env.epochs.check(job.forwarded[1])
+        if request.route is None:  # again, as the key request began after the request had arrived
+            self._env.epochs.check(request.forwarded[1])
         try:
-            if (sender := relayed_for(job)) is not None:
-                await self._forwarding.relay(job, self._batches.route_of(job), sender)
+            if (sender := relayed_for(request)) is not None:
+                await self._forwarding.relay(request, self._batches.route_of(request), sender)
             else:
-                await self._forward_or_coordinate(job)
+                await self._forward_or_coordinate(request)
         finally:
-            if job.trace is not None and job.task is not None and not job.task.cancelling():
+            if (
+                request.trace is not None
+                and request.task is not None
+                and not request.task.cancelling()
+            ):
                 # If the answer came too late for the peer, a stored write would seem unknown.
-                await job.trace.whole((self._env.loop.time() + job.deadline_s) / 2)
+                await request.trace.whole((self._env.loop.time() + request.deadline_s) / 2)
 
-    async def _forward_or_coordinate(self, job: AnyJob) -> None:
-        may_forward = job.forwarded is None or job.is_ordered
+    async def _forward_or_coordinate(self, request: AnyKeyRequest) -> None:
+        may_forward = request.forwarded is None or request.is_ordered
         pause_s = 0.0
         while True:
             try:
-                if not (may_forward and await self._forward(job)):
-                    await self._coordinate(job)
+                if not (may_forward and await self._forward(request)):
+                    await self._coordinate(request)
                 return
             except Outranked as error:
-                await ordered.begin_again(self._env, job, error, pause_s)
+                await ordered.begin_again(self._env, request, error, pause_s)
             pause_s = next_pause_s(pause_s, ordered.PAUSE_S_MIN, ordered.PAUSE_S_MAX)
 
-    async def _forward(self, job: AnyJob) -> bool:
+    async def _forward(self, request: AnyKeyRequest) -> bool:
         """Returns whether another node has coordinated the write."""
-        env, change, route = self._env, job.change, job.route
+        env, change, route = self._env, request.change, request.route
         if route is None:
-            route, bytes_max = self._batches.route_of(job), env.state_bytes_max
-            is_for_here = route.is_coordinator(env.me) and not job.is_ordered
+            route, bytes_max = self._batches.route_of(request), env.state_bytes_max
+            is_for_here = route.is_coordinator(env.me) and not request.is_ordered
             if isinstance(change, Store):
                 if len(change.value) > bytes_max and env.view.peers():
                     raise BadRequest(
@@ -100,128 +104,133 @@ class Writer:
                 raise BadRequest(f"the update has {size} bytes, the most is {bytes_max}")
             if is_for_here:
                 return False
-        elif job.answer is None:  # a batch has begun to coordinate it
+        elif request.answer is None:  # a batch has begun to coordinate it
             return False
-        if not await self._forwarding.forward(job, route):
-            would_outbid = job.mode.needs_term and env.terms.held(job.encoded) is None
-            return would_outbid and await self._forwarding.detour(job, self._batches.route_of(job))
-        if job.return_state and not job.written:  # it was too large for the answer
-            n, sloppy = job.write.n, job.write.sloppy
-            read = ReadQuorum(n=n, r=n - job.write.needed + 1, sloppy=sloppy)
+        if not await self._forwarding.forward(request, route):
+            would_outbid = request.mode.needs_term and env.terms.held(request.encoded) is None
+            return would_outbid and await self._forwarding.detour(
+                request, self._batches.route_of(request)
+            )
+        if request.return_state and not request.written:  # it was too large for the answer
+            n, sloppy = request.write.n, request.write.sloppy
+            read = ReadQuorum(n=n, r=n - request.write.needed + 1, sloppy=sloppy)
             try:
-                job.state = await updater.read_again(job, read, job.deadline_s)
+                request.state = await updater.read_again(request, read, request.deadline_s)
             except DynamoError as error:
-                raise _doubt(job, "the write is stored, but its key cannot be read") from error
+                raise _doubt(request, "the write is stored, but its key cannot be read") from error
         return True
 
-    async def _coordinate(self, job: AnyJob) -> None:
+    async def _coordinate(self, request: AnyKeyRequest) -> None:
         try:
-            await self._read_and_store(job)
+            await self._read_and_store(request)
         except DynamoError as error:
-            error.definite |= not isinstance(job.change, Store) and job.minted_by is None
+            error.definite |= not isinstance(request.change, Store) and request.minted_by is None
             raise
-        if job.updated is not None and job.updated.has_won:
-            await updater.confirm(self._env, job, self._store)
+        if request.updated is not None and request.updated.has_won:
+            await updater.confirm(self._env, request, self._store)
 
-    async def _read_and_store(self, job: AnyJob) -> None:
+    async def _read_and_store(self, request: AnyKeyRequest) -> None:
         try:
-            if isinstance(job.error, ChunksMissing | Unfinished):  # `_store` meets it again
-                job.error = None
-            if job.error is not None:  # of a batch that had only this job
-                job.result()
-            if job.writing is None:
-                await self._prepare(job)
-            await self._store(job)
+            if isinstance(request.error, ChunksMissing | Unfinished):  # `_store` meets it again
+                request.error = None
+            if request.error is not None:  # of a batch that had only this key request
+                request.result()
+            if request.writing is None:
+                await self._prepare(request)
+            await self._store(request)
         except ordered.Unreplicated as unreplicated:
-            await self._batches.replicate(job, unreplicated.found)
+            await self._batches.replicate(request, unreplicated.found)
             raise
 
-    async def _prepare(self, job: AnyJob) -> None:
+    async def _prepare(self, request: AnyKeyRequest) -> None:
         """Get what the new state is made of, besides the own copy."""
-        env, change = self._env, job.change
+        env, change = self._env, request.change
         if isinstance(change, Store):
             change.context = await self.whole(
-                job.encoded, change.context, job.write, job.deadline_s
+                request.encoded, change.context, request.write, request.deadline_s
             )
-            job.sends_until_s = math.inf
+            request.sends_until_s = math.inf
             return
-        if not job.sends_until_s:
-            self._check_route(job.encoded, job.write, job.trace)
-            await ordered.await_ballot(env, job)
-            updater.begin_read(env, job)
-        until_s = min(job.deadline_s, job.sends_until_s)
-        await self._reader.read(job, until_s)
-        await updater.read_before(env, job, until_s)
-        if updater.may_settle(env, job):
-            await updater.settle(env, job, until_s)
+        if not request.sends_until_s:
+            self._check_route(request.encoded, request.write, request.trace)
+            await ordered.await_ballot(env, request)
+            updater.begin_read(env, request)
+        until_s = min(request.deadline_s, request.sends_until_s)
+        await self._reader.read(request, until_s)
+        await updater.read_before(env, request, until_s)
+        if updater.may_settle(env, request):
+            await updater.settle(env, request, until_s)
 
-    async def _store(self, job: AnyJob) -> None:
+    async def _store(self, request: AnyKeyRequest) -> None:
         """Begin a write unless a batch has, and wait for its quorum."""
         env, fetcher, is_detached = self._env, self._env.replica.fetcher, False
-        while job.writing is None:
-            until_s = min(job.deadline_s, job.sends_until_s)
+        while request.writing is None:
+            until_s = min(request.deadline_s, request.sends_until_s)
             if env.replica.space.is_near:
-                await env.replica.space.waited(stored_bytes(job), until_s)
+                await env.replica.space.waited(stored_bytes(request), until_s)
             # The own copy is read off the loop if it is cold or large, just before it is changed.
-            if fetcher.would_wait(job.encoded) and not await fetcher.fetched(
-                [job.encoded], until_s
+            if fetcher.would_wait(request.encoded) and not await fetcher.fetched(
+                [request.encoded], until_s
             ):
                 raise DeadlineExceeded(definite=True)
-            job.sends_until_s = min(job.sends_until_s, env.loop.time() + env.stragglers_s_max)
+            request.sends_until_s = min(
+                request.sends_until_s, env.loop.time() + env.stragglers_s_max
+            )
             try:
-                self._batches.begin_slow_path(job, is_detached=is_detached)
+                self._batches.begin_slow_path(request, is_detached=is_detached)
                 break
             except (ChunksMissing, Unfinished) as obstacle:
-                job.updated = job.minted_by = None
-                is_detached = await self._overcome(job, obstacle, until_s)
-        await self._batches.until_met(job)
+                request.updated = request.minted_by = None
+                is_detached = await self._overcome(request, obstacle, until_s)
+        await self._batches.until_met(request)
 
     async def _overcome(
-        self, job: AnyJob, obstacle: ChunksMissing | Unfinished, until_s: float
+        self, request: AnyKeyRequest, obstacle: ChunksMissing | Unfinished, until_s: float
     ) -> bool:
         """Prepare the next attempt on a large collection. Returns whether it must be detached."""
-        forests, key, roots = self._env.forests, job.encoded, roots_in(job.state)
+        forests, key, roots = self._env.forests, request.encoded, roots_in(request.state)
         if isinstance(obstacle, Unfinished):
             await forests.finish(key, obstacle, until_s)
             return False
-        can_spare = self._batches.can_spare_own_copy(job)
+        can_spare = self._batches.can_spare_own_copy(request)
         try:
             return not await forests.catch_up(key, roots, obstacle, until_s, can_spare=can_spare)
         except ChunksMissing:  # perhaps those of a detached write that no node has stored
-            self._batches.forget_detached(job)
+            self._batches.forget_detached(request)
             raise
 
-    def conclude(self, job: AnyJob) -> None:
+    def conclude(self, request: AnyKeyRequest) -> None:
         """The last step of a write that has met its quorum, on either way."""
-        if (updated := job.updated) is not None:
-            job.results, job.clock = updated.results, clock_of(job.written)
+        if (updated := request.updated) is not None:
+            request.results, request.clock = updated.results, clock_of(request.written)
             if updated.due_ms is not None and self._env.time.now_ms() > updated.due_ms:
-                job.error = _doubt(
-                    job, "it was stored too late: the old expiry had passed, or a claim took 3 s"
+                request.error = _doubt(
+                    request,
+                    "it was stored too late: the old expiry had passed, or a claim took 3 s",
                 )
                 return
-        if job.return_state and job.written:
+        if request.return_state and request.written:
             try:
-                job.state = decode_siblings(job.written)
-                for _, value in job.state.dots():
+                request.state = decode_siblings(request.written)
+                for _, value in request.state.dots():
                     decode_value(value)
             except CodecError:  # which would mean that nothing was stored
-                job.error = _doubt(
-                    job, "the write is stored, but the state after it makes no sense"
+                request.error = _doubt(
+                    request, "the write is stored, but the state after it makes no sense"
                 )
                 return
-        if job.session is not None and (job.return_state or job.clock):
-            clock = job.state.clock() if job.return_state else decode_clock(job.clock)
-            if job.acks:
-                home = home_of(self._env.view, job.encoded)
-                job.session.wrote(job.encoded, clock, self._sure_primaries(job), home)
+        if request.session is not None and (request.return_state or request.clock):
+            clock = request.state.clock() if request.return_state else decode_clock(request.clock)
+            if request.acks:
+                home = home_of(self._env.view, request.encoded)
+                request.session.wrote(request.encoded, clock, self._sure_primaries(request), home)
             else:
-                job.session.wrote(job.encoded, clock, 0)
+                request.session.wrote(request.encoded, clock, 0)
 
-    def _sure_primaries(self, job: AnyJob) -> int:
+    def _sure_primaries(self, request: AnyKeyRequest) -> int:
         """How many primaries surely have a write that met its quorum."""
-        view, quorum = self._env.view, job.write
-        preference = view.preference_list(job.encoded, quorum.n)
+        view, quorum = self._env.view, request.write
+        preference = view.preference_list(request.encoded, quorum.n)
         if preference.sets:  # the partition moves, and the quorum may be met in the set that goes
             return 0
         others = len({view.me, *view.peers()}.difference(preference.primaries))
@@ -260,7 +269,7 @@ class Writer:
         return await self._contexts.whole(key, context, slots, timeout_s)
 
 
-def _doubt(job: AnyJob, reason: str) -> OutcomeUnknown:
+def _doubt(request: AnyKeyRequest, reason: str) -> OutcomeUnknown:
     doubt = OutcomeUnknown(reason)
-    doubt.acks = job.acks
+    doubt.acks = request.acks
     return doubt

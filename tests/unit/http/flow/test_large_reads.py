@@ -8,7 +8,7 @@ import pytest
 from dynamo.api import large_reads
 from dynamo.api.large_reads import AT_ONCE_MAX, VALUE_BYTES, LargeReads
 from dynamo.core.ids import Bucket, Key
-from dynamo.node.requests.job import Job
+from dynamo.node.requests.key_request import KeyRequest
 from tests.unit.http.nodes import HeldReads, running, until
 from tests.unit.http.talk import connected, serving
 
@@ -74,6 +74,6 @@ async def test_a_refused_write_leaves_its_value_to_no_garbage_collection():
         try:
             assert (await talk.put(K, b"second")).status == 400
             await talk.get("/ping")
-            assert not [one for one in gc.get_objects() if type(one) is Job]
+            assert not [one for one in gc.get_objects() if type(one) is KeyRequest]
         finally:
             gc.enable()

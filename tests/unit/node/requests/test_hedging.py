@@ -12,7 +12,7 @@ from dynamo.core.codec import clock_of, encode_siblings
 from dynamo.core.quorum import ReadQuorum
 from dynamo.core.siblings import EMPTY
 from dynamo.errors import PeerLost
-from dynamo.node.requests.job import Job
+from dynamo.node.requests.key_request import KeyRequest
 from dynamo.node.requests.reads.latencies import SAMPLES, PeerLatencies
 from dynamo.node.requests.reads.read import Read
 from dynamo.node.requests.reads.read_batches import ReadBatches
@@ -33,7 +33,9 @@ HELD = [
 
 
 def begun(replicas, way, quorum):
-    """The future of a job whose batch has begun to read it; None if the batch declines at once."""
+    """The future of a key request whose batch has begun to read it; None if the batch declines at
+    once.
+    """
     view = SimpleNamespace(ring=Ring(1), route=lambda *_, **__: way)
     nothing = SimpleNamespace(own_copies=lambda *_: [])
     env = replicas.around(
@@ -41,16 +43,18 @@ def begun(replicas, way, quorum):
     )
     done, tasks = env.loop.create_future(), []
 
-    async def alone(job):
-        await Reader(env, None).get(job)
-        return job.state
+    async def alone(key_request):
+        await Reader(env, None).get(key_request)
+        return key_request.state
 
-    def fall_back(job, _why):
-        tasks.append(asyncio.ensure_future(alone(job)))
+    def fall_back(key_request, _why):
+        tasks.append(asyncio.ensure_future(alone(key_request)))
         tasks[0].add_done_callback(done.set_result)
 
-    batches = ReadBatches(env, lambda jobs: done.set_result(jobs[0].state), fall_back)
-    batches.begin([Job(None, None, None, b"key", env.loop.time() + 9, read=quorum)])
+    batches = ReadBatches(
+        env, lambda key_requests: done.set_result(key_requests[0].state), fall_back
+    )
+    batches.begin([KeyRequest(None, None, None, b"key", env.loop.time() + 9, read=quorum)])
     if tasks:
         tasks[0].cancel()
     return None if tasks else done

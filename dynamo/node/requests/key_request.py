@@ -1,4 +1,4 @@
-"""A job: what a client asks of one key, from its door to the replicas and back.
+"""A key request: what a client asks of one key, from its door to the replicas and back.
 
 It is the same for a read, a put, a touch and an update. A batch serves it if it is a usual one.
 Otherwise it falls back, and takes the slow path from where the batch has left it
@@ -54,12 +54,12 @@ class Reason(enum.Enum):
     FAILED = "a node refused or failed"
 
 
-class Job(Struct, Generic[_T], eq=False):
+class KeyRequest(Struct, Generic[_T], eq=False):
     """Nothing happens until it is awaited or begun, which is done once.
 
     Attributes:
         begins: `Batcher.begin`.
-        shown: makes the result of a job that has succeeded.
+        shown: makes the result of a key request that has succeeded.
         encoded: the key.
         deadline_s: by the loop's clock.
         change: None reads. An update reads first.
@@ -70,8 +70,8 @@ class Job(Struct, Generic[_T], eq=False):
         forwarded: the peer that sent it, and its message.
         is_counted: it is a request of a client of this node.
         is_timed: it is a sample of the latency. Few keys of a request for many are.
-        turns: limits how many jobs of one request read on the slow path, as their values may be
-            large.
+        turns: limits how many key requests of one request read on the slow path, as their values
+            may be large.
         shown_in_steps: takes the place of `shown` for one who awaits it.
         queries: of a read, in case it finds a large collection; None if its heads are enough.
 
@@ -100,8 +100,8 @@ class Job(Struct, Generic[_T], eq=False):
         clock: encoded; that of the key after an update.
     """
 
-    begins: Callable[["Job[Any]"], None]
-    shown: Callable[["Job[Any]"], _T]
+    begins: Callable[["KeyRequest[Any]"], None]
+    shown: Callable[["KeyRequest[Any]"], _T]
     key: Key
     encoded: bytes
     deadline_s: float
@@ -119,10 +119,10 @@ class Job(Struct, Generic[_T], eq=False):
     is_counted: bool = True
     is_timed: bool = True
     turns: asyncio.Semaphore | None = None
-    shown_in_steps: Callable[["Job[Any]"], Awaitable[_T]] | None = None
+    shown_in_steps: Callable[["KeyRequest[Any]"], Awaitable[_T]] | None = None
     queries: Sequence[MemberQuery] | None = None
 
-    on_done: Callable[["Job[Any]"], None] | None = None
+    on_done: Callable[["KeyRequest[Any]"], None] | None = None
     owner: object = None
     task: asyncio.Task[None] | None = None
     began_s: float = 0.0
@@ -154,13 +154,13 @@ class Job(Struct, Generic[_T], eq=False):
     results: list[Result] = []
     clock: bytes = b""
 
-    def showing(self, shown: Callable[["Job[Any]"], _U]) -> "Job[_U]":
-        """The same job with another result."""
-        job: Job[Any] = self
-        job.shown, job.shown_in_steps = shown, None
-        return job
+    def showing(self, shown: Callable[["KeyRequest[Any]"], _U]) -> "KeyRequest[_U]":
+        """The same key request with another result."""
+        request: KeyRequest[Any] = self
+        request.shown, request.shown_in_steps = shown, None
+        return request
 
-    def begin(self, on_done: Callable[["Job[Any]"], None]) -> None:
+    def begin(self, on_done: Callable[["KeyRequest[Any]"], None]) -> None:
         """Begin without a task. `on_done` is called once, never at once; it asks for `result`."""
         self.on_done = on_done
         self.begins(self)
@@ -172,13 +172,13 @@ class Job(Struct, Generic[_T], eq=False):
             self.task.cancel()
 
     def result(self) -> _T:
-        """Return the result of a job that has ended, or raise its error."""
+        """Return the result of a key request that has ended, or raise its error."""
         if self.error is None:
             return self.shown(self)
         try:
             raise self.error
         finally:
-            self.error = None  # its traceback holds this job, and with it the value
+            self.error = None  # its traceback holds this key request, and with it the value
 
     def __await__(self) -> Generator[Any, None, _T]:
         if not self.is_over:
@@ -194,10 +194,10 @@ class Job(Struct, Generic[_T], eq=False):
         return (yield from self.shown_in_steps(self).__await__())
 
 
-AnyJob = Job[Any]
+AnyKeyRequest = KeyRequest[Any]
 
-Accept = Callable[[list[AnyJob]], None]
-"""Takes the jobs that a batch has done."""
+Accept = Callable[[list[AnyKeyRequest]], None]
+"""Takes the key requests that a batch has done."""
 
-FallBack = Callable[[AnyJob, Reason], None]
-"""Takes a job that has to take the slow path."""
+FallBack = Callable[[AnyKeyRequest, Reason], None]
+"""Takes a key request that has to take the slow path."""
