@@ -165,8 +165,8 @@ class Distribution:
         self._count += len(values)
         self._total += sum(values)
         # With a clock of whole milliseconds, differences can exceed a bound by a rounding error.
-        for place, bound in enumerate(self._bounds):
-            self._up_to[place] += bisect_right(values, bound + self._half_unit)
+        for index, bound in enumerate(self._bounds):
+            self._up_to[index] += bisect_right(values, bound + self._half_unit)
         at = 0
         while at < len(values):
             low, high = _bucket_of(round(values[at] * self._units))

@@ -1,8 +1,8 @@
 """Finds on the disk the objects that may match a query, in the order of their rows.
 
 Keys are in order within each partition, so those of the asked partitions are merged. Terms are in
-order in their own table. A long row is cut in its place (`records.py`), so rows that agree in all
-that is kept of them, their *stem*, are in no order. Whoever reads them must take all, and sort.
+order in their own table. A long row is cut in its storage key (`records.py`), so rows that agree in
+all that is kept of them, their *stem*, are in no order. Whoever reads them must take all, and sort.
 """
 
 import heapq
@@ -17,12 +17,12 @@ from dynamo.storage.records import (
     CUT_BYTES,
     PARTITION_BYTES,
     after_prefix,
-    next_place,
+    next_storage_key,
     partition_prefix,
 )
 from dynamo.storage.terms import field_prefix
 
-_PLACES_AT_ONCE_MAX = 256
+_STORAGE_KEYS_AT_ONCE_MAX = 256
 
 
 class Candidate(NamedTuple):
@@ -30,13 +30,13 @@ class Candidate(NamedTuple):
 
     Attributes:
         stem: the row, as far as it is in order.
-        place: its own.
-        key: encoded; b"" if the place is cut.
-        owner: the place of its object if the place is cut, else b"".
+        storage_key: its own.
+        key: encoded; b"" if the storage key is cut.
+        owner: the storage key of its object if the storage key is cut, else b"".
     """
 
     stem: bytes
-    place: bytes
+    storage_key: bytes
     key: bytes
     owner: bytes
 
@@ -66,7 +66,9 @@ def candidates(
 
 
 def _bounds(query: RangeQuery, prefix: bytes, kept_bytes: int) -> tuple[bytes, bytes]:
-    """Between which the places of a query's rows are, if so much of a place is in order."""
+    """Between which the storage keys of a query's rows are, if so much of a storage key is in
+    order.
+    """
     end = prefix + query.stop
     stop = end if query.stop and len(end) <= kept_bytes else after_prefix(end[:kept_bytes])
     return (prefix + query.start)[:kept_bytes], stop or b""
@@ -76,18 +78,18 @@ def _within(
     engine: Engine, query: RangeQuery, row_at: int, start: bytes, stop: bytes, expected: int
 ) -> Iterator[Candidate]:
     table = Table.OBJECTS if query.field == KEYS else Table.TERMS
-    count = min(expected + 2, _PLACES_AT_ONCE_MAX)
+    count = min(expected + 2, _STORAGE_KEYS_AT_ONCE_MAX)
     while start < stop:
-        places = engine.keys(table, start, stop, count)
-        for place in places:
-            stem = place[row_at:CUT_BYTES]
-            if len(place) < KEY_BYTES_MAX:
-                key = query.bucket + name_in(query.field, place[row_at:])
-                yield Candidate(stem, place, key, b"")
+        storage_keys = engine.keys(table, start, stop, count)
+        for storage_key in storage_keys:
+            stem = storage_key[row_at:CUT_BYTES]
+            if len(storage_key) < KEY_BYTES_MAX:
+                key = query.bucket + name_in(query.field, storage_key[row_at:])
+                yield Candidate(stem, storage_key, key, b"")
             else:
-                owner = place if table is Table.OBJECTS else engine.get(table, place)
-                yield Candidate(stem, place, b"", owner or b"")
-        # A damaged place may be out of order, and must not lead backwards.
-        if len(places) < count or places[-1] < start:
+                owner = storage_key if table is Table.OBJECTS else engine.get(table, storage_key)
+                yield Candidate(stem, storage_key, b"", owner or b"")
+        # A damaged storage key may be out of order, and must not lead backwards.
+        if len(storage_keys) < count or storage_keys[-1] < start:
             return
-        start, count = next_place(places[-1]), min(2 * count, _PLACES_AT_ONCE_MAX)
+        start, count = next_storage_key(storage_keys[-1]), min(2 * count, _STORAGE_KEYS_AT_ONCE_MAX)

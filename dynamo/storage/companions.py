@@ -15,14 +15,14 @@ class ObjectChange(msgspec.Struct, gc=False):
     """The change of one object.
 
     Attributes:
-        place: of its record (`records.py`).
+        storage_key: of its record (`records.py`).
         key: encoded.
         before: the encoded state until now; b"" if there is none, or `UNREAD`.
         after: the encoded state from now on; b"" if there is none.
         unread_digest: that of the state until now, if it is `UNREAD`.
     """
 
-    place: bytes
+    storage_key: bytes
     key: bytes
     before: bytes
     after: bytes
@@ -44,6 +44,8 @@ class Companion(Protocol):
         """Whether there must be an object of this key. Asked when none is found."""
         ...
 
-    def in_doubt(self, place: bytes) -> None:
-        """A commit failed or a record is lost: what this table says of the place may be wrong."""
+    def in_doubt(self, storage_key: bytes) -> None:
+        """A commit failed or a record is lost: what this table says of the storage key may be
+        wrong.
+        """
         ...

@@ -23,14 +23,16 @@ class DroppedBuckets:
         self._renew = renew
         self._by_partition: dict[bytes, set[bytes]] = {}
         self._count = 0
-        self._last: tuple[bytes, ...] = ()  # what places in the last bucket begin with
+        self._last: tuple[bytes, ...] = ()  # what storage keys in the last bucket begin with
 
-    def add(self, place: bytes, key: bytes) -> None:
-        """The object at a place is being dropped."""
+    def add(self, storage_key: bytes, key: bytes) -> None:
+        """The object at a storage key is being dropped."""
         # What the keys of generation 0 begin with, those of later generations do too.
-        if place.startswith(self._last) and not place.startswith(TAG_START, len(self._last[0])):
+        if storage_key.startswith(self._last) and not storage_key.startswith(
+            TAG_START, len(self._last[0])
+        ):
             return
-        partition, bucket = place[:PARTITION_BYTES], generation_prefix(key)
+        partition, bucket = storage_key[:PARTITION_BYTES], generation_prefix(key)
         self._last = (partition + bucket,)
         if bucket not in (buckets := self._by_partition.setdefault(partition, set())):
             buckets.add(bucket)
@@ -38,9 +40,9 @@ class DroppedBuckets:
             if self._count > BUCKETS_MAX:
                 self._start_anew()
 
-    def before_write(self, place: bytes, key: bytes) -> None:
-        """The actor is about to mint a dot for the object at a place."""
-        buckets = self._by_partition.get(place[:PARTITION_BYTES])
+    def before_write(self, storage_key: bytes, key: bytes) -> None:
+        """The actor is about to mint a dot for the object at a storage key."""
+        buckets = self._by_partition.get(storage_key[:PARTITION_BYTES])
         if buckets and generation_prefix(key) in buckets:
             self._start_anew()
 

@@ -65,12 +65,16 @@ class Fetcher:
     """Fetches the objects of one node. Keys are encoded.
 
     Attributes:
-        states: keys and states of the large objects that were just fetched, by their places.
+        states: keys and states of the large objects that were just fetched, by their storage keys.
         size_bytes: see `LargeObjects`.
     """
 
     def __init__(
-        self, engine: Engine, large: LargeObjects, index: TreeIndex, place: Callable[[bytes], bytes]
+        self,
+        engine: Engine,
+        large: LargeObjects,
+        index: TreeIndex,
+        storage_key: Callable[[bytes], bytes],
     ) -> None:
         self.states: dict[bytes, tuple[bytes, bytes]] = {}
         self._ready: dict[bytes, _Fetch] = {}  # by key, the last fetch that brought it
@@ -78,8 +82,8 @@ class Fetcher:
         self.size_bytes = large.size_bytes
         self._large = large
         self._index = index
-        self._place = place
-        self._reading: dict[bytes, list[_Fetch]] = {}  # by place
+        self._storage_key = storage_key
+        self._reading: dict[bytes, list[_Fetch]] = {}  # by storage key
 
     @property
     def is_cold(self) -> bool:
@@ -114,14 +118,16 @@ class Fetcher:
         large = next((key for key in keys if key in self._large), None)
         fetch = _Fetch(keys, large, until_s, on_done)
         wanted = {
-            Table.OBJECTS: [self._place(key) for key in keys if key != large],
-            Table.TREES: [*map(self._index.place, keys)] if indexed else [],
+            Table.OBJECTS: [self._storage_key(key) for key in keys if key != large],
+            Table.TREES: [*map(self._index.storage_key, keys)] if indexed else [],
         }
         step = partial(self._step, fetch)
-        for table, places in wanted.items():
-            for at in range(0, len(places), _KEYS_AT_ONCE):
+        for table, storage_keys in wanted.items():
+            for at in range(0, len(storage_keys), _KEYS_AT_ONCE):
                 fetch.awaited += 1
-                self._engine.prefetch(table, places[at : at + _KEYS_AT_ONCE], _BYTES_MAX, step)
+                self._engine.prefetch(
+                    table, storage_keys[at : at + _KEYS_AT_ONCE], _BYTES_MAX, step
+                )
         step()
 
     async def fetched(self, keys: Sequence[bytes], until_s: float) -> bool:
@@ -137,15 +143,17 @@ class Fetcher:
         small = [key for key in keys if key not in self._large]
         self.fetch(small, until_s, lambda _is_in_time: then(), indexed=indexed)
 
-    async def record_at(self, place: bytes) -> _Found:
-        """Key and state of the record at a place; None if it is missing, damaged or unreadable."""
+    async def record_at(self, storage_key: bytes) -> _Found:
+        """Key and state of the record at a storage key; None if it is missing, damaged or
+        unreadable.
+        """
         ended: asyncio.Future[_Found] = asyncio.get_running_loop().create_future()
-        self._read(place, partial(_resolve, ended))
+        self._read(storage_key, partial(_resolve, ended))
         return await ended
 
-    def _read(self, place: bytes, on_done: Callable[[_Found], None]) -> None:
-        unseal = partial(unseal_in_steps, place, PARTITION_BYTES)
-        self._engine.read(Table.OBJECTS, place, unseal, on_done)
+    def _read(self, storage_key: bytes, on_done: Callable[[_Found], None]) -> None:
+        unseal = partial(unseal_in_steps, storage_key, PARTITION_BYTES)
+        self._engine.read(Table.OBJECTS, storage_key, unseal, on_done)
 
     def _step(self, fetch: _Fetch) -> None:
         """The large object comes last, so that it waits in memory for nothing else."""
@@ -154,19 +162,19 @@ class Fetcher:
             return
         if fetch.large is None:
             self._arrived(fetch, None)
-        elif (place := self._place(fetch.large)) in self._reading:
-            self._reading[place].append(fetch)
+        elif (storage_key := self._storage_key(fetch.large)) in self._reading:
+            self._reading[storage_key].append(fetch)
         else:
-            self._reading[place] = [fetch]
-            self._read(place, partial(self._was_read, place))
+            self._reading[storage_key] = [fetch]
+            self._read(storage_key, partial(self._was_read, storage_key))
 
-    def _was_read(self, place: bytes, found: _Found) -> None:
-        for fetch in self._reading.pop(place):
+    def _was_read(self, storage_key: bytes, found: _Found) -> None:
+        for fetch in self._reading.pop(storage_key):
             self._arrived(fetch, found)
 
     def _arrived(self, fetch: _Fetch, found: _Found) -> None:
         if found is not None:
-            self.states[self._place(found[0])] = found
+            self.states[self._storage_key(found[0])] = found
         self._ready.update(dict.fromkeys(fetch.keys, fetch))
         fetch.end(is_in_time=True)
         asyncio.get_running_loop().call_soon(self._drop, fetch)  # after a task that it woke
@@ -176,7 +184,7 @@ class Fetcher:
             if self._ready.get(key) is fetch:
                 del self._ready[key]
                 if self.states:
-                    self.states.pop(self._place(key), None)
+                    self.states.pop(self._storage_key(key), None)
 
 
 def _resolve(future: asyncio.Future[_T], result: _T) -> None:

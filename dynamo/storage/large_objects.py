@@ -1,7 +1,7 @@
 """Knows which objects are large, and their clocks, without reading them.
 
-    place    "large:" | encoded key        in the table `META`
-    record   checksum | size of the state (8 bytes) | encoded clock
+    storage key  "large:" | encoded key        in the table `META`
+    record       checksum | size of the state (8 bytes) | encoded clock
 
 Such a *head* is stored in the batch of its object. It is only advice, because a failed commit or a
 program that knows no heads may have left a wrong one, or none. So a clock is believed only if the
@@ -18,7 +18,7 @@ from dynamo.core.merkle import digest_of
 from dynamo.errors import Corrupted, Overloaded, StorageError
 from dynamo.storage.companions import ObjectChange
 from dynamo.storage.engine import DeleteRow, Engine, Operation, PutRow, Table
-from dynamo.storage.records import after_prefix, place_of, seal, unseal
+from dynamo.storage.records import after_prefix, seal, storage_key_of, unseal
 from dynamo.storage.tree_index import TreeIndex
 
 LARGE_BYTES_MIN: Final = 2**18
@@ -68,9 +68,9 @@ class LargeObjects:
         return int.from_bytes((self._head(key) or b"")[:_SIZE_BYTES]) if key in self else 0
 
     def _head(self, key: bytes) -> bytes | None:
-        place = place_of(_PREFIX, key)
+        storage_key = storage_key_of(_PREFIX, key)
         with suppress(StorageError):
-            head = _unsealed(place, self._engine.get(_TABLE, place) or b"")
+            head = _unsealed(storage_key, self._engine.get(_TABLE, storage_key) or b"")
             return head and head[1]
         return None
 
@@ -111,7 +111,7 @@ class LargeObjects:
         """A head proves nothing."""
         return False
 
-    def in_doubt(self, place: bytes) -> None:
+    def in_doubt(self, storage_key: bytes) -> None:
         """No head is believed anyway."""
 
 
@@ -120,18 +120,18 @@ def _nothing() -> None:
 
 
 def _head_for(key: bytes, state: bytes) -> Operation:
-    place = place_of(_PREFIX, key)
+    storage_key = storage_key_of(_PREFIX, key)
     if len(state) < LARGE_BYTES_MIN:
-        return DeleteRow(_TABLE, place)
-    return PutRow(_TABLE, place, seal(place, key, _head_of(state)))
+        return DeleteRow(_TABLE, storage_key)
+    return PutRow(_TABLE, storage_key, seal(storage_key, key, _head_of(state)))
 
 
 def _head_of(state: bytes) -> bytes:
     return len(state).to_bytes(_SIZE_BYTES) + clock_of(state)
 
 
-def _unsealed(place: bytes, record: bytes) -> tuple[bytes, bytes] | None:
+def _unsealed(storage_key: bytes, record: bytes) -> tuple[bytes, bytes] | None:
     try:
-        return unseal(place, len(_PREFIX), record)
+        return unseal(storage_key, len(_PREFIX), record)
     except Corrupted:
         return None

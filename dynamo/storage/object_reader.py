@@ -1,11 +1,11 @@
 """Reads the durable objects of a node: one by key, or the keys and buckets of a partition in pages.
 
-The place of an object is its partition and its encoded key. So a partition, and each bucket in it,
-is one range on the disk.
+The storage key of an object is its partition and its encoded key. So a partition, and each bucket
+in it, is one range on the disk.
 
-A record that fails its checksum is lost. Its place is kept until something replaces it, because a
-lost object is not the same as none: reads must not count it as "there is nothing", and listings
-must not leave its key out.
+A record that fails its checksum is lost. Its storage key is kept until something replaces it,
+because a lost object is not the same as none: reads must not count it as "there is nothing", and
+listings must not leave its key out.
 """
 
 from bisect import bisect_left, bisect_right, insort
@@ -23,9 +23,9 @@ from dynamo.storage.records import (
     CUT_BYTES,
     PARTITION_BYTES,
     after_prefix,
-    next_place,
+    next_storage_key,
     partition_prefix,
-    place_of,
+    storage_key_of,
     unseal,
 )
 from dynamo.storage.tree_index import TreeIndex
@@ -54,33 +54,33 @@ class ObjectReader:
         Args:
             engine: where they are.
             partition_of: the partition of an encoded key.
-            on_loss: told the place of each record that is found lost.
+            on_loss: told the storage key of each record that is found lost.
 
         Raises:
             StorageError: the disk cannot be read.
         """
         index = TreeIndex(engine, partition_of)
         self.large = LargeObjects(engine, index)
-        self.fetcher = Fetcher(engine, self.large, index, self._place)
+        self.fetcher = Fetcher(engine, self.large, index, self._storage_key)
         self._fetched = self.fetcher.states
         self.corrupted = 0
         self.mended = 0
         self._engine = engine
         self._partition_of = partition_of
         self._on_loss = on_loss
-        self._lost: list[bytes] = []  # places, in order
+        self._lost: list[bytes] = []  # storage keys, in order
 
     def partition_of(self, key: bytes) -> int:
         """The partition of an encoded key."""
         return self._partition_of(key)
 
-    def place(self, key: bytes) -> bytes:
-        """The place of the record of an encoded key."""
-        return self._place(key)
+    def storage_key(self, key: bytes) -> bytes:
+        """The storage key of the record of an encoded key."""
+        return self._storage_key(key)
 
-    def _place(self, key: bytes) -> bytes:
+    def _storage_key(self, key: bytes) -> bytes:
         prefix = self._partition_of(key).to_bytes(PARTITION_BYTES)
-        return prefix + key if len(key) < CUT_BYTES else place_of(prefix, key)
+        return prefix + key if len(key) < CUT_BYTES else storage_key_of(prefix, key)
 
     # -- one object ------------------------------------------------------------------------------
 
@@ -90,7 +90,7 @@ class ObjectReader:
         Raises:
             StorageError: the disk cannot be read.
         """
-        return self._committed(self._place(key))
+        return self._committed(self._storage_key(key))
 
     def clock(self, key: bytes) -> bytes | None:
         """The encoded clock of what `get` returns. A large object is not read for it.
@@ -100,70 +100,70 @@ class ObjectReader:
         """
         if self.large.exist and not self.is_lost(key) and (clock := self.large.clock(key)):
             return clock
-        state = self._committed(self._place(key))
+        state = self._committed(self._storage_key(key))
         return state and clock_of(state)
 
     def get_page(self, keys: Sequence[bytes]) -> list[bytes] | None:
         """`get` for each key, with b"" for nothing. None if the keys have to be read one by one."""
         if self._lost or self.large.exist:
             return None
-        return self._states_at([*map(self._place, keys)])
+        return self._states_at([*map(self._storage_key, keys)])
 
-    def _states_at(self, places: Sequence[bytes]) -> list[bytes] | None:
+    def _states_at(self, storage_keys: Sequence[bytes]) -> list[bytes] | None:
         """The durable states of small objects, with b"" for nothing; None if one is unreadable."""
         try:
-            rows = zip(places, self._engine.get_all(_TABLE, places), strict=True)
+            rows = zip(storage_keys, self._engine.get_all(_TABLE, storage_keys), strict=True)
             return [
-                b"" if record is None else unseal(place, PARTITION_BYTES, record)[1]
-                for place, record in rows
+                b"" if record is None else unseal(storage_key, PARTITION_BYTES, record)[1]
+                for storage_key, record in rows
             ]
         except StorageError:
             return None
 
-    def _committed(self, place: bytes) -> bytes | None:
-        if self._fetched and place in self._fetched:
-            key, state = self._fetched[place]
+    def _committed(self, storage_key: bytes) -> bytes | None:
+        if self._fetched and storage_key in self._fetched:
+            key, state = self._fetched[storage_key]
             if clock_of(state) == self.large.clock(key):
                 return state
-        record = self._engine.get(_TABLE, place)
+        record = self._engine.get(_TABLE, storage_key)
         if record is None:
             return None
         try:
-            return unseal(place, PARTITION_BYTES, record)[1]
+            return unseal(storage_key, PARTITION_BYTES, record)[1]
         except Corrupted:
-            self._lose(place)
+            self._lose(storage_key)
             return None
 
-    def _unseal(self, place: bytes, record: bytes) -> tuple[bytes, bytes] | None:
+    def _unseal(self, storage_key: bytes, record: bytes) -> tuple[bytes, bytes] | None:
         try:
-            return unseal(place, PARTITION_BYTES, record)
+            return unseal(storage_key, PARTITION_BYTES, record)
         except Corrupted:
-            self._lose(place)
+            self._lose(storage_key)
             return None
 
     def prefetch(self, keys: Iterable[bytes], bytes_max: int, on_done: Callable[[], None]) -> None:
         """Prepare `get` for keys that are probably not in memory (`Engine.prefetch`)."""
-        self._engine.prefetch(Table.OBJECTS, [*map(self._place, keys)], bytes_max, on_done)
+        self._engine.prefetch(Table.OBJECTS, [*map(self._storage_key, keys)], bytes_max, on_done)
 
     def is_lost(self, key: bytes) -> bool:
         """Whether the record of a key was found lost, and not replaced since."""
-        return bool(self._lost) and self._is_lost(self._place(key))
+        return bool(self._lost) and self._is_lost(self._storage_key(key))
 
     @property
     def has_lost(self) -> bool:
         """Whether any record was found lost, and not replaced since."""
         return bool(self._lost)
 
-    def _is_lost(self, place: bytes) -> bool:
-        at = bisect_left(self._lost, place)
-        return at < len(self._lost) and self._lost[at] == place
+    def _is_lost(self, storage_key: bytes) -> bool:
+        at = bisect_left(self._lost, storage_key)
+        return at < len(self._lost) and self._lost[at] == storage_key
 
-    def _lose(self, place: bytes) -> None:
+    def _lose(self, storage_key: bytes) -> None:
         """Note a lost record; once, however often it is read before it is replaced."""
-        if not self._is_lost(place):
-            insort(self._lost, place)
+        if not self._is_lost(storage_key):
+            insort(self._lost, storage_key)
             self.corrupted += 1
-            self._on_loss(place)
+            self._on_loss(storage_key)
 
     # -- pages -----------------------------------------------------------------------------------
 
@@ -181,64 +181,70 @@ class ObjectReader:
         """
         return self._page(*_range_of(partition, bucket, after), limit)
 
-    def places(self, partition: int, after: bytes, limit: int) -> list[bytes]:
-        """The places of a partition's next records, behind the place `after`. None is read.
+    def storage_keys(self, partition: int, after: bytes, limit: int) -> list[bytes]:
+        """The storage keys of a partition's next records, behind the storage key `after`. None is
+        read.
 
         Raises:
             StorageError: the disk cannot be read.
         """
         start, stop = _range_of(partition, b"", b"")
-        return self.places_between(next_place(after) if after else start, stop, limit)
+        return self.storage_keys_between(next_storage_key(after) if after else start, stop, limit)
 
-    def places_between(self, start: bytes, stop: bytes | None, limit: int) -> list[bytes]:
-        """As `places`, from the place `start` to before `stop`."""
-        places = self._engine.keys(_TABLE, start, stop, limit + 1)
-        # A damaged place may be out of order, and must not lead backwards.
-        return [place for place in places if place >= start][:limit]
+    def storage_keys_between(self, start: bytes, stop: bytes | None, limit: int) -> list[bytes]:
+        """As `storage_keys`, from the storage key `start` to before `stop`."""
+        storage_keys = self._engine.keys(_TABLE, start, stop, limit + 1)
+        # A damaged storage key may be out of order, and must not lead backwards.
+        return [storage_key for storage_key in storage_keys if storage_key >= start][:limit]
 
-    def keys_at(self, places: Sequence[bytes]) -> list[bytes]:
-        """`key_of` for some places, in any order, without the keys that are lost."""
-        keys = [place[PARTITION_BYTES:] for place in places if len(place) < KEY_BYTES_MAX]
-        for place in places if len(keys) < len(places) else ():
+    def keys_at(self, storage_keys: Sequence[bytes]) -> list[bytes]:
+        """`key_of` for some storage keys, in any order, without the keys that are lost."""
+        keys = [
+            storage_key[PARTITION_BYTES:]
+            for storage_key in storage_keys
+            if len(storage_key) < KEY_BYTES_MAX
+        ]
+        for storage_key in storage_keys if len(keys) < len(storage_keys) else ():
             with suppress(Corrupted):
-                if len(place) == KEY_BYTES_MAX and (key := self.key_of(place)):
+                if len(storage_key) == KEY_BYTES_MAX and (key := self.key_of(storage_key)):
                     keys.append(key)
         return keys
 
-    async def key_at(self, place: bytes) -> bytes | None:
-        """The key of a record. It is read only if its place does not tell; None if it is lost.
+    async def key_at(self, storage_key: bytes) -> bytes | None:
+        """The key of a record. It is read only if its storage key does not tell; None if it is
+        lost.
 
         Raises:
             StorageError: the disk cannot be read.
         """
-        key = place[PARTITION_BYTES:]
-        if self._place(key) == place:
+        key = storage_key[PARTITION_BYTES:]
+        if self._storage_key(key) == storage_key:
             return key
-        found = await self.fetcher.record_at(place)
-        if found is None and (record := self._engine.get(_TABLE, place)) is not None:
-            found = self._unseal(place, record)
+        found = await self.fetcher.record_at(storage_key)
+        if found is None and (record := self._engine.get(_TABLE, storage_key)) is not None:
+            found = self._unseal(storage_key, record)
         return found and found[0]
 
-    def key_of(self, place: bytes) -> bytes | None:
-        """The key of the record at a place; None if that is cut, and has no record.
+    def key_of(self, storage_key: bytes) -> bytes | None:
+        """The key of the record at a storage key; None if that is cut, and has no record.
 
         Raises:
             Corrupted: the record is lost, and its key with it.
             StorageError: the disk cannot be read.
         """
-        if len(place) < KEY_BYTES_MAX:
-            return place[PARTITION_BYTES:]
-        if (record := self._engine.get(_TABLE, place)) is None:
+        if len(storage_key) < KEY_BYTES_MAX:
+            return storage_key[PARTITION_BYTES:]
+        if (record := self._engine.get(_TABLE, storage_key)) is None:
             return None
-        if (found := self._unseal(place, record)) is None:
-            raise Corrupted(f"a record of {place[:64]!r}... is lost, and its key with it")
+        if (found := self._unseal(storage_key, record)) is None:
+            raise Corrupted(f"a record of {storage_key[:64]!r}... is lost, and its key with it")
         return found[0]
 
     def listed(self, partition: int, bucket: bytes, after: bytes, limit: int) -> Page:
         """As `keys`, but with the lost keys, whose state is b"".
 
         Raises:
-            Corrupted: a record is lost whose key is too long to be read from its place.
+            Corrupted: a record is lost whose key is too long to be read from its storage key.
             StorageError: the disk cannot be read.
         """
         return self._page_with_lost(*_range_of(partition, bucket, after), limit)
@@ -272,8 +278,8 @@ class ObjectReader:
         start: bytes | None = prefix + bucket
         stop = after_prefix(prefix + bucket)
         if after:
-            held = self._committed(place_of(prefix, after))
-            start = _next_place(prefix, after, is_live=held is not None and shows_value(held))
+            held = self._committed(storage_key_of(prefix, after))
+            start = _next_storage_key(prefix, after, is_live=held is not None and shows_value(held))
         found: list[tuple[bytes, bytes]] = []
         size_bytes = 0
         while start is not None:
@@ -285,7 +291,7 @@ class ObjectReader:
             found += rows
             key, state = rows[0]
             size_bytes += len(state)
-            start = _next_place(prefix, key, is_live=bool(state) and shows_value(state))
+            start = _next_storage_key(prefix, key, is_live=bool(state) and shows_value(state))
         return found, False
 
     def prefetch_range(
@@ -302,25 +308,25 @@ class ObjectReader:
     def read_range(
         self, start: bytes, stop: bytes | None, limit: int, bytes_max: int
     ) -> tuple[list[bytes], list[bytes], bytes]:
-        """The first objects from the place `start` to before `stop`, lost ones left out.
+        """The first objects from the storage key `start` to before `stop`, lost ones left out.
 
         Returns:
-            At most `limit` keys, their states, and the place of the rest; b"" if there is none.
-            All but the last key and state have at most `bytes_max` bytes together.
+            At most `limit` keys, their states, and the storage key of the rest; b"" if there is
+            none. All but the last key and state have at most `bytes_max` bytes together.
 
         Raises:
             StorageError: the disk cannot be read.
         """
         keys: list[bytes] = []
         states: list[bytes] = []
-        for place, record in self._engine.scan(_TABLE, start, stop, limit, bytes_max):
-            if (row := self._unseal(place, record)) is not None:
+        for storage_key, record in self._engine.scan(_TABLE, start, stop, limit, bytes_max):
+            if (row := self._unseal(storage_key, record)) is not None:
                 keys.append(row[0])
                 states.append(row[1])
             limit -= 1
-            bytes_max -= len(place) + len(record)
+            bytes_max -= len(storage_key) + len(record)
             if bytes_max < 0 or not limit:
-                return keys, states, next_place(place)
+                return keys, states, next_storage_key(storage_key)
         return keys, states, b""
 
     def not_empty(self, partitions: Iterable[int]) -> list[int]:
@@ -350,41 +356,41 @@ class ObjectReader:
         if not self._lost:
             return found, more
         prefix = start[:PARTITION_BYTES]
-        rows = [(place_of(prefix, key), key, state) for key, state in found]
+        rows = [(storage_key_of(prefix, key), key, state) for key, state in found]
         lost = self._lost_between(start, rows[-1][0] if more else stop)
         if not lost:
             return found, more
-        rows = sorted(rows + [(place, key, b"") for place, key in lost])
+        rows = sorted(rows + [(storage_key, key, b"") for storage_key, key in lost])
         return [(key, state) for _, key, state in rows[:limit]], more or len(rows) > limit
 
     def _lost_between(self, start: bytes, end: bytes | None) -> list[tuple[bytes, bytes]]:
-        """Places of lost records behind `start` and before `end`, with their keys."""
+        """Storage keys of lost records behind `start` and before `end`, with their keys."""
         first = bisect_right(self._lost, start)
         last = len(self._lost) if end is None else bisect_left(self._lost, end)
         lost: list[tuple[bytes, bytes]] = []
-        for place in self._lost[first:last]:
-            if len(place) == KEY_BYTES_MAX:
-                raise Corrupted(f"a record of {place[:64]!r}... is lost, and its key with it")
-            key = place[PARTITION_BYTES:]
+        for storage_key in self._lost[first:last]:
+            if len(storage_key) == KEY_BYTES_MAX:
+                raise Corrupted(f"a record of {storage_key[:64]!r}... is lost, and its key with it")
+            key = storage_key[PARTITION_BYTES:]
             try:
                 decode_key(key)
-            except CodecError:  # the place is damaged too; `Companion.remembers` tells which
+            except CodecError:  # the storage key is damaged too; `Companion.remembers` tells which
                 continue
-            lost.append((place, key))
+            lost.append((storage_key, key))
         return lost
 
 
 def _range_of(partition: int, bucket: bytes, after: bytes) -> tuple[bytes, bytes | None]:
-    """The places between which a page of keys is."""
+    """The storage keys between which a page of keys is."""
     prefix = partition_prefix(partition)
     whole = prefix + bucket
-    return place_of(prefix, after) if after else whole, after_prefix(whole)
+    return storage_key_of(prefix, after) if after else whole, after_prefix(whole)
 
 
-def _next_place(prefix: bytes, key: bytes, *, is_live: bool) -> bytes | None:
-    """The place behind which a listing of buckets goes on after this key."""
+def _next_storage_key(prefix: bytes, key: bytes, *, is_live: bool) -> bytes | None:
+    """The storage key behind which a listing of buckets goes on after this key."""
     if not is_live:
-        return place_of(prefix, key)
+        return storage_key_of(prefix, key)
     bucket_type, bucket, _ = decode_key(key)
-    # No key has exactly this place: its last part would be missing.
+    # No key has exactly this storage key: its last part would be missing.
     return after_prefix(prefix + encode_bucket(Bucket(bucket_type, bucket)))

@@ -39,7 +39,7 @@ from dynamo.storage.dropped import DroppedBuckets
 from dynamo.storage.engine import DeleteRow, Engine, OnCommit, Operation, PutRow, Table
 from dynamo.storage.free_space import FreeSpace
 from dynamo.storage.object_reader import ObjectReader
-from dynamo.storage.records import PARTITION_BYTES, next_place, seal
+from dynamo.storage.records import PARTITION_BYTES, next_storage_key, seal
 
 _TABLE = Table.OBJECTS
 
@@ -59,7 +59,7 @@ The caller decides what is written and what it supersedes, see `Siblings.write`.
 
 
 _Pending = tuple[bytes, list[OnCommit]]
-"""The newest state of a place (b"": it is being removed), and who waits for its commit."""
+"""The newest state of a storage key (b"": it is being removed), and who waits for its commit."""
 
 _Awaited = dict[int, list[OnCommit]]
 """Commits, each as the list of those who wait for it; by the list's id."""
@@ -94,7 +94,7 @@ class ObjectStore(ObjectReader):
         super().__init__(engine, partition_of, self._in_doubt)
         self.minter = Minter(lambda: rng.randbytes(ACTOR_BYTES))
         self.space = FreeSpace(engine)
-        self.chunks = ChunkStore(engine, self._place)
+        self.chunks = ChunkStore(engine, self._storage_key)
         self._companions = [self.chunks, *companions, self.large]
         self.on_written: Callable[[Collection[bytes]], None] | None = None
         self.is_flushed: Callable[[bytes], bool] = lambda _key: False
@@ -102,11 +102,11 @@ class ObjectStore(ObjectReader):
         self._collected = RecentlyCollected()
         self._dropped = DroppedBuckets(self.minter.renew)
 
-    def _in_doubt(self, place: bytes) -> None:
+    def _in_doubt(self, storage_key: bytes) -> None:
         """A state is gone or an older one is back, so dots that were minted may be unknown here."""
         self.minter.renew()
         for companion in self._companions:
-            companion.in_doubt(place)
+            companion.in_doubt(storage_key)
 
     def add_companion(self, companion: Companion) -> None:
         """Let it follow all later changes."""
@@ -123,20 +123,20 @@ class ObjectStore(ObjectReader):
         Raises:
             StorageError: the disk cannot be read.
         """
-        place = self._place(key)
-        pending = self._pending.get(place)
-        return self._committed(place) if pending is None else pending[0] or None
+        storage_key = self._storage_key(key)
+        pending = self._pending.get(storage_key)
+        return self._committed(storage_key) if pending is None else pending[0] or None
 
     def inspect(self, key: bytes) -> bytes | None:
         """`get`, which also corrects what `large` says of the key."""
         state = self.get(key)
-        if self._place(key) not in self._pending:
+        if self._storage_key(key) not in self._pending:
             self.large.correct(key, state or b"")
         return state
 
     def after_newest(self, key: bytes, on_done: OnCommit) -> None:
         """Call `on_done`, never at once, when the commit of the newest state has ended."""
-        self._commit([ObjectChange(self._place(key), key, b"", b"")], on_done, {})
+        self._commit([ObjectChange(self._storage_key(key), key, b"", b"")], on_done, {})
 
     # -- changes ---------------------------------------------------------------------------------
 
@@ -144,10 +144,10 @@ class ObjectStore(ObjectReader):
         """The change of a key in a batch. A new one changes nothing yet."""
         change = batch.get(key)
         if change is None:
-            place = self._place(key)
-            pending = self._pending.get(place)
-            held = (self._committed(place) or b"") if pending is None else pending[0]
-            change = batch[key] = ObjectChange(place, key, held, held)
+            storage_key = self._storage_key(key)
+            pending = self._pending.get(storage_key)
+            held = (self._committed(storage_key) or b"") if pending is None else pending[0]
+            change = batch[key] = ObjectChange(storage_key, key, held, held)
         return change
 
     def merge(self, key: bytes, incoming: bytes, on_done: OnCommit) -> None:
@@ -188,16 +188,18 @@ class ObjectStore(ObjectReader):
         """The changes for a range of which nothing is here, as in a copy. One seek shows that."""
         if self._partition_of(states[0][0]) != self._partition_of(states[-1][0]):
             return None
-        by_place = {self._place(row[0]): row for row in states}
+        by_storage_key = {self._storage_key(row[0]): row for row in states}
         if (
-            len(by_place) < len(states)
-            or not self._pending.keys().isdisjoint(by_place.keys())
-            or self._engine.keys(_TABLE, min(by_place), next_place(max(by_place)), 1)
+            len(by_storage_key) < len(states)
+            or not self._pending.keys().isdisjoint(by_storage_key.keys())
+            or self._engine.keys(
+                _TABLE, min(by_storage_key), next_storage_key(max(by_storage_key)), 1
+            )
         ):
             return None
         return [
-            ObjectChange(place, key, b"", self._first(key, state))
-            for place, (key, state) in by_place.items()
+            ObjectChange(storage_key, key, b"", self._first(key, state))
+            for storage_key, (key, state) in by_storage_key.items()
         ]
 
     def _first(self, key: bytes, incoming: bytes) -> bytes:
@@ -249,9 +251,9 @@ class ObjectStore(ObjectReader):
         for key, update in writes:
             change = self._change_of(key, batch)
             held = change.after
-            if not held and change.place not in self._pending and self._is_missed(key):
-                self._lose(change.place)
-            self._dropped.before_write(change.place, key)
+            if not held and change.storage_key not in self._pending and self._is_missed(key):
+                self._lose(change.storage_key)
+            self._dropped.before_write(change.storage_key, key)
             state = decode_siblings(held)
             # Minted only now: a loss or a drop found above has changed the actor.
             after = encode_siblings(update(state, *self.minter.mint()))
@@ -306,20 +308,23 @@ class ObjectStore(ObjectReader):
         """
         changes = []
         for key, digest in digests.items():
-            if (place := self._place(key)) not in self._pending:
-                self._dropped.add(place, key)
-                changes.append(ObjectChange(place, key, UNREAD, b"", digest))
+            if (storage_key := self._storage_key(key)) not in self._pending:
+                self._dropped.add(storage_key, key)
+                changes.append(ObjectChange(storage_key, key, UNREAD, b"", digest))
         self._commit(changes, on_done, {})
         return len(changes)
 
     def drop_lost(self, start: bytes, stop: bytes, on_done: OnCommit) -> None:
-        """As `drop`, for the lost records in a range of places that no replica will mend."""
+        """As `drop`, for the lost records in a range of storage keys that no replica will mend."""
         lost = self._lost[bisect_left(self._lost, start) : bisect_left(self._lost, stop)]
         # Their digests are unknown, and so is a long key. The doubt has the index put right.
-        changes = [ObjectChange(place, place[PARTITION_BYTES:], UNREAD, b"", 1) for place in lost]
+        changes = [
+            ObjectChange(storage_key, storage_key[PARTITION_BYTES:], UNREAD, b"", 1)
+            for storage_key in lost
+        ]
         self._commit(changes, on_done, {})
-        for place in lost:
-            self._in_doubt(place)
+        for storage_key in lost:
+            self._in_doubt(storage_key)
 
     def collect_batch(
         self, keys: Iterable[bytes], is_agreed: Callable[[bytes, bytes], bool], on_done: OnCommit
@@ -373,7 +378,7 @@ class ObjectStore(ObjectReader):
                 self.get(key)  # finds it lost
             on_done(error)
 
-        self._engine.commit([PutRow(_TABLE, self._place(key), b"lost")], stored)
+        self._engine.commit([PutRow(_TABLE, self._storage_key(key), b"lost")], stored)
 
     def _is_collected(self, key: bytes, state: bytes) -> bool:
         if self._collected.is_empty or death_ms(state) is None:
@@ -398,15 +403,15 @@ class ObjectStore(ObjectReader):
         changes: list[ObjectChange] = []
         operations: list[Operation] = []
         for change in batch:
-            place, after = change.place, change.after
+            storage_key, after = change.storage_key, change.after
             if after is not change.before:
                 changes.append(change)
                 operations.append(
-                    PutRow(_TABLE, place, seal(place, change.key, after))
+                    PutRow(_TABLE, storage_key, seal(storage_key, change.key, after))
                     if after
-                    else DeleteRow(_TABLE, place)
+                    else DeleteRow(_TABLE, storage_key)
                 )
-            elif (earlier := pending.get(place)) is not None:
+            elif (earlier := pending.get(storage_key)) is not None:
                 awaited[id(earlier[1])] = earlier[1]
         if changes:
             followers: list[OnCommit] = []
@@ -415,7 +420,7 @@ class ObjectStore(ObjectReader):
             for queued in on_queued:
                 queued()
             for change in changes:
-                pending[change.place] = change.after, followers
+                pending[change.storage_key] = change.after, followers
                 change.before = b""  # frees it
             awaited[id(followers)] = followers
 
@@ -425,15 +430,15 @@ class ObjectStore(ObjectReader):
         pending = self._pending
         self.chunks.ended(changes, error)
         for change in changes:
-            place = change.place
-            if pending[place][1] is followers:
-                del pending[place]
+            storage_key = change.storage_key
+            if pending[storage_key][1] is followers:
+                del pending[storage_key]
             if error is not None:
-                self._in_doubt(place)
-            elif self._lost and self._is_lost(place):
-                self._lost.remove(place)
+                self._in_doubt(storage_key)
+            elif self._lost and self._is_lost(storage_key):
+                self._lost.remove(storage_key)
                 self.mended += bool(change.after)
-                self.chunks.at(place).sweep_later()
+                self.chunks.at(storage_key).sweep_later()
         for follower in followers:
             try:
                 follower(error)

@@ -1,11 +1,11 @@
-"""Reads sealed records in the order of their places, one page at a time."""
+"""Reads sealed records in the order of their storage keys, one page at a time."""
 
 from collections.abc import Callable
 
 from dynamo.storage.engine import Engine, Table
 
 Page = tuple[list[tuple[bytes, bytes]], bool]
-"""Encoded keys with their states, in the order of their places; whether more follow.
+"""Encoded keys with their states, in the order of their storage keys; whether more follow.
 
 If more follow, the page is not empty: its last key says where the next page begins.
 """
@@ -16,13 +16,13 @@ PAGE_BYTES_MAX = 4 * 2**20
 _ROWS_AT_ONCE = 16  # few, because a page may end after any of them
 
 Unseal = Callable[[bytes, bytes], tuple[bytes, bytes] | None]
-"""Key and state of the record at a place; None if the record is unreadable."""
+"""Key and state of the record at a storage key; None if the record is unreadable."""
 
 
 def read_page(
     engine: Engine, table: Table, start: bytes, stop: bytes | None, limit: int, unseal: Unseal
 ) -> Page:
-    """Records at places behind `start` and before `stop` (None: to the end), at most `limit`.
+    """Records at storage keys behind `start` and before `stop` (None: to the end), at most `limit`.
 
     A page ends early once its records exceed `PAGE_BYTES_MAX`. Unreadable records are left out.
 
@@ -33,10 +33,10 @@ def read_page(
     size_bytes = 0
     count = min(limit + 1, _ROWS_AT_ONCE)
     while rows := rows_behind(engine, table, start, stop, count, PAGE_BYTES_MAX - size_bytes):
-        for place, record in rows:
+        for storage_key, record in rows:
             if len(found) == limit or size_bytes > PAGE_BYTES_MAX:
                 return found, True
-            row = unseal(place, record)
+            row = unseal(storage_key, record)
             if row is not None:
                 found.append(row)
                 size_bytes += len(record)

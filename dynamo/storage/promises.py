@@ -4,8 +4,8 @@ That is a term for each partition, and one floor. Both only rise. They are rows 
 disk takes them.
 
 As a `Companion`, this raises the floor to each stamp that a copy loses without a higher one in its
-place: when a dead key is collected, or a restore or plain object replaces it. So the next stamp of
-that key outranks whatever other replicas still hold of it.
+storage key: when a dead key is collected, or a restore or plain object replaces it. So the next
+stamp of that key outranks whatever other replicas still hold of it.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -95,7 +95,7 @@ class PromiseStore:
         """It knows no keys."""
         return False
 
-    def in_doubt(self, place: bytes) -> None:
+    def in_doubt(self, storage_key: bytes) -> None:
         """A floor that is higher than needed does no harm."""
 
 

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from dynamo.storage.engine import OnCommit
 from dynamo.storage.objects import ObjectStore
-from dynamo.storage.records import PARTITION_BYTES, after_prefix, next_place
+from dynamo.storage.records import PARTITION_BYTES, after_prefix, next_storage_key
 from dynamo.storage.trees import MerkleTrees
 
 DROP_KEYS_MAX: Final = 256
@@ -16,14 +16,14 @@ DROP_KEYS_MAX: Final = 256
 
 
 class Range(NamedTuple):
-    """The places of objects from `start` to before `stop`; b"": to the end of the table."""
+    """The storage keys of objects from `start` to before `stop`; b"": to the end of the table."""
 
     start: bytes
     stop: bytes
 
 
 def range_of(prefix: bytes) -> Range:
-    """The places that begin with a prefix."""
+    """The storage keys that begin with a prefix."""
     return Range(prefix, after_prefix(prefix) or b"")
 
 
@@ -42,7 +42,7 @@ class DroppedPage(NamedTuple):
 
 
 def drop_page(
-    objects: ObjectStore, trees: MerkleTrees, places: Range, on_done: OnCommit
+    objects: ObjectStore, trees: MerkleTrees, storage_keys: Range, on_done: OnCommit
 ) -> DroppedPage:
     """Drop the first durable objects of a range within one partition.
 
@@ -52,10 +52,10 @@ def drop_page(
         Overloaded: too much waits for the disk; nothing was removed.
         StorageError: the disk cannot be read.
     """
-    partition = int.from_bytes(places.start[:PARTITION_BYTES])
+    partition = int.from_bytes(storage_keys.start[:PARTITION_BYTES])
     # A removal needs free space too, and on a full disk only a small one may find it.
     limit = DROP_KEYS_MAX if objects.has_room else 1
-    found = objects.places_between(places.start, places.stop or None, limit)
+    found = objects.storage_keys_between(storage_keys.start, storage_keys.stop or None, limit)
     keys = objects.keys_at(found)
     rows = zip(keys, trees.index.digests_in(partition, keys), strict=True)
     digests = {key: digest for key, digest in rows if digest}
@@ -63,5 +63,5 @@ def drop_page(
         if key not in digests:
             trees.check_later(key, objects.get(key))
     dropped = objects.drop(digests, on_done)
-    rest = Range(next_place(found[-1]), places.stop) if found else None
+    rest = Range(next_storage_key(found[-1]), storage_keys.stop) if found else None
     return DroppedPage(dropped, len(found) - dropped, rest)

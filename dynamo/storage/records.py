@@ -1,19 +1,20 @@
-"""What a key and its state look like on the disk: places and sealed records.
+"""What a key and its state look like on the disk: storage keys and sealed records.
 
-    place    prefix | encoded key                                    up to 510 bytes
-             its first 495 bytes | BLAKE2b-128 of the encoded key    if that is longer: 511 bytes
-    record   checksum (8 bytes) | body
-    body     payload                                                 of a place up to 510 bytes
-             u16 length of the encoded key | encoded key | payload   of one of 511
+    storage key  prefix | encoded key                                    up to 510 bytes
+                 its first 495 bytes | BLAKE2b-128 of the encoded key    if longer: 511 bytes
+    record       checksum (8 bytes) | body
+    body         payload                                                 of one up to 510 bytes
+                 u16 length of the encoded key | encoded key | payload   of one of 511
 
-An LMDB key has at most 511 bytes and a client's key up to 8 KiB, so the places of long keys are cut
-and end in a digest. They are longer than all others, so the two kinds cannot collide. The disk is
-ordered by places: long keys that begin with the same 495 bytes are in the order of their digests.
+An LMDB key has at most 511 bytes and a client's key up to 8 KiB, so the storage keys of long keys
+are cut and end in a digest. They are longer than all others, so the two kinds cannot collide. The
+disk is ordered by storage keys: long keys that begin with the same 495 bytes are in the order of
+their digests.
 
-The checksum is half of MurmurHash3-128 over the body, seeded by the place, so that a record at the
-wrong place fails it as well. It takes half the time of zlib's CRC-32 (0.28 us against 0.5 us for
-1 KiB) and misses a random error once in 2^64 instead of once in 2^32. CRC-32 is certain to find
-short bursts of errors, but errors below a file system damage whole sectors or pages.
+The checksum is half of MurmurHash3-128 over the body, seeded by the storage key, so that a record
+at the wrong storage key fails it as well. It takes half the time of zlib's CRC-32 (0.28 us against
+0.5 us for 1 KiB) and misses a random error once in 2^64 instead of once in 2^32. CRC-32 is certain
+to find short bursts of errors, but errors below a file system damage whole sectors or pages.
 """
 
 import hashlib
@@ -25,11 +26,13 @@ from dynamo.errors import Corrupted
 from dynamo.storage.engine import KEY_BYTES_MAX
 
 PARTITION_BYTES = 2
-"""A partition as part of a place, big-endian, so that places are in the order of partitions."""
+"""A partition as part of a storage key, big-endian, so that storage keys are in the order of
+partitions.
+"""
 
 _DIGEST_BYTES = 16
 CUT_BYTES = KEY_BYTES_MAX - _DIGEST_BYTES
-"""What the place of a long key keeps of prefix and key."""
+"""What the storage key of a long key keeps of prefix and key."""
 
 _CHECKSUM_BYTES = 8
 _LENGTH_BYTES = 2
@@ -37,71 +40,75 @@ _STEP_BYTES = 2**18
 
 
 def partition_prefix(partition: int) -> bytes:
-    """What the places of a partition begin with."""
+    """What the storage keys of a partition begin with."""
     return partition.to_bytes(PARTITION_BYTES, "big")
 
 
-def place_of(prefix: bytes, key: bytes) -> bytes:
-    """The place of the record of an encoded key, in the range that begins with `prefix`."""
-    place = prefix + key
-    if len(place) < KEY_BYTES_MAX:
-        return place
+def storage_key_of(prefix: bytes, key: bytes) -> bytes:
+    """The storage key of the record of an encoded key, in the range that begins with `prefix`."""
+    storage_key = prefix + key
+    if len(storage_key) < KEY_BYTES_MAX:
+        return storage_key
     digest = hashlib.blake2b(key, digest_size=_DIGEST_BYTES).digest()
-    return place[:CUT_BYTES] + digest
+    return storage_key[:CUT_BYTES] + digest
 
 
 def after_prefix(prefix: bytes) -> bytes | None:
-    """The end of the range of places that begin with `prefix`; None: the end of the table."""
+    """The end of the range of storage keys that begin with `prefix`; None: the end of the table."""
     stem = prefix.rstrip(b"\xff")
     return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
 
 
-def next_place(place: bytes) -> bytes:
-    """The lowest place behind one."""
-    return place + b"\0" if len(place) < KEY_BYTES_MAX else after_prefix(place) or place
+def next_storage_key(storage_key: bytes) -> bytes:
+    """The lowest storage key behind one."""
+    return (
+        storage_key + b"\0"
+        if len(storage_key) < KEY_BYTES_MAX
+        else after_prefix(storage_key) or storage_key
+    )
 
 
-def seal(place: bytes, key: bytes, payload: bytes) -> bytes:
-    """The record of `key`, whose place is `place`."""
-    if len(place) == KEY_BYTES_MAX:
+def seal(storage_key: bytes, key: bytes, payload: bytes) -> bytes:
+    """The record of `key`, whose storage key is `storage_key`."""
+    if len(storage_key) == KEY_BYTES_MAX:
         payload = len(key).to_bytes(_LENGTH_BYTES, "big") + key + payload
-    return hash_bytes(payload, crc32(place))[:_CHECKSUM_BYTES] + payload
+    return hash_bytes(payload, crc32(storage_key))[:_CHECKSUM_BYTES] + payload
 
 
-def unseal(place: bytes, prefix_bytes: int, record: bytes) -> tuple[bytes, bytes]:
-    """The encoded key and the payload of the record found at `place`.
+def unseal(storage_key: bytes, prefix_bytes: int, record: bytes) -> tuple[bytes, bytes]:
+    """The encoded key and the payload of the record found at `storage_key`.
 
     Args:
-        place: where it was found.
-        prefix_bytes: how many bytes of the place come before the key.
+        storage_key: where it was found.
+        prefix_bytes: how many bytes of the storage key come before the key.
         record: what was found.
 
     Raises:
-        Corrupted: the record fails its checksum, or was sealed for another place.
+        Corrupted: the record fails its checksum, or was sealed for another storage key.
     """
     body = record[_CHECKSUM_BYTES:]
-    if hash_bytes(body, crc32(place))[:_CHECKSUM_BYTES] != record[:_CHECKSUM_BYTES]:
-        raise Corrupted(f"the record of {place[:64]!r} does not match its checksum")
-    if len(place) < KEY_BYTES_MAX:
-        return place[prefix_bytes:], body
+    if hash_bytes(body, crc32(storage_key))[:_CHECKSUM_BYTES] != record[:_CHECKSUM_BYTES]:
+        raise Corrupted(f"the record of {storage_key[:64]!r} does not match its checksum")
+    if len(storage_key) < KEY_BYTES_MAX:
+        return storage_key[prefix_bytes:], body
     key_end = _LENGTH_BYTES + int.from_bytes(body[:_LENGTH_BYTES], "big")
     return body[_LENGTH_BYTES:key_end], body[key_end:]
 
 
 def unseal_in_steps(
-    place: bytes, prefix_bytes: int, record: bytes | memoryview
+    storage_key: bytes, prefix_bytes: int, record: bytes | memoryview
 ) -> tuple[bytes, bytes] | None:
     """`unseal` for a large record in a thread; None if it is damaged.
 
     To copy or hash 40 MB in one call would keep the interpreter's lock from the event loop for
     20 ms. `join` releases it.
     """
-    key, start = place[prefix_bytes:], _CHECKSUM_BYTES
-    if len(place) == KEY_BYTES_MAX:
+    key, start = storage_key[prefix_bytes:], _CHECKSUM_BYTES
+    if len(storage_key) == KEY_BYTES_MAX:
         key_start = start + _LENGTH_BYTES
         start = key_start + int.from_bytes(record[start:key_start], "big")
         key = bytes(record[key_start:start])
-    checksum = mmh3_x64_128(seed=crc32(place))
+    checksum = mmh3_x64_128(seed=crc32(storage_key))
     checksum.update(bytes(record[_CHECKSUM_BYTES:start]))
     pieces = [bytes(record[at : at + _STEP_BYTES]) for at in range(start, len(record), _STEP_BYTES)]
     for piece in pieces:

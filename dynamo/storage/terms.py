@@ -1,7 +1,7 @@
 """The table of the secondary indexes, which follows the objects.
 
-    "t" | hash of bucket and field | row     nothing; if the place is cut, that of the object
-    "k" | place of the object                the places of its terms
+    "t" | hash of bucket and field | row     nothing; if the storage key is cut, that of the object
+    "k" | storage key of the object          the storage keys of its terms
 
 Terms have no partition in front, so a query is one seek. The second kind of entry lets an object be
 removed without being read. Entries never travel: each node makes them from the states that it
@@ -31,15 +31,15 @@ from dynamo.storage.engine import (
     PutRow,
     Table,
 )
-from dynamo.storage.records import place_of
+from dynamo.storage.records import storage_key_of
 
 _TABLE: Final = Table.TERMS
 
 _COMPLETE_MARK: Final = b"terms"
 """In `META`: every object has its entries."""
 
-_encode_places = msgspec.msgpack.Encoder().encode
-_decode_places = msgspec.msgpack.Decoder(list[bytes]).decode
+_encode_storage_keys = msgspec.msgpack.Encoder().encode
+_decode_storage_keys = msgspec.msgpack.Decoder(list[bytes]).decode
 
 
 class TermIndex:
@@ -70,56 +70,67 @@ class TermIndex:
     ) -> None:
         former: Sequence[bytes] = ()
         if change.before is UNREAD:
-            former = self._listed(change.place)
+            former = self._listed(change.storage_key)
         elif (before := index_entries(change.before)) and before != after:
-            former = _places(change.key, before)
+            former = _storage_keys(change.key, before)
         if after or former:
-            self._replace(change.place, former, _places(change.key, after), batch)
+            self._replace(change.storage_key, former, _storage_keys(change.key, after), batch)
 
     def _replace(
-        self, owner: bytes, former: Sequence[bytes], places: list[bytes], batch: list[Operation]
+        self,
+        owner: bytes,
+        former: Sequence[bytes],
+        storage_keys: list[bytes],
+        batch: list[Operation],
     ) -> None:
         if former:
-            kept = set(places)
-            batch += [DeleteRow(_TABLE, place) for place in former if place not in kept]
-        if not places:
-            batch.append(DeleteRow(_TABLE, _list_place(owner)))
+            kept = set(storage_keys)
+            batch += [
+                DeleteRow(_TABLE, storage_key) for storage_key in former if storage_key not in kept
+            ]
+        if not storage_keys:
+            batch.append(DeleteRow(_TABLE, _list_storage_key(owner)))
             return
         self._is_used = True
-        batch += [PutRow(_TABLE, place, _value(place, owner)) for place in places]
-        batch.append(PutRow(_TABLE, _list_place(owner), _encode_places(places)))
+        batch += [
+            PutRow(_TABLE, storage_key, _value(storage_key, owner)) for storage_key in storage_keys
+        ]
+        batch.append(PutRow(_TABLE, _list_storage_key(owner), _encode_storage_keys(storage_keys)))
 
     def _listed(self, owner: bytes) -> list[bytes]:
-        """The places of an object's durable entries; none if their list is damaged."""
-        listed = self._engine.get(_TABLE, _list_place(owner))
+        """The storage keys of an object's durable entries; none if their list is damaged."""
+        listed = self._engine.get(_TABLE, _list_storage_key(owner))
         try:
-            places = _decode_places(listed) if listed else []
+            storage_keys = _decode_storage_keys(listed) if listed else []
         except msgspec.DecodeError:
             return []
-        return [place for place in places if 0 < len(place) <= KEY_BYTES_MAX]
+        return [
+            storage_key for storage_key in storage_keys if 0 < len(storage_key) <= KEY_BYTES_MAX
+        ]
 
     def remembers(self, key: bytes) -> bool:
         """Never: there may be an entry without an object."""
         return False
 
-    def in_doubt(self, place: bytes) -> None:
+    def in_doubt(self, storage_key: bytes) -> None:
         """The entries of a lost object stay, so that queries ask other replicas about it."""
 
     def is_right(self, owner: bytes, key: bytes, state: bytes) -> bool:
-        """Whether the object at the place `owner` has the durable entries of this state.
+        """Whether the object at the storage key `owner` has the durable entries of this state.
 
         Raises:
             StorageError: the disk cannot be read.
         """
-        places = _places(key, index_entries(state))
-        if not (places or self._is_used):
+        storage_keys = _storage_keys(key, index_entries(state))
+        if not (storage_keys or self._is_used):
             return True
-        return self._listed(owner) == places and all(
-            self._engine.get(_TABLE, place) == _value(place, owner) for place in places
+        return self._listed(owner) == storage_keys and all(
+            self._engine.get(_TABLE, storage_key) == _value(storage_key, owner)
+            for storage_key in storage_keys
         )
 
     def put_right(self, objects: Iterable[tuple[bytes, bytes, bytes]], on_done: OnCommit) -> None:
-        """Store the entries of objects, each given as place, key and newest state.
+        """Store the entries of objects, each given as storage key, key and newest state.
 
         Raises:
             Overloaded: too much waits for the disk.
@@ -127,16 +138,20 @@ class TermIndex:
         """
         batch: list[Operation] = []
         for owner, key, state in objects:
-            self._replace(owner, self._listed(owner), _places(key, index_entries(state)), batch)
+            self._replace(
+                owner, self._listed(owner), _storage_keys(key, index_entries(state)), batch
+            )
         self._engine.commit(batch, on_done)
 
-    def strike(self, places: Iterable[bytes]) -> None:
+    def strike(self, storage_keys: Iterable[bytes]) -> None:
         """Remove surplus entries. No change of their objects may be on its way.
 
         Raises:
             Overloaded: too much waits for the disk.
         """
-        self._engine.commit([DeleteRow(_TABLE, place) for place in places], lambda _error: None)
+        self._engine.commit(
+            [DeleteRow(_TABLE, storage_key) for storage_key in storage_keys], lambda _error: None
+        )
 
     def mark_complete(self, on_done: OnCommit) -> None:
         """Note on the disk that every object has its entries.
@@ -149,29 +164,29 @@ class TermIndex:
 
 @lru_cache(maxsize=256)
 def field_prefix(bucket: bytes, field: bytes) -> bytes:
-    """What the places of an index begin with. No client can make two indexes share it."""
+    """What the storage keys of an index begin with. No client can make two indexes share it."""
     return b"t" + blake2b(bucket + field, digest_size=16).digest()
 
 
-def _places(key: bytes, entries: Sequence[tuple[bytes, bytes]]) -> list[bytes]:
+def _storage_keys(key: bytes, entries: Sequence[tuple[bytes, bytes]]) -> list[bytes]:
     """Malformed entries, which an old dump may have brought, get none."""
     if not entries:
         return []
     bucket = generation_prefix(key)
     name = key[len(bucket) :]
     return [
-        place_of(field_prefix(bucket, field), start + name)
+        storage_key_of(field_prefix(bucket, field), start + name)
         for field, term in entries
         if (start := row_start(field, term))
     ]
 
 
-def _value(place: bytes, owner: bytes) -> bytes:
-    return owner if len(place) == KEY_BYTES_MAX else b""
+def _value(storage_key: bytes, owner: bytes) -> bytes:
+    return owner if len(storage_key) == KEY_BYTES_MAX else b""
 
 
-def _list_place(owner: bytes) -> bytes:
-    return place_of(b"k", owner)
+def _list_storage_key(owner: bytes) -> bytes:
+    return storage_key_of(b"k", owner)
 
 
 def _nothing() -> None:

@@ -1,14 +1,14 @@
 """Lists which of a node's objects are dead or will be, so that they can be collected.
 
 There are two lists, each in a table of its own: tombstones, and states whose values all expire. An
-entry has the place of its object, so that those of a partition are found without reading its
+entry has the storage key of its object, so that those of a partition are found without reading its
 objects. It is stored and removed in the batch that changes the object. A table ordered by time
 would cost a further removal for each write.
 
     tombstone    since when (8 bytes) | encoded key
     expiry       instant of death (8 bytes) | size of the state (4 bytes) | encoded key
 
-The key is there only if the place does not hold all of it.
+The key is there only if the storage key does not hold all of it.
 
 Every such object has an entry. There may be entries without one, because a batch is made for the
 state before it, whose commit may fail, and because a record may become unreadable. Whoever reads an
@@ -33,7 +33,7 @@ from dynamo.storage.engine import (
     PutRow,
     Table,
 )
-from dynamo.storage.records import PARTITION_BYTES, after_prefix, partition_prefix, place_of
+from dynamo.storage.records import PARTITION_BYTES, after_prefix, partition_prefix, storage_key_of
 
 _TIME_BYTES = 8
 _SIZE_BYTES = 4
@@ -65,9 +65,13 @@ class DuePage(NamedTuple):
 
     @property
     def size_bytes(self) -> int:
-        """Of the states and keys of entries that expire; a long key counts as far as its place."""
+        """Of the states and keys of entries that expire; a long key counts as far as its
+        storage key.
+        """
         sizes = slice(_TIME_BYTES, _TIME_BYTES + _SIZE_BYTES)
-        in_all = sum([len(place) + int.from_bytes(entry[sizes]) for place, entry in self.rows])
+        in_all = sum(
+            [len(storage_key) + int.from_bytes(entry[sizes]) for storage_key, entry in self.rows]
+        )
         return in_all - PARTITION_BYTES * len(self.rows)
 
 
@@ -79,12 +83,12 @@ class KeyList:
         earliest_ms: is lowered to the instant of each state that expires; its reader may raise it.
     """
 
-    def __init__(self, engine: Engine, table: Table, place: Callable[[bytes], bytes]) -> None:
+    def __init__(self, engine: Engine, table: Table, storage_key: Callable[[bytes], bytes]) -> None:
         self.stored = 0
         self.earliest_ms = 0
         self._engine = engine
         self._table = table
-        self._place = place
+        self._storage_key = storage_key
         self._key_at = _TIME_BYTES + _SIZE_BYTES * (table is Table.EXPIRIES)
 
     @property
@@ -96,22 +100,23 @@ class KeyList:
         """
         return self._engine.count(self._table)
 
-    def has(self, place: bytes) -> bool:
-        """Whether the object at a place has a durable entry.
+    def has(self, storage_key: bytes) -> bool:
+        """Whether the object at a storage key has a durable entry.
 
         Raises:
             StorageError: the disk cannot be read.
         """
-        return self.held > 0 and self._engine.get(self._table, place) is not None
+        return self.held > 0 and self._engine.get(self._table, storage_key) is not None
 
-    def at(self, place: bytes) -> Tombstone | None:
-        """The durable entry of the object at a place; None if there is none, or it is damaged.
+    def at(self, storage_key: bytes) -> Tombstone | None:
+        """The durable entry of the object at a storage key; None if there is none, or it is
+        damaged.
 
         Raises:
             StorageError: the disk cannot be read.
         """
-        entry = self._engine.get(self._table, place)
-        return None if entry is None else self._decoded(place, entry)
+        entry = self._engine.get(self._table, storage_key)
+        return None if entry is None else self._decoded(storage_key, entry)
 
     def partitions(self) -> Iterator[int]:
         """The partitions that have entries, in order, read as they are taken.
@@ -126,7 +131,7 @@ class KeyList:
             start = after_prefix(prefix)
 
     def page(self, partition: int, after: bytes, limit: int) -> tuple[list[Tombstone], bytes]:
-        """Entries of a partition, in the order of their places.
+        """Entries of a partition, in the order of their storage keys.
 
         Args:
             partition: which.
@@ -175,24 +180,28 @@ class KeyList:
         """Whether a state with this `death_ms` belongs in this list."""
         return (at_ms > 0) is (self._table is Table.EXPIRIES)
 
-    def put(self, place: bytes, key: bytes, facts: bytes) -> PutRow:
+    def put(self, storage_key: bytes, key: bytes, facts: bytes) -> PutRow:
         """The operation that stores an entry."""
-        return PutRow(self._table, place, facts + key if len(place) == KEY_BYTES_MAX else facts)
+        return PutRow(
+            self._table, storage_key, facts + key if len(storage_key) == KEY_BYTES_MAX else facts
+        )
 
     def delete(self, key: bytes) -> DeleteRow:
         """The operation that removes an entry."""
-        return DeleteRow(self._table, self._place(key))
+        return DeleteRow(self._table, self._storage_key(key))
 
-    def deletes_at(self, places: Sequence[bytes]) -> list[DeleteRow]:
-        """The operations that remove the durable entries of the objects at some places."""
-        entries = self._engine.get_all(self._table, places) if self.held else ()
-        return [DeleteRow(self._table, place) for place in compress(places, entries)]
+    def deletes_at(self, storage_keys: Sequence[bytes]) -> list[DeleteRow]:
+        """The operations that remove the durable entries of the objects at some storage keys."""
+        entries = self._engine.get_all(self._table, storage_keys) if self.held else ()
+        return [
+            DeleteRow(self._table, storage_key) for storage_key in compress(storage_keys, entries)
+        ]
 
-    def _decoded(self, place: bytes, entry: bytes) -> Tombstone | None:
+    def _decoded(self, storage_key: bytes, entry: bytes) -> Tombstone | None:
         """None if the entry is damaged."""
-        is_cut = len(place) == KEY_BYTES_MAX
-        key = entry[self._key_at :] if is_cut else place[PARTITION_BYTES:]
-        if is_cut and place_of(place[:PARTITION_BYTES], key) != place:
+        is_cut = len(storage_key) == KEY_BYTES_MAX
+        key = entry[self._key_at :] if is_cut else storage_key[PARTITION_BYTES:]
+        if is_cut and storage_key_of(storage_key[:PARTITION_BYTES], key) != storage_key:
             return None
         size_bytes = int.from_bytes(entry[_TIME_BYTES : self._key_at])
         return Tombstone(key, int.from_bytes(entry[:_TIME_BYTES]), size_bytes)
@@ -218,27 +227,28 @@ class TombstoneStore(KeyList):
             engine: where they are.
             partition_of: the partition of an encoded key.
             wall_ms: the time of day.
-            on_gone: called with the place of each object that may have replaced a value and can
-                be collected, or that was handed over or lost; sometimes more than once.
+            on_gone: called with the storage key of each object that may have replaced a value and
+                can be collected, or that was handed over or lost; sometimes more than once.
         """
 
-        def place(key: bytes) -> bytes:
-            return place_of(partition_prefix(partition_of(key)), key)
+        def storage_key(key: bytes) -> bytes:
+            return storage_key_of(partition_prefix(partition_of(key)), key)
 
-        super().__init__(engine, Table.TOMBSTONES, place)
-        self.expiring = KeyList(engine, Table.EXPIRIES, place)
+        super().__init__(engine, Table.TOMBSTONES, storage_key)
+        self.expiring = KeyList(engine, Table.EXPIRIES, storage_key)
         self._wall_ms = wall_ms
         self._on_gone = on_gone
 
     def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
         """Add the changes of the entries to their batch."""
-        gone: list[tuple[bytes, KeyList | None]] = []  # places, with the list that each enters
+        # storage keys, with the list that each enters
+        gone: list[tuple[bytes, KeyList | None]] = []
         unread: list[bytes] = []
         for change in changes:
-            place, after = change.place, change.after
+            storage_key, after = change.storage_key, change.after
             if change.before is UNREAD:
-                unread.append(place)
-                gone.append((place, None))
+                unread.append(storage_key)
+                gone.append((storage_key, None))
                 continue
             at_ms = death_ms(after) if after else None
             was_ms = death_ms(change.before) if change.before else None
@@ -254,18 +264,18 @@ class TombstoneStore(KeyList):
                 else:
                     entered, facts = self, _time(self._wall_ms())
                 # Even if there was an entry before: its commit may have failed.
-                batch.append(entered.put(place, change.key, facts))
+                batch.append(entered.put(storage_key, change.key, facts))
             if left is not None and left is not entered:
                 batch.append(left.delete(change.key))
             if entered is not None or not (after or left is self):
-                gone.append((place, entered))
+                gone.append((storage_key, entered))
         if unread:
             batch += self.deletes_at(unread) + self.expiring.deletes_at(unread)
         return partial(self._queued, gone)
 
     def _queued(self, gone: list[tuple[bytes, KeyList | None]]) -> None:
-        for place, entered in gone:
-            self._on_gone(place)
+        for storage_key, entered in gone:
+            self._on_gone(storage_key)
             if entered is not None:
                 entered.stored += 1
 
@@ -273,9 +283,9 @@ class TombstoneStore(KeyList):
         """Never: there may be an entry without an object."""
         return False
 
-    def in_doubt(self, place: bytes) -> None:
+    def in_doubt(self, storage_key: bytes) -> None:
         """A value may be lost. An entry without an object is removed when it is read."""
-        self._on_gone(place)
+        self._on_gone(storage_key)
 
 
 def _time(at_ms: int) -> bytes:

@@ -1,7 +1,7 @@
 """The index of the hash trees on the disk: an entry for each object, in the order of the leaves.
 
-    place    partition (2 bytes) | position (4 bytes) | encoded key
-    record   checksum | digest (8 bytes)
+    storage key  partition (2 bytes) | position (4 bytes) | encoded key
+    record       checksum | digest (8 bytes)
 
 An entry is stored in the batch of its object (`trees.py`). The trees are loaded from the index, and
 the keys below a leaf are listed from it.
@@ -20,8 +20,8 @@ from dynamo.storage.records import (
     PARTITION_BYTES,
     after_prefix,
     partition_prefix,
-    place_of,
     seal,
+    storage_key_of,
     unseal,
 )
 
@@ -39,24 +39,25 @@ class TreeEntry(NamedTuple):
     """An entry of the index.
 
     Attributes:
-        place: its own.
-        key: encoded; None if the record is unreadable and the place does not hold all of the key.
+        storage_key: its own.
+        key: encoded; None if the record is unreadable and the storage key does not hold all of the
+            key.
         digest: None if the record is unreadable.
     """
 
-    place: bytes
+    storage_key: bytes
     key: bytes | None
     digest: int | None
 
     @property
     def partition(self) -> int:
         """The partition of its key."""
-        return int.from_bytes(self.place[:PARTITION_BYTES], "big")
+        return int.from_bytes(self.storage_key[:PARTITION_BYTES], "big")
 
     @property
     def position(self) -> int:
         """The position of its key in the partition's tree."""
-        return int.from_bytes(self.place[PARTITION_BYTES:_PREFIX_BYTES], "big")
+        return int.from_bytes(self.storage_key[PARTITION_BYTES:_PREFIX_BYTES], "big")
 
 
 class TreeIndex:
@@ -67,18 +68,18 @@ class TreeIndex:
         self._engine = engine
         self._partition_of = partition_of
 
-    def place(self, key: bytes) -> bytes:
-        """The place of a key's entry; listings are in the order of places."""
-        return place_in(self._partition_of(key), position_of(key), key)
+    def storage_key(self, key: bytes) -> bytes:
+        """The storage key of a key's entry; listings are in the order of storage keys."""
+        return storage_key_in(self._partition_of(key), position_of(key), key)
 
     def page(
         self, partition: int, after: bytes, limit: int, bytes_max: int = sys.maxsize
     ) -> tuple[list[TreeEntry], bool]:
-        """Durable entries of a partition behind a place, and whether more follow.
+        """Durable entries of a partition behind a storage key, and whether more follow.
 
         Args:
             partition: which.
-            after: a place in it; b"" for the first page.
+            after: a storage key in it; b"" for the first page.
             limit: at most this many.
             bytes_max: of all keys but the last.
 
@@ -95,7 +96,7 @@ class TreeIndex:
     def span(
         self, partition: int, first: int, last: int, after: bytes, limit: int
     ) -> tuple[list[TreeEntry], bool]:
-        """Durable entries at positions from `first` to `last`, behind the place `after`.
+        """Durable entries at positions from `first` to `last`, behind the storage key `after`.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -112,7 +113,7 @@ class TreeIndex:
         Raises:
             StorageError: the disk cannot be read.
         """
-        return self._engine.get(_TABLE, self.place(key)) is not None
+        return self._engine.get(_TABLE, self.storage_key(key)) is not None
 
     def digest(self, key: bytes) -> int | None:
         """The digest in the durable entry of a key; None if there is no readable one.
@@ -120,9 +121,9 @@ class TreeIndex:
         Raises:
             StorageError: the disk cannot be read.
         """
-        place = self.place(key)
-        record = self._engine.get(_TABLE, place)
-        return None if record is None else _entry(place, record).digest
+        storage_key = self.storage_key(key)
+        record = self._engine.get(_TABLE, storage_key)
+        return None if record is None else _entry(storage_key, record).digest
 
     def digests(self, keys: Sequence[bytes]) -> list[int]:
         """`digest` for each key, with 0 for None. One scan serves keys that follow each other.
@@ -132,11 +133,13 @@ class TreeIndex:
         """
         if not keys:
             return []
-        stop = after_prefix(self.place(keys[-1])[:_PREFIX_BYTES])
+        stop = after_prefix(self.storage_key(keys[-1])[:_PREFIX_BYTES])
         near: dict[bytes, int] = {}
-        for place, record in self._engine.scan(_TABLE, self.place(keys[0]), stop, 2 * len(keys)):
+        for storage_key, record in self._engine.scan(
+            _TABLE, self.storage_key(keys[0]), stop, 2 * len(keys)
+        ):
             try:
-                key, digest = unseal(place, _PREFIX_BYTES, record)
+                key, digest = unseal(storage_key, _PREFIX_BYTES, record)
             except Corrupted:
                 continue
             near[key] = int.from_bytes(digest)
@@ -144,8 +147,8 @@ class TreeIndex:
 
     def digests_in(self, partition: int, keys: Sequence[bytes]) -> list[int]:
         """As `digests`, for keys of one partition in any order."""
-        places = [place_in(partition, position_of(key), key) for key in keys]
-        return [*map(_digest, places, self._engine.get_all(_TABLE, places))]
+        storage_keys = [storage_key_in(partition, position_of(key), key) for key in keys]
+        return [*map(_digest, storage_keys, self._engine.get_all(_TABLE, storage_keys))]
 
     def is_right(self, key: bytes, state: bytes | None) -> bool:
         """Whether the durable entry of a key is that of this state.
@@ -153,22 +156,24 @@ class TreeIndex:
         Raises:
             StorageError: the disk cannot be read.
         """
-        place = self.place(key)
-        record = self._engine.get(_TABLE, place)
+        storage_key = self.storage_key(key)
+        record = self._engine.get(_TABLE, storage_key)
         if record is None or state is None:
             return record is state
-        return _entry(place, record).digest == state_digest(key, state)
+        return _entry(storage_key, record).digest == state_digest(key, state)
 
     def _scan(self, start: bytes, stop: bytes | None, limit: int) -> tuple[list[TreeEntry], bool]:
         rows = self._engine.scan(_TABLE, start, stop, limit + 2)
-        entries = [_entry(place, record) for place, record in rows if place != start]
+        entries = [
+            _entry(storage_key, record) for storage_key, record in rows if storage_key != start
+        ]
         return entries[:limit], len(entries) > limit
 
 
-def place_in(partition: int, position: int, key: bytes) -> bytes:
-    """The place of the entry of a key that has this partition and position."""
+def storage_key_in(partition: int, position: int, key: bytes) -> bytes:
+    """The storage key of the entry of a key that has this partition and position."""
     prefix = _prefix(partition, position)
-    return prefix + key if len(key) < CUT_BYTES else place_of(prefix, key)
+    return prefix + key if len(key) < CUT_BYTES else storage_key_of(prefix, key)
 
 
 def state_digest(key: bytes, state: bytes | None) -> int:
@@ -179,25 +184,31 @@ def state_digest(key: bytes, state: bytes | None) -> int:
     return digest_of(key, state[4 : 4 + _clock_bytes(state)[0]])
 
 
-def entry_for(place: bytes, key: bytes, digest: int) -> Operation:
-    """Stores the entry of a key at its place, or removes it if `digest` is 0."""
+def entry_for(storage_key: bytes, key: bytes, digest: int) -> Operation:
+    """Stores the entry of a key at its storage key, or removes it if `digest` is 0."""
     if not digest:
-        return DeleteRow(_TABLE, place)
-    return PutRow(_TABLE, place, seal(place, key, digest.to_bytes(_DIGEST_BYTES, "big")))
+        return DeleteRow(_TABLE, storage_key)
+    return PutRow(
+        _TABLE, storage_key, seal(storage_key, key, digest.to_bytes(_DIGEST_BYTES, "big"))
+    )
 
 
-def _digest(place: bytes, record: bytes | None) -> int:
+def _digest(storage_key: bytes, record: bytes | None) -> int:
     try:
-        return int.from_bytes(unseal(place, _PREFIX_BYTES, record)[1]) if record else 0
+        return int.from_bytes(unseal(storage_key, _PREFIX_BYTES, record)[1]) if record else 0
     except Corrupted:
         return 0
 
 
-def _entry(place: bytes, record: bytes) -> TreeEntry:
+def _entry(storage_key: bytes, record: bytes) -> TreeEntry:
     try:
-        key, digest = unseal(place, _PREFIX_BYTES, record)
+        key, digest = unseal(storage_key, _PREFIX_BYTES, record)
     except Corrupted:
-        return TreeEntry(place, place[_PREFIX_BYTES:] if len(place) < KEY_BYTES_MAX else None, None)
+        return TreeEntry(
+            storage_key,
+            storage_key[_PREFIX_BYTES:] if len(storage_key) < KEY_BYTES_MAX else None,
+            None,
+        )
     return tuple.__new__(
-        TreeEntry, (place, key, int.from_bytes(digest))
+        TreeEntry, (storage_key, key, int.from_bytes(digest))
     )  # twice as fast as `TreeEntry`

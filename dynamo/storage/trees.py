@@ -9,9 +9,10 @@ on. This is right because:
 
 1. A load begins with an empty commit, the barrier. Batches become durable in order, so all changes
    from before the load are on the disk once the barrier is.
-2. A change during the load, at a place that was read already, is applied to the trees at once.
-3. A change during the load, at a place that was not read yet, is noted. Its digest is used instead
-   of the entry that will be read there.
+2. A change during the load, at a storage key that was read already, is applied to the trees at
+   once.
+3. A change during the load, at a storage key that was not read yet, is noted. Its digest is used
+   instead of the entry that will be read there.
 
 A partition that is not loaded has no trees, and cannot be compared yet.
 """
@@ -32,7 +33,7 @@ from dynamo.storage.engine import (
     Table,
 )
 from dynamo.storage.records import PARTITION_BYTES, partition_prefix
-from dynamo.storage.tree_index import TreeEntry, TreeIndex, entry_for, place_in, state_digest
+from dynamo.storage.tree_index import TreeEntry, TreeIndex, entry_for, state_digest, storage_key_in
 
 _COMPLETE_MARK = b"trees"
 _COMPLETE_VERSION = b"1"
@@ -40,11 +41,14 @@ _COMPLETE_VERSION = b"1"
 
 _BUCKETS_MAX = 10_000
 _DOUBTS_MAX = 100
-"""The most places in doubt of one partition; if there are more, the whole partition is checked."""
+"""The most storage keys in doubt of one partition; if there are more, the whole partition is
+checked.
+"""
 
 
 _Toggle = tuple[bytes, int, int, bytes, int, int]
-"""Key, partition, position, place, the XOR of old and new digest, new digest. A plain tuple is the
+"""Key, partition, position, storage key, the XOR of old and new digest, new digest. A plain tuple
+is the
 fastest, and one is made for every write."""
 
 
@@ -64,8 +68,8 @@ class _Load:
 
     Attributes:
         trees: made of what was read so far.
-        last: the last place that was read.
-        changed: places that changed before they were read, with key, position and new digest.
+        last: the last storage key that was read.
+        changed: storage keys that changed before they were read, with key, position and new digest.
     """
 
     __slots__ = ("changed", "last", "trees")
@@ -127,26 +131,26 @@ class MerkleTrees:
         """Add the entries of these changes to their batch."""
         toggles: list[_Toggle] = []
         for change in changes:
-            key, place = change.key, change.place
-            partition, position = place[0] << 8 | place[1], position_of(key)
+            key, storage_key = change.key, change.storage_key
+            partition, position = storage_key[0] << 8 | storage_key[1], position_of(key)
             digest = state_digest(key, change.after)
             toggled = digest
             if change.before:
                 toggled ^= change.unread_digest or state_digest(key, change.before)
-            place = place_in(partition, position, key)
-            batch.append(entry_for(place, key, digest))
-            toggles.append((key, partition, position, place, toggled, digest))
+            storage_key = storage_key_in(partition, position, key)
+            batch.append(entry_for(storage_key, key, digest))
+            toggles.append((key, partition, position, storage_key, toggled, digest))
         return partial(self._queued, toggles)
 
     def _queued(self, toggles: list[_Toggle]) -> None:
-        for key, partition, position, place, toggled, digest in toggles:
+        for key, partition, position, storage_key, toggled, digest in toggles:
             trees = self._loaded.get(partition)
             if trees is not None:
                 self._toggle(trees, key, position, toggled)
             elif (load := self._loading.get(partition)) is None:
                 continue
-            elif place > load.last:
-                load.changed[place] = key, position, digest
+            elif storage_key > load.last:
+                load.changed[storage_key] = key, position, digest
                 continue
             else:
                 self._toggle(load.trees, key, position, toggled)
@@ -157,12 +161,12 @@ class MerkleTrees:
         """Whether the key has an entry, and so must have an object."""
         return self.index.holds(key)
 
-    def in_doubt(self, place: bytes) -> None:
+    def in_doubt(self, storage_key: bytes) -> None:
         """An object was lost, or a change was not stored after all."""
-        partition = int.from_bytes(place[:PARTITION_BYTES], "big")
+        partition = int.from_bytes(storage_key[:PARTITION_BYTES], "big")
         doubts = self._doubts.setdefault(partition, {})
         if len(doubts) <= _DOUBTS_MAX:
-            doubts[place] = None
+            doubts[storage_key] = None
         self.unload([partition])
 
     # -- what is in memory -----------------------------------------------------------------------
@@ -291,7 +295,7 @@ class MerkleTrees:
         """
         digest = state_digest(key, newest)
         partition = self._partition_of(key)
-        self._engine.commit((entry_for(self.index.place(key), key, digest),), on_done)
+        self._engine.commit((entry_for(self.index.storage_key(key), key, digest),), on_done)
         self.unload([partition])
 
     def remove(self, entry: TreeEntry, on_done: OnCommit) -> None:
@@ -300,7 +304,7 @@ class MerkleTrees:
         Raises:
             Overloaded: too much waits for the disk.
         """
-        self._engine.commit((DeleteRow(Table.TREES, entry.place),), on_done)
+        self._engine.commit((DeleteRow(Table.TREES, entry.storage_key),), on_done)
         self.unload([entry.partition])
 
     def mark_complete(self, on_done: OnCommit) -> None:
@@ -315,7 +319,7 @@ class MerkleTrees:
     def take_doubts(self) -> dict[int, list[bytes] | None]:
         """The keys in doubt since the last call, by partition; None: any key of it may be."""
         doubts, self._doubts = self._doubts, {}
-        return {partition: _keys_at(places) for partition, places in doubts.items()}
+        return {partition: _keys_at(storage_keys) for partition, storage_keys in doubts.items()}
 
     def check_later(self, key: bytes, state: bytes | None) -> None:
         """Have the entry of a key checked, unless it is that of this durable state.
@@ -343,7 +347,9 @@ class MerkleTrees:
         tree.toggle(position, digest)
 
 
-def _keys_at(places: Collection[bytes]) -> list[bytes] | None:
-    """The keys of objects by their places; None if there are too many, or a place is cut."""
-    keys = [p[PARTITION_BYTES:] for p in places if PARTITION_BYTES < len(p) < KEY_BYTES_MAX]
-    return keys if len(keys) == len(places) <= _DOUBTS_MAX else None
+def _keys_at(storage_keys: Collection[bytes]) -> list[bytes] | None:
+    """The keys of objects by their storage keys; None if there are too many, or a storage key
+    is cut.
+    """
+    keys = [p[PARTITION_BYTES:] for p in storage_keys if PARTITION_BYTES < len(p) < KEY_BYTES_MAX]
+    return keys if len(keys) == len(storage_keys) <= _DOUBTS_MAX else None

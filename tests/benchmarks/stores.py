@@ -16,9 +16,9 @@ from dynamo.client.client import Client
 from dynamo.core.deaths import death_ms
 from dynamo.core.merkle import hash_halves, position_of
 from dynamo.storage.engine import Table
-from dynamo.storage.hints.hint_format import HintRow, hint_place, replacing
+from dynamo.storage.hints.hint_format import HintRow, hint_storage_key, replacing
 from dynamo.storage.records import PARTITION_BYTES, partition_prefix, seal, unseal
-from dynamo.storage.tree_index import entry_for, place_in, state_digest
+from dynamo.storage.tree_index import entry_for, state_digest, storage_key_in
 from tests.unit.resp.talk import connected
 
 _SAMPLES = (b"sample:lasting", b"sample:expires")
@@ -97,7 +97,9 @@ def _rows(partition, pairs, deaths_ms):
     for key, state in pairs:
         place = prefix + key
         objects.append((place, seal(place, key, state)))
-        entry = entry_for(place_in(partition, position_of(key), key), key, state_digest(key, state))
+        entry = entry_for(
+            storage_key_in(partition, position_of(key), key), key, state_digest(key, state)
+        )
         trees.append((entry.key, entry.value))
         if at_ms := deaths_ms[state]:
             expiries.append((place, at_ms.to_bytes(8) + len(state).to_bytes(4)))
@@ -109,7 +111,7 @@ def _hints(target, partition, pairs):
     for key, state in pairs:
         sequence = int(key.rpartition(b":")[2]) + 1  # as written: in no order of partitions
         row = HintRow(target, sequence, sequence, now_ms, len(key) + len(state), key)
-        for put in replacing(hint_place(target, partition, key), None, row, state):
+        for put in replacing(hint_storage_key(target, partition, key), None, row, state):
             rows[put.table].append((put.key, put.value))
     return rows
 

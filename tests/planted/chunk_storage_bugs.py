@@ -79,7 +79,7 @@ def sweeps_by_durable_head():
 
     def needed(it):
         pinned = [root for roots in it.pins for root in roots]
-        return TrieSet(it.load, it._table.durable_roots(it.place), pinned)
+        return TrieSet(it.load, it._table.durable_roots(it.storage_key), pinned)
 
     return replaced(KeyChunks, "needed", lambda _: needed)
 
@@ -101,7 +101,7 @@ def builds_on_durable_head():
     """A batch relies on the disk, from which the one before may delete."""
 
     def wrong(right):
-        return lambda it, newest: right(it, [*newest, *it._table.durable_roots(it.place)])
+        return lambda it, newest: right(it, [*newest, *it._table.durable_roots(it.storage_key)])
 
     return replaced(KeyChunks, "_trusted", wrong)
 

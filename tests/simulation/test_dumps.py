@@ -20,7 +20,7 @@ from dynamo.core.values import Value
 from dynamo.errors import BadRequest, LevelTooLow, NotReady, QuorumError, RequestError
 from dynamo.node.coverage import dumping, scans
 from dynamo.storage.engine import Table
-from dynamo.storage.records import partition_prefix, place_of
+from dynamo.storage.records import partition_prefix, storage_key_of
 from tests.search import sized
 from tests.simulation.support.asking import content, delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders, primaries, unsettled
@@ -207,7 +207,9 @@ def test_a_gateway_that_is_down_counts_as_silent_until_it_is_declared_dead():
 def test_damaged_records_count_as_silent_nodes():
     def rot(world, name):
         encoded = encode_key(KEY)
-        place = place_of(partition_prefix(world.node(name).ring.partition_of(encoded)), encoded)
+        place = storage_key_of(
+            partition_prefix(world.node(name).ring.partition_of(encoded)), encoded
+        )
         world.corrupt(name, Table.OBJECTS, place, world.rng("rot"))
 
     async def scenario(world):

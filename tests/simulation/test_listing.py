@@ -14,7 +14,7 @@ from dynamo.errors import QuorumError
 from dynamo.node.coverage import scans
 from dynamo.node.node import Node
 from dynamo.storage.engine import Table
-from dynamo.storage.records import place_of
+from dynamo.storage.records import storage_key_of
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import hints, primaries, unsettled
 from tests.simulation.support.links import Cut
@@ -273,7 +273,7 @@ def test_a_key_is_listed_though_one_of_the_copies_that_were_acknowledged_cannot_
         await world.start(empty)
         await world.all_well()
         partition = world.node("n1").ring.partition_of(encode_key(key)).to_bytes(2, "big")
-        place = place_of(partition, encode_key(key))
+        place = storage_key_of(partition, encode_key(key))
         world.corrupt(rotten, Table.OBJECTS, place, world.rng("rot"))
         for at in world.names:
             assert await listed(world, at, STRICT_R2) == [name]

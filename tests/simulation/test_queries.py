@@ -201,7 +201,7 @@ def test_a_damaged_record_is_asked_of_others_and_scrubbing_stores_lost_entries_a
         await world.start_all()
         await store(world, "k", "ann", w=3)
         key, second = encode_key(key_of("k")), world.node("n2")
-        world.corrupt("n1", Table.OBJECTS, second.stores.objects.place(key), world.rng("rot"))
+        world.corrupt("n1", Table.OBJECTS, second.stores.objects.storage_key(key), world.rng("rot"))
         whole = entries(world, "n2")
         second._engine.commit([DeleteRow(Table.TERMS, whole[-1])], lambda error: None)
         await asyncio.sleep(1)

@@ -10,7 +10,7 @@ from dynamo.core.ids import Key, NodeId, encode_key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.errors import QuorumError
 from dynamo.storage.engine import DeleteRow, PutRow, Table
-from dynamo.storage.records import place_of
+from dynamo.storage.records import storage_key_of
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import (
     held,
@@ -87,7 +87,7 @@ def test_hints_that_rot_are_accounted_for_and_hide_no_others(tables: Iterable[Ta
 def place_of_key(world: World, key: Key) -> bytes:
     encoded = encode_key(key)
     partition = next(world.running()).ring.partition_of(encoded)
-    return place_of(partition.to_bytes(2, "big"), encoded)
+    return storage_key_of(partition.to_bytes(2, "big"), encoded)
 
 
 def test_a_replica_that_lost_its_record_does_not_vote_for_nothing() -> None:

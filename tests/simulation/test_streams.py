@@ -225,7 +225,9 @@ def test_a_write_that_reaches_an_old_copy_while_it_is_dropped_by_range_is_kept(
     async def with_a_late_hint(it, partition, *others):
         result = await right(it, partition, *others)
         if not written:
-            written.append(key := it._objects.key_of(it._objects.places(partition, b"", 999)[-1]))
+            written.append(
+                key := it._objects.key_of(it._objects.storage_keys(partition, b"", 999)[-1])
+            )
             await committed(lambda on_commit: it._objects.merge(key, state(B, b"late"), on_commit))
         return result
 

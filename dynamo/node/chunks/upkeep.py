@@ -28,7 +28,7 @@ from dynamo.storage.chunks.key_chunks import ChunkBatch
 from dynamo.storage.chunks.sweep import MissingChunk, missing_roots, sweep_rows
 from dynamo.storage.engine import Table
 from dynamo.storage.objects import ObjectStore
-from dynamo.storage.records import after_prefix, next_place
+from dynamo.storage.records import after_prefix, next_storage_key
 
 log = logging.getLogger(__name__)
 
@@ -139,7 +139,7 @@ class ChunkUpkeep(Part):
         self._note(missing)
         # A damaged row key may be out of order, and must not lead backwards.
         if rows and rows[-1][0] >= self._cursors[prefix]:
-            self._cursors[prefix] = next_place(rows[-1][0])
+            self._cursors[prefix] = next_storage_key(rows[-1][0])
         else:
             del self._cursors[prefix]
         if not (freed and self._objects.space.is_short):
@@ -153,7 +153,7 @@ class ChunkUpkeep(Part):
             if one not in self._missing and len(self._missing) < MISSING_MAX and one.is_needed:
                 self._missing[one] = None
                 self._has_missing.set()
-                log.error("a chunk is damaged", extra={"place": f"{one.chunks.place!r:.100}"})
+                log.error("a chunk is damaged", extra={"place": f"{one.chunks.storage_key!r:.100}"})
 
     async def _mend(self) -> None:
         await self._has_missing.wait()
@@ -174,7 +174,7 @@ class ChunkUpkeep(Part):
 
     async def _replace(self, missing: MissingChunk) -> None:
         chunks, me = missing.chunks, self._view.me
-        if (key := self._objects.key_of(chunks.place)) is None:
+        if (key := self._objects.key_of(chunks.storage_key)) is None:
             return
         others = [node for node in self._view.primaries(key) if node != me]
         request = ReadChunks(key, [], [missing.id], False, 0, 0)

@@ -156,7 +156,7 @@ class DumpReader:
     async def _listings(self, cursor: DumpCursor, prefix: bytes) -> dict[NodeId, ReplicaScan]:
         """The next keys of each node that answers; some may not have the prefix."""
         view = self._view
-        # A listing begins behind its prefix, which can itself be a key, and places are cut.
+        # A listing begins behind its prefix, which can itself be a key, and storage keys are cut.
         if prefix and len(prefix) > len(generation_prefix(prefix)):
             prefix = prefix[:-1][: CUT_BYTES - PARTITION_BYTES]
         request = ListKeys(

@@ -118,7 +118,11 @@ class IndexBuilder(Part):
             Overloaded: too many writes wait for the disk.
         """
         terms = self._terms
-        if terms.is_complete and state and not terms.is_right(self._objects.place(key), key, state):
+        if (
+            terms.is_complete
+            and state
+            and not terms.is_right(self._objects.storage_key(key), key, state)
+        ):
             self._mended += 1
             await self._index([(key, state)])
 
@@ -127,11 +131,11 @@ class IndexBuilder(Part):
         objects = self._objects
         changing = {key for key, state in durable if objects.newest(key) != state}
         if some := [
-            (objects.place(key), key, held) for key, held in durable if key not in changing
+            (objects.storage_key(key), key, held) for key, held in durable if key not in changing
         ]:
             await committed(partial(self._terms.put_right, some))
         for key in sorted(changing):
             await committed(partial(objects.after_newest, key))
             state = objects.get(key)
-            if state and not self._terms.is_right(objects.place(key), key, state):
+            if state and not self._terms.is_right(objects.storage_key(key), key, state):
                 raise Corrupted("a write failed while its key was being indexed")

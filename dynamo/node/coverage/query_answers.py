@@ -28,7 +28,7 @@ from dynamo.storage.candidates import Candidate, candidates
 from dynamo.storage.engine import KEY_BYTES_MAX, Engine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.pages import PAGE_BYTES_MAX
-from dynamo.storage.records import PARTITION_BYTES, place_of
+from dynamo.storage.records import PARTITION_BYTES, storage_key_of
 from dynamo.storage.terms import TermIndex, field_prefix
 from dynamo.storage.tree_index import state_digest
 
@@ -138,7 +138,7 @@ class _QueryPage:
     """The answer to one request, while it is made.
 
     Attributes:
-        surplus: the places of index entries that their objects do not have.
+        surplus: the storage keys of index entries that their objects do not have.
     """
 
     def __init__(self, request: FindRows, objects: ObjectStore, cache: RowsCache) -> None:
@@ -193,7 +193,7 @@ class _QueryPage:
         name = key[len(query.bucket) :]
         start: bytes | None = b""
         if query.field != KEYS and candidate.key:
-            start = candidate.place[len(self._prefix) :].removesuffix(name)
+            start = candidate.storage_key[len(self._prefix) :].removesuffix(name)
         elif query.field != KEYS:
             start = self._start_of_cut(candidate, key)
         if start is not None and (said is None or start in said.rows.held):
@@ -201,20 +201,22 @@ class _QueryPage:
             if digest is not None and query.has(row := start + name):
                 self._digests[row] = digest
         elif query.field != KEYS and self._objects.newest(key) == self._objects.get(key):
-            self.surplus.append(candidate.place)
+            self.surplus.append(candidate.storage_key)
 
     def _start_of_cut(self, candidate: Candidate, key: bytes) -> bytes | None:
-        """The start of the row of an entry whose place is cut; None if the object has none."""
+        """The start of the row of an entry whose storage key is cut; None if the object has
+        none.
+        """
         if (said := self._said[key]) is None:
             raise Corrupted("a record is damaged, and its long term is lost with it")
         head, name = start_in(candidate.stem), key[len(self._query.bucket) :]
         if (key, head) not in self._starts:
             self._starts[key, head] = starts = {
-                place_of(self._prefix, start + name): start
+                storage_key_of(self._prefix, start + name): start
                 for start in said.rows.held.beginning_with(head)
             }
             self._read_bytes += len(starts) * KEY_BYTES_MAX
-        return self._starts[key, head].get(candidate.place)
+        return self._starts[key, head].get(candidate.storage_key)
 
     def _read(self, key: bytes) -> _Said | None:
         """Returns None if the record is lost."""

@@ -1,8 +1,9 @@
 """One replica's part in the scan of a partition: the keys that it listed and nobody merged yet.
 
-A primary lists a partition in the order of the places on its disk, and each page is merged with
-those of the others. A stand-in lists hints, whose places begin with a node's name, so that keys of
-more than 420 bytes may be in another order. Its pages are merged once the last of them is here.
+A primary lists a partition in the order of the storage keys on its disk, and each page is merged
+with those of the others. A stand-in lists hints, whose storage keys begin with a node's name, so
+that keys of more than 420 bytes may be in another order. Its pages are merged once the last of them
+is here.
 """
 
 from bisect import bisect_right
@@ -12,8 +13,8 @@ from typing import Final
 from dynamo.core.cluster.ring import Slot
 from dynamo.errors import DynamoError
 from dynamo.rpc.messages.coverage import KeysPage
-from dynamo.storage.hints.hint_format import hint_place
-from dynamo.storage.records import PARTITION_BYTES, place_of
+from dynamo.storage.hints.hint_format import hint_storage_key
+from dynamo.storage.records import PARTITION_BYTES, storage_key_of
 
 HINTED_BYTES_MAX: Final = 16 * 2**20
 """The most bytes of keys that one stand-in may list of one partition; with more of them it fails.
@@ -72,12 +73,12 @@ class ReplicaScan:
             self._gather(reply)
 
     def _goes_on(self, page: KeysPage) -> bool:
-        return not page.last or self._place(page.last) > self._place(self.after)
+        return not page.last or self._storage_key(page.last) > self._storage_key(self.after)
 
-    def _place(self, key: bytes) -> bytes:
+    def _storage_key(self, key: bytes) -> bytes:
         """What this replica's listing is ordered by."""
         target = self.slot.stands_in_for
-        return order(key) if target is None else hint_place(target, 0, key)
+        return order(key) if target is None else hint_storage_key(target, 0, key)
 
     def _gather(self, page: KeysPage) -> None:
         """Add a page of hints to those before it."""
@@ -112,8 +113,8 @@ class ReplicaScan:
 
 
 def order(key: bytes) -> bytes:
-    """What the keys of a partition are merged by: their places among objects."""
-    return place_of(_ANY_PARTITION, key)
+    """What the keys of a partition are merged by: their storage keys among objects."""
+    return storage_key_of(_ANY_PARTITION, key)
 
 
 def _count_up_to(key: bytes, keys: list[bytes]) -> int:

@@ -110,10 +110,10 @@ class GenerationSweeper(Part):
                 is_whole &= not kept
         return is_whole
 
-    async def _drop(self, places: Range) -> DroppedPage:
+    async def _drop(self, storage_keys: Range) -> DroppedPage:
         pages: list[DroppedPage] = []
         await committed(
-            lambda done: pages.append(drop_page(self._objects, self._trees, places, done))
+            lambda done: pages.append(drop_page(self._objects, self._trees, storage_keys, done))
         )
         [page] = pages
         self._dropped += page.keys

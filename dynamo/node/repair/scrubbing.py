@@ -175,17 +175,17 @@ class Scrubber(Part):
             await self._fetch([key for _, key, _ in entries if key and key not in objects.large])
             for entry in entries:
                 await self._check_entry(entry)
-                after = entry.place
+                after = entry.storage_key
             await self._pace(len(entries), rate_max)
         after = b""
-        while places := objects.places(partition, after, OBJECTS_AT_ONCE):
-            keys = [await objects.key_at(place) for place in places]
+        while storage_keys := objects.storage_keys(partition, after, OBJECTS_AT_ONCE):
+            keys = [await objects.key_at(storage_key) for storage_key in storage_keys]
             if unindexed := [key for key in keys if key and not self._trees.index.holds(key)]:
                 await self._fetch(unindexed)
             for key in unindexed:
                 await self._check(key)
-            after = places[-1]
-            await self._pace(len(places), rate_max)
+            after = storage_keys[-1]
+            await self._pace(len(storage_keys), rate_max)
 
     async def _fetch(self, keys: Sequence[bytes]) -> None:
         until_s = asyncio.get_running_loop().time() + FETCH_S_MAX
@@ -200,7 +200,9 @@ class Scrubber(Part):
 
     async def _check_entry(self, entry: TreeEntry) -> None:
         index = self._trees.index
-        if entry.key is None or (entry.digest is None and index.place(entry.key) != entry.place):
+        if entry.key is None or (
+            entry.digest is None and index.storage_key(entry.key) != entry.storage_key
+        ):
             # The key of the entry is damaged. If its object exists, it gets a new entry later.
             self.entries_mended += 1
             await committed(lambda on_commit: self._trees.remove(entry, on_commit))

@@ -91,21 +91,23 @@ class KeySampler:
         keys_max: int,
         hashed: _Hashed,
     ) -> KeySample:
-        """`ranges` has the places of each partition, or None if it has no key."""
-        places: list[bytes] = []
+        """`ranges` has the storage keys of each partition, or None if it has no key."""
+        storage_keys: list[bytes] = []
         for done, bounds in enumerate(ranges):
-            left = keys_max - len(places)
+            left = keys_max - len(storage_keys)
             more = self._engine.keys(Table.OBJECTS, *bounds, left + 1) if bounds else []
             if len(more) <= left:
-                places += more
-            elif places:
-                return self._live(places, done)
+                storage_keys += more
+            elif storage_keys:
+                return self._live(storage_keys, done)
             else:
                 keys, share = hashed(partitions[done])
-                own = [self._stores.objects.place(key) for key in keys if key.startswith(prefix)]
+                own = [
+                    self._stores.objects.storage_key(key) for key in keys if key.startswith(prefix)
+                ]
                 # Among far larger buckets the sample may miss this one, which is not empty.
                 return self._live(own, done + share) if own else self._live(more, done + 1)
-        return self._live(places, len(ranges))
+        return self._live(storage_keys, len(ranges))
 
     def _first_by_hash(self, partition: int) -> tuple[list[bytes], float]:
         """Keys of any bucket, and the share of the partition that has no others."""
@@ -113,16 +115,20 @@ class KeySampler:
         share = (entries[-1].position + 1) / _POSITIONS if entries and has_more else 1
         return [entry.key for entry in entries if entry.key is not None], share
 
-    def _live(self, places: Sequence[bytes], partitions: float) -> KeySample:
+    def _live(self, storage_keys: Sequence[bytes], partitions: float) -> KeySample:
         deleted, now_ms = self._stores.deleted, self._cluster_ms()
         if deleted.held:
-            places = [place for place in places if deleted.at(place) is None]
-        entries = filter(None, map(deleted.expiring.at, places)) if deleted.expiring.held else ()
+            storage_keys = [
+                storage_key for storage_key in storage_keys if deleted.at(storage_key) is None
+            ]
+        entries = (
+            filter(None, map(deleted.expiring.at, storage_keys)) if deleted.expiring.held else ()
+        )
         ttls_ms = [entry.since_ms - now_ms for entry in entries]
         left_ms = [ttl_ms for ttl_ms in ttls_ms if ttl_ms > 0]
         return KeySample(
             partitions=partitions,
-            keys=len(places) - len(ttls_ms) + len(left_ms),
+            keys=len(storage_keys) - len(ttls_ms) + len(left_ms),
             expiring=len(left_ms),
             ttl_ms=min(sum(left_ms), 1e18),
         )

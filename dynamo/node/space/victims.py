@@ -156,8 +156,8 @@ class Victims:
             return
         for partition in range(self._view.ring.partitions):
             after = b""
-            while places := objects.places(partition, after, _PAGE):
-                for place in places:
+            while storage_keys := objects.storage_keys(partition, after, _PAGE):
+                for place in storage_keys:
                     after = place
                     if (key := self._key_at(place)) is None:
                         continue

@@ -181,7 +181,7 @@ class AntiEntropy(Part):
             n,
             self._answers.shared_with(peer, n),
             partitions_in_all=self._view.ring.partitions,
-            place=self._trees.index.place,
+            storage_key=self._trees.index.storage_key,
             turn=self._rng.randrange(2**32),
             admit=self._pacer.admit,
             epoch=self._view.ring.epoch,

@@ -139,7 +139,7 @@ class _KeyPage:
         self._trees = trees
         self._n = request.n
         self._room = request.limit
-        self._after = trees.index.place(request.after) if request.after else b""
+        self._after = trees.index.storage_key(request.after) if request.after else b""
         self._found: list[tuple[bytes, int]] = []
         self._bytes = 0
         self._last = b""
@@ -204,7 +204,7 @@ class TreeComparison:
         partitions: Sequence[int],
         *,
         partitions_in_all: int,
-        place: Callable[[bytes], bytes],
+        storage_key: Callable[[bytes], bytes],
         turn: int,
         admit: Callable[[int], Awaitable[None]],
         epoch: int = ANY_EPOCH,
@@ -217,7 +217,7 @@ class TreeComparison:
             n: number of replicas of the keys to compare.
             partitions: the partitions of which both are primaries for that n, in order.
             partitions_in_all: number of partitions of the ring.
-            place: gives the order of encoded keys, see `TreeIndex.place`.
+            storage_key: gives the order of encoded keys, see `TreeIndex.storage_key`.
             turn: any number. It decides which differences come first, and which are omitted if
                 there are very many.
             admit: waited for before messages, with their cost in keys.
@@ -229,7 +229,7 @@ class TreeComparison:
         self._n = n
         self._partitions_in_all = partitions_in_all
         self._bits = bits_of(partitions, partitions_in_all)
-        self._place = place
+        self._storage_key = storage_key
         self._turn = turn
         self._admit = admit
         self._epoch = epoch
@@ -299,10 +299,10 @@ class TreeComparison:
             await self._admit(1)
             request = ListTreeKeys(self._n, self._bits, nodes, after, KEYS_PAGE_MAX, self._epoch)
             pages = [_checked(await ask(request)) for ask in self._sides]
-            lasts = [(self._place(page.last), page.last) for page in pages if page.last]
-            # The pages of both sides are complete up to this place.
+            lasts = [(self._storage_key(page.last), page.last) for page in pages if page.last]
+            # The pages of both sides are complete up to this storage key.
             end, last = min(lasts) if lasts else (None, b"")
-            if last and after and self._place(last) <= self._place(after):
+            if last and after and self._storage_key(last) <= self._storage_key(after):
                 raise ProtocolError("a page does not continue the one before")
             ours, theirs = (self._up_to(page, end) for page in pages)
             yield _differences(ours, theirs)
@@ -312,7 +312,9 @@ class TreeComparison:
 
     def _up_to(self, page: TreeKeys, end: bytes | None) -> dict[bytes, int]:
         listed = zip(page.keys, page.digests, strict=True)
-        return {key: digest for key, digest in listed if end is None or self._place(key) <= end}
+        return {
+            key: digest for key, digest in listed if end is None or self._storage_key(key) <= end
+        }
 
 
 def bits_of(partitions: Sequence[int], partitions_in_all: int) -> bytes:
@@ -327,7 +329,10 @@ def bits_of(partitions: Sequence[int], partitions_in_all: int) -> bytes:
 def partitions_of(bits: bytes) -> tuple[int, ...]:
     """The partitions whose bits are set, in order."""
     return tuple(
-        8 * place + bit for place, byte in enumerate(bits) for bit in range(8) if byte >> bit & 1
+        8 * storage_key + bit
+        for storage_key, byte in enumerate(bits)
+        for bit in range(8)
+        if byte >> bit & 1
     )
 
 

@@ -143,7 +143,7 @@ class DivergenceChecker:
         held = [p for p in range(in_all) if node in self._primaries(p, n)]
         for _ in range(_TRIES):
             tree = SharedTree([None] * len(held), leaves_of(in_all))
-            nodes = [tree.partition_node(place) for place in range(len(held))]
+            nodes = [tree.partition_node(index) for index in range(len(held))]
             roots: list[int] = []
             absent: set[int] = set()
             for start in range(0, len(nodes), NODES_MAX):
@@ -196,7 +196,7 @@ class DivergenceChecker:
             n,
             partitions,
             partitions_in_all=self._view.ring.partitions,
-            place=self._trees.index.place,
+            storage_key=self._trees.index.storage_key,
             turn=self._rng.randrange(2**32),
             admit=_no_pacing,
         )

@@ -256,7 +256,7 @@ class Orphans(Part):
         rows = zip(readable.items(), primaries_of(self._view, readable), strict=True)
         digests = dict(row for row, theirs in rows if (theirs or replicas) == primaries)
         await self._pacer.admit(len(entries) / DROP_KEYS_MAX)
-        return digests, entries[-1].place if more else b""
+        return digests, entries[-1].storage_key if more else b""
 
     async def _confirmed_by(self, node: NodeId, digests: dict[bytes, int]) -> dict[bytes, int]:
         """Those of some keys that a primary has, after it was sent the ones that differ."""

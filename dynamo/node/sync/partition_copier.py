@@ -122,7 +122,7 @@ class PartitionCopier:
         return fetched
 
     def _to_stream(self, partition: int, sample: PartitionPage) -> Range | None:
-        if not self._objects.places(partition, b"", 1):
+        if not self._objects.storage_keys(partition, b"", 1):
             return range_of(partition_prefix(partition))
         return range_to_stream(partition, zip(sample.keys, self._are_lacking(sample), strict=True))
 

@@ -65,7 +65,7 @@ class Inventory(Part):
             keys.append(key)
             digests.append(digest)
         pause_ms = self._budget.charge_ms(request.partition, len(keys) / PAGE_KEYS_MAX)
-        return PartitionPage(keys, digests, entries[-1].place if more else b"", pause_ms)
+        return PartitionPage(keys, digests, entries[-1].storage_key if more else b"", pause_ms)
 
 
 def held_digests(trees: MerkleTrees, objects: ObjectStore, keys: Sequence[bytes]) -> list[int]:

@@ -31,9 +31,9 @@ from dynamo.storage.ranges import Range
 from dynamo.storage.records import (
     PARTITION_BYTES,
     after_prefix,
-    next_place,
+    next_storage_key,
     partition_prefix,
-    place_of,
+    storage_key_of,
 )
 
 _KEY_BYTES: Final = 2048
@@ -53,14 +53,14 @@ def range_to_stream(partition: int, sample: Iterable[tuple[bytes, bool]]) -> Ran
         sample: some of its encoded keys, drawn at random, each with whether it is lacking.
     """
     prefix = partition_prefix(partition)
-    rows = sorted((place_of(prefix, key), is_lacking) for key, is_lacking in sample)
-    stops = [*(place for place, _ in rows), after_prefix(prefix) or b""][1:]
+    rows = sorted((storage_key_of(prefix, key), is_lacking) for key, is_lacking in sample)
+    stops = [*(storage_key for storage_key, _ in rows), after_prefix(prefix) or b""][1:]
     best, best_gain = None, _GAIN_MIN * len(rows)
     start, gain = prefix, 0
-    for (place, is_lacking), stop in zip(rows, stops, strict=True):
+    for (storage_key, is_lacking), stop in zip(rows, stops, strict=True):
         gain += 1 if is_lacking else -1
         if gain < 0:
-            start, gain = next_place(place), 0
+            start, gain = next_storage_key(storage_key), 0
         elif gain > best_gain:
             best, best_gain = Range(start, stop), gain
     return best
@@ -150,7 +150,8 @@ class RangeStreamer(Part):
             elif page.states[-1] == MISSING:
                 states.append(await self._pulling.pull_large(source, last[0]))
         await self._budget.pause(partition, state_units(states), page.pause_ms)
-        # A damaged place on the source's disk may lead backwards. The comparison does the rest.
+        # A damaged storage key on the source's disk may lead backwards. The comparison does the
+        # rest.
         return len(states), Range(rest, wanted.stop) if rest > wanted.start else None
 
     def _own_states(self, page: RangePage) -> list[tuple[bytes, bytes]]:

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 import mmh3
 
-from dynamo.storage.records import place_of
+from dynamo.storage.records import storage_key_of
 
 SLOTS: Final = 2**21
 """8 MiB, of which only used pages take memory. At 3,000 deletes per second, 12 % share a slot
@@ -37,7 +37,8 @@ class Since(NamedTuple):
 
 
 class Watch:
-    """Records when values were removed. Places are those of objects: partition and encoded key.
+    """Records when values were removed. Storage keys are those of objects: partition and
+    encoded key.
 
     Attributes:
         process: the number of this process.
@@ -74,15 +75,15 @@ class Watch:
 
     # -- records ---------------------------------------------------------------------------------
 
-    def removed(self, place: bytes) -> None:
-        """A value at a place was removed."""
+    def removed(self, storage_key: bytes) -> None:
+        """A value at a storage key was removed."""
         now_s = int(self._clock_s())
-        self._slots[mmh3.hash(place, signed=False) % SLOTS] = now_s
-        self._partitions[int.from_bytes(place[:_PARTITION_BYTES], "big")] = now_s
+        self._slots[mmh3.hash(storage_key, signed=False) % SLOTS] = now_s
+        self._partitions[int.from_bytes(storage_key[:_PARTITION_BYTES], "big")] = now_s
 
     def removed_key(self, key: bytes) -> None:
         """A value of an encoded key was removed."""
-        self.removed(self._place(key))
+        self.removed(self._storage_key(key))
 
     def hint_changed(self, key: bytes, change: int) -> None:
         """A hint of an encoded key was stored (1), is about to be removed (0) or was removed (-1).
@@ -101,7 +102,7 @@ class Watch:
 
     def is_quiet(self, key: bytes, since: Since) -> bool:
         """Whether no value of an encoded key was removed since."""
-        slot = mmh3.hash(self._place(key), signed=False) % SLOTS
+        slot = mmh3.hash(self._storage_key(key), signed=False) % SLOTS
         return since.process == self.process and self._slots[slot] < since.clock_ms // 1000
 
     def is_partition_quiet(self, partition: int, since: Since) -> bool:
@@ -114,5 +115,5 @@ class Watch:
         """Whether there may be hints in a partition, including those that are being stored."""
         return self._has_unknown_hints or self._hints[partition] > 0
 
-    def _place(self, key: bytes) -> bytes:
-        return place_of(self._partition_of(key).to_bytes(_PARTITION_BYTES, "big"), key)
+    def _storage_key(self, key: bytes) -> bytes:
+        return storage_key_of(self._partition_of(key).to_bytes(_PARTITION_BYTES, "big"), key)

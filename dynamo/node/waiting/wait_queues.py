@@ -108,7 +108,7 @@ class WaitQueues(Part):
         """Tickets say nothing about objects."""
         return False
 
-    def in_doubt(self, place: bytes) -> None:
+    def in_doubt(self, storage_key: bytes) -> None:
         """An older state may be back, with elements that a failed pop had taken."""
         for key in () if self._due else self._queues:
             self._look_soon(key)

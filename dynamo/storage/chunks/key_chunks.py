@@ -76,7 +76,8 @@ class ChunkTable:
     """What the keys of a node share.
 
     Attributes:
-        durable_roots: of the head on the disk at a place. Raises `StorageError` if it is lost.
+        durable_roots: of the head on the disk at a storage key. Raises `StorageError` if it is
+            lost.
         sweep_later: asks for a sweep of the rows with a prefix.
         on_change: told of a key that may have begun or ceased to be idle.
     """
@@ -95,9 +96,9 @@ class KeyChunks:
         garbage: walks the tries that have lost their head or pin.
     """
 
-    def __init__(self, table: ChunkTable, place: bytes) -> None:
-        self.place = place
-        self.prefix = row_prefix(place)
+    def __init__(self, table: ChunkTable, storage_key: bytes) -> None:
+        self.storage_key = storage_key
+        self.prefix = row_prefix(storage_key)
         self.pins: dict[tuple[ChunkId, ...], Pin] = {}
         self.garbage = TrieWalk()
         self._table = table
@@ -152,7 +153,7 @@ class KeyChunks:
     def newest_roots(self) -> Roots:
         """Those of the head that the next one replaces; none if that is lost."""
         try:
-            heads = self._pending_heads() or [self._table.durable_roots(self.place)]
+            heads = self._pending_heads() or [self._table.durable_roots(self.storage_key)]
         except StorageError:
             return ()
         return heads[-1]
@@ -170,7 +171,7 @@ class KeyChunks:
 
     def needed(self) -> TrieSet:
         """Rule 3: the tries that a batch without a head must spare."""
-        heads = [self._table.durable_roots(self.place), *self._pending_heads()]
+        heads = [self._table.durable_roots(self.storage_key), *self._pending_heads()]
         whole = [root for roots in heads for root in roots] + self._pinned(are_complete=True)
         return TrieSet(self.load, whole, self._pinned(are_complete=False))
 
@@ -314,9 +315,9 @@ class KeyChunks:
 
     def operations(self, batch: ChunkBatch) -> list[Operation]:
         """Those that the engine has to commit for a batch."""
-        place, prefix = self.place, self.prefix
+        storage_key, prefix = self.storage_key, self.prefix
         deletes = [DeleteRow(Table.CHUNKS, prefix + chunk_id) for chunk_id in batch.deletes]
-        return [*deletes, *[row_of(place, prefix, *chunk) for chunk in batch.puts.items()]]
+        return [*deletes, *[row_of(storage_key, prefix, *chunk) for chunk in batch.puts.items()]]
 
     def commit(self, batch: ChunkBatch, on_done: OnCommit) -> None:
         """Commit a batch without a head. Raises `Overloaded`."""

@@ -28,14 +28,14 @@ class ChunkStore:
     """The chunks of all keys of a node.
 
     Attributes:
-        busy: the keys that are not idle, by place.
+        busy: the keys that are not idle, by storage key.
         with_garbage: those of them that have chunks to free.
         sweeps: the prefixes of the rows that wait for a sweep, in order.
         has_work: set when there is a pin, garbage or a sweep.
         exist: false while the node had no chunk, which spares most checks.
     """
 
-    def __init__(self, engine: Engine, place_of: Callable[[bytes], bytes]) -> None:
+    def __init__(self, engine: Engine, storage_key_of: Callable[[bytes], bytes]) -> None:
         """Raises `StorageError` if the disk cannot be read."""
         self.engine = engine
         self.cache = ChunkCache()
@@ -44,7 +44,7 @@ class ChunkStore:
         self.sweeps: dict[bytes, None] = {}
         self.has_work = asyncio.Event()
         self.exist = bool(engine.keys(Table.CHUNKS, b"", None, 1))
-        self._place_of = place_of
+        self._storage_key_of = storage_key_of
         self._table = ChunkTable(engine, self.cache, self._roots_at, self.sweep_later, self._note)
         self._keys: WeakValueDictionary[bytes, KeyChunks] = WeakValueDictionary()
         self._queued: dict[int, _Planned] = {}  # by the id of the list of changes
@@ -52,12 +52,12 @@ class ChunkStore:
 
     def of(self, key: bytes) -> KeyChunks:
         """The chunks of an encoded key."""
-        return self.at(self._place_of(key))
+        return self.at(self._storage_key_of(key))
 
-    def at(self, place: bytes) -> KeyChunks:
-        """The chunks of the key at a place."""
-        if (chunks := self._keys.get(place)) is None:
-            chunks = self._keys[place] = KeyChunks(self._table, place)
+    def at(self, storage_key: bytes) -> KeyChunks:
+        """The chunks of the key at a storage key."""
+        if (chunks := self._keys.get(storage_key)) is None:
+            chunks = self._keys[storage_key] = KeyChunks(self._table, storage_key)
         return chunks
 
     def sweep_later(self, prefix: bytes) -> None:
@@ -70,7 +70,7 @@ class ChunkStore:
 
     async def freed(self, evicted: Iterable[bytes], timeout_s: float) -> None:
         """Wait until the chunks of encoded keys that have lost their heads are gone. Pins end."""
-        keys = [*filter(None, map(self.busy.get, map(self._place_of, evicted)))]
+        keys = [*filter(None, map(self.busy.get, map(self._storage_key_of, evicted)))]
         for chunks in keys:
             for roots in () if chunks.newest_roots() else [*chunks.pins]:
                 chunks.unpin(roots)
@@ -79,20 +79,20 @@ class ChunkStore:
                 return
             await asyncio.sleep(_POLL_S)
 
-    def _roots_at(self, place: bytes) -> Roots:
-        record = self.engine.get(Table.OBJECTS, place)
-        return () if record is None else roots_of(unseal(place, PARTITION_BYTES, record)[1])
+    def _roots_at(self, storage_key: bytes) -> Roots:
+        record = self.engine.get(Table.OBJECTS, storage_key)
+        return () if record is None else roots_of(unseal(storage_key, PARTITION_BYTES, record)[1])
 
     def _note(self, chunks: KeyChunks) -> None:
         self.exist = True
         if chunks.is_idle:
-            self.busy.pop(chunks.place, None)
+            self.busy.pop(chunks.storage_key, None)
         else:
-            self.busy[chunks.place] = chunks
+            self.busy[chunks.storage_key] = chunks
         if chunks.garbage.waiting:
-            self.with_garbage[chunks.place] = chunks
+            self.with_garbage[chunks.storage_key] = chunks
         else:
-            self.with_garbage.pop(chunks.place, None)
+            self.with_garbage.pop(chunks.storage_key, None)
         if chunks.pins or chunks.garbage.waiting:
             self.has_work.set()
 
@@ -110,15 +110,15 @@ class ChunkStore:
             if not ((after := roots_of(change.after) if change.after else []) or self.exist):
                 continue
             before = roots_of(change.before)
-            is_unknown = change.before is UNREAD and self._has_rows(change.place)
-            if after or before or is_unknown or change.place in self.busy:
-                chunks = self.at(change.place)
+            is_unknown = change.before is UNREAD and self._has_rows(change.storage_key)
+            if after or before or is_unknown or change.storage_key in self.busy:
+                chunks = self.at(change.storage_key)
                 planned.append((chunks, own := chunks.batch_for_head(before, after), is_unknown))
                 batch += chunks.operations(own)
         return partial(self._on_queued, id(changes), planned)
 
-    def _has_rows(self, place: bytes) -> bool:
-        prefix = row_prefix(place)
+    def _has_rows(self, storage_key: bytes) -> bool:
+        prefix = row_prefix(storage_key)
         return bool(self.engine.keys(Table.CHUNKS, prefix, after_prefix(prefix), 1))
 
     def _on_queued(self, name: int, planned: _Planned) -> None:
@@ -137,5 +137,5 @@ class ChunkStore:
         """Chunks may be there without a head."""
         return False
 
-    def in_doubt(self, place: bytes) -> None:
+    def in_doubt(self, storage_key: bytes) -> None:
         """The chunks of a lost head stay until it is replaced, so that they need not be sent."""

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from dynamo.core.chunks.chunk import CHUNK_ID_BYTES, ChunkId, InnerChunk, children_of, decode_chunk
 from dynamo.errors import ChunksMissing, Corrupted
 from dynamo.storage.chunks.key_chunks import ChunkBatch, KeyChunks
-from dynamo.storage.chunks.rows import chunk_in, place_in
+from dynamo.storage.chunks.rows import chunk_in, storage_key_in
 from dynamo.storage.chunks.store import ChunkStore
 from dynamo.storage.chunks.walks import TrieSet
 from dynamo.storage.engine import DeleteRow, Table
@@ -46,14 +46,14 @@ def sweep_rows(
         StorageError: the disk cannot be read.
     """
     freed, missing = 0, list[MissingChunk]()
-    for place, own in groupby(rows, lambda row: place_in(*row)):
-        if place is None:
+    for storage_key, own in groupby(rows, lambda row: storage_key_in(*row)):
+        if storage_key is None:
             # The key may need these rows. The next sweep of the partition finds that.
             damaged = [DeleteRow(Table.CHUNKS, row_key) for row_key, _ in own]
             store.engine.commit(damaged, _ignore)
             store.sweep_later(damaged[0].key[:1])
             continue
-        chunks = store.at(place)
+        chunks = store.at(storage_key)
         with suppress(Corrupted):  # the head is lost; its replacement asks for another sweep
             if garbage := _garbage_among(own, chunks, missing):
                 batch = ChunkBatch(None, deletes=garbage)

@@ -1,8 +1,10 @@
-"""Moves the hints of formats 2 and 3 to their places in format 4, before a node opens its store.
+"""Moves the hints of formats 2 and 3 to their storage keys in format 4, before a node opens its
+store.
 
-In format 4 hints are stored by target and partition, before by target alone. The new places are in
-a new table. Each transaction removes some hints from the old table and adds them to the new one. So
-whenever this is cut off, each hint is in exactly one table, and the next start moves the rest.
+In format 4 hints are stored by target and partition, before by target alone. The new storage keys
+are in a new table. Each transaction removes some hints from the old table and adds them to the new
+one. So whenever this is cut off, each hint is in exactly one table, and the next start moves the
+rest.
 """
 
 from collections.abc import Callable, Iterator
@@ -18,8 +20,8 @@ from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_in_use, mark_unused
 from dynamo.storage.disk.lmdb_files import reserve_lock
 from dynamo.storage.disk.lmdb_room import map_bytes
 from dynamo.storage.engine import Table
-from dynamo.storage.hints.hint_format import hint_place, prefix_of, unseal_row
-from dynamo.storage.records import place_of, seal, unseal
+from dynamo.storage.hints.hint_format import hint_storage_key, prefix_of, unseal_row
+from dynamo.storage.records import seal, storage_key_of, unseal
 
 OLD_TABLE: Final = b"hints"
 
@@ -79,8 +81,8 @@ class _Move:
         moved = size_bytes = 0
         with self._env.begin(write=True) as writing, writing.cursor(self._old) as cursor:
             while size_bytes < BATCH_BYTES and cursor.first():
-                place, record = cursor.item()
-                found = self._moved(place, record)
+                storage_key, record = cursor.item()
+                found = self._moved(storage_key, record)
                 if found is not None:
                     writing.put(*found, db=self._new)
                 cursor.delete()
@@ -88,28 +90,28 @@ class _Move:
                 size_bytes += len(record)
         return moved
 
-    def _moved(self, place: bytes, record: bytes) -> tuple[bytes, bytes] | None:
-        """New place and record of a hint; None if it is unreadable and so is its row.
+    def _moved(self, storage_key: bytes, record: bytes) -> tuple[bytes, bytes] | None:
+        """New storage key and record of a hint; None if it is unreadable and so is its row.
 
         An unreadable record is moved as it is. The node will drop it and count it in the ledger.
         """
-        name_end = 1 + place[0]
+        name_end = 1 + storage_key[0]
         try:
-            target = NodeId(place[1:name_end].decode())
-        except UnicodeDecodeError:  # the place is damaged, so no row leads to it
+            target = NodeId(storage_key[1:name_end].decode())
+        except UnicodeDecodeError:  # the storage key is damaged, so no row leads to it
             return None
         try:
-            key, payload = unseal(place, name_end, record)
+            key, payload = unseal(storage_key, name_end, record)
         except Corrupted:
-            lost = self._key_at(target, place)
-            return None if lost is None else (self._place(target, lost), record)
-        new_place = self._place(target, key)
-        return new_place, seal(new_place, key, payload)
+            lost = self._key_at(target, storage_key)
+            return None if lost is None else (self._storage_key(target, lost), record)
+        new_storage_key = self._storage_key(target, key)
+        return new_storage_key, seal(new_storage_key, key, payload)
 
-    def _place(self, target: NodeId, key: bytes) -> bytes:
-        return hint_place(target, self._partition_of(key), key)
+    def _storage_key(self, target: NodeId, key: bytes) -> bytes:
+        return hint_storage_key(target, self._partition_of(key), key)
 
-    def _key_at(self, target: NodeId, place: bytes) -> bytes | None:
+    def _key_at(self, target: NodeId, storage_key: bytes) -> bytes | None:
         """The key of an unreadable record, by the rows for its target."""
         prefix = prefix_of(target)
         with self._env.begin(self._order) as reading, reading.cursor() as cursor:
@@ -117,7 +119,7 @@ class _Move:
             while is_there and cursor.key().startswith(prefix):
                 try:
                     key = unseal_row(*cursor.item()).key
-                    if place_of(prefix, key) == place:
+                    if storage_key_of(prefix, key) == storage_key:
                         return key
                 except Corrupted:
                     pass

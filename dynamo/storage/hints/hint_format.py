@@ -16,9 +16,9 @@ from typing import Final, NamedTuple
 from dynamo.core.ids import NodeId
 from dynamo.errors import Corrupted
 from dynamo.storage.engine import DeleteRow, Operation, PutRow, Table
-from dynamo.storage.records import PARTITION_BYTES, partition_prefix, place_of, seal, unseal
+from dynamo.storage.records import PARTITION_BYTES, partition_prefix, seal, storage_key_of, unseal
 
-LEDGER_PLACE: Final = b"hints"
+LEDGER_STORAGE_KEY: Final = b"hints"
 
 _SEQUENCE_BYTES = 8
 _HEAD = Struct(">QQQ")
@@ -73,43 +73,43 @@ class HintCounts(NamedTuple):
 
 
 def prefix_of(target: NodeId) -> bytes:
-    """What the places of a target's hints begin with, in either table."""
+    """What the storage keys of a target's hints begin with, in either table."""
     name = target.encode()
     return bytes([len(name)]) + name
 
 
 def hint_prefix(target: NodeId, partition: int) -> bytes:
-    """What the places of a target's hints in one partition begin with."""
+    """What the storage keys of a target's hints in one partition begin with."""
     return prefix_of(target) + partition_prefix(partition)
 
 
-def hint_place(target: NodeId, partition: int, key: bytes) -> bytes:
-    """The place of a hint's record."""
-    return place_of(hint_prefix(target, partition), key)
+def hint_storage_key(target: NodeId, partition: int, key: bytes) -> bytes:
+    """The storage key of a hint's record."""
+    return storage_key_of(hint_prefix(target, partition), key)
 
 
-def row_place(target: NodeId, sequence: int) -> bytes:
-    """The place of a hint's row."""
+def row_storage_key(target: NodeId, sequence: int) -> bytes:
+    """The storage key of a hint's row."""
     return prefix_of(target) + sequence.to_bytes(_SEQUENCE_BYTES, "big")
 
 
-def seal_hint(place: bytes, row: HintRow, state: bytes) -> bytes:
-    """The record of a hint, to be stored at `place`."""
+def seal_hint(storage_key: bytes, row: HintRow, state: bytes) -> bytes:
+    """The record of a hint, to be stored at `storage_key`."""
     head = _HEAD.pack(row.sequence, row.since, row.hinted_at_ms)
-    return seal(place, row.key, head + state)
+    return seal(storage_key, row.key, head + state)
 
 
-def unseal_hint(place: bytes, record: bytes) -> tuple[HintRow, bytes]:
-    """A hint and its state, from the record found at `place`.
+def unseal_hint(storage_key: bytes, record: bytes) -> tuple[HintRow, bytes]:
+    """A hint and its state, from the record found at `storage_key`.
 
     Raises:
         Corrupted: it is unreadable.
     """
-    name_end = 1 + place[0]
-    key, payload = unseal(place, name_end + PARTITION_BYTES, record)
+    name_end = 1 + storage_key[0]
+    key, payload = unseal(storage_key, name_end + PARTITION_BYTES, record)
     sequence, since, hinted_at_ms = _HEAD.unpack_from(payload)
     state = payload[_HEAD.size :]
-    target = NodeId(place[1:name_end].decode())
+    target = NodeId(storage_key[1:name_end].decode())
     size_bytes = len(key) + len(state)
     return HintRow(target, sequence, since, hinted_at_ms, size_bytes, key), state
 
@@ -117,53 +117,59 @@ def unseal_hint(place: bytes, record: bytes) -> tuple[HintRow, bytes]:
 def seal_row(row: HintRow) -> bytes:
     """The row of a hint."""
     payload = _ROW.pack(row.since, row.hinted_at_ms, row.size_bytes) + row.key
-    return seal(row_place(row.target, row.sequence), b"", payload)
+    return seal(row_storage_key(row.target, row.sequence), b"", payload)
 
 
-def unseal_row(place: bytes, sealed: bytes) -> HintRow:
-    """A hint without its state, from the row found at `place`.
+def unseal_row(storage_key: bytes, sealed: bytes) -> HintRow:
+    """A hint without its state, from the row found at `storage_key`.
 
     Raises:
         Corrupted: it is unreadable.
     """
-    _, payload = unseal(place, len(place), sealed)
+    _, payload = unseal(storage_key, len(storage_key), sealed)
     since, hinted_at_ms, size_bytes = _ROW.unpack_from(payload)
-    target, sequence = split_row_place(place)
+    target, sequence = split_row_storage_key(storage_key)
     return HintRow(target, sequence, since, hinted_at_ms, size_bytes, payload[_ROW.size :])
 
 
-def split_row_place(place: bytes) -> tuple[NodeId, int]:
-    """Target and sequence of the row at `place`."""
-    target = NodeId(place[1:-_SEQUENCE_BYTES].decode())
-    return target, int.from_bytes(place[-_SEQUENCE_BYTES:], "big")
+def split_row_storage_key(storage_key: bytes) -> tuple[NodeId, int]:
+    """Target and sequence of the row at `storage_key`."""
+    target = NodeId(storage_key[1:-_SEQUENCE_BYTES].decode())
+    return target, int.from_bytes(storage_key[-_SEQUENCE_BYTES:], "big")
 
 
 def replacing(
-    place: bytes, before: HintRow | None, after: HintRow | None, state: bytes
+    storage_key: bytes, before: HintRow | None, after: HintRow | None, state: bytes
 ) -> list[Operation]:
-    """What to store when a hint becomes another, whose record is at `place`; None: no hint."""
+    """What to store when a hint becomes another, whose record is at `storage_key`; None: no
+    hint.
+    """
     operations: list[Operation] = []
     if before is not None:
-        operations.append(DeleteRow(Table.HINT_ORDER, row_place(before.target, before.sequence)))
+        operations.append(
+            DeleteRow(Table.HINT_ORDER, row_storage_key(before.target, before.sequence))
+        )
     if after is None:
-        operations.append(DeleteRow(Table.HINTS, place))
+        operations.append(DeleteRow(Table.HINTS, storage_key))
     else:
-        operations.append(PutRow(Table.HINTS, place, seal_hint(place, after, state)))
+        operations.append(PutRow(Table.HINTS, storage_key, seal_hint(storage_key, after, state)))
         row = seal_row(after)
-        operations.append(PutRow(Table.HINT_ORDER, row_place(after.target, after.sequence), row))
+        operations.append(
+            PutRow(Table.HINT_ORDER, row_storage_key(after.target, after.sequence), row)
+        )
     return operations
 
 
 def seal_ledger(counts: HintCounts) -> bytes:
     """The ledger as it is stored."""
-    return seal(LEDGER_PLACE, b"", _LEDGER.pack(*counts))
+    return seal(LEDGER_STORAGE_KEY, b"", _LEDGER.pack(*counts))
 
 
 def unseal_ledger(sealed: bytes | None, *, held: int) -> HintCounts:
     """The stored ledger; if there is none that is readable, one that begins with the hints held."""
     try:
         if sealed is not None:
-            return HintCounts(*_LEDGER.unpack(unseal(LEDGER_PLACE, 0, sealed)[1]))
+            return HintCounts(*_LEDGER.unpack(unseal(LEDGER_STORAGE_KEY, 0, sealed)[1]))
     except Corrupted:
         pass
     return HintCounts(stored=held)

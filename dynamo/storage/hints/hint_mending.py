@@ -14,9 +14,9 @@ from dynamo.storage.engine import DeleteRow, Engine, Operation, PutRow, Table
 from dynamo.storage.hints.hint_format import (
     HintRow,
     prefix_of,
-    row_place,
+    row_storage_key,
     seal_row,
-    split_row_place,
+    split_row_storage_key,
     unseal_hint,
     unseal_row,
 )
@@ -42,7 +42,7 @@ class Mended(NamedTuple):
 
 def mend(
     engine: Engine,
-    place_of: Callable[[NodeId, bytes], bytes],
+    storage_key_of: Callable[[NodeId, bytes], bytes],
     target: NodeId,
     keys: Collection[bytes],
     sequences: Collection[int],
@@ -51,7 +51,7 @@ def mend(
 
     Args:
         engine: where they are.
-        place_of: the place of the record for a target and a key.
+        storage_key_of: the storage key of the record for a target and a key.
         target: for whom they are.
         keys: of the records; those that are readable by now stay.
         sequences: of the rows; likewise.
@@ -59,45 +59,49 @@ def mend(
     Raises:
         StorageError: the disk cannot be read.
     """
-    records = {place_of(target, key) for key in keys}
-    lost = {place for place in records if _is_unreadable(place, engine.get(Table.HINTS, place))}
+    records = {storage_key_of(target, key) for key in keys}
+    lost = {
+        storage_key
+        for storage_key in records
+        if _is_unreadable(storage_key, engine.get(Table.HINTS, storage_key))
+    }
     found: dict[int, HintRow] = {}
     if sequences:
-        for place, record in _all(engine, Table.HINTS, target):
+        for storage_key, record in _all(engine, Table.HINTS, target):
             try:
-                row, _ = unseal_hint(place, record)
+                row, _ = unseal_hint(storage_key, record)
             except Corrupted:
-                lost.add(place)
+                lost.add(storage_key)
             else:
                 if row.sequence in sequences:
                     found[row.sequence] = row
-    operations: list[Operation] = [DeleteRow(Table.HINTS, place) for place in lost]
+    operations: list[Operation] = [DeleteRow(Table.HINTS, storage_key) for storage_key in lost]
     gone: list[HintRow] = []
     corrupted = len(lost)
-    for place, sealed in _all(engine, Table.HINT_ORDER, target):
+    for storage_key, sealed in _all(engine, Table.HINT_ORDER, target):
         try:
-            row = unseal_row(place, sealed)
+            row = unseal_row(storage_key, sealed)
         except Corrupted:
-            _, sequence = split_row_place(place)
+            _, sequence = split_row_storage_key(storage_key)
             if sequence not in sequences:
                 continue
             corrupted += 1
             if sequence in found:
-                operations.append(PutRow(Table.HINT_ORDER, place, seal_row(found[sequence])))
+                operations.append(PutRow(Table.HINT_ORDER, storage_key, seal_row(found[sequence])))
                 continue
             row = HintRow(target, sequence, sequence, 0, 0, b"")
         else:
-            if place_of(target, row.key) not in lost:
+            if storage_key_of(target, row.key) not in lost:
                 continue
         gone.append(row)
-        operations.append(DeleteRow(Table.HINT_ORDER, row_place(target, row.sequence)))
+        operations.append(DeleteRow(Table.HINT_ORDER, row_storage_key(target, row.sequence)))
     return Mended(operations, gone, corrupted)
 
 
-def _is_unreadable(place: bytes, record: bytes | None) -> bool:
+def _is_unreadable(storage_key: bytes, record: bytes | None) -> bool:
     try:
         if record is not None:
-            unseal_hint(place, record)
+            unseal_hint(storage_key, record)
     except Corrupted:
         return True
     return False

@@ -8,11 +8,11 @@ from dynamo.errors import Corrupted
 from dynamo.storage.engine import Engine, Table
 from dynamo.storage.hints.hint_format import (
     HintRow,
-    hint_place,
     hint_prefix,
+    hint_storage_key,
     prefix_of,
-    row_place,
-    split_row_place,
+    row_storage_key,
+    split_row_storage_key,
     unseal_hint,
     unseal_row,
 )
@@ -59,18 +59,18 @@ class HintReader:
         """
         start = b""
         while found := self._engine.scan(Table.HINT_ORDER, start, None, _OPENING_ROWS):
-            for place, sealed in found:
-                target, sequence = split_row_place(place)
+            for storage_key, sealed in found:
+                target, sequence = split_row_storage_key(storage_key)
                 self._sequence = max(self._sequence, sequence)
                 try:
-                    row = unseal_row(place, sealed)
+                    row = unseal_row(storage_key, sealed)
                 except Corrupted:
                     row = HintRow(target, sequence, sequence, 0, 0, b"")
                 self._totals.changed(HintChange(None, row))
             start = found[-1][0] + b"\x00"
 
-    def _place(self, target: NodeId, key: bytes) -> bytes:
-        return hint_place(target, self._partition_of(key), key)
+    def _storage_key(self, target: NodeId, key: bytes) -> bytes:
+        return hint_storage_key(target, self._partition_of(key), key)
 
     # -- counted ---------------------------------------------------------------------------------
 
@@ -108,12 +108,12 @@ class HintReader:
         Raises:
             StorageError: the disk cannot be read.
         """
-        place = self._place(target, key)
-        record = self._engine.get(Table.HINTS, place)
+        storage_key = self._storage_key(target, key)
+        record = self._engine.get(Table.HINTS, storage_key)
         if record is None:
             return None
         try:
-            return unseal_hint(place, record)[1]
+            return unseal_hint(storage_key, record)[1]
         except Corrupted:
             self._on_unreadable(target, key)
             return None
@@ -134,13 +134,15 @@ class HintReader:
         rows: list[HintRow] = []
         stop = after_prefix(prefix_of(target))
         while not rows:
-            found = self._engine.scan(Table.HINT_ORDER, row_place(target, after + 1), stop, limit)
+            found = self._engine.scan(
+                Table.HINT_ORDER, row_storage_key(target, after + 1), stop, limit
+            )
             if not found:
                 break
-            for place, sealed in found:
-                _, after = split_row_place(place)
+            for storage_key, sealed in found:
+                _, after = split_row_storage_key(storage_key)
                 try:
-                    rows.append(unseal_row(place, sealed))
+                    rows.append(unseal_row(storage_key, sealed))
                 except Corrupted:
                     self._on_unreadable(target, after)
         return rows
@@ -176,16 +178,17 @@ class HintReader:
             StorageError: the disk cannot be read.
         """
 
-        def key_and_state(place: bytes, record: bytes) -> tuple[bytes, bytes] | None:
+        def key_and_state(storage_key: bytes, record: bytes) -> tuple[bytes, bytes] | None:
             try:
-                row, state = unseal_hint(place, record)
+                row, state = unseal_hint(storage_key, record)
             except Corrupted:
                 return None
             return (row.key, state) if row.key.startswith(bucket) else None
 
-        # The places of long keys are cut, so the range may hold other buckets with long names too.
+        # The storage keys of long keys are cut, so the range may hold other buckets with long names
+        # too.
         bounds = (hint_prefix(target, partition) + bucket)[:CUT_BYTES]
-        start = hint_place(target, partition, after) if after else bounds
+        start = hint_storage_key(target, partition, after) if after else bounds
         return read_page(
             self._engine, Table.HINTS, start, after_prefix(bounds), limit, key_and_state
         )

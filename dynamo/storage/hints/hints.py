@@ -24,7 +24,7 @@ from dynamo.errors import BadRequest, Corrupted, DynamoError, Overloaded, Storag
 from dynamo.storage.commits import has_room
 from dynamo.storage.engine import Engine, Operation, PutRow, Table
 from dynamo.storage.hints.hint_format import (
-    LEDGER_PLACE,
+    LEDGER_STORAGE_KEY,
     HintCounts,
     HintRow,
     replacing,
@@ -141,7 +141,9 @@ class HintStore(HintReader):
         super().__init__(engine, partition_of, HintTotals(on_change), self._mend_soon)
         self._count_all()
         self.room = HintQuota(self._totals, bytes_max)
-        self.counts = unseal_ledger(engine.get(Table.META, LEDGER_PLACE), held=self.hints_held)
+        self.counts = unseal_ledger(
+            engine.get(Table.META, LEDGER_STORAGE_KEY), held=self.hints_held
+        )
         self.corrupted = 0
         self._limits = HintLimits(siblings_max, siblings_bytes_max)
         self._queued_bytes_max = queued_bytes_max
@@ -270,7 +272,7 @@ class HintStore(HintReader):
                 self._fill(batch)
             counts = self.counts.plus(batch.counted)
             if counts != self.counts:
-                batch.operations.append(PutRow(Table.META, LEDGER_PLACE, seal_ledger(counts)))
+                batch.operations.append(PutRow(Table.META, LEDGER_STORAGE_KEY, seal_ledger(counts)))
             for before, _ in batch.changes:
                 if before is not None:
                     self._on_change(before.key, 0)
@@ -288,7 +290,7 @@ class HintStore(HintReader):
         batch.mended = {one for one in self._unreadable if one[0] == target}
         keys = [what for _, what in batch.mended if isinstance(what, bytes)]
         sequences = {what for _, what in batch.mended if isinstance(what, int)}
-        mended = mend(self._engine, self._place, target, keys, sequences)
+        mended = mend(self._engine, self._storage_key, target, keys, sequences)
         batch.operations += mended.operations
         batch.changes += [HintChange(row, None) for row in mended.gone]
         batch.counted["expired"] = len(mended.gone)
@@ -315,9 +317,9 @@ class HintStore(HintReader):
     ) -> int | None:
         """Change one hint. Returns how many merges it took; None, and no change, if all wait."""
         target, key = name
-        place = self._place(target, key)
+        storage_key = self._storage_key(target, key)
         try:
-            record = self._engine.get(Table.HINTS, place)
+            record = self._engine.get(Table.HINTS, storage_key)
         except StorageError as error:  # only this hint's changes fail
             batch.told += [(removal.on_done, error) for removal in removals]
             batch.told += [(merge.on_done, error) for merge in merges]
@@ -327,7 +329,7 @@ class HintStore(HintReader):
         if first_bytes and batch.work_bytes and batch.work_bytes + first_bytes > BATCH_BYTES_MAX:
             return None
         try:
-            before, state = (None, b"") if record is None else unseal_hint(place, record)
+            before, state = (None, b"") if record is None else unseal_hint(storage_key, record)
         except Corrupted:
             self._unreadable.add(name)
             return None
@@ -363,7 +365,7 @@ class HintStore(HintReader):
         batch.merges += merges[:taken]
         if row != before:
             batch.changes.append(HintChange(before, row))
-            batch.operations += replacing(place, before, row, state)
+            batch.operations += replacing(storage_key, before, row, state)
         return taken
 
     def _end(self, batch: _HintBatch, counts: HintCounts, error: DynamoError | None) -> None:

@@ -84,7 +84,7 @@ class CopyClients(FeatureClients):
         holders = [name for name, (copy, _) in held(self.world, key).items() if copy]
         if len(holders) >= 3:
             name = self.rng.choice(holders)
-            place = self.world.node(name).stores.objects.place(encode_key(key))
+            place = self.world.node(name).stores.objects.storage_key(encode_key(key))
             self.world.corrupt(name, Table.OBJECTS, place, self.rng)
             self.counts["copied keys damaged"] += 1
 

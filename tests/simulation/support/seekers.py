@@ -206,7 +206,9 @@ class Seekers:
             entries = {one.value: one.entries for one in self._changes[name]}
             for node, (copy, _) in held(world, key).items():
                 stores, encoded = world.node(node).stores, encode_key(key)
-                if copy and not stores.terms.is_right(stores.objects.place(encoded), encoded, copy):
+                if copy and not stores.terms.is_right(
+                    stores.objects.storage_key(encoded), encoded, copy
+                ):
                     self._violated("unindexed", name, f"{node} has wrong entries")
                 for _, value in visible_values(decode_siblings(copy or b""), properties.conflicts):
                     if value.is_alive(past_ms):

@@ -16,7 +16,7 @@ from dynamo.storage.engine import PutRow, Table
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
-from dynamo.storage.records import place_of, seal, unseal_in_steps
+from dynamo.storage.records import seal, storage_key_of, unseal_in_steps
 from dynamo.storage.trees import MerkleTrees
 from tests.unit.storage.samples import A, B, Opened, Told, key, objects_read_on_loop, state
 
@@ -112,7 +112,7 @@ async def test_large_objects_are_known_beyond_the_keys_that_memory_keeps(monkeyp
 )
 def test_unsealing_in_steps_returns_what_was_sealed_and_finds_damage(key_bytes, size_bytes, at):
     name, payload = b"k" * key_bytes, b"v" * size_bytes
-    place = place_of(b"pp", name)
+    place = storage_key_of(b"pp", name)
     record = bytearray(seal(place, name, payload))
     assert unseal_in_steps(place, 2, memoryview(record)) == (name, payload)
     record[at % len(record)] ^= 1

@@ -50,7 +50,7 @@ async def test_a_key_that_is_being_changed_stays():
 
 async def test_a_key_with_a_damaged_index_entry_stays_until_that_is_repaired():
     opened = await filled()
-    opened.disk.corrupt(Table.TREES, opened.trees.index.place(INSIDE[0]), random.Random(1))
+    opened.disk.corrupt(Table.TREES, opened.trees.index.storage_key(INSIDE[0]), random.Random(1))
     assert drop_page(opened.store, opened.trees, BUCKET, Told()).kept == 1
     assert opened.trees.take_doubts() == {PARTITION: [INSIDE[0]]}
 

@@ -95,8 +95,8 @@ async def test_digests_are_found_for_keys_in_any_order_and_not_for_missing_or_da
     for name in KEYS[1:]:
         await opened.merge(name, state(A, b"1"))
     index = opened.trees.index
-    opened.disk.corrupt(Table.TREES, index.place(KEYS[1]), random.Random(1))
-    for names in KEYS, sorted(KEYS, key=index.place), KEYS[:3], []:
+    opened.disk.corrupt(Table.TREES, index.storage_key(KEYS[1]), random.Random(1))
+    for names in KEYS, sorted(KEYS, key=index.storage_key), KEYS[:3], []:
         wanted = [digest_of(name, clock_of(state(A, b"1"))) * (name in KEYS[2:]) for name in names]
         assert index.digests(names) == wanted
 
@@ -152,11 +152,13 @@ async def test_a_listing_goes_through_positions_in_order_and_on_from_any_of_them
     for _ in KEYS:
         [entry], more = opened.trees.index.span(PARTITION, *everything, after, 1)
         listed.append(entry.key)
-        after = opened.trees.index.place(entry.key or b"")
+        after = opened.trees.index.storage_key(entry.key or b"")
     assert (listed, more) == (in_order, False)
     one = position_of(KEYS[3])
     assert [e.key for e in opened.trees.index.span(PARTITION, one, one, b"", 9)[0]] == [KEYS[3]]
-    assert opened.trees.index.span(PARTITION, one, one, opened.trees.index.place(KEYS[3]), 9) == (
+    assert opened.trees.index.span(
+        PARTITION, one, one, opened.trees.index.storage_key(KEYS[3]), 9
+    ) == (
         [],
         False,
     )

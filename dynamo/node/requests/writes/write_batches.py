@@ -301,34 +301,38 @@ class _Sent:
         env.deadlines.add(
             self, min([key_request.deadline_s for key_request, _ in self.key_requests])
         )
-        for node, places in self._asked.items():
+        for node, indexes in self._asked.items():
             if node == env.me:
                 continue
             request: ReplicaPut | ReplicaPuts = ReplicaPut(
-                keys[places[0]], states[places[0]], "", epoch, stamps[places[0]] if stamps else b""
+                keys[indexes[0]],
+                states[indexes[0]],
+                "",
+                epoch,
+                stamps[indexes[0]] if stamps else b"",
             )
-            if len(places) > 1:
+            if len(indexes) > 1:
                 request = ReplicaPuts(
-                    [keys[at] for at in places],
-                    [states[at] for at in places],
+                    [keys[at] for at in indexes],
+                    [states[at] for at in indexes],
                     epoch,
-                    stamps and [stamps[at] for at in places],
+                    stamps and [stamps[at] for at in indexes],
                 )
             env.send(node, request, env.replica_timeout_s, self.on_reply)
         return self
 
     def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
-        env, places, left = self._batches.env, self._asked[node], self._left
+        env, indexes, left = self._batches.env, self._asked[node], self._left
         if self._writes or type(reply) is not Done:
             self._hand_over(Reason.FAILED)
-            for at, own in zip(places, each_reply(reply, len(places)), strict=True):
+            for at, own in zip(indexes, each_reply(reply, len(indexes)), strict=True):
                 self._writes[at].on_reply(node, own)
             return
         self._replies[node] = reply, env.stopwatch_s()
         if len(self._replies) == len(self._asked):
             env.deadlines.remove(self)
         met = []
-        for at in places:
+        for at in indexes:
             left[at] -= 1
             if not left[at]:
                 key_request, route = self.key_requests[at]

@@ -26,7 +26,7 @@ from dynamo.node.coverage import replica_scans, scans
 from dynamo.node.coverage.scans import Coverage, Scan
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
-from dynamo.storage.hints.hint_format import hint_place
+from dynamo.storage.hints.hint_format import hint_storage_key
 from tests.unit.core.cluster.rings import moving, ring_in_order
 from tests.unit.node.replicas import N1, N2, N3, N4, N5
 from tests.unit.storage.samples import key
@@ -80,7 +80,7 @@ class Others:
 def _page(copy, request):
     """A page as a replica answers it: long hints stand in another order than long objects."""
     target = NodeId(request.stands_in_for)
-    order = functools.partial(hint_place, target, 0) if target else replica_scans.order
+    order = functools.partial(hint_storage_key, target, 0) if target else replica_scans.order
     behind = order(request.after) if request.after else b""
     mine = (name for name in copy if RING.partition_of(name) == request.partition)
     rest = sorted((name for name in mine if order(name) > behind), key=order)

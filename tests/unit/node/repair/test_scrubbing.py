@@ -20,7 +20,7 @@ from dynamo.storage.engine import DeleteRow, PutRow, Table
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from dynamo.storage.objects import ObjectStore
-from dynamo.storage.records import place_of
+from dynamo.storage.records import storage_key_of
 from dynamo.storage.trees import MerkleTrees
 from tests.search import sized
 from tests.simulation.support.loop import simulate
@@ -83,8 +83,8 @@ class Kept:
     def row(self, table: Table, name: bytes) -> bytes:
         """The place on the disk of the object or of the entry of a key."""
         if table is Table.TREES:
-            return self.trees.index.place(name)
-        return place_of(RING.partition_of(name).to_bytes(2, "big"), name)
+            return self.trees.index.storage_key(name)
+        return storage_key_of(RING.partition_of(name).to_bytes(2, "big"), name)
 
     def in_memory(self) -> Roots:
         return {
@@ -385,7 +385,7 @@ def test_a_scrub_ends_although_a_damaged_place_leads_backwards() -> None:
         for name in KEYS:
             await kept.merge(name, state(A, b"x"))
         await kept.settled()
-        sound, last = kept.engine.keys, kept.store.places(0, b"", 100)[-1]
+        sound, last = kept.engine.keys, kept.store.storage_keys(0, b"", 100)[-1]
         damaged = last[:2] + b"\0" * (len(last) - 2)  # it stays where it was on its page
         kept.engine.keys = lambda *asked: [  # type: ignore[method-assign]
             damaged if place == last else place for place in sound(*asked)

@@ -20,7 +20,7 @@ from dynamo.storage.engine import Table
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
-from dynamo.storage.records import place_of
+from dynamo.storage.records import storage_key_of
 from tests.unit.storage.samples import A, key, state
 
 LISTED = ListKeys(0, b"", b"", 10, False, "", Conflicts.SIBLINGS)
@@ -87,7 +87,7 @@ async def with_damaged_records(names: list[bytes], damaged: list[bytes]) -> Repl
     for name in names:
         await store(holder, ReplicaPut(name, state(A, b"x"), ""))
     for name in damaged:
-        disk.corrupt(Table.OBJECTS, place_of(bytes(2), name), random.Random(1))
+        disk.corrupt(Table.OBJECTS, storage_key_of(bytes(2), name), random.Random(1))
     return holder
 
 

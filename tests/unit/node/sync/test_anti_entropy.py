@@ -44,7 +44,7 @@ from dynamo.storage.engine import Operation, PutRow, Table
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
-from dynamo.storage.records import place_of, seal
+from dynamo.storage.records import seal, storage_key_of
 from dynamo.storage.trees import MerkleTrees
 from tests.unit.core.cluster.rings import ring_in_order
 from tests.unit.node.asking import ask
@@ -174,7 +174,7 @@ def filled(names: Sequence[bytes]) -> Disk:
     trees = MerkleTrees(MemoryEngine(Disk()), PARTITIONS, RING.partition_of, lambda bucket: 3)
     operations: list[Operation] = []
     for name in names:
-        place = place_of(RING.partition_of(name).to_bytes(2, "big"), name)
+        place = storage_key_of(RING.partition_of(name).to_bytes(2, "big"), name)
         operations.append(PutRow(Table.OBJECTS, place, seal(place, name, OLD)))
         trees.along([ObjectChange(place, name, b"", OLD)], operations)
     disk = Disk()

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.node.sync.streaming import range_to_stream
-from dynamo.storage.records import partition_prefix, place_of
+from dynamo.storage.records import partition_prefix, storage_key_of
 from tests.unit.storage.samples import key
 
 
@@ -14,7 +14,7 @@ def streamed(sample, partition=7):
     keys = [key(b"%03d" % number) for number in range(len(sample))]
     rows = [(one, mark == "x") for one, mark in zip(keys, sample, strict=True)]
     start, stop = range_to_stream(partition, reversed(rows)) or (b"\xff\xff\xff", b"")
-    places = [place_of(partition_prefix(partition), one) for one in keys]
+    places = [storage_key_of(partition_prefix(partition), one) for one in keys]
     return "".join("^" if start <= at and (at < stop or not stop) else " " for at in places)
 
 

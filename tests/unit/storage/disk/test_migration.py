@@ -12,17 +12,17 @@ from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.migration import BATCH_BYTES, OLD_TABLE, move_hints
 from dynamo.storage.engine import Table
 from dynamo.storage.hints.hint_format import (
-    LEDGER_PLACE,
+    LEDGER_STORAGE_KEY,
     HintCounts,
     HintRow,
     prefix_of,
-    row_place,
+    row_storage_key,
     seal_hint,
     seal_ledger,
     seal_row,
 )
 from dynamo.storage.hints.hints import HintStore
-from dynamo.storage.records import place_of
+from dynamo.storage.records import storage_key_of
 from tests.unit.storage.samples import A, B, key, state
 
 PARTITIONS = 16
@@ -47,14 +47,14 @@ def store_as_format_3(path):
         with env.begin(write=True) as writing:
             for sequence, ((target, name), held) in enumerate(HELD.items(), start=1):
                 row = HintRow(target, sequence, sequence, 1_000, len(name) + len(held), name)
-                place = old_place(target, name)
+                place = old_storage_key(target, name)
                 writing.put(place, seal_hint(place, row, held), db=hints)
-                writing.put(row_place(target, sequence), seal_row(row), db=order)
-            writing.put(LEDGER_PLACE, seal_ledger(HintCounts(stored=len(HELD))), db=meta)
+                writing.put(row_storage_key(target, sequence), seal_row(row), db=order)
+            writing.put(LEDGER_STORAGE_KEY, seal_ledger(HintCounts(stored=len(HELD))), db=meta)
 
 
-def old_place(target, name):
-    return place_of(prefix_of(target), name)
+def old_storage_key(target, name):
+    return storage_key_of(prefix_of(target), name)
 
 
 def flip_a_bit(path, table, place):
@@ -99,10 +99,10 @@ async def test_a_move_that_is_cut_off_is_gone_on_with(tmp_path, steps):
 @pytest.mark.parametrize("with_row", [False, True])
 async def test_unreadable_hints_are_accounted_for_after_the_move(tmp_path, name, with_row):
     store_as_format_3(tmp_path)
-    flip_a_bit(tmp_path, OLD_TABLE, old_place(N1, name))
+    flip_a_bit(tmp_path, OLD_TABLE, old_storage_key(N1, name))
     if with_row:
         sequence = list(HELD).index((N1, name)) + 1
-        flip_a_bit(tmp_path, b"hint_order", row_place(N1, sequence))
+        flip_a_bit(tmp_path, b"hint_order", row_storage_key(N1, sequence))
     move(tmp_path)
     engine, store = await opened(tmp_path)
     assert len(store.rows(N1, 0, 10)) == 4 - with_row
