@@ -23,8 +23,8 @@ from pathlib import Path
 from typing import Final, TypedDict
 from urllib.parse import urlsplit
 
-from dynamo.core.users.book import LOCAL_ADMIN
 from dynamo.core.users.passwords import GENERATED_PREFIX
+from dynamo.core.users.registry import LOCAL_ADMIN
 from dynamo.errors import ConfigError, NotReady
 from dynamo.process.private_files import write_whole
 from dynamo.process.text_files import NotText, read_text, text_of

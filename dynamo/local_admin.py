@@ -8,7 +8,7 @@ from typing import Final
 
 from dynamo.config import NodeConfig
 from dynamo.core.ids import Address
-from dynamo.core.users.book import LOCAL_ADMIN
+from dynamo.core.users.registry import LOCAL_ADMIN
 from dynamo.settings import load
 
 _LOOPBACK: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}

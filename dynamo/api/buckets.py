@@ -17,7 +17,7 @@ class Buckets:
 
     def __init__(self, node: Node) -> None:
         self.types = node.bucket_types
-        self._book = node.properties
+        self._registry = node.properties
         self._changes = node.bucket_properties
         self._listing = node.listing
         self._flusher = node.flusher
@@ -26,7 +26,7 @@ class Buckets:
 
     def exists(self, bucket: Bucket) -> bool:
         """Whether the type of a bucket is active."""
-        return self._book.of(bucket) is not None
+        return self._registry.of(bucket) is not None
 
     def properties(self, bucket_type: bytes, bucket: bytes) -> Properties:
         """The properties of a bucket.
@@ -34,14 +34,14 @@ class Buckets:
         Raises:
             UnknownBucketType: its type is not active.
         """
-        properties = self._book.of((bucket_type, bucket))
+        properties = self._registry.of((bucket_type, bucket))
         if properties is None:
             raise UnknownBucketType(bucket_type)
         return properties
 
     async def change(self, bucket: Bucket, changes: Mapping[str, object]) -> Mapping[str, object]:
         """Change all of these properties, or none. Returns the reasons for those it refuses."""
-        reasons = self._book.refused(bucket, changes)
+        reasons = self._registry.refused(bucket, changes)
         if not reasons:
             await self._changes.change(bucket, changes)
         return reasons

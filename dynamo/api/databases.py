@@ -184,7 +184,9 @@ class Databases:
 
     def _merges(self, database: Bucket) -> bool:
         properties = self._served(database)
-        is_shared = self._node.view.regions.book.share_of(encode_bucket(database)) is not None
+        is_shared = (
+            self._node.view.regions.region_config.share_of(encode_bucket(database)) is not None
+        )
         return is_shared or not reads_all_writes(
             properties.read_quorum(), properties.write_quorum()
         )

@@ -22,7 +22,7 @@ from dynamo.core.dumps.contents import (
 )
 from dynamo.core.dumps.states import Outcome, each_checked
 from dynamo.core.features import Feature
-from dynamo.core.regions.book import overlap
+from dynamo.core.regions.region_config import overlap
 from dynamo.core.steps import DECODED_BYTES_PER_STEP
 from dynamo.errors import BadRequest, OutcomeUnknown, Overloaded, UnknownBucketType
 from dynamo.node.node import Node
@@ -61,7 +61,7 @@ class Dumps:
             BadRequest: the selection is not valid, or its type is not active.
         """
         wanted = selection.encoded()
-        for prefix in self._view.regions.book.closed:
+        for prefix in self._view.regions.region_config.closed:
             if overlap(prefix, wanted):  # it would lack keys
                 self._view.regions.check_serves(prefix)
         if not (entries := entries_of(self._view.properties, selection)):
@@ -131,7 +131,7 @@ class Dumps:
                 self._view.regions.check_takes_writes(key)
             generations = self._view.generations
             keys = [*map(generations.tagged, given.keys)]
-            for key in keys if self._view.regions.book.prefixes else ():
+            for key in keys if self._view.regions.region_config.prefixes else ():
                 self._view.regions.check_serves(key)
                 self._node.regions.channels.note_detached(key)
             if given.pieces:

@@ -18,10 +18,10 @@ from typing import Final, NamedTuple
 from dynamo.api.password_checks import PasswordChecks
 from dynamo.config import Logins as Mode
 from dynamo.core.figures import Count, Figure
-from dynamo.core.users.book import LOCAL_ADMIN, User, UserBook
 from dynamo.core.users.channels import ALL_CHANNELS, NO_CHANNELS, ChannelGrants
 from dynamo.core.users.permissions import Permission, Scope, scope_in_words
 from dynamo.core.users.rates import Rates
+from dynamo.core.users.registry import LOCAL_ADMIN, User, UserRegistry
 from dynamo.errors import (
     AccessRefused,
     InsecureConnection,
@@ -83,12 +83,12 @@ class Logins:
     """
 
     def __init__(
-        self, mode: Mode, book: UserBook, passwords: PasswordChecks, local_password: bytes
+        self, mode: Mode, registry: UserRegistry, passwords: PasswordChecks, local_password: bytes
     ) -> None:
         """`local_password` is that of `LOCAL_ADMIN` on this node; empty if there is none."""
         self._is_on = mode != "off"
         self.is_required = mode == "required"
-        self._users = book.users
+        self._users = registry.users
         self._passwords = passwords
         self._local_password = local_password
         self._clock_s = asyncio.get_running_loop().time

@@ -23,13 +23,13 @@ _NONCE_BYTES: Final = 8
 
 
 class UserAdmin:
-    """Requests of administrators. They raise what `UserBook` and `UserPublisher` raise."""
+    """Requests of administrators. They raise what `UserRegistry` and `UserPublisher` raise."""
 
     def __init__(
         self, node: Node, passwords: PasswordChecks, secret_bytes: Callable[[int], bytes]
     ) -> None:
         self._view = node.view
-        self._book = node.view.users
+        self._registry = node.view.users
         self._properties = node.properties
         self._publisher = node.user_publisher
         self._passwords = passwords
@@ -37,16 +37,16 @@ class UserAdmin:
 
     def all(self) -> UserList:
         """All users."""
-        return UserList(users=[user.info for _, user in sorted(self._book.users.items())])
+        return UserList(users=[user.info for _, user in sorted(self._registry.users.items())])
 
     def one(self, name: str) -> UserInfo:
         """One user."""
-        return self._book.user(name).info
+        return self._registry.user(name).info
 
     async def create(self, name: str, change: UserChange) -> UserChanged:
         """Make a user. It gets a generated password unless `change` has one."""
         shown, stored = await self._new_password(change)
-        fact = self._book.creation(name, self._secret_bytes(_NONCE_BYTES), change, stored)
+        fact = self._registry.creation(name, self._secret_bytes(_NONCE_BYTES), change, stored)
         return await self._publish(name, fact, change, shown)
 
     async def change(self, name: str, change: UserChange) -> UserChanged:
@@ -55,11 +55,11 @@ class UserAdmin:
             raise BadRequest("the request names no change")
         is_wanted = change.generate_password or change.password is not None
         shown, stored = await self._new_password(change) if is_wanted else (None, None)
-        return await self._publish(name, self._book.change(name, change, stored), change, shown)
+        return await self._publish(name, self._registry.change(name, change, stored), change, shown)
 
     async def remove(self, name: str) -> UserChanged:
         """Remove a user with its passwords and grants."""
-        return await self._publish(name, self._book.removal(name), UserChange(), None)
+        return await self._publish(name, self._registry.removal(name), UserChange(), None)
 
     async def _new_password(self, change: UserChange) -> tuple[str | None, bytes]:
         """The password if it is generated, and its stored form."""
@@ -83,7 +83,7 @@ class UserAdmin:
             if grant.permission in OF_CHANNELS:
                 self._view.require(Feature.PUBSUB, f"a grant of {grant.permission}")
         unaware = await self._publisher.publish(fact)
-        user = self._book.users.get(name)
+        user = self._registry.users.get(name)
         return UserChanged(
             user=user.info if user else None,
             password=password,

@@ -9,9 +9,9 @@ from dynamo.client.answers import expect, require_route
 from dynamo.client.bucket_requests import ClientParts
 from dynamo.client.errors import BadAnswer
 from dynamo.client.requests import ClientRequest
-from dynamo.core.regions.book import Card, Deletes, State
 from dynamo.core.regions.changes import Awaited, CardRequest, ShareRequest, Turn
 from dynamo.core.regions.channels import ChannelShareRequest
+from dynamo.core.regions.region_config import Card, Deletes, State
 from dynamo.core.reports.regions import Regions
 from dynamo.errors import BadRequest
 

@@ -3,7 +3,7 @@
 import click
 
 from dynamo.core.ids import is_node_id
-from dynamo.core.regions.book import REGIONS_MAX
+from dynamo.core.regions.region_config import REGIONS_MAX
 
 
 def region_name(ctx: click.Context | None, param: click.Parameter | None, name: str) -> str:

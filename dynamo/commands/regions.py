@@ -15,8 +15,8 @@ from dynamo.commands.key_options import as_json, examples
 from dynamo.commands.printing import Exit, print_json, printable
 from dynamo.commands.region_options import region_name, region_names
 from dynamo.commands.region_status import print_status, problems_in
-from dynamo.core.regions.book import Card, Deletes
 from dynamo.core.regions.changes import leaving_risk, takeover_risk
+from dynamo.core.regions.region_config import Card, Deletes
 from dynamo.core.reports.regions import Regions
 from dynamo.process.text_files import NotText, read_text
 from dynamo.terminal.options import asks_nodes, credentials

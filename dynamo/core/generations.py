@@ -119,10 +119,12 @@ class Generations:
         of which a write that crossed the join may have left a key. After the end of a share it
         ends in the highest origin, so that no flush that failed before is ahead of it.
         """
-        book, origin, bits = self._regions.book, b"", 8 * _ORIGIN_BYTES
-        if share := book.share_of(generation.bucket):
+        region_config, origin, bits = self._regions.region_config, b"", 8 * _ORIGIN_BYTES
+        if share := region_config.share_of(generation.bucket):
             origin = share.origin[:_ORIGIN_BYTES]
-        elif any(generation.bucket.startswith(ended.prefix) for ended in book.entries.values()):
+        elif any(
+            generation.bucket.startswith(ended.prefix) for ended in region_config.entries.values()
+        ):
             origin = b"\xff" * _ORIGIN_BYTES
         count = (generation.number >> bits) + 1
         return generation._replace(number=count << bits | int.from_bytes(origin))
@@ -130,13 +132,13 @@ class Generations:
     # -- eras ------------------------------------------------------------------------------------
 
     def _first(self, bucket: bytes) -> Generation:
-        shares = self._regions.book.entries.values()
+        shares = self._regions.region_config.entries.values()
         era = max((one.era for one in shares if bucket.startswith(one.prefix)), default=0)
         return Generation(bucket, era, 0)
 
     def next_era(self) -> int:
         """The era for a share that this region joins."""
-        eras = [one.era for one in self._regions.book.entries.values()]
+        eras = [one.era for one in self._regions.region_config.entries.values()]
         return 1 + max([0, *eras, *(one.era for one in self.known.values())])
 
     def restarts(self) -> Iterator[Fact]:

@@ -17,7 +17,7 @@ from typing import Final
 from dynamo.client.client import Client
 from dynamo.config import NodeConfig
 from dynamo.core.ids import NodeId
-from dynamo.core.users.book import LOCAL_ADMIN
+from dynamo.core.users.registry import LOCAL_ADMIN
 from dynamo.credentials import NO_LOGIN, CredentialOptions
 from dynamo.errors import DynamoError, StartupError
 from dynamo.local.server_process import READY_S_MAX, STOP_S_MAX, ProcessState, ServerProcess

@@ -15,7 +15,7 @@ from typing import Final
 from dynamo.client.client import Client
 from dynamo.config import NodeConfig
 from dynamo.core.ids import Address
-from dynamo.core.regions.book import ADDRESSES_MAX
+from dynamo.core.regions.region_config import ADDRESSES_MAX
 from dynamo.errors import StartupError
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import NodeProcess

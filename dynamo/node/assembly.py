@@ -17,7 +17,7 @@ from collections.abc import Callable
 
 from dynamo.config import ClusterConfig, NodeConfig, with_safe_timeout
 from dynamo.core.backups import Backup, window_s
-from dynamo.core.buckets.property_book import PropertyBook
+from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.cluster.lineage import START_BYTES
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import NodeId
@@ -348,7 +348,7 @@ class Assembly(ABC):
         return self.maintenance.divergence
 
     @property
-    def properties(self) -> PropertyBook:
+    def properties(self) -> PropertyRegistry:
         """The properties of all buckets."""
         return self.view.properties
 
@@ -363,7 +363,7 @@ class Assembly(ABC):
         me = NodeId(self.config.node_id)
         # Types in the settings need the same claimant on all nodes, like all their facts.
         claimant = min([me, *(seed.node_id for seed in self.config.seeds)])
-        properties = PropertyBook(
+        properties = PropertyRegistry(
             self.cluster.types,
             self.cluster.bucket_defaults,
             claimant=claimant,

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import lru_cache
 
-from dynamo.core.regions.book import AUTHORITY_CHARS_MAX, Card
+from dynamo.core.regions.region_config import AUTHORITY_CHARS_MAX, Card
 from dynamo.tls.certificates import Certificates
 from dynamo.tls.names import node_uri, proven_uri
 

@@ -18,7 +18,7 @@ from msgspec import structs
 
 from dynamo.core import conflicts
 from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
-from dynamo.core.cluster.facts import Fact, FactBook
+from dynamo.core.cluster.facts import Fact, FactRegistry
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import decode_value
 from dynamo.core.deaths import is_dead
@@ -304,12 +304,12 @@ def gossip_revives_the_removed() -> Iterator[None]:
     """What is heard last is believed, not what is newest."""
 
     def wrong(_: Wrong) -> Wrong:
-        def joined(book: FactBook, fact: Fact) -> Fact:
+        def joined(registry: FactRegistry, fact: Fact) -> Fact:
             return fact
 
         return joined
 
-    with replaced(FactBook, "joined", wrong):
+    with replaced(FactRegistry, "joined", wrong):
         yield
 
 

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 from dynamo.core.actors import Minter
 from dynamo.core.deaths import death_ms, is_dead
 from dynamo.core.regions import changes
-from dynamo.core.regions.book import Region, Stage
 from dynamo.core.regions.facts import Inner, RegionFacts
+from dynamo.core.regions.region_config import Region, Stage
 from dynamo.node.regions.marks import RollbackGuard
 from dynamo.node.regions.pauses import Pauses
 from dynamo.node.regions.proof import SharedQuestions, SharedRounds
@@ -152,10 +152,10 @@ def added_by_one():
     """One region adds another, and the rest hear of it later."""
 
     def wrong(right):
-        def with_share(book, share, theirs, **known):
-            book = right(book, share, theirs, **known)
-            share = book.entries[share.prefix.hex()]
-            return book.with_share(replace(share, stage=max(share.stage, Stage.FILLING)))
+        def with_share(region_config, share, theirs, **known):
+            region_config = right(region_config, share, theirs, **known)
+            share = region_config.entries[share.prefix.hex()]
+            return region_config.with_share(replace(share, stage=max(share.stage, Stage.FILLING)))
 
         return with_share
 
@@ -182,7 +182,10 @@ def pause_unconfirmed():
 
     async def seal(pauses, _rounds):
         around, view = pauses._around, pauses._around.view
-        if len(around.book.linked) < len(around.book.regions) and view.me not in view.regions.inner:
+        if (
+            len(around.region_config.linked) < len(around.region_config.regions)
+            and view.me not in view.regions.inner
+        ):
             around.objects.minter.renew()
             await around.publish(
                 Inner().with_actor(around.objects.minter.actor, ()).to_fact(view.me)

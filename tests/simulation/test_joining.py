@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 import pytest
 
 from dynamo.config import ClusterConfig
-from dynamo.core.buckets.property_book import BOOK_BYTES_MAX
+from dynamo.core.buckets.property_registry import REGISTRY_BYTES_MAX
 from dynamo.core.cluster.facts import PIECE_BYTES_MAX, Fact, encode_fact
 from dynamo.core.cluster.membership import INCARNATION_HEARD_MAX
 from dynamo.core.cluster.placement import NAME
@@ -371,7 +371,7 @@ def test_nodes_that_each_accepted_what_fills_a_book_agree_in_the_end(seed: int) 
         world.network.heal_all()
         await world.all_well(within_s=60)
         for node in world.running():
-            assert node.properties.size_bytes > 1.9 * BOOK_BYTES_MAX
+            assert node.properties.size_bytes > 1.9 * REGISTRY_BYTES_MAX
             with pytest.raises(BadRequest, match="together"):
                 node.properties.changed(BUCKETS[0], {"n_val": 1}, node.view.me)
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from dynamo.core.users.book import UserBook
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant, Permission
+from dynamo.core.users.registry import UserRegistry
 from dynamo.errors import LevelTooLow
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.world import Options
@@ -21,11 +21,11 @@ def publish(world, name, make):
 
 
 def create(user):
-    return lambda book: book.creation(user, b"1", UserChange(grant=[READ]), b"password")
+    return lambda registry: registry.creation(user, b"1", UserChange(grant=[READ]), b"password")
 
 
 def grant_write(user):
-    return lambda book: book.change(user, UserChange(grant=[WRITE]), None)
+    return lambda registry: registry.change(user, UserChange(grant=[WRITE]), None)
 
 
 def test_changes_on_both_sides_of_a_split_are_joined_and_survive_restarts():
@@ -34,9 +34,9 @@ def test_changes_on_both_sides_of_a_split_are_joined_and_survive_restarts():
         for user in ("stays", "goes"):
             assert await publish(world, "n1", create(user)) == []
         world.crash("n3")
-        assert await publish(world, "n1", lambda book: book.removal("goes")) == ["n3"]
+        assert await publish(world, "n1", lambda registry: registry.removal("goes")) == ["n3"]
         await publish(
-            world, "n1", lambda book: book.change("stays", UserChange(revoke=[READ]), None)
+            world, "n1", lambda registry: registry.change("stays", UserChange(revoke=[READ]), None)
         )
         for name in ("n1", "n2"):
             world.crash(name)
@@ -57,6 +57,6 @@ def test_no_user_is_made_at_level_1():
         await at_level_1(world)
         with pytest.raises(LevelTooLow):
             await publish(world, "n1", create("app"))
-        assert world.node("n1").view.users.users == UserBook().users
+        assert world.node("n1").view.users.users == UserRegistry().users
 
     in_world(1, THREE, scenario)

@@ -1,10 +1,11 @@
-"""Facts, the named and versioned records that gossip spreads, and the book of all facts of a node.
+"""Facts, the named and versioned records that gossip spreads, and the registry of all facts of a
+node.
 
 Two facts of one name are joined. The one with the higher version replaces the other, unless their
 kind has a join of its own. So nodes that exchange facts in any order, any number of times, end up
-with equal books (Dynamo 4.8.1: "an eventually consistent view of membership"). The book does not
-interpret facts: member records, bucket types and bucket properties define their names, versions and
-bodies.
+with equal registries (Dynamo 4.8.1: "an eventually consistent view of membership"). The registry
+does not interpret facts: member records, bucket types and bucket properties define their names,
+versions and bodies.
 
 Facts come from peers, so each is decoded by its declared shape. Without one, a decoder makes room
 for every list that the bytes announce, however deeply they are nested.
@@ -152,7 +153,7 @@ def newer(one: Fact, other: Fact) -> Fact:
     return max(one, other)
 
 
-class FactBook:
+class FactRegistry:
     """All facts that a node knows, one for each name.
 
     Attributes:
@@ -193,7 +194,7 @@ class FactBook:
         return self._joins.get(fact.name[:1], newer)(known, fact)
 
     def merge(self, fact: Fact) -> bool:
-        """Join `fact` into the book. Returns whether the book changed.
+        """Join `fact` into the registry. Returns whether the registry changed.
 
         Raises:
             CodecError: the fact cannot be joined with the known one.
@@ -208,12 +209,12 @@ class FactBook:
         """Replace the known fact of this name by `fact`, a result of `joined`."""
         self.size_bytes += self.growth_bytes(fact)
         self._facts[fact.name] = fact
-        # Digests are cached: the hash of the book is read far more often than a fact changes.
+        # Digests are cached: the hash of the registry is read far more often than a fact changes.
         self._digests[fact.name] = hashlib.blake2b(encode_fact(fact), digest_size=16).digest()
         self._hash = None
 
     def growth_bytes(self, fact: Fact) -> int:
-        """By how much `replace(fact)` would enlarge the book; may be negative."""
+        """By how much `replace(fact)` would enlarge the registry; may be negative."""
         known = self._facts.get(fact.name)
         return _size_bytes(fact) - (0 if known is None else _size_bytes(known))
 
@@ -238,7 +239,7 @@ class FactBook:
 
 
 class FactExchange:
-    """One side of an exchange between two books, sent piece by piece.
+    """One side of an exchange between two registries, sent piece by piece.
 
     Member records go first. A node that gets only part of the facts then knows other nodes to ask
     for the rest.
@@ -246,26 +247,28 @@ class FactExchange:
 
     def __init__(
         self,
-        book: FactBook,
+        registry: FactRegistry,
         names: list[bytes],
         fingerprints: list[bytes],
         bytes_max: int = PIECE_BYTES_MAX,
     ) -> None:
-        """Start with the digest of the other book.
+        """Start with the digest of the other registry.
 
         If the facts of one name differ, both sides send theirs, because a fingerprint does not tell
         which is newer.
         """
-        self._book = book
+        self._registry = registry
         self._bytes_max = bytes_max
         self._wanted = {
             name: theirs
             for name, theirs in zip(names, fingerprints, strict=False)
-            if book.fingerprint(name) != theirs
+            if registry.fingerprint(name) != theirs
         }
         there = dict(zip(names, fingerprints, strict=False))
         self._offered = sorted(
-            fact.name for fact in book if there.get(fact.name) != book.fingerprint(fact.name)
+            fact.name
+            for fact in registry
+            if there.get(fact.name) != registry.fingerprint(fact.name)
         )
         self._given = 0
         self._asked: list[bytes] = []
@@ -276,13 +279,13 @@ class FactExchange:
         Leaves out names whose facts have arrived from other nodes meanwhile.
         """
         self._asked = list(islice(self._missing(), PIECE_FACTS_MAX))
-        rest = (self._book.get(name) for name in self._offered[self._given :])
+        rest = (self._registry.get(name) for name in self._offered[self._given :])
         piece = first_piece((fact for fact in rest if fact is not None), self._bytes_max)
         self._given += len(piece)
         return piece, self._asked
 
     def _missing(self) -> Iterator[bytes]:
-        fingerprint = self._book.fingerprint
+        fingerprint = self._registry.fingerprint
         return (name for name, theirs in self._wanted.items() if fingerprint(name) != theirs)
 
     def got(self, names: Iterable[bytes]) -> None:

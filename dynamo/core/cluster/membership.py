@@ -150,7 +150,7 @@ class Membership:
         self._records: dict[NodeId, MemberRecord] = {}
 
     def apply(self, record: MemberRecord) -> None:
-        """Store a record that has just changed in the book of facts."""
+        """Store a record that has just changed in the registry of facts."""
         self._records[record.node_id] = record
 
     def get(self, node_id: NodeId) -> MemberRecord | None:

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from dynamo.core.buckets.bucket_changes import JOINED_BYTES_MAX
 from dynamo.core.buckets.properties import Properties
-from dynamo.core.buckets.property_book import PropertyBook
+from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.buckets.property_rules import QUORUMS, QUORUMS_FROM_0, coerced
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.cluster.fact_json import from_body, to_text
@@ -37,17 +37,17 @@ class RestorePlan(NamedTuple):
     conflicts: list[str]
 
 
-def selected(book: PropertyBook, selection: Selection) -> dict[Bucket, Properties]:
+def selected(registry: PropertyRegistry, selection: Selection) -> dict[Bucket, Properties]:
     """The active types, and the buckets with properties of their own, that a selection has."""
-    found = book.in_use()
-    if (redis := book.of((REDIS_TYPE, b""))) is not None:  # also without a port for it
+    found = registry.in_use()
+    if (redis := registry.of((REDIS_TYPE, b""))) is not None:  # also without a port for it
         found[Bucket(REDIS_TYPE, b"")] = redis
     return {name: found[name] for name in sorted(found) if selection.includes(name)}
 
 
-def entries_of(book: PropertyBook, selection: Selection) -> list[BucketEntry]:
+def entries_of(registry: PropertyRegistry, selection: Selection) -> list[BucketEntry]:
     """The entries for the header of a dump."""
-    found, entries = selected(book, selection), []
+    found, entries = selected(registry, selection), []
     for name, properties in found.items():
         base = found[Bucket(name.bucket_type, b"")].everything if name.bucket else {}
         own = {
@@ -60,13 +60,13 @@ def entries_of(book: PropertyBook, selection: Selection) -> list[BucketEntry]:
 
 
 def plan(
-    header: DumpHeader, book: PropertyBook, *, nodes: int, n_val: int, keep_properties: bool
+    header: DumpHeader, registry: PropertyRegistry, *, nodes: int, n_val: int, keep_properties: bool
 ) -> RestorePlan:
     """Compare the entries of a dump with a cluster.
 
     Args:
         header: of the dump.
-        book: the cluster's types and properties.
+        registry: the cluster's types and properties.
         nodes: how many hold partitions.
         n_val: that of a new type which asks for none.
         keep_properties: only make missing types, and accept what else differs.
@@ -75,21 +75,21 @@ def plan(
         BadRequest: an entry is malformed.
     """
     dumped = {entry.name: _given(entry) for entry in header.buckets}
-    here = selected(book, header.selection)
+    here = selected(registry, header.selection)
     made = RestorePlan({}, [], [])
     for name in sorted({*dumped, *here}):
         its_type = Bucket(name.bucket_type, b"")
         if its_type not in dumped:
             continue
         given = dumped.get(name, {})
-        known = here.get(name) if name.bucket else book.known(name)
+        known = here.get(name) if name.bucket else registry.known(name)
         if known is not None:
             _compare(name, {**dumped[its_type], **given}, known, made, keep_properties)
         elif not name.bucket:
             is_usual = given.get("n_val") == header.n_val
             _make(name, {**given, "n_val": n_val} if is_usual else given, n_val, nodes, made)
         elif given and (not keep_properties or its_type in made.missing):
-            base = book.known(its_type)
+            base = registry.known(its_type)
             type_n = base.n_val if base else made.missing[its_type].get("n_val", n_val)
             _make(name, given, type_n, nodes, made)
     return made

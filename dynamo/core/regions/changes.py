@@ -1,4 +1,6 @@
-"""What an operator may change in the book. Each function returns the new book, or refuses."""
+"""What an operator may change in the region config. Each function returns the new region config, or
+refuses.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Annotated, Final, Literal
@@ -10,16 +12,16 @@ from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.ids import Bucket, encode_bucket, type_prefix
 from dynamo.core.quorum import Conflicts
-from dynamo.core.regions.book import (
+from dynamo.core.regions.region_config import (
     ADDRESSES_MAX,
     EACH,
     REGIONS_MAX,
     SHARES_MAX,
-    Book,
     Card,
     Deletes,
     Name,
     Region,
+    RegionConfig,
     RegionId,
     Share,
     Stage,
@@ -105,92 +107,101 @@ def fixed_in(properties: Properties) -> tuple[Conflicts, str]:
     return properties.conflicts, properties.datatype
 
 
-def with_name(book: Book, name: str, identity: RegionId) -> Book:
+def with_name(region_config: RegionConfig, name: str, identity: RegionId) -> RegionConfig:
     """Name this region."""
     if name == EACH:
         raise BadRequest(f'"{EACH}" is no name for a region')
-    if book.me and book.name != name:
-        raise BadRequest(f"this cluster is the region {book.name}, and cannot be renamed")
-    return book if book.me else replace(book, me=identity, name=name)
+    if region_config.me and region_config.name != name:
+        raise BadRequest(f"this cluster is the region {region_config.name}, and cannot be renamed")
+    return region_config if region_config.me else replace(region_config, me=identity, name=name)
 
 
-def with_card(book: Book, card: Card, partitions: int, *, has_tls: bool) -> Book:
+def with_card(
+    region_config: RegionConfig, card: Card, partitions: int, *, has_tls: bool
+) -> RegionConfig:
     """Add a region, or replace its card."""
-    if not book.me:
+    if not region_config.me:
         raise BadRequest("this cluster is no region yet: run `dynamo region card NAME` first")
-    if card.identity == book.me:
-        raise BadRequest(f"this is the card of {book.name} itself: add it in the other regions")
-    known = book.regions.get(card.identity)
+    if card.identity == region_config.me:
+        raise BadRequest(
+            f"this is the card of {region_config.name} itself: add it in the other regions"
+        )
+    known = region_config.regions.get(card.identity)
     if known and known.is_removed:
         raise BadRequest(
             f"{card.name} was removed for good, and may hold deleted values: export what only it"
             " has, and let it join as a new cluster with empty data directories"
         )
-    if card.name == EACH or book.named(card.name) not in (None, card.identity):
+    if card.name == EACH or region_config.named(card.name) not in (None, card.identity):
         raise BadRequest(f"another region is called {card.name}: remove it, or choose a new name")
     if card.partitions != partitions:
         raise BadRequest(
-            f"{card.name} has {card.partitions} partitions and {book.name} has {partitions}:"
-            " [cluster] partitions must be equal in all regions"
+            f"{card.name} has {card.partitions} partitions and {region_config.name} has"
+            f" {partitions}: [cluster] partitions must be equal in all regions"
         )
     if has_tls != bool(card.authority):
-        without = card.name if has_tls else book.name
+        without = card.name if has_tls else region_config.name
         raise BadRequest(f"{without} has no certificates: set [node] certs_dir in both regions")
     if not card.addresses:
         raise BadRequest(f"the card of {card.name} has no address")
     if known:
         is_same = known.card == card
         return (
-            book
+            region_config
             if is_same
-            else book.with_region(replace(known, card=card, version=known.version + 1))
+            else region_config.with_region(replace(known, card=card, version=known.version + 1))
         )
-    if sum(not one.is_removed for one in book.regions.values()) + 1 >= REGIONS_MAX:
+    if sum(not one.is_removed for one in region_config.regions.values()) + 1 >= REGIONS_MAX:
         raise BadRequest(f"there are {REGIONS_MAX} regions already, the most allowed")
-    return book.with_region(Region(card))
+    return region_config.with_region(Region(card))
 
 
-def other_region(book: Book, name: str) -> RegionId:
+def other_region(region_config: RegionConfig, name: str) -> RegionId:
     """The identity of another region that is not removed."""
-    identity = book.named(name)
+    identity = region_config.named(name)
     if identity is None:
-        if any(one.card.name == name for one in book.regions.values()):
+        if any(one.card.name == name for one in region_config.regions.values()):
             raise BadRequest(f"{name} was removed for good")
         raise BadRequest(f"there is no region {name} here: `dynamo region add` adds its card")
-    if identity == book.me:
+    if identity == region_config.me:
         raise BadRequest(f"{name} is this region: name another one, or ask a node there")
     return identity
 
 
-def with_state(book: Book, name: str, state: State) -> Book:
+def with_state(region_config: RegionConfig, name: str, state: State) -> RegionConfig:
     """Pause, resume or remove a region."""
-    region = book.regions[other_region(book, name)]
+    region = region_config.regions[other_region(region_config, name)]
     if state == "removed":
         # With its authority it gets as far as the handshake, and hears that it was removed.
         bare = replace(region.card, addresses=())
-        return book.with_region(
+        return region_config.with_region(
             replace(region, card=bare, version=region.version + 1, is_removed=True)
         )
-    return book.with_region(replace(region, turns=region.turns + (region.state != state)))
+    return region_config.with_region(replace(region, turns=region.turns + (region.state != state)))
 
 
-def without_share(book: Book, asked: ShareRequest) -> Book:
+def without_share(region_config: RegionConfig, asked: ShareRequest) -> RegionConfig:
     """End a share. What has crossed stays where it is."""
-    share = book.entries.get(asked.prefix.hex())
+    share = region_config.entries.get(asked.prefix.hex())
     if share is None or share.stage is Stage.ENDED:
-        for other in book.shares.values():
+        for other in region_config.shares.values():
             if overlap(other.prefix, asked.prefix):
                 raise BadRequest(f"{other} is shared as a whole, and is unshared by that name")
         raise BadRequest("that is not shared: `dynamo region status` lists the shares")
-    return book.with_share(replace(share, stage=Stage.ENDED))
+    return region_config.with_share(replace(share, stage=Stage.ENDED))
 
 
-def drafted(book: Book, asked: ShareRequest, properties: Properties, origin: bytes) -> Share:
+def drafted(
+    region_config: RegionConfig, asked: ShareRequest, properties: Properties, origin: bytes
+) -> Share:
     """The share that is asked for, as far as this region can tell."""
-    if book.name not in asked.among or len(set(asked.among)) < 2:
-        raise BadRequest(f"a share is among this region ({book.name or 'unnamed'}) and others")
+    if region_config.name not in asked.among or len(set(asked.among)) < 2:
+        raise BadRequest(
+            f"a share is among this region ({region_config.name or 'unnamed'}) and others"
+        )
     among = {
-        name: book.me if name == book.name else other_region(book, name) for name in asked.among
+        name: region_config.me if name == region_config.name else other_region(region_config, name)
+        for name in asked.among
     }
     if asked.claims not in ("", EACH, *among):
         raise BadRequest(f'claims are decided by one of {", ".join(among)}, or by "{EACH}"')
@@ -200,7 +211,7 @@ def drafted(book: Book, asked: ShareRequest, properties: Properties, origin: byt
             "deletes can win only in Redis databases and in buckets of a data type; to extend a"
             " session that is a plain object, touch it, which undoes no delete"
         )
-    before = book.entries.get(asked.prefix.hex())
+    before = region_config.entries.get(asked.prefix.hex())
     version = before.version + 1 if before else 1
     share = Share(
         prefix=asked.prefix,
@@ -218,40 +229,41 @@ def drafted(book: Book, asked: ShareRequest, properties: Properties, origin: byt
         if asked.deletes is None:
             share = replace(share, deletes_win=before.deletes_win)
         return replace(share, origin=before.origin, stage=before.stage, since=before.since)
-    for other in book.shares.values():
+    for other in region_config.shares.values():
         if overlap(other.prefix, share.prefix):
             raise BadRequest(f"{other} is shared already, and a bucket belongs to one share")
-    if len(book.shares) >= SHARES_MAX:
+    if len(region_config.shares) >= SHARES_MAX:
         raise BadRequest(f"there are {SHARES_MAX} shares already: share a bucket type instead")
     return share
 
 
 def with_share(
-    book: Book,
+    region_config: RegionConfig,
     share: Share,
     theirs: Mapping[RegionId, Share],
     *,
     is_empty: bool,
     is_undone: bool = False,
     era: int = 0,
-) -> Book:
+) -> RegionConfig:
     """Begin or change a share.
 
     Args:
-        book: the book.
+        region_config: the region config.
         share: from `drafted`.
         theirs: what its other regions share with this one under its prefix.
         is_empty: whether no node of this region holds anything of it.
         is_undone: whether no key can have been collected without the regions that are named again.
         era: begins if this region joins the share.
     """
-    before = book.shares.get(share.origin)
+    before = region_config.shares.get(share.origin)
     if before is None and theirs:
         first, founded = min(theirs.items())
         if not is_empty:
-            name = book.name_of(first)
+            name = region_config.name_of(first)
             raise BadRequest(
-                f"{share} is not empty in {book.name}, and {name} has shared it first. Only the"
+                f"{share} is not empty in {region_config.name}, and {name} has shared it first."
+                " Only the"
                 " first region may have data: export the keys here if you need them, and delete"
                 " them. They count until they are collected, so repeat this command in a few"
                 f" minutes. Only if {name} has no data in it, unshare it there and begin here"
@@ -259,18 +271,29 @@ def with_share(
         share = replace(share, origin=founded.origin, stage=Stage.JOINING, era=era)
     for region, other in theirs.items():
         is_back = bool(before and region not in before.among and other.stage != Stage.JOINING)
-        if conflict := _conflict(book, share, region, other, is_foreign=is_back and not is_undone):
+        if conflict := _conflict(
+            region_config, share, region, other, is_foreign=is_back and not is_undone
+        ):
             raise BadRequest(f"{share} cannot be shared: {conflict}")
     if before and _chosen(before) == _chosen(share):
-        return book
-    return book.with_share(share)
+        return region_config
+    return region_config.with_share(share)
 
 
-def check_takeover(book: Book, share: Share, asked: ShareRequest) -> None:
+def check_takeover(region_config: RegionConfig, share: Share, asked: ShareRequest) -> None:
     """Check that this region takes the claims from a paused one only if that was asked for."""
-    before = book.shares.get(share.origin)
-    paused = [book.name_of(one) for one in book.others(share) if one not in book.linked]
-    if before and before.claims != share.claims == book.me and paused and not asked.even_if_paused:
+    before = region_config.shares.get(share.origin)
+    paused = [
+        region_config.name_of(one)
+        for one in region_config.others(share)
+        if one not in region_config.linked
+    ]
+    if (
+        before
+        and before.claims != share.claims == region_config.me
+        and paused
+        and not asked.even_if_paused
+    ):
         raise BadRequest(f"{takeover_risk(paused)} To take the claims over anyway, give --yes")
 
 
@@ -293,17 +316,21 @@ def leaving_risk(share: str, here: str, left: Sequence[str], *, is_ended: bool) 
     )
 
 
-def warning_of(book: Book, changed: Book, prefix: bytes) -> str:
+def warning_of(region_config: RegionConfig, changed: RegionConfig, prefix: bytes) -> str:
     """What a change of a share has done that may not be undone; "" if nothing."""
-    before, after = (one.entries.get(prefix.hex()) for one in (book, changed))
+    before, after = (one.entries.get(prefix.hex()) for one in (region_config, changed))
     if before is None or after is None or before.stage is Stage.ENDED:
         return ""
     is_ended = after.stage is Stage.ENDED
-    left = [book.name_of(one) for one in book.others(before) if is_ended or one not in after.among]
+    left = [
+        region_config.name_of(one)
+        for one in region_config.others(before)
+        if is_ended or one not in after.among
+    ]
     if not left:
         return ""
-    risk = leaving_risk(str(before), book.name, left, is_ended=is_ended)
-    return f"{book.name} has stopped sharing {before} with {' and '.join(left)}. {risk}"
+    risk = leaving_risk(str(before), region_config.name, left, is_ended=is_ended)
+    return f"{region_config.name} has stopped sharing {before} with {' and '.join(left)}. {risk}"
 
 
 def _chosen(share: Share) -> tuple[object, ...]:
@@ -311,8 +338,10 @@ def _chosen(share: Share) -> tuple[object, ...]:
     return share.among, share.claims, share.deletes_win
 
 
-def _conflict(book: Book, share: Share, region: RegionId, other: Share, *, is_foreign: bool) -> str:
-    name, before = book.name_of(region), book.shares.get(share.origin)
+def _conflict(
+    region_config: RegionConfig, share: Share, region: RegionId, other: Share, *, is_foreign: bool
+) -> str:
+    name, before = region_config.name_of(region), region_config.shares.get(share.origin)
     if other.origin != share.origin or is_foreign:
         return (
             f"{name} has a copy of its own, which may hold deleted values. Run `dynamo region"
@@ -325,7 +354,7 @@ def _conflict(book: Book, share: Share, region: RegionId, other: Share, *, is_fo
         here, there = share.datatype or "none", other.datatype or "none"
         return f"its data type is {here} here, and {there!s:.40} in {name}"
     # A region takes over last, so two never think that they alone decide.
-    if other.claims != share.claims and (before is None or share.claims == book.me):
-        claims = book.name_of(other.claims) or "nobody"
+    if other.claims != share.claims and (before is None or share.claims == region_config.me):
+        claims = region_config.name_of(other.claims) or "nobody"
         return f"in {name}, its claims are decided by {claims:.64}; say the same, or begin there"
     return ""

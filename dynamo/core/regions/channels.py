@@ -1,6 +1,7 @@
 """The channels that a region shares, by their beginnings. Each prefix is a fact of its own.
 
-Messages are not stored, so these shares need none of the stages and terms of those in the book.
+Messages are not stored, so these shares need none of the stages and terms of those in the region
+config.
 """
 
 from typing import Annotated, Final
@@ -8,8 +9,15 @@ from typing import Annotated, Final
 import msgspec
 
 from dynamo.core.cluster.facts import REGIONS, Fact
-from dynamo.core.regions.book import REGIONS_MAX, SHARES_MAX, Book, Name, RegionId, decode_as
 from dynamo.core.regions.changes import other_region
+from dynamo.core.regions.region_config import (
+    REGIONS_MAX,
+    SHARES_MAX,
+    Name,
+    RegionConfig,
+    RegionId,
+    decode_as,
+)
 from dynamo.errors import BadRequest
 
 CHANNELS: Final = REGIONS + b"channels/"
@@ -42,9 +50,9 @@ class SharedChannels:
         self._others[prefix] = decode_as(fact.body, tuple[RegionId, ...])
         self._versions[prefix] = int.from_bytes(fact.version)
 
-    def shares(self, book: Book) -> dict[bytes, list[RegionId]]:
+    def shares(self, region_config: RegionConfig) -> dict[bytes, list[RegionId]]:
         """The prefixes that are shared, each with its other regions, linked or paused."""
-        present = {region for region, one in book.regions.items() if not one.is_removed}
+        present = {region for region, one in region_config.regions.items() if not one.is_removed}
         shares = {one: sorted(present.intersection(its)) for one, its in self._others.items()}
         return {prefix: others for prefix, others in sorted(shares.items()) if others}
 
@@ -52,19 +60,27 @@ class SharedChannels:
         """Of the channels that may go to a region, or come from it."""
         return tuple(prefix for prefix, others in self._others.items() if region in others)
 
-    def change(self, book: Book, asked: ChannelShareRequest) -> Fact:
+    def change(self, region_config: RegionConfig, asked: ChannelShareRequest) -> Fact:
         """The fact that begins, changes or ends a share. Raises `BadRequest` for a mistake."""
-        prefix, shares = asked.prefix.encode(), self.shares(book)
+        prefix, shares = asked.prefix.encode(), self.shares(region_config)
         if not asked.among and prefix not in shares:
             raise BadRequest("that prefix is not shared: `dynamo region status` lists the shares")
-        if asked.among and (book.name not in asked.among or len({*asked.among}) < 2):
-            raise BadRequest(f"a share is among this region ({book.name or 'unnamed'}) and others")
+        if asked.among and (region_config.name not in asked.among or len({*asked.among}) < 2):
+            raise BadRequest(
+                f"a share is among this region ({region_config.name or 'unnamed'}) and others"
+            )
         if b"*" in prefix:
             raise BadRequest("channels are shared by their beginning, not by a pattern: omit the *")
         if prefix not in shares and len(shares) >= SHARES_MAX:
             raise BadRequest(f"{SHARES_MAX} prefixes are shared already: share a shorter one")
         if prefix not in self._versions and len(self._versions) >= _KNOWN_MAX:
             raise BadRequest(f"{_KNOWN_MAX} prefixes were shared in this cluster's life: reuse one")
-        others = sorted({other_region(book, name) for name in asked.among if name != book.name})
+        others = sorted(
+            {
+                other_region(region_config, name)
+                for name in asked.among
+                if name != region_config.name
+            }
+        )
         version = self._versions.get(prefix, 0) + 1
         return Fact(CHANNELS + prefix, version.to_bytes(8), msgspec.msgpack.encode(others))

@@ -1,4 +1,4 @@
-"""The facts about regions: the book, the marks, the fences, and each node's inner actors.
+"""The facts about regions: the region config, the marks, the fences, and each node's inner actors.
 
 A *mark* is a number that a region raises while dead keys are collected, and that the others
 remember. A region whose disks show a lower one is back from the past (`node/regions/marks.py`).
@@ -16,9 +16,17 @@ from dynamo.core.actors import of_region
 from dynamo.core.cluster.facts import REGIONS, Fact, newer
 from dynamo.core.datatypes.updates import SETTLED_MS
 from dynamo.core.ids import Actor, NodeId
-from dynamo.core.regions.book import EACH, NAME, Book, RegionId, decode_as, join_books, united
 from dynamo.core.regions.channels import CHANNELS, SharedChannels
 from dynamo.core.regions.fences import FENCE, Fences
+from dynamo.core.regions.region_config import (
+    EACH,
+    NAME,
+    RegionConfig,
+    RegionId,
+    decode_as,
+    join_configs,
+    united,
+)
 from dynamo.errors import BadRequest, NotReady
 
 MARKS: Final = REGIONS + b"marks"
@@ -53,7 +61,7 @@ class Inner(msgspec.Struct, frozen=True):
     Attributes:
         version: rises with every change.
         actors: oldest first, each with the *seals* under which it was drawn: for each paused share,
-            a hash of the books of its linked regions.
+            a hash of the region configs of its linked regions.
     """
 
     version: int = 0
@@ -85,7 +93,9 @@ def join_region_facts(one: Fact, other: Fact) -> Fact:
         CodecError: one is malformed.
     """
     if one.name == NAME:
-        return join_books(decode_as(one.body, Book), decode_as(other.body, Book)).to_fact()
+        return join_configs(
+            decode_as(one.body, RegionConfig), decode_as(other.body, RegionConfig)
+        ).to_fact()
     if one.name == MARKS:
         ours, theirs = (
             decode_as(one.body, RollbackCounters),
@@ -107,7 +117,7 @@ class RegionFacts:
     """
 
     def __init__(self) -> None:
-        self.book = Book()
+        self.region_config = RegionConfig()
         self.marks = RollbackCounters()
         self.received_ms: dict[RegionId, int] = {}
         self.clock_ahead_ms: dict[RegionId, int] = {}
@@ -129,7 +139,7 @@ class RegionFacts:
             CodecError: it is malformed.
         """
         if fact.name == NAME:
-            self.book = decode_as(fact.body, Book)
+            self.region_config = decode_as(fact.body, RegionConfig)
         elif fact.name == MARKS:
             self.marks = decode_as(fact.body, RollbackCounters)
         elif fact.name.startswith(INNER):
@@ -139,12 +149,12 @@ class RegionFacts:
             self.channels.apply(fact)
         elif fact.name.startswith(FENCE):
             self.fences.apply(fact)
-        self.fenced = self.fences.reasons(self.book, self._answering)
+        self.fenced = self.fences.reasons(self.region_config, self._answering)
 
     def pinged(self, region: RegionId, *, answers: bool) -> None:
         """Whether a region answers this node."""
         (self._answering.add if answers else self._answering.discard)(region)
-        self.fenced = self.fences.reasons(self.book, self._answering)
+        self.fenced = self.fences.reasons(self.region_config, self._answering)
 
     def check_takes_writes(self, key: bytes) -> None:
         """Check that a key is not fenced.
@@ -162,10 +172,10 @@ class RegionFacts:
         Raises:
             NotReady: this region is still being filled with it.
         """
-        if key.startswith(self.book.closed):
+        if key.startswith(self.region_config.closed):
             raise NotReady(
-                f"{self.book.name} is still being filled with {self.book.share_of(key)}:"
-                " `dynamo region status` shows the progress"
+                f"{self.region_config.name} is still being filled with"
+                f" {self.region_config.share_of(key)}: `dynamo region status` shows the progress"
             )
 
     def check_claims(self, key: bytes) -> None:
@@ -174,32 +184,34 @@ class RegionFacts:
         Raises:
             BadRequest: the share of the key says otherwise.
         """
-        book, share = self.book, self.book.share_of(key)
-        if share is not None and share.claims not in (EACH, book.me):
-            where = f"send it to {book.name_of(share.claims)}, or " if share.claims else ""
+        region_config, share = self.region_config, self.region_config.share_of(key)
+        if share is not None and share.claims not in (EACH, region_config.me):
+            where = f"send it to {region_config.name_of(share.claims)}, or " if share.claims else ""
             raise BadRequest(
-                f"this has one winner, and {book.name} does not decide that for {share}: {where}see"
-                " `dynamo region share --claims`"
+                f"this has one winner, and {region_config.name} does not decide that for {share}:"
+                f" {where}see `dynamo region share --claims`"
             )
 
     def is_remote(self, actor: Actor) -> bool:
         """Whether an actor is surely of another region."""
-        book = self.book
-        found = [region for region in book.regions if of_region(actor, region) == actor]
-        return bool(found) and book.me not in found
+        region_config = self.region_config
+        found = [region for region in region_config.regions if of_region(actor, region) == actor]
+        return bool(found) and region_config.me not in found
 
     def settled_ms(self, key: bytes, at_ms: int) -> int:
         """The latest instant up to `at_ms` that no other region can have extended unseen."""
-        book = self.book
-        if not book.prefixes or (share := book.share_of(key)) is None:
+        region_config = self.region_config
+        if not region_config.prefixes or (share := region_config.share_of(key)) is None:
             return at_ms
-        received = (self.received_ms.get(region, 0) - SETTLED_MS for region in book.others(share))
+        received = (
+            self.received_ms.get(region, 0) - SETTLED_MS for region in region_config.others(share)
+        )
         return max(min([at_ms, *received]), 0)
 
     def behind_ms(self, key: bytes) -> int:
         """How much later than here a key expires in the last region of its share."""
-        share = self.book.share_of(key)
-        others = self.book.others(share) if share else ()
+        share = self.region_config.share_of(key)
+        others = self.region_config.others(share) if share else ()
         return max([0, *(-self.clock_ahead_ms.get(region, 0) for region in others)])
 
     def sealed_by(self, seal: bytes) -> list[bytes]:

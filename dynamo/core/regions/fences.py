@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from dynamo.core.cluster.facts import REGIONS, Fact
-from dynamo.core.regions.book import Book, RegionId, decode_as
+from dynamo.core.regions.region_config import RegionConfig, RegionId, decode_as
 
 FENCE: Final = REGIONS + b"fence/"
 _RESTORED: Final = FENCE + b"restored/"
@@ -60,23 +60,24 @@ class Fences:
         """Why a region refuses this one for good; "" if it does not."""
         return self._fences.get(_REFUSED + region.encode(), WriteFence()).reason
 
-    def reasons(self, book: Book, answering: Set[RegionId]) -> dict[bytes, str]:
+    def reasons(self, region_config: RegionConfig, answering: Set[RegionId]) -> dict[bytes, str]:
         """The prefixes that take no writes, each with what a client or operator is told."""
         found = self.restored
-        for share in book.shares.values():
-            others = book.others(share)
+        for share in region_config.shares.values():
+            others = region_config.others(share)
             refusing = next(filter(self.refusal_by, others), None)
             if refusing and answering.isdisjoint(others):
-                name = book.name_of(refusing)
+                name = region_config.name_of(refusing)
                 found[share.prefix] = (
-                    f"{share} takes no writes in {book.name}, since they would never cross:"
+                    f"{share} takes no writes in {region_config.name}, since they would never"
+                    " cross:"
                     f" {self.refusal_by(refusing)}. Send its clients to {name}, or go on alone with"
-                    f" `dynamo region remove {name}` in {book.name}"
+                    f" `dynamo region remove {name}` in {region_config.name}"
                 )
         return found
 
-    def after_restore(self, original: Book) -> list[Fact]:
-        """The fences of a backup or clone that has the book of its original."""
+    def after_restore(self, original: RegionConfig) -> list[Fact]:
+        """The fences of a backup or clone that has the config of its original."""
         facts = []
         for share in original.shares.values():
             if others := ", ".join(map(original.name_of, original.others(share))):

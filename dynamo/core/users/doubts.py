@@ -6,9 +6,9 @@ from itertools import islice
 from typing import Final
 
 from dynamo.core.ids import BUCKET_TYPE_BYTES_MAX
-from dynamo.core.users.book import User
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import OF_CHANNELS, Grant, scope_in_words
+from dynamo.core.users.registry import User
 
 _TYPES_NAMED_MAX: Final = 5  # the search for a similar name is slow
 

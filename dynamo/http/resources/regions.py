@@ -4,9 +4,9 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from dynamo.api.api import Api
-from dynamo.core.regions.book import Card
 from dynamo.core.regions.changes import Awaited, CardRequest, ShareRequest, Turn
 from dynamo.core.regions.channels import ChannelShareRequest
+from dynamo.core.regions.region_config import Card
 from dynamo.core.reports.fields import encode_report
 from dynamo.core.reports.regions import Regions
 from dynamo.core.users.permissions import ANY, Permission

@@ -82,7 +82,7 @@ class DumpRestorer:
                 key, group = copies.key, groups[copies.key]
                 _require_quorum(group, copies.clocks, {})
                 # The actors of a dump of another region may still write a shared key.
-                may_run = is_own or self._view.regions.book.share_of(key) is not None
+                may_run = is_own or self._view.regions.region_config.share_of(key) is not None
                 outcome, state = states[key].restored(
                     copies.state, group.conflicts, now_ms, is_own=may_run, undelete=undelete
                 )

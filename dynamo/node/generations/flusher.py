@@ -17,7 +17,7 @@ from dynamo.core.generations import (
     decode_generation,
 )
 from dynamo.core.ids import Bucket, encode_bucket
-from dynamo.core.regions.book import RegionId, Share
+from dynamo.core.regions.region_config import RegionId, Share
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown, ProtocolError
 from dynamo.node.generations.quorum import ROUND_S_MAX, FlushQuorum
 from dynamo.node.membership.cluster_view import ClusterView
@@ -85,7 +85,7 @@ class Flusher(Part):
                 )
 
     def _shares(self, buckets: Sequence[bytes]) -> list[Share | None]:
-        return [*map(self._view.regions.book.share_of, buckets)]
+        return [*map(self._view.regions.region_config.share_of, buckets)]
 
     def _check_shares(self, buckets: Sequence[bytes], before: list[Share | None]) -> None:
         if self._shares(buckets) != before:
@@ -93,12 +93,12 @@ class Flusher(Part):
 
     async def _store(self, generations: Sequence[Generation]) -> None:
         """`FlushQuorum.store` in all regions that have the buckets."""
-        book = self._view.regions.book
+        region_config = self._view.regions.region_config
         abroad = [
             self._store_in(region, share, generation, sorted(share.among))
             for generation in generations
-            if (share := book.share_of(generation.bucket))
-            for region in book.others(share)
+            if (share := region_config.share_of(generation.bucket))
+            for region in region_config.others(share)
         ]
         here = self._quorum.store(generations)
         for error in await asyncio.gather(here, *abroad, return_exceptions=True):
@@ -110,9 +110,9 @@ class Flusher(Part):
     async def _store_in(
         self, region: RegionId, share: Share, generation: Generation, among: Sequence[str] = ()
     ) -> None:
-        book, (bucket, _, number) = self._view.regions.book, generation
+        region_config, (bucket, _, number) = self._view.regions.region_config, generation
         try:
-            if not book.may_cross(share.origin, region, [bucket]):
+            if not region_config.may_cross(share.origin, region, [bucket]):
                 raise NotReady("the link is paused")
             request = RegionGeneration(share.origin, bucket, number, [*among])
             held = await self._ask_region(region, request, ROUND_S_MAX + 1)
@@ -120,8 +120,8 @@ class Flusher(Part):
                 self._view.learn(_numbered(generation, held.number).to_fact())
         except DynamoError as error:
             raise NotReady(
-                f"a flush of {share} needs the region {book.name_of(region)} (see `dynamo region"
-                f" status`): {error}"
+                f"a flush of {share} needs the region {region_config.name_of(region)} (see `dynamo"
+                f" region status`): {error}"
             ) from error
         if number:
             self._delivered[share.origin, region, bucket] = number
@@ -135,7 +135,10 @@ class Flusher(Part):
             NotReady: it has not confirmed them.
         """
         for bucket in [*self._generations.known]:
-            share, known = self._view.regions.book.share_of(bucket), self._generations.of(bucket)
+            share, known = (
+                self._view.regions.region_config.share_of(bucket),
+                self._generations.of(bucket),
+            )
             confirmed = 0 if is_pass else self._delivered.get((origin, region, bucket), 0)
             if known.number > confirmed and share and share.origin == origin:
                 await self._store_in(region, share, known)
@@ -148,11 +151,13 @@ class Flusher(Part):
         return GenerationHeld(self._generations.of(request.key).number)
 
     def _check_asker(self, request: RegionGeneration, asked: Asked) -> None:
-        book = self._view.regions.book
-        if not book.may_cross(request.origin, RegionId(asked.node), [request.key]):
-            raise NotReady(f"{book.name} does not share that with this region now")
-        if request.among and not {*book.others(book.shares[request.origin])} <= {*request.among}:
-            raise NotReady(f"{book.name} shares it with further regions")
+        region_config = self._view.regions.region_config
+        if not region_config.may_cross(request.origin, RegionId(asked.node), [request.key]):
+            raise NotReady(f"{region_config.name} does not share that with this region now")
+        if request.among and not {*region_config.others(region_config.shares[request.origin])} <= {
+            *request.among
+        }:
+            raise NotReady(f"{region_config.name} shares it with further regions")
 
 
 def _numbered(generation: Generation, number: int) -> Generation:

@@ -7,8 +7,8 @@ from dynamo.core.buckets.property_rules import coerced
 from dynamo.core.features import Feature
 from dynamo.core.ids import BUCKET_BYTES_MAX, Bucket
 from dynamo.core.lifetimes import lifetime_of
-from dynamo.core.regions.book import overlap
 from dynamo.core.regions.changes import fixed_in, prefix_of
+from dynamo.core.regions.region_config import overlap
 from dynamo.errors import BadRequest
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.publishing import Publisher
@@ -59,7 +59,7 @@ class BucketProperties:
     def _check_share(self, bucket: Bucket, after: Properties) -> None:
         """Refuse properties that would change how a shared bucket treats conflicts."""
         prefix = prefix_of(bucket)
-        for share in self._view.regions.book.shares.values():
+        for share in self._view.regions.region_config.shares.values():
             overlaps = overlap(prefix, share.prefix)
             before = self._view.properties.of(bucket)
             if overlaps and before is not None and fixed_in(after) != fixed_in(before):

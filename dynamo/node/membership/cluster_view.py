@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable
 
 from dynamo.core.buckets.bucket_changes import join_changes
-from dynamo.core.buckets.property_book import PropertyBook
+from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.cluster.facts import (
     GENERATION,
     LEVEL,
@@ -21,7 +21,7 @@ from dynamo.core.cluster.facts import (
     TYPE,
     USER,
     Fact,
-    FactBook,
+    FactRegistry,
 )
 from dynamo.core.cluster.levels import decode_level
 from dynamo.core.cluster.membership import (
@@ -39,10 +39,10 @@ from dynamo.core.features import Feature
 from dynamo.core.generations import FLUSHED_BUCKETS_MAX, Generations
 from dynamo.core.ids import Bucket, NodeId, decode_key
 from dynamo.core.quorum import N_MAX
-from dynamo.core.regions.book import NAME as BOOK
 from dynamo.core.regions.facts import RegionFacts, join_region_facts
-from dynamo.core.users.book import ALL_BYTES_MAX, NAMES_MAX, UserBook
+from dynamo.core.regions.region_config import NAME as REGION_CONFIG
 from dynamo.core.users.records import join_users
+from dynamo.core.users.registry import ALL_BYTES_MAX, NAMES_MAX, UserRegistry
 from dynamo.errors import CodecError, LevelTooLow, NotReady, Overloaded
 from dynamo.version import VERSION
 
@@ -53,7 +53,7 @@ FACTS_BYTES_MAX = 64 * 2**20 + ALL_BYTES_MAX
 """Limits for all facts (members, bucket types, changed buckets), so that peers cannot fill the
 memory.
 
-For types and buckets this is four times what a node accepts from clients (`property_book.py`).
+For types and buckets this is four times what a node accepts from clients (`property_registry.py`).
 Nodes that were cut off from each other may each have accepted that much, and all nodes must be able
 to take the facts of all others. Otherwise they would never become equal.
 """
@@ -82,14 +82,14 @@ class ClusterView:
         on_placement: called after the ring has changed.
     """
 
-    def __init__(self, me: NodeId, partitions: int, properties: PropertyBook) -> None:
+    def __init__(self, me: NodeId, partitions: int, properties: PropertyRegistry) -> None:
         self.me = me
-        self.facts = FactBook(
+        self.facts = FactRegistry(
             joins={PROPERTIES: join_changes, USER: join_users, REGIONS: join_region_facts}
         )
         self.membership = Membership()
         self.properties = properties
-        self.users = UserBook()
+        self.users = UserRegistry()
         self.regions = RegionFacts()
         self.generations = Generations(self.regions)
         self.level = 1
@@ -138,7 +138,7 @@ class ClusterView:
             self.regions.apply(fact)
             self.facts.replace(fact)
             self._members_hash = b""
-            for restart in self.generations.restarts() if fact.name == BOOK else ():
+            for restart in self.generations.restarts() if fact.name == REGION_CONFIG else ():
                 self.learn(restart)
         elif kind == GENERATION:
             self.facts.replace(fact := self.generations.apply(fact))
@@ -294,12 +294,12 @@ class ClusterView:
 
     @property
     def members_hash(self) -> bytes:
-        """A 16-byte hash of all member records, and of the book of regions if there is one.
+        """A 16-byte hash of all member records, and of the region config if there is one.
 
         It is equal on nodes that agree on who may hold a key.
         """
         if not self._members_hash:
-            known = hashlib.blake2b(self.facts.fingerprint(BOOK) or b"", digest_size=16)
+            known = hashlib.blake2b(self.facts.fingerprint(REGION_CONFIG) or b"", digest_size=16)
             for record in self.membership.all():
                 name = member_name(record.node_id)
                 known.update(name + (self.facts.fingerprint(name) or b""))

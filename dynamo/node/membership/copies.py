@@ -11,9 +11,9 @@ from dynamo.core.cluster.facts import MEMBER, REGIONS, Fact
 from dynamo.core.cluster.lineage import forget_start
 from dynamo.core.cluster.membership import decode_member
 from dynamo.core.ids import Address
-from dynamo.core.regions.book import NAME as BOOK
-from dynamo.core.regions.book import Book
 from dynamo.core.regions.facts import RegionFacts
+from dynamo.core.regions.region_config import NAME as REGION_CONFIG
+from dynamo.core.regions.region_config import RegionConfig
 from dynamo.errors import CodecError, HandshakeRefused, PeerError, StartupError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
@@ -34,7 +34,8 @@ async def forget_originals(marks: LineageTracker, memory: FactStore) -> None:
     """
     if marks.lineage.knows_originals:
         facts = [*memory.load()]
-        for changed in (_fences(facts), _without_starts(facts)):  # the book goes after the fences
+        # the region config goes after the fences
+        for changed in (_fences(facts), _without_starts(facts)):
             await asyncio.gather(*map(memory.write, changed))
         marks.rewrite(replace(marks.lineage, knows_originals=False))
 
@@ -44,7 +45,7 @@ def _fences(facts: Iterable[Fact]) -> list[Fact]:
     for fact in (one for one in facts if one.name[:1] == REGIONS):
         with suppress(CodecError):
             known.apply(fact)
-    return known.fences.after_restore(known.book)
+    return known.fences.after_restore(known.region_config)
 
 
 def _without_starts(facts: Iterable[Fact]) -> Iterable[Fact]:
@@ -53,8 +54,8 @@ def _without_starts(facts: Iterable[Fact]) -> Iterable[Fact]:
             if fact.name[:1] == MEMBER:
                 record = decode_member(fact)
                 yield replace(record, start=forget_start(record.start)).to_fact()
-            elif fact.name == BOOK:  # or it would speak for its original in other regions
-                yield Book().to_fact()
+            elif fact.name == REGION_CONFIG:  # or it would speak for its original in other regions
+                yield RegionConfig().to_fact()
 
 
 async def check_old_address(

@@ -4,7 +4,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Mapping
 
-from dynamo.core.cluster.facts import NAME_BYTES_MAX, Fact, FactBook, decode_fact, encode_fact
+from dynamo.core.cluster.facts import NAME_BYTES_MAX, Fact, FactRegistry, decode_fact, encode_fact
 from dynamo.errors import CodecError, DynamoError, Overloaded, StorageError
 from dynamo.node.calls import committed
 from dynamo.node.part import Job, Part
@@ -26,9 +26,9 @@ class FactStore(Part):
         on_stored: called with each fact when it is on disk.
     """
 
-    def __init__(self, engine: Engine, book: FactBook) -> None:
+    def __init__(self, engine: Engine, registry: FactRegistry) -> None:
         self._engine = engine
-        self._book = book
+        self._registry = registry
         # Facts that could not be stored. Gossip does not bring them again. A dict keeps the order.
         self._unsaved: dict[bytes, None] = {}
         self._failed = asyncio.Event()
@@ -97,7 +97,7 @@ class FactStore(Part):
         await committed(lambda on_commit: self._commit(fact, on_commit))
 
     def _newest(self, name: bytes) -> Fact:
-        fact = self._book.get(name)
+        fact = self._registry.get(name)
         assert fact is not None, "the fact is not learnt"
         return fact
 

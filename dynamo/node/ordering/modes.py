@@ -80,7 +80,7 @@ class UpdateModes:
             for database, properties in known.items()
             if view.level >= Feature.ORDERING.level
             and _has_majorities(properties)
-            and view.regions.book.share_of(encode_bucket(database)) is None
+            and view.regions.region_config.share_of(encode_bucket(database)) is None
         }
         if before.keys() - self.strict.keys():
             # Otherwise an increment could continue the run of an ordered update that then loses.

@@ -1,6 +1,6 @@
 """Answers other regions, on behalf of all nodes of this one.
 
-Every request that names a key or asks for a digest passes `Book.may_cross` first.
+Every request that names a key or asks for a digest passes `RegionConfig.may_cross` first.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from dynamo.core.codec import decode_context, encode_siblings
 from dynamo.core.ids import NodeId
-from dynamo.core.regions.book import RegionId
+from dynamo.core.regions.region_config import RegionId
 from dynamo.core.session_tokens import SessionEntry
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
 from dynamo.node.part import Asked, Handler, Handlers, Part, answered_by
@@ -100,24 +100,28 @@ class RegionAnswers(Part):
         }
 
     def _crossing(self, handler: Handler) -> Handler:
-        """Guards a handler. The book may change until it answers, so it is asked then too."""
+        """Guards a handler. The region config may change until it answers, so it is asked
+        then too.
+        """
 
         def guarded(request: Any, asked: Asked) -> None:  # noqa: ANN401  any that has an origin
             origin, region = request.origin, RegionId(asked.node)
             keys = [request.key] if hasattr(request, "key") else getattr(request, "keys", ())
 
             def respond(reply: Reply | DynamoError) -> None:
-                may_cross = self._around.book.may_cross(origin, region, ())
+                may_cross = self._around.region_config.may_cross(origin, region, ())
                 asked.respond(reply if may_cross else self._not_shared())
 
-            if not self._around.book.may_cross(origin, region, keys):
+            if not self._around.region_config.may_cross(origin, region, keys):
                 raise self._not_shared()
             handler(request, asked._replace(respond=respond))
 
         return guarded
 
     def _not_shared(self) -> NotReady:
-        return NotReady(f"{self._around.book.name} does not share that with this region now")
+        return NotReady(
+            f"{self._around.region_config.name} does not share that with this region now"
+        )
 
     def _later(self, answer: Callable[[Any, Asked], Awaitable[Reply]]) -> Handler:
         async def respond(request: object, asked: Asked) -> None:
@@ -134,8 +138,8 @@ class RegionAnswers(Part):
     # -- how this region stands ------------------------------------------------------------------
 
     def _pong(self, region: RegionId) -> messages.Pong:
-        around, book = self._around, self._around.book
-        shares = [share for share in book.shares.values() if region in share.among]
+        around, region_config = self._around, self._around.region_config
+        shares = [share for share in region_config.shares.values() if region in share.among]
         if shares and around.clock_s() >= self._asked_s.get(region, 0.0):
             self._asked_s[region] = around.clock_s() + around.call_timeout_s
             self._tasks.spawn(self._ask_outboxes(region), "outboxes for a region")
@@ -143,7 +147,7 @@ class RegionAnswers(Part):
             [share.origin for share in shares],
             [around.terms(share) for share in shares],
             self._delivered_ms.get(region, 0),
-            self._view.regions.marks.stored.get(book.me, 0),
+            self._view.regions.marks.stored.get(region_config.me, 0),
             2 * len(self._view.reachable) <= len(self._view.peers()),
             around.cluster_ms(),
             blake2b(msgspec.msgpack.encode(self._shares(region)), digest_size=8).digest(),
@@ -159,7 +163,7 @@ class RegionAnswers(Part):
         self._asked_s[region] = began_s + FRESH_S
 
     def _shares(self, region: RegionId) -> messages.SharesHeld:
-        shares = (one for one in self._around.book.shares.values() if region in one.among)
+        shares = (one for one in self._around.region_config.shares.values() if region in one.among)
         return messages.SharesHeld(
             [*map(msgspec.msgpack.encode, shares)], [*self._around.gone], self._authority()
         )
@@ -168,7 +172,7 @@ class RegionAnswers(Part):
         view = self._view
         if not request.origin:
             owners = [owner_of(view, partition) or "" for partition in range(view.ring.partitions)]
-        elif share := self._around.book.shared_with(request.origin, RegionId(asked.node)):
+        elif share := self._around.region_config.shared_with(request.origin, RegionId(asked.node)):
             owners = [*map("+".join, quorums_by_partition(view, share))]
         else:
             raise self._not_shared()
@@ -177,7 +181,7 @@ class RegionAnswers(Part):
         return replace(found, are_quorums=True, epoch=view.ring.epoch) if request.origin else found
 
     async def _round(self, request: messages.RegionRound, asked: Asked) -> messages.Clocks:
-        if self._around.book.shared_with(request.origin, RegionId(asked.node)) is None:
+        if self._around.region_config.shared_with(request.origin, RegionId(asked.node)) is None:
             raise self._not_shared()
         self._relay.is_asked = True
         return await self._relay.round(request.origin)
@@ -214,9 +218,9 @@ class RegionAnswers(Part):
     def _prefix(self, origin: bytes, asked: Sequence[object], most: int) -> bytes:
         if len(asked) > most:
             raise BadRequest(f"at most {most} digests at once, got {len(asked)}")
-        if origin not in self._around.book.shares:
+        if origin not in self._around.region_config.shares:
             raise self._not_shared()
-        return self._around.book.shares[origin].prefix
+        return self._around.region_config.shares[origin].prefix
 
     def _trees(self, request: messages.RegionTrees) -> DigestsHeld:
         prefix, in_all = (

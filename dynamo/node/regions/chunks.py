@@ -13,7 +13,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from dynamo.core.chunks.heads import roots_of
-from dynamo.core.regions.book import RegionId
+from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import ChunksMissing, DynamoError, NotReady
 from dynamo.node.chunks.answers import PIN_S_MAX, keep
 from dynamo.node.regions.proof import settle_s
@@ -97,12 +97,15 @@ async def answer_fill(around: Surroundings, request: RegionFill) -> ChunksWanted
 
 async def _fill_here(around: Surroundings, page: FillTries) -> ChunksWanted:
     """Hand a page to the first primary that takes it."""
-    problem, primaries = str(too_few(around.book.name)), quorum_of(around.view, page.key).primaries
+    problem, primaries = (
+        str(too_few(around.region_config.name)),
+        quorum_of(around.view, page.key).primaries,
+    )
     for node in filter(around.view.reachable.__contains__, primaries):
         try:
             return await around.chunks.fill_at(node, replace(page, pin_s=PIN_S_MAX))
         except DynamoError as error:
-            problem = f"{node} of {around.book.name}: {error}"
+            problem = f"{node} of {around.region_config.name}: {error}"
     raise NotReady(problem)
 
 

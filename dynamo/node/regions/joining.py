@@ -12,7 +12,7 @@ import random
 
 from msgspec.structs import replace
 
-from dynamo.core.regions.book import Share, Stage
+from dynamo.core.regions.region_config import Share, Stage
 from dynamo.errors import DynamoError
 from dynamo.node.regions.proof import SharedRounds
 from dynamo.node.regions.surroundings import Surroundings
@@ -31,30 +31,34 @@ class ShareJoiner:
 
     async def on_round(self, rounds: SharedRounds) -> None:
         """All linked regions of a share have just shown the same terms."""
-        share = self._around.book.shares[rounds.origin]
+        share = self._around.region_config.shares[rounds.origin]
         if share.stage is Stage.JOINING and not rounds.paused:
             await self._advance(share, Stage.FILLING)
 
     async def ask_for_flushes(self) -> None:
         """Ask the other regions to fill this one, and serve when they have."""
-        around, book = self._around, self._around.book
-        filling = [one for one in book.shares.values() if one.stage is Stage.FILLING]
+        around, region_config = self._around, self._around.region_config
+        filling = [one for one in region_config.shares.values() if one.stage is Stage.FILLING]
         self._tickets = {
             one: self._tickets.get(one) or 1 + self._rng.getrandbits(62) for one in filling
         }
         for share, ticket in self._tickets.items() if around.is_first else ():
             flush = RegionFlush(share.origin, ticket)
             try:
-                answers = [await around.link.call(one, flush) for one in book.others(share)]
+                answers = [
+                    await around.link.call(one, flush) for one in region_config.others(share)
+                ]
             except DynamoError:
                 continue
             if all(answer.is_done for answer in answers):
                 await self._advance(share, Stage.SERVING)
 
     async def _advance(self, share: Share, stage: Stage) -> None:
-        book = self._around.book
-        if book.shares.get(share.origin) == share:
+        region_config = self._around.region_config
+        if region_config.shares.get(share.origin) == share:
             log.info(
                 "a share has advanced", extra={"share": str(share), "stage": stage.name.lower()}
             )
-            await self._around.publish(book.with_share(replace(share, stage=stage)).to_fact())
+            await self._around.publish(
+                region_config.with_share(replace(share, stage=stage)).to_fact()
+            )

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from dynamo.core.cluster.levels import Program
 from dynamo.core.ids import Address, NodeId
-from dynamo.core.regions.book import RegionId
+from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import BadRequest, DynamoError, NotReady, PeerLost, PeerUnreachable
 from dynamo.node.calls import call
 from dynamo.node.membership.cluster_view import ClusterView
@@ -91,7 +91,7 @@ class RegionLink:
         self._instances = Instances(silence_s=0)
         self._greeter = RegionGreeter(view.me, view.regions, program, unfit, has_tls=wire.has_tls)
         self.expulsions = self._greeter.expulsions
-        wire.trust(lambda: [one.card for one in view.regions.book.regions.values()])
+        wire.trust(lambda: [one.card for one in view.regions.region_config.regions.values()])
         self._peers = Peers(
             wire,
             self._greeter,
@@ -131,7 +131,8 @@ class RegionLink:
         self, peer: NodeId, request: Request[Any], until_s: float, respond: Respond
     ) -> None:
         region, node = region_and_node(peer)
-        if refusal := self._greeter.refusal(region, node):  # the book may be newer than the hello
+        # the region config may be newer than the hello
+        if refusal := self._greeter.refusal(region, node):
             raise NotReady(refusal)
         if type(request) not in self.handlers:
             raise BadRequest(f"another region cannot ask for a {type(request).__name__}")
@@ -148,21 +149,23 @@ class RegionLink:
 
     def is_up(self, region: RegionId) -> bool:
         """Whether a region is linked, and has answered the last ping."""
-        return region in self._view.regions.book.linked and not self.contact(region).problem
+        return (
+            region in self._view.regions.region_config.linked and not self.contact(region).problem
+        )
 
     def keep(self) -> None:
         """Connect to the contacts of the linked regions, and to no others."""
-        self._peers.keep(map(self._name, self._view.regions.book.linked))
+        self._peers.keep(map(self._name, self._view.regions.region_config.linked))
 
     def _name(self, region: RegionId) -> NodeId:
-        card = self._view.regions.book.regions[region].card
+        card = self._view.regions.region_config.regions[region].card
         return NodeId(f"{card.name}/{self.contact(region).slot % max(len(card.addresses), 1)}")
 
     def _resolve(self, dialled: NodeId) -> Address | None:
         name, slot = dialled.split("/")
-        book = self._view.regions.book
+        region_config = self._view.regions.region_config
         with suppress(LookupError, ValueError):
-            card = book.regions[book.named(name) or RegionId("")].card
+            card = region_config.regions[region_config.named(name) or RegionId("")].card
             return parse_address(card.addresses[int(slot)])
         return None
 

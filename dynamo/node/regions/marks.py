@@ -10,8 +10,8 @@ catches up.
 import asyncio
 
 from dynamo.core.cluster.facts import Fact
-from dynamo.core.regions.book import RegionId
 from dynamo.core.regions.facts import MARKS, RollbackCounters
+from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import DynamoError
 from dynamo.node.calls import DONE
 from dynamo.node.membership.fact_store import FactStore
@@ -53,13 +53,13 @@ class RollbackGuard(Part):
     async def step(self) -> None:
         """Pause, and raise the mark if there was a round and no other node has raised it."""
         around, facts = self._around, self._view.regions
-        before = facts.marks.stored.get(around.book.me, 0)
+        before = facts.marks.stored.get(around.region_config.me, 0)
         await asyncio.sleep(settle_s(around.stragglers_s_max) / 4)
         is_asked, self._relay.is_asked = self._relay.is_asked, False
-        if is_asked and facts.marks.stored.get(around.book.me, 0) == before:
+        if is_asked and facts.marks.stored.get(around.region_config.me, 0) == before:
             mark = before + 1
             try:
                 await around.ask_all(StoreMarks(RollbackCounters(own=mark).to_fact().body))
             except DynamoError:  # nothing is collected without that node
                 return
-            self.remember(around.book.me, mark)
+            self.remember(around.region_config.me, mark)

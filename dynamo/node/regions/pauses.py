@@ -6,8 +6,9 @@ whole outage. A new actor's increments survive.
 
 *A pause.* A round shows when all nodes of the linked regions have stopped talking to the paused
 one. An actor that is drawn afterwards is *inner*: none of its values can get there. It is published
-with the round's seal, a hash of their books. A dead key whose clock has only inner actors needs no
-answer from the paused region. Any change of a book breaks the seal, and no later book has it again.
+with the round's seal, a hash of their region configs. A dead key whose clock has only inner actors
+needs no answer from the paused region. Any change of a region config breaks the seal, and no later
+region config has it again.
 """
 
 import math
@@ -40,11 +41,15 @@ class Pauses:
     def renew(self) -> None:
         """Take an actor of this region, and below level 4 a new one for each outage of another."""
         around, now_s = self._around, self._around.clock_s()
-        book = around.book
-        around.objects.minter.enter_region(book.me)
+        region_config = around.region_config
+        around.objects.minter.enter_region(region_config.me)
         if around.view.level >= Feature.EXACT_RESETS.level:
             return
-        sharing = {region for share in book.shares.values() for region in book.others(share)}
+        sharing = {
+            region
+            for share in region_config.shares.values()
+            for region in region_config.others(share)
+        }
         last_s = [self._heard_s.get(region, -math.inf) for region in sharing]
         if now_s >= self._renewed_s + RENEWAL_S_MIN and any(
             self._renewed_s < heard_s <= now_s - SILENCE_S for heard_s in last_s

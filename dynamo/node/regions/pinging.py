@@ -14,7 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from dynamo.core.ids import is_node_id
-from dynamo.core.regions.book import RegionId, Share, decode_as
+from dynamo.core.regions.region_config import RegionId, Share, decode_as
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.regions.marks import RollbackGuard
 from dynamo.node.regions.surroundings import Surroundings
@@ -68,7 +68,7 @@ class RegionPinger:
     async def step(self, region: RegionId) -> None:
         """Ping a region if it is linked, and pause."""
         around, sent_s = self._around, self._around.clock_s()
-        pong = await around.link.ping(region) if region in around.book.linked else None
+        pong = await around.link.ping(region) if region in around.region_config.linked else None
         if pong is not None:
             await self._take_up(region, pong, around.ms_since(sent_s))
         await self._fence(region, has_answered=pong is not None)
@@ -84,7 +84,7 @@ class RegionPinger:
             log.warning(
                 "a region %s this one",
                 "refuses" if reason else "accepts",
-                extra={"reason": reason, "region": around.book.name_of(region)},
+                extra={"reason": reason, "region": around.region_config.name_of(region)},
             )
             with suppress(Overloaded):  # the next dial is refused too
                 await around.publish(facts.fences.refused(region, reason))
@@ -98,11 +98,11 @@ class RegionPinger:
         heard.clock_ahead_ms = min(max(least_ms, 0), least_ms + took_ms) if pong.now_ms else None
         facts.clock_ahead_ms[region] = heard.clock_ahead_ms or 0
         facts.received_ms[region] = max(facts.received_ms.get(region, 0), pong.delivered_ms)
-        shares = (one for one in around.book.shares.values() if region in one.among)
+        shares = (one for one in around.region_config.shares.values() if region in one.among)
         is_agreed = all(heard.terms.get(one.origin) == around.terms(one) for one in shares)
         try:
             self._marking.remember(region, pong.mark)
-            current = pong.offer, around.book.regions[region].version
+            current = pong.offer, around.region_config.regions[region].version
             if current != heard.fetched_for or not is_agreed:  # release 0.3.0 sends no hash
                 await self._fetch_offer(region)
                 heard.fetched_for = current
@@ -114,9 +114,9 @@ class RegionPinger:
         held = await around.link.call(region, RegionShares())
         shares = (decode_as(encoded, Share) for encoded in held.shares)
         self.heard[region].shares = {share.origin: share for share in shares}
-        known = around.book.regions[region]
+        known = around.region_config.regions[region]
         known = replace(known, gone=tuple(filter(is_node_id, held.gone[:GONE_MAX])))
         card = replace(known.card, authority=self._wire.renewed(known.card, held.authority))
         if card != known.card:
             known = replace(known, card=card, version=known.version + 1)
-        around.view.learn(around.book.with_region(known).to_fact())
+        around.view.learn(around.region_config.with_region(known).to_fact())

@@ -5,13 +5,13 @@ It is the proof of `node/tombstones/collector.py`, with these changes:
 1. A round is one of every linked region of the share, each relayed by one of its nodes
    (`relay.py`). It counts only if all have the same terms: the same regions, the same pauses, and
    the same removed nodes. So no node anywhere still listens to a region or node that is not asked.
-   Everything starts again when a member, a process or a book changes.
+   Everything starts again when a member, a process or a region config changes.
 2. A state may pass a contact, so it arrives up to one handshake later. A wait is 3 S + 2 H, with
    the largest S of the regions.
 3. Each region is asked about each key, and judges by its own time whether it is dead. Then the
    other regions collect it, and this one last.
-4. A region that is added gets nothing until all nodes of all others have it in their books, and is
-   empty until then (`joining.py`). A removed one is refused for ever.
+4. A region that is added gets nothing until all nodes of all others have it in their region
+   configs, and is empty until then (`joining.py`). A removed one is refused for ever.
 5. A paused region is not asked. So only keys go that it cannot have: those of inner actors
    (`pauses.py`).
 
@@ -28,8 +28,8 @@ import msgspec
 from dynamo.core.codec import clock_of, decode_clock
 from dynamo.core.deaths import ends_until_ms
 from dynamo.core.ids import NodeId
-from dynamo.core.regions.book import RegionId
 from dynamo.core.regions.facts import are_inner
+from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import DynamoError, NotReady, ProtocolError
 from dynamo.node.calls import checked
 from dynamo.node.regions.relay import Relay
@@ -64,7 +64,7 @@ class SharedRounds(ClockRounds):
 
     Attributes:
         paused: the names of its regions that the last whole round has left out.
-        seal: a hash of the books that it has found; b"" before the first.
+        seal: a hash of the region configs that it has found; b"" before the first.
         inner: the actors that were drawn under this seal, if a region is paused.
     """
 
@@ -77,7 +77,9 @@ class SharedRounds(ClockRounds):
         is_needed: Callable[[], bool],
         on_round: Callable[["SharedRounds"], Awaitable[None]],
     ) -> None:
-        """`on_round` is called after each whole round during which the book has not changed."""
+        """`on_round` is called after each whole round during which the region config has not
+        changed.
+        """
         super().__init__(
             around.view,
             around.send,
@@ -95,18 +97,18 @@ class SharedRounds(ClockRounds):
 
     async def ask(self) -> None:
         """Make one round of all linked regions."""
-        around, book = self._around, self._around.book
-        if self.origin not in book.shares:
+        around, region_config = self._around, self._around.region_config
+        if self.origin not in region_config.shares:
             return
-        others = book.others(book.shares[self.origin])
-        linked = [region for region in others if region in book.linked]
-        paused = [book.name_of(region) for region in others if region not in linked]
+        others = region_config.others(region_config.shares[self.origin])
+        linked = [region for region in others if region in region_config.linked]
+        paused = [region_config.name_of(region) for region in others if region not in linked]
         try:
             answers = await self._round(linked)
-            books = b"".join(clocks.book for _, clocks in sorted(answers.items()))
-            seal = blake2b(self.origin + books, digest_size=16).digest()
+            region_configs = b"".join(clocks.book for _, clocks in sorted(answers.items()))
+            seal = blake2b(self.origin + region_configs, digest_size=16).digest()
             inner = await self._inner_of(linked, seal) if paused else []
-            if around.book is not book:
+            if around.region_config is not region_config:
                 raise NotReady("the regions changed meanwhile")
         except DynamoError as error:
             self.obstacle = str(error)
@@ -119,21 +121,21 @@ class SharedRounds(ClockRounds):
         await self._on_round(self)
 
     async def _round(self, linked: Sequence[RegionId]) -> dict[RegionId, Clocks]:
-        around, book = self._around, self._around.book
+        around, region_config = self._around, self._around.region_config
         for region in linked:
             if not around.link.is_up(region):
-                raise NotReady(f"the region {book.name_of(region)} cannot be reached")
+                raise NotReady(f"the region {region_config.name_of(region)} cannot be reached")
         asked = {region: around.link.call(region, RegionRound(self.origin)) for region in linked}
-        answers = await _of_each({book.me: self._relay.round(self.origin), **asked})
+        answers = await _of_each({region_config.me: self._relay.round(self.origin), **asked})
         for region, clocks in answers.items():
             if not 0 < len(clocks.nodes) == len(clocks.processes) == len(clocks.clocks_ms):
-                raise ProtocolError(f"{book.name_of(region)} gave an invalid answer")
-            self._check_terms(region, clocks.terms, answers[book.me].terms)
+                raise ProtocolError(f"{region_config.name_of(region)} gave an invalid answer")
+            self._check_terms(region, clocks.terms, answers[region_config.me].terms)
         return answers
 
     def _check_terms(self, region: RegionId, theirs: bytes, ours: bytes) -> None:
         if theirs != ours:
-            raise NotReady(f"{self._around.book.name_of(region)} shares it on other terms")
+            raise NotReady(f"{self._around.region_config.name_of(region)} shares it on other terms")
 
     async def _inner_of(self, linked: Sequence[RegionId], seal: bytes) -> list[bytes]:
         theirs = await _of_each({r: self._around.link.call(r, RegionInner(seal)) for r in linked})
@@ -144,7 +146,7 @@ class SharedRounds(ClockRounds):
         """One round, in which the nodes of other regions are called `REGION/NODE`."""
         clocks = {}
         for region, one in answers.items():
-            prefix = "" if region == self._around.book.me else f"{region}/"
+            prefix = "" if region == self._around.region_config.me else f"{region}/"
             for node, process, at_ms in zip(one.nodes, one.processes, one.clocks_ms, strict=True):
                 clocks[NodeId(prefix + node)] = Since(process, at_ms)
         members = {region: one.members for region, one in answers.items()}
@@ -164,7 +166,7 @@ class SharedQuestions:
         self._around = around
         self._relay = relay
         self._origin, self._paused, self._inner = rounds.origin, rounds.paused, rounds.inner
-        self._me = around.book.me
+        self._me = around.region_config.me
         self._members = msgspec.msgpack.decode(settled.members, type=dict[RegionId, bytes])
         self._clocks: dict[RegionId, dict[str, Since]] = {region: {} for region in self._members}
         for name, since in settled.clocks.items():
@@ -201,7 +203,9 @@ class SharedQuestions:
     def _columns(self, region: RegionId, ripe: Sequence[Ripe]) -> tuple[list[bytes], list[bytes]]:
         keys = [one.key for one in ripe]
         if region != self._me and not self._around.is_open(self._origin, region, keys):
-            raise NotReady(f"the region {self._around.book.name_of(region)} cannot be reached")
+            raise NotReady(
+                f"the region {self._around.region_config.name_of(region)} cannot be reached"
+            )
         return keys, [one.digest for one in ripe]
 
     async def _ask(self, region: RegionId, ripe: Sequence[Ripe]) -> dict[bytes, str]:
@@ -214,7 +218,7 @@ class SharedQuestions:
             [since.process for since in clocks.values()],
             [since.clock_ms for since in clocks.values()],
         )
-        is_own, name = region == self._me, around.book.name_of(region)
+        is_own, name = region == self._me, around.region_config.name_of(region)
         answer = await (self._relay.ask(request) if is_own else around.link.call(region, request))
         if len(answer.reasons) != len(ripe):
             raise ProtocolError(f"{name} gave an invalid answer")

@@ -12,8 +12,8 @@ from typing import NamedTuple
 from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.ids import Bucket, NodeId, check_encoded_key, decode_key
 from dynamo.core.needs import share_of
-from dynamo.core.regions.book import Share
 from dynamo.core.regions.changes import prefix_of
+from dynamo.core.regions.region_config import Share
 from dynamo.errors import DynamoError, NotReady
 from dynamo.node.calls import call_all
 from dynamo.node.membership.cluster_view import ClusterView
@@ -62,7 +62,9 @@ def quorum_of(view: ClusterView, key: bytes) -> Quorum:
     """
     properties = view.properties.of(decode_key(key)[:2])
     if properties is None:
-        raise NotReady(f"{view.me} of {view.regions.book.name} does not know that bucket type")
+        raise NotReady(
+            f"{view.me} of {view.regions.region_config.name} does not know that bucket type"
+        )
     n = properties.n_val
     return _quorum(view.preference_list(key, n), properties.write_quorum().w, n)
 

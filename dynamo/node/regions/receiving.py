@@ -39,7 +39,7 @@ def receive(around: Surroundings, page: RegionPut, asked: Asked) -> None:
         for node in filter(view.reachable.__contains__, quorum.primaries):
             positions[node].append(position)
     if not positions:
-        raise too_few(around.book.name)
+        raise too_few(around.region_config.name)
     around.counts.received[page.origin] += len(page.keys)
     began_s, is_timed = around.clock_s(), page.is_timed
 
@@ -47,7 +47,7 @@ def receive(around: Surroundings, page: RegionPut, asked: Asked) -> None:
         if is_timed and lack_chunks.issuperset(unstored):
             asked.respond(RegionStored(around.ms_since(began_s), unstored))
         else:
-            asked.respond(too_few(around.book.name) if unstored else DONE)
+            asked.respond(too_few(around.region_config.name) if unstored else DONE)
 
     storing = _Confirmations(dict(positions), quorums, on_end)
     lack_chunks = storing.lack_chunks

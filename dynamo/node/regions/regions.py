@@ -1,4 +1,4 @@
-"""Puts the parts of `regions/` together, and keeps them in step with the book.
+"""Puts the parts of `regions/` together, and keeps them in step with the region config.
 
 A node whose cluster is no region runs none of their jobs, and its writes call none of them.
 """
@@ -15,8 +15,8 @@ from dynamo.core.chunks.heads import roots_in
 from dynamo.core.cluster.facts import MEMBER, Fact
 from dynamo.core.cluster.membership import decode_member
 from dynamo.core.codec import decode_siblings, encode_context
-from dynamo.core.regions.book import NAME, RegionId, Share, Stage
 from dynamo.core.regions.facts import are_inner
+from dynamo.core.regions.region_config import NAME, RegionId, Share, Stage
 from dynamo.core.session_tokens import SessionEntry
 from dynamo.core.siblings import Siblings
 from dynamo.errors import DynamoError, NotReady
@@ -114,7 +114,7 @@ class RegionReplication:
             OSError: the address for other regions cannot be used.
         """
         self._view.on_change.append(self._on_fact)
-        self._follow_book()
+        self._follow_config()
         if self._config.link_port:
             await self._around.link.listen(self._config.link_address)
 
@@ -126,28 +126,30 @@ class RegionReplication:
         await self._bridge.tasks.close()
         await self._around.link.close()
 
-    # -- the book --------------------------------------------------------------------------------
+    # -- the region config -------------------------------------------------------------------------
 
     def _on_fact(self, fact: Fact) -> None:
         if fact.name == NAME:
-            self._follow_book()
+            self._follow_config()
         elif fact.name[:1] == MEMBER and self._view.is_removed(decode_member(fact).node_id):
             for channel in self.channels:  # the queue of that node is gone with it
                 channel.outbox.doubt(-math.inf, self._around.clock_s())
 
-    def _follow_book(self) -> None:
-        around, book = self._around, self._around.book
-        around.stores.trees.share(book.prefixes)
-        around.objects.on_written = self.channels.note if book.shares else None
-        for tasks in self.channels.follow_book():
+    def _follow_config(self) -> None:
+        around, region_config = self._around, self._around.region_config
+        around.stores.trees.share(region_config.prefixes)
+        around.objects.on_written = self.channels.note if region_config.shares else None
+        for tasks in self.channels.follow_config():
             self._tasks.spawn(tasks.close(), "closing a channel")
-        self._rounds = {one: self._rounds.get(one) or self._new_rounds(one) for one in book.shares}
+        self._rounds = {
+            one: self._rounds.get(one) or self._new_rounds(one) for one in region_config.shares
+        }
         around.link.keep()
-        if book.me and not self._is_region:
+        if region_config.me and not self._is_region:
             self._is_region = True
             self._tasks.repeat(self._marking.step, "marks of the region")
             self._tasks.repeat(self._look_after_shares, "shares")
-        for region in sorted(book.linked.keys() - self._pinging.heard.keys()):
+        for region in sorted(region_config.linked.keys() - self._pinging.heard.keys()):
             self._pinging.heard[region] = Heard()
             self._tasks.repeat(partial(self._pinging.step, region), "pinging a region")
 
@@ -155,9 +157,11 @@ class RegionReplication:
         around = self._around
 
         def is_needed() -> bool:
-            book = around.book
-            share = book.shares[origin]
-            is_paused = any(region not in book.linked for region in book.others(share))
+            region_config = around.region_config
+            share = region_config.shares[origin]
+            is_paused = any(
+                region not in region_config.linked for region in region_config.others(share)
+            )
             has_dead = any(collector.waiting_for[rounds] for collector in self._collectors)
             return has_dead or is_paused or share.stage is Stage.JOINING
 
@@ -179,7 +183,7 @@ class RegionReplication:
         return rounds
 
     def _proof_of(self, key: bytes) -> SharedRounds | None:
-        share = self._around.book.share_of(key)
+        share = self._around.region_config.share_of(key)
         return None if share is None else self._rounds[share.origin]
 
     def _dead_keys(self, share: Share) -> int:
@@ -198,15 +202,15 @@ class RegionReplication:
         self, key: bytes, mark: SessionEntry
     ) -> Mapping[str, Callable[[], Awaitable[Siblings]]]:
         """By their names, the other regions in which the dots of a mark may be."""
-        book = self._around.book
-        if (share := book.share_of(key)) is None:
+        region_config = self._around.region_config
+        if (share := region_config.share_of(key)) is None:
             return {}
         is_inner = are_inner(mark.context, self._rounds[share.origin].inner)
         request = RegionSearch(share.origin, key, encode_context(mark.context), mark.primaries)
         return {
-            book.name_of(region): partial(self._search, region, request)
-            for region in book.others(share)
-            if region in book.linked or not is_inner
+            region_config.name_of(region): partial(self._search, region, request)
+            for region in region_config.others(share)
+            if region in region_config.linked or not is_inner
         }
 
     async def _search(self, region: RegionId, request: RegionSearch) -> Siblings:

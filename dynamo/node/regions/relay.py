@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from dynamo.core.ids import NodeId
-from dynamo.core.regions.book import NAME
+from dynamo.core.regions.region_config import NAME
 from dynamo.errors import BadRequest, NotReady
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.tombstones.answers import KEYS_MAX
@@ -27,20 +27,20 @@ class Relay:
         self._view = around.view
 
     async def round(self, origin: bytes) -> Clocks:
-        """Make a round. It also shows that all nodes have this node's book on disk.
+        """Make a round. It also shows that all nodes have this node's region config on disk.
 
         Raises:
-            NotReady: a node has not answered, or knows other members or another book.
+            NotReady: a node has not answered, or knows other members or another region config.
         """
-        around, view, book = self._around, self._view, self._around.book
-        if origin not in book.shares:
-            raise NotReady(f"{book.name} does not share it any more")
-        terms, members = around.terms(book.shares[origin]), view.members_hash
+        around, view, region_config = self._around, self._view, self._around.region_config
+        if origin not in region_config.shares:
+            raise NotReady(f"{region_config.name} does not share it any more")
+        terms, members = around.terms(region_config.shares[origin]), view.members_hash
         fingerprint = view.facts.fingerprint(NAME) or b""
         clocks = await around.ask_all(TombstoneRound())
         for node, clock in clocks.items():
             if clock.members != members:
-                raise NotReady(f"{node} of {book.name} knows other members or shares")
+                raise NotReady(f"{node} of {region_config.name} knows other members or shares")
         return Clocks(
             terms,
             fingerprint,
@@ -56,7 +56,7 @@ class Relay:
         if not len(request.nodes) == len(request.processes) == len(request.clocks_ms):
             raise BadRequest("not a clock for each node")
         if {*request.nodes} != {self._view.me, *self._view.peers()}:
-            raise NotReady(f"the members of {self._around.book.name} changed meanwhile")
+            raise NotReady(f"the members of {self._around.region_config.name} changed meanwhile")
         moments = map(Since, request.processes, request.clocks_ms)
         settled = Round(
             request.members, dict(zip(map(NodeId, request.nodes), moments, strict=True))

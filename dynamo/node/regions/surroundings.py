@@ -13,7 +13,7 @@ from dynamo.core.chunks.heads import roots_of
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.features import Feature
 from dynamo.core.ids import NodeId
-from dynamo.core.regions.book import Book, RegionId, Share
+from dynamo.core.regions.region_config import RegionConfig, RegionId, Share
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
 from dynamo.node.calls import Send, call_all
 from dynamo.node.chunks.copier import ChunkCopier
@@ -30,7 +30,7 @@ from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.messages.regions import RegionPut, RegionStored
 from dynamo.storage.objects import ObjectStore
 
-BOOK_BYTES_MAX: Final = 200_000
+REGION_CONFIG_BYTES_MAX: Final = 200_000
 
 
 @dataclass(slots=True)
@@ -73,9 +73,9 @@ class Surroundings:
     _free_at_s: float = 0.0
 
     @property
-    def book(self) -> Book:
-        """The book as this node knows it now."""
-        return self.view.regions.book
+    def region_config(self) -> RegionConfig:
+        """The region config as this node knows it now."""
+        return self.view.regions.region_config
 
     @property
     def objects(self) -> ObjectStore:
@@ -94,12 +94,12 @@ class Surroundings:
         return tuple(sorted(filter(self.view.is_removed, names)))
 
     def terms(self, share: Share) -> bytes:
-        """See `Book.terms`."""
-        return self.book.terms(share, self.gone)
+        """See `RegionConfig.terms`."""
+        return self.region_config.terms(share, self.gone)
 
     def is_open(self, origin: bytes, region: RegionId, keys: Sequence[bytes] = ()) -> bool:
         """Whether a region can be reached, and may be told of these keys of a share."""
-        return self.book.may_cross(origin, region, keys) and self.link.is_up(region)
+        return self.region_config.may_cross(origin, region, keys) and self.link.is_up(region)
 
     def ms_since(self, at_s: float) -> int:
         """The time since an instant of the loop's clock."""
@@ -167,11 +167,13 @@ class Surroundings:
             NotReady: one has not answered.
         """
         if away := sorted(requests.keys() - self.view.reachable):
-            raise NotReady(f"{away[0]} of {self.book.name or 'this cluster'} cannot be reached")
+            raise NotReady(
+                f"{away[0]} of {self.region_config.name or 'this cluster'} cannot be reached"
+            )
         replies = {}
         for node, reply in (await call_all(self.send, requests, self.call_timeout_s)).items():
             if isinstance(reply, DynamoError):
-                raise NotReady(f"{node} of {self.book.name or 'this cluster'}: {reply}")
+                raise NotReady(f"{node} of {self.region_config.name or 'this cluster'}: {reply}")
             replies[node] = reply
         return replies
 
@@ -180,16 +182,16 @@ class Surroundings:
         with suppress(OutcomeUnknown):
             await self.publisher.publish(fact, peers_max=FACTS_MAX)
 
-    async def publish_book(self, book: Book) -> None:
+    async def publish_config(self, region_config: RegionConfig) -> None:
         """Publish what an operator has changed.
 
         Raises:
-            BadRequest: the book is too large.
+            BadRequest: the region config is too large.
             RequestError: the level is too low, or as for `Publisher.publish`.
         """
         self.view.require(Feature.REGIONS)
-        if book != self.book:
-            if len((fact := book.to_fact()).body) > BOOK_BYTES_MAX:
+        if region_config != self.region_config:
+            if len((fact := region_config.to_fact()).body) > REGION_CONFIG_BYTES_MAX:
                 raise BadRequest("too many regions and shares were added in this cluster's life")
             await self.publisher.publish(fact, peers_max=FACTS_MAX)
 

@@ -119,7 +119,7 @@ class Coordinator:
         bucket.
         """
         encoded = self._env.view.generations.encode(key)
-        if self._regions.book.closed:
+        if self._regions.region_config.closed:
             self._regions.check_serves(encoded)
         return encoded
 
@@ -209,7 +209,9 @@ class Coordinator:
         ):
             self._regions.check_takes_writes(encoded)
         level = self._env.view.level
-        if self._regions.book.prefixes and any(is_claim(one, level) for one in update.operations):
+        if self._regions.region_config.prefixes and any(
+            is_claim(one, level) for one in update.operations
+        ):
             self._regions.check_claims(encoded)
         modes = self._env.modes
         if (strict := modes.strict.get(key[:2])) is not None and write.n != strict.n_val:
@@ -303,7 +305,9 @@ class Coordinator:
             left_s = max(deadline_s - self._clock_s(), 0.0)
             return {"timeout_s": left_s, "trace": trace, "session": session}
 
-        wins = (share := self._regions.book.share_of(encoded)) is not None and share.deletes_win
+        wins = (
+            share := self._regions.region_config.share_of(encoded)
+        ) is not None and share.deletes_win
         # The siblings of a data type are joined. Only a tombstone that says what it has seen
         # removes the entries that a concurrent update has carried on.
         seen = None

@@ -150,8 +150,8 @@ class Victims:
 
     async def _copies_to_draw(self) -> AsyncIterator[bytes]:
         """The keys of buckets with `ALLKEYS_RANDOM` that are not deleted."""
-        book, objects = self._view.properties, self._stores.objects
-        in_use = (*book.in_use().values(), book.of((REDIS_TYPE, b"")))
+        region_config, objects = self._view.properties, self._stores.objects
+        in_use = (*region_config.in_use().values(), region_config.of((REDIS_TYPE, b"")))
         if not any(one and one.eviction is Eviction.ALLKEYS_RANDOM for one in in_use):
             return
         for partition in range(self._view.ring.partitions):

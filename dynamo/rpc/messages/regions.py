@@ -214,11 +214,12 @@ class RegionFlush(Request[Flushed]):
 
 @reply(184)
 class Clocks(Reply):
-    """A round of all nodes of a region, which have the same members and the same book on disk.
+    """A round of all nodes of a region, which have the same members and the same region config on
+    disk.
 
     Attributes:
-        terms: of the share, by that book.
-        book: a hash of the book.
+        terms: of the share, by that region config.
+        book: a hash of the region config.
         members: as in `TombstoneClock`.
         nodes: all nodes.
         processes: for each, as in `TombstoneClock`.
@@ -329,7 +330,7 @@ class ReadDelivered(Request[Delivered]):
 
 @reply(189)
 class Prospect(Reply):
-    """What a node contributes to a change of the book.
+    """What a node contributes to a change of the region config.
 
     Attributes:
         address: of its port for other regions; "" if it has none.

@@ -1,4 +1,5 @@
-"""The handshake between nodes of two regions. Each end judges the other's `Greeting` by its book.
+"""The handshake between nodes of two regions. Each end judges the other's `Greeting` by its region
+config.
 
     dialler    [version, "region", greeting]
     listener   [version, true, greeting], or a refusal as in `rpc/handshake.py`
@@ -14,8 +15,8 @@ import msgspec
 from dynamo.core.cluster.levels import Program
 from dynamo.core.cluster.standing import MembershipStatement
 from dynamo.core.ids import NodeId
-from dynamo.core.regions.book import Name, RegionId
 from dynamo.core.regions.facts import RegionFacts
+from dynamo.core.regions.region_config import Name, RegionId
 from dynamo.errors import HandshakeRefused, ProtocolError
 from dynamo.rpc.frames import Body, frame
 from dynamo.rpc.handshake import Judgement, PeerProcess, parts_of
@@ -96,9 +97,9 @@ class RegionGreeter:
 
     def refusal(self, region: RegionId, node: str, name: str = "that region") -> str:
         """Why this node does not talk to a node of another region now; "" if it does."""
-        book = self._facts.book
-        known, here = book.regions.get(region), book.name or "this cluster"
-        if not book.me and self._facts.fences.restored:
+        region_config = self._facts.region_config
+        known, here = region_config.regions.get(region), region_config.name or "this cluster"
+        if not region_config.me and self._facts.fences.restored:
             return (
                 "a backup or clone runs at its address: `dynamo region remove` it here, and let it"
                 " join as a new region"
@@ -114,29 +115,35 @@ class RegionGreeter:
         return self._unfit()
 
     def _judge(self, theirs: Greeting, proven: str | None) -> str:
-        book, marks, mine = self._facts.book, self._facts.marks, self._program()
+        region_config, marks, mine = self._facts.region_config, self._facts.marks, self._program()
         if refusal := self.refusal(theirs.region, theirs.node, theirs.name):
             return refusal
         if self._has_tls and f"{theirs.region}/{theirs.node}" not in (proven or "").split():
             return f"{theirs.node} has shown no certificate of {theirs.name}"
-        if theirs.wanted != book.me:
-            return f"{theirs.name} has the card of another cluster than {book.name}"
+        if theirs.wanted != region_config.me:
+            return f"{theirs.name} has the card of another cluster than {region_config.name}"
         # That the contact knows the level is not enough: its peers may be older, or go back.
         if theirs.at != mine.at:
-            (low, behind), (high, ahead) = sorted([(mine.at, book.name), (theirs.at, theirs.name)])
+            (low, behind), (high, ahead) = sorted(
+                [(mine.at, region_config.name), (theirs.at, theirs.name)]
+            )
             return (
                 f"{behind} is at level {low} and {ahead} at level {high}: upgrade the nodes of"
                 f" {behind}, and run `dynamo cluster upgrade` there"
             )
         if theirs.your_mark > marks.own:
-            return _RESTORED.format(book.name)
+            return _RESTORED.format(region_config.name)
         if marks.stored.get(theirs.region, 0) > theirs.own_mark:
             return _RESTORED.format(theirs.name)
         return ""
 
     def _frame(self, kind: str | bool, region: RegionId, slot: int) -> bytes:
-        book, marks, program = self._facts.book, self._facts.marks, self._program()
-        who = book.me, book.name, self.node_id, region, slot
+        region_config, marks, program = (
+            self._facts.region_config,
+            self._facts.marks,
+            self._program(),
+        )
+        who = region_config.me, region_config.name, self.node_id, region, slot
         mine = Greeting(*who, program.can, program.at, marks.own, marks.stored.get(region, 0))
         return frame(msgspec.msgpack.encode((PROTOCOL_VERSION, kind, mine)))
 
@@ -150,7 +157,9 @@ class RegionGreeter:
         """The dialler's frame."""
         name, slot = wanted.split("/")
         self._marks_said[wanted] = self._facts.marks.own
-        return self._frame("region", self._facts.book.named(name) or RegionId(""), int(slot))
+        return self._frame(
+            "region", self._facts.region_config.named(name) or RegionId(""), int(slot)
+        )
 
     def check_answer(self, body: Body, wanted: NodeId, proven: str | None) -> PeerProcess:
         """Check the answer to a hello.
@@ -165,7 +174,7 @@ class RegionGreeter:
                 wanted, proven, "".join(filter(str.isprintable, str(rest[1])[:500]))
             )
         theirs = _greeting_in(rest, True)
-        if theirs.region != self._facts.book.named(wanted.split("/")[0]):
+        if theirs.region != self._facts.region_config.named(wanted.split("/")[0]):
             raise HandshakeRefused(f"another cluster listens at the address of {wanted}")
         if refusal := self._judge(theirs, proven):
             raise self._refused(wanted, proven, refusal)
@@ -174,10 +183,13 @@ class RegionGreeter:
 
     def _refused(self, wanted: NodeId, proven: str | None, reason: str) -> HandshakeRefused:
         """The error of a dial. A refusal for good is noted, if it is surely that region's."""
-        book, name = self._facts.book, wanted.split("/")[0]
-        region = book.named(name) or RegionId("")
+        region_config, name = self._facts.region_config, wanted.split("/")[0]
+        region = region_config.named(name) or RegionId("")
         is_proven = any(one.startswith(f"{region}/") for one in (proven or "").split())
-        is_for_good = reason in (_REMOVED.format(name, book.name), _RESTORED.format(book.name))
+        is_for_good = reason in (
+            _REMOVED.format(name, region_config.name),
+            _RESTORED.format(region_config.name),
+        )
         # A starting node may not have heard the marks yet, and a newer mark may overtake a hello.
         is_current = not self._unfit() and self._marks_said.get(wanted) == self._facts.marks.own
         if is_for_good and is_current and (is_proven or not self._has_tls):

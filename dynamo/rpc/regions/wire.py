@@ -11,7 +11,7 @@ from typing import Protocol
 
 from dynamo.config import NodeConfig, is_loopback
 from dynamo.core.ids import Address
-from dynamo.core.regions.book import Card
+from dynamo.core.regions.region_config import Card
 from dynamo.errors import ConfigError
 from dynamo.rpc.wire import ListeningPort, ProtocolFactory, TcpWire, Wire
 from dynamo.tls.certificates import Certificates

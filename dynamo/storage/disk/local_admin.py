@@ -6,7 +6,7 @@ Whoever can read it can read the data too. It counts only on this node and from 
 from pathlib import Path
 from typing import Final
 
-from dynamo.core.users.book import LOCAL_ADMIN
+from dynamo.core.users.registry import LOCAL_ADMIN
 from dynamo.credentials import write_login
 
 LOCAL_ADMIN_FILE: Final = LOCAL_ADMIN

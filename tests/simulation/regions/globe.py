@@ -136,7 +136,7 @@ class Globe:
     async def serving(self, *names, within_s=60):
         nodes = [node for name in names for node in self.worlds[name].running()]
         await until(
-            lambda: not any(node.view.regions.book.closed for node in nodes),
+            lambda: not any(node.view.regions.region_config.closed for node in nodes),
             within_s=within_s,
             every_s=0.1,
         )

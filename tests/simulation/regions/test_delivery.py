@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from dynamo.core.ids import Bucket, encode_key
-from dynamo.core.regions.book import Stage
+from dynamo.core.regions.region_config import Stage
 from dynamo.errors import DeadlineExceeded
 from dynamo.node.regions.sending import comparing
 from dynamo.node.sync.new_replicas import IncomingMoves
@@ -113,7 +113,7 @@ def test_a_fill_does_not_end_on_one_disk():
             us.node(name).replica.take_writes(False)
         await until(lambda: globe.holders(KEY, ["us"]), within_s=30)
         await asyncio.sleep(6)
-        assert [one.stage for one in view.regions.book.shares.values()] == [Stage.FILLING]
+        assert [one.stage for one in view.regions.region_config.shares.values()] == [Stage.FILLING]
         for node in us.running():
             node.replica.take_writes(True)
         await globe.serving("us")

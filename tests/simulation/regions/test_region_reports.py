@@ -68,7 +68,8 @@ def test_a_renewed_authority_gets_onto_the_card_and_one_that_expires_is_warned_o
         for days, is_warned in (("20", True), ("3650", False)):
             offered[0] = days
             await until(
-                lambda: eu1.view.regions.book.regions[us].card.authority == offered[0], within_s=5
+                lambda: eu1.view.regions.region_config.regions[us].card.authority == offered[0],
+                within_s=5,
             )
             await asyncio.sleep(3)
             assert ("authority" in (await verdict(globe)).sentence) == is_warned

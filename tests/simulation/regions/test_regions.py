@@ -272,8 +272,8 @@ def test_nothing_of_resident_data_crosses_the_link():
         secrets = [MARKER.encode(), *(digest.to_bytes(8) for digest in digests - {0})]
         assert not [secret for secret in secrets for stream in crossed if secret in stream]
 
-        book, resident = eu.node("eu1").view.regions.book, encode_key(RESIDENT[0])
-        origin, link = book.share_of(encode_key(KEY)).origin, link_of(globe, "us1")
+        region_config, resident = eu.node("eu1").view.regions.region_config, encode_key(RESIDENT[0])
+        origin, link = region_config.share_of(encode_key(KEY)).origin, link_of(globe, "us1")
         assert globe.holders(RESIDENT[0])
         for request in (
             ReplicaGet(resident, "", False),
@@ -281,7 +281,9 @@ def test_nothing_of_resident_data_crosses_the_link():
             RegionPut(origin, [resident], [b""]),
         ):
             with pytest.raises((BadRequest, NotReady), match=r"cannot ask|does not share"):
-                await globe.worlds["us"].call("us1", lambda _, it=request: link.call(book.me, it))
+                await globe.worlds["us"].call(
+                    "us1", lambda _, it=request: link.call(region_config.me, it)
+                )
         answered = {kind.__name__ for kind in link.handlers}
         assert answered == {
             k.__name__ for k in REQUESTS.values() if k.__name__.startswith("Region")
@@ -313,7 +315,7 @@ def test_mistakes_are_refused_and_change_nothing():
         await globe.share("eu", "us", at=["eu"], **default)
         await globe.put("us1", KEY, "here first")
         await us.ask("us1", lambda api: api.buckets.change(bucket, {"last_write_wins": True}))
-        books = [node.view.regions.book for world in (eu, us) for node in world.running()]
+        books = [node.view.regions.region_config for world in (eu, us) for node in world.running()]
         for why, mistake in {
             "not empty in us": globe.share("eu", "us", at=["us"]),
             "last_write_wins here": globe.share("eu", "us", at=["us"], **default),
@@ -333,7 +335,9 @@ def test_mistakes_are_refused_and_change_nothing():
         }.items():
             with pytest.raises(BadRequest, match=why):
                 await mistake
-        assert books == [node.view.regions.book for world in (eu, us) for node in world.running()]
+        assert books == [
+            node.view.regions.region_config for world in (eu, us) for node in world.running()
+        ]
         await globe.put("eu1", Key(*bucket, b"k"), "eu serves")
         await until(lambda: link_of(globe, "eu1").is_up(globe.cards["us"].identity), within_s=5)
         assert "us does not share it" in (await globe.status("eu")).shares[0].problem

@@ -143,7 +143,7 @@ def test_pieces_that_do_not_fit_together_are_refused_and_store_nothing():
     async def story(globe):
         await narrowed(globe)
         us1, key = globe.worlds["us"].node("us1"), encode_key(LARGE)
-        [origin] = us1.view.regions.book.shares
+        [origin] = us1.view.regions.region_config.shares
         first = pieces.first_piece(origin, key, b"state", sender=1)
         link, eu = link_of(globe, "us1"), globe.cards["eu"].identity
         for why, changed in (

@@ -184,7 +184,7 @@ def shared_states(world):
     states = {}
     for node in world.running():
         for partition in range(node.ring.partitions):
-            for prefix in node.view.regions.book.prefixes:
+            for prefix in node.view.regions.region_config.prefixes:
                 for key, state in node.stores.objects.keys(partition, prefix, b"", 10_000)[0]:
                     states.setdefault(key, set()).add(state_digest(key, state))
                     if is_dead(state, node.cluster_ms() + 10_000):

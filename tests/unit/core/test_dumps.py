@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.buckets.property_book import PropertyBook
+from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.codec import decode_siblings, encode_siblings, encode_value
 from dynamo.core.conflicts import visible_values
 from dynamo.core.datatypes.content import Content, ContentNode, Kind, Text
@@ -219,11 +219,13 @@ def test_reissued_values_keep_their_touch_and_the_winner_of_a_tie():
     assert after.merge(state) is after
 
 
-def book_of(types=None, **buckets):
-    book = PropertyBook(types or {}, {})
+def registry_of(types=None, **buckets):
+    registry = PropertyRegistry(types or {}, {})
     for name, changes in buckets.items():
-        book.apply(book.decode(book.changed(Bucket(b"default", name.encode()), changes, "n1")))
-    return book
+        registry.apply(
+            registry.decode(registry.changed(Bucket(b"default", name.encode()), changes, "n1"))
+        )
+    return registry
 
 
 def planned(source, target, *, nodes=5, n_val=3, keep=False):
@@ -232,26 +234,26 @@ def planned(source, target, *, nodes=5, n_val=3, keep=False):
 
 
 def test_equal_clusters_need_nothing():
-    book = book_of({"t": {"datatype": "set"}}, b={"r": 1})
-    assert planned(book, book) == ({}, [], [])
+    registry = registry_of({"t": {"datatype": "set"}}, b={"r": 1})
+    assert planned(registry, registry) == ({}, [], [])
 
 
 def test_what_is_missing_is_made_with_as_many_replicas_as_fit():
-    source = book_of({"usual": {}, "wide": {"n_val": 5, "w": 4}}, b={"ttl_s": 9, "r": 3})
-    missing = planned(source, book_of(), nodes=2, n_val=1).missing
+    source = registry_of({"usual": {}, "wide": {"n_val": 5, "w": 4}}, b={"ttl_s": 9, "r": 3})
+    missing = planned(source, registry_of(), nodes=2, n_val=1).missing
     assert missing[b"usual", b""]["n_val"] == 1
     assert (missing[b"wide", b""]["n_val"], missing[b"wide", b""]["w"]) == (2, 2)
     assert missing[b"default", b"b"] == {"ttl_s": 9, "r": 2}
-    assert (b"default", b"b") not in planned(source, book_of(), keep=True).missing
+    assert (b"default", b"b") not in planned(source, registry_of(), keep=True).missing
 
 
 @pytest.mark.parametrize(
     ("source", "target", "is_refused"),
     [
-        (book_of({"t": {"n_val": 5}}), book_of({"t": {}}), False),
-        (book_of({"t": {"datatype": "set"}}), book_of({"t": {"datatype": "map"}}), True),
-        (book_of(b={"allow_mult": True}), book_of(b={"r": 1}), True),
-        (book_of(), book_of(b={"last_write_wins": True}), True),
+        (registry_of({"t": {"n_val": 5}}), registry_of({"t": {}}), False),
+        (registry_of({"t": {"datatype": "set"}}), registry_of({"t": {"datatype": "map"}}), True),
+        (registry_of(b={"allow_mult": True}), registry_of(b={"r": 1}), True),
+        (registry_of(), registry_of(b={"last_write_wins": True}), True),
     ],
 )
 def test_what_exists_is_never_changed_and_may_forbid_the_restore(source, target, is_refused):
@@ -266,4 +268,4 @@ def test_what_exists_is_never_changed_and_may_forbid_the_restore(source, target,
 def test_invalid_properties_are_refused(properties):
     header = header_of([BucketEntry(b"t", b"", properties)])
     with pytest.raises(BadRequest):
-        plan(header, book_of(), nodes=3, n_val=3, keep_properties=False)
+        plan(header, registry_of(), nodes=3, n_val=3, keep_properties=False)

@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from dynamo.core.buckets.property_book import PropertyBook
+from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.buckets.property_rules import creation_errors
 from dynamo.core.cluster.clocks import Offset, agreement
 from dynamo.core.ids import Bucket
@@ -29,15 +29,15 @@ def test_a_ttl_of_0_never_expires_and_any_other_lasts_a_millisecond():
 @pytest.mark.parametrize("given", BAD)
 def test_an_invalid_property_is_refused_when_it_is_set(given):
     assert creation_errors(given).keys() == given.keys()
-    assert PropertyBook({}, {}).refused(Bucket(b"default", b"b"), given).keys() == given.keys()
+    assert PropertyRegistry({}, {}).refused(Bucket(b"default", b"b"), given).keys() == given.keys()
 
 
 def test_an_invalid_stored_property_is_ignored_and_can_be_written_back():
-    book = PropertyBook({"old": {"ttl_s": "soon"}}, {})
-    stored = book.of((b"old", b"b"))
+    registry = PropertyRegistry({"old": {"ttl_s": "soon"}}, {})
+    stored = registry.of((b"old", b"b"))
     assert stored.lifetime == Lifetime(0, 0)
     whole = {name: one for name, one in stored.everything.items() if name != "claimant"}
-    assert not book.refused(Bucket(b"old", b"b"), {**whole, "r": 1})
+    assert not registry.refused(Bucket(b"old", b"b"), {**whole, "r": 1})
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The book of regions: its join, and what may be changed in it."""
+"""The region config: its join, and what may be changed in it."""
 
 import msgspec
 import pytest
@@ -8,13 +8,21 @@ from msgspec.structs import replace
 
 from dynamo.core.quorum import Conflicts
 from dynamo.core.regions import changes
-from dynamo.core.regions.book import Book, Card, Region, Share, Stage, decode_as, join_books
+from dynamo.core.regions.region_config import (
+    Card,
+    Region,
+    RegionConfig,
+    Share,
+    Stage,
+    decode_as,
+    join_configs,
+)
 from dynamo.errors import BadRequest
 
 EU, US, ASIA = "e" * 16, "f" * 16, "a" * 16
 CARD = Card(name="us", identity=US, cluster="dynamo", partitions=8, addresses=("us1:9099",))
 SHARE = Share(prefix=b"\x01t", origin=b"o", among=(EU, US), conflicts=Conflicts.SIBLINGS)
-BOOK = Book(EU, "eu").with_region(Region(CARD)).with_share(SHARE)
+REGION_CONFIG = RegionConfig(EU, "eu").with_region(Region(CARD)).with_share(SHARE)
 
 small = st.integers(1, 2)
 regions = st.builds(
@@ -34,32 +42,34 @@ shares = st.builds(
     since=small,
     version=small,
 )
-books = st.builds(lambda one, share: BOOK.with_region(one).with_share(share), regions, shares)
+books = st.builds(
+    lambda one, share: REGION_CONFIG.with_region(one).with_share(share), regions, shares
+)
 
 
 @given(books, books, books)
 def test_books_join_in_any_order_to_the_same_bytes(a, b, c):
-    joined = join_books(join_books(a, b), c)
-    assert joined.to_fact() == join_books(c, join_books(b, join_books(a, a))).to_fact()
-    assert joined.to_fact() == join_books(a, join_books(b, c)).to_fact()
-    assert decode_as(joined.to_fact().body, Book) == joined
+    joined = join_configs(join_configs(a, b), c)
+    assert joined.to_fact() == join_configs(c, join_configs(b, join_configs(a, a))).to_fact()
+    assert joined.to_fact() == join_configs(a, join_configs(b, c)).to_fact()
+    assert decode_as(joined.to_fact().body, RegionConfig) == joined
 
 
 @pytest.mark.parametrize(
-    ("book", "region", "key"),
+    ("region_config", "region", "key"),
     [
-        (BOOK, ASIA, b"\x01tkey"),
-        (BOOK, US, b"\x01ukey"),
-        (changes.with_state(BOOK, "us", "paused"), US, b"\x01tkey"),
-        (changes.with_state(BOOK, "us", "removed"), US, b"\x01tkey"),
-        (BOOK.with_share(replace(SHARE, stage=Stage.JOINING)), US, b"\x01tkey"),
-        (BOOK.with_share(replace(SHARE, stage=Stage.ENDED)), US, b"\x01tkey"),
-        (BOOK.with_share(replace(SHARE, origin=b"p")), US, b"\x01tkey"),
+        (REGION_CONFIG, ASIA, b"\x01tkey"),
+        (REGION_CONFIG, US, b"\x01ukey"),
+        (changes.with_state(REGION_CONFIG, "us", "paused"), US, b"\x01tkey"),
+        (changes.with_state(REGION_CONFIG, "us", "removed"), US, b"\x01tkey"),
+        (REGION_CONFIG.with_share(replace(SHARE, stage=Stage.JOINING)), US, b"\x01tkey"),
+        (REGION_CONFIG.with_share(replace(SHARE, stage=Stage.ENDED)), US, b"\x01tkey"),
+        (REGION_CONFIG.with_share(replace(SHARE, origin=b"p")), US, b"\x01tkey"),
     ],
 )
-def test_only_keys_of_a_share_cross_and_only_to_its_linked_regions(book, region, key):
-    assert BOOK.may_cross(b"o", US, [b"\x01tkey"])
-    assert not book.may_cross(b"o", region, [b"\x01tkey", key])
+def test_only_keys_of_a_share_cross_and_only_to_its_linked_regions(region_config, region, key):
+    assert REGION_CONFIG.may_cross(b"o", US, [b"\x01tkey"])
+    assert not region_config.may_cross(b"o", region, [b"\x01tkey", key])
 
 
 @pytest.mark.parametrize(
@@ -72,26 +82,26 @@ def test_only_keys_of_a_share_cross_and_only_to_its_linked_regions(book, region,
 )
 def test_a_card_that_does_not_fit_is_refused(changed, why):
     with pytest.raises(BadRequest, match=why):
-        changes.with_card(BOOK, replace(CARD, **changed), 8, has_tls=False)
+        changes.with_card(REGION_CONFIG, replace(CARD, **changed), 8, has_tls=False)
 
 
 def test_a_region_that_has_left_a_share_comes_back_only_empty():
-    without = BOOK.with_share(replace(SHARE, among=(EU,)))
+    without = REGION_CONFIG.with_share(replace(SHARE, among=(EU,)))
     with pytest.raises(BadRequest, match="may hold deleted values"):
         changes.with_share(without, SHARE, {US: SHARE}, is_empty=False)
     joining = {US: replace(SHARE, stage=Stage.JOINING)}
-    assert changes.with_share(without, SHARE, joining, is_empty=False) == BOOK
+    assert changes.with_share(without, SHARE, joining, is_empty=False) == REGION_CONFIG
 
 
 def test_a_region_takes_over_the_claims_only_after_the_others_have_given_them_up():
     theirs, mine = replace(SHARE, claims=US), replace(SHARE, claims=EU)
     with pytest.raises(BadRequest, match="decided by us"):
-        changes.with_share(BOOK.with_share(theirs), mine, {US: theirs}, is_empty=False)
-    assert changes.with_share(BOOK.with_share(theirs), mine, {US: mine}, is_empty=False)
+        changes.with_share(REGION_CONFIG.with_share(theirs), mine, {US: theirs}, is_empty=False)
+    assert changes.with_share(REGION_CONFIG.with_share(theirs), mine, {US: mine}, is_empty=False)
 
 
 def test_a_share_without_options_of_level_4_has_the_bytes_of_level_3():
-    (stored,) = msgspec.msgpack.decode(BOOK.to_fact().body)["entries"].values()
+    (stored,) = msgspec.msgpack.decode(REGION_CONFIG.to_fact().body)["entries"].values()
     assert sorted(stored) == [
         *("among", "claims", "conflicts", "datatype", "origin", "prefix"),
         *("since", "stage", "version"),

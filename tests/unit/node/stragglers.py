@@ -13,7 +13,7 @@ import asyncio
 import random
 from dataclasses import dataclass, field
 
-from dynamo.core.buckets.property_book import PropertyBook
+from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.ids import NodeId
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.tombstones.rounds import ClockRounds
@@ -80,7 +80,7 @@ class Stragglers:
         self._rng = random.Random(seed)
         self._nodes = {name: ModelNode(self._rng.uniform(10, 1000)) for name in NAMES[:3]}
         self._readings: list[Reading] = []
-        view = ClusterView(NAMES[0], PARTITIONS, PropertyBook({}, {}))
+        view = ClusterView(NAMES[0], PARTITIONS, PropertyRegistry({}, {}))
         for name in self._nodes:
             view.say(record(name))
             view.reachable.add(name)

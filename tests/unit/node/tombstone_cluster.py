@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
 
-from dynamo.core.buckets.property_book import PropertyBook
+from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.cluster.membership import MemberRecord, MemberState
 from dynamo.core.codec import encode_siblings, encode_value
 from dynamo.core.ids import Actor, Key, NodeId, encode_key
@@ -65,7 +65,7 @@ class Member:
 
     def __init__(self, name: NodeId, cluster: "Cluster") -> None:
         self.cluster = cluster
-        self.view = ClusterView(name, PARTITIONS, PropertyBook({}, {}))
+        self.view = ClusterView(name, PARTITIONS, PropertyRegistry({}, {}))
         for other in cluster.known_to(name):
             self.view.say(record(other))
             self.view.reachable.add(other)

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from dynamo.config import NodeConfig
 from dynamo.core.cluster.levels import Program
 from dynamo.core.ids import Address
-from dynamo.core.regions.book import Book, Card, Region
 from dynamo.core.regions.facts import RegionFacts
+from dynamo.core.regions.region_config import Card, Region, RegionConfig
 from dynamo.errors import ConfigError, PeerError
 from dynamo.rpc.instances import Instances
 from dynamo.rpc.peers import Peers
@@ -38,7 +38,7 @@ def wire_of(directory):
 def greeter_of(name, cards, wire):
     facts = RegionFacts()
     others = {card.identity: Region(card) for card in cards if card.name != name}
-    facts.book = Book(IDENTITIES[name], name, others)
+    facts.region_config = RegionConfig(IDENTITIES[name], name, others)
     wire.trust(lambda: cards)
     return RegionGreeter("n1", facts, lambda: Program(can=3, at=3), str, has_tls=wire.has_tls)
 

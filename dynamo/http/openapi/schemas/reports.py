@@ -11,9 +11,9 @@ from dynamo.core.cluster.levels import UpgradeStatus
 from dynamo.core.cluster.routing_table import RoutingTable
 from dynamo.core.moves.changes import Changes, Commit
 from dynamo.core.moves.report import MoveStatus, Preview
-from dynamo.core.regions.book import Card
 from dynamo.core.regions.changes import Awaited, CardRequest, ShareRequest, Turn
 from dynamo.core.regions.channels import ChannelShareRequest
+from dynamo.core.regions.region_config import Card
 from dynamo.core.reports.bucket_types import TypeActivated, TypeList, TypeStatus
 from dynamo.core.reports.divergence import Comparison, Divergence
 from dynamo.core.reports.history import History

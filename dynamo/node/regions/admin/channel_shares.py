@@ -3,8 +3,8 @@
 from contextlib import suppress
 
 from dynamo.core.features import Feature
-from dynamo.core.regions.book import RegionId
 from dynamo.core.regions.channels import ChannelShareRequest
+from dynamo.core.regions.region_config import RegionId
 from dynamo.core.reports.regions import ChannelShareStatus
 from dynamo.errors import DynamoError
 from dynamo.node.membership.cluster_view import FACTS_MAX
@@ -15,14 +15,14 @@ from dynamo.rpc.messages.pubsub import RegionChannels
 async def change(around: Surroundings, asked: ChannelShareRequest) -> None:
     """Begin, change or end a share. Raises `BadRequest` for a mistake."""
     around.view.require(Feature.PUBSUB, "sharing channels")
-    fact = around.view.regions.channels.change(around.book, asked)
+    fact = around.view.regions.channels.change(around.region_config, asked)
     await around.publisher.publish(fact, peers_max=FACTS_MAX)
 
 
 async def status(around: Surroundings) -> list[ChannelShareStatus]:
     """All shares. A region that does not answer has that as a problem of its own."""
-    book, theirs = around.book, dict[RegionId, tuple[bytes, ...]]()
-    shares = around.view.regions.channels.shares(book)
+    region_config, theirs = around.region_config, dict[RegionId, tuple[bytes, ...]]()
+    shares = around.view.regions.channels.shares(region_config)
     for region in sorted({region for others in shares.values() for region in others}):
         with suppress(DynamoError):
             if around.link.is_up(region):
@@ -31,9 +31,11 @@ async def status(around: Surroundings) -> list[ChannelShareStatus]:
     return [
         ChannelShareStatus(
             prefix=prefix.decode(errors="replace"),
-            among=sorted(map(book.name_of, (book.me, *others))),
+            among=sorted(map(region_config.name_of, (region_config.me, *others))),
             refused_by=sorted(
-                book.name_of(one) for one in others if not prefix.startswith(theirs.get(one, b""))
+                region_config.name_of(one)
+                for one in others
+                if not prefix.startswith(theirs.get(one, b""))
             ),
         )
         for prefix, others in shares.items()

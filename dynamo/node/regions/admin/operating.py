@@ -11,7 +11,9 @@ from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.features import Feature
 from dynamo.core.ids import Address
 from dynamo.core.regions import changes
-from dynamo.core.regions.book import (
+from dynamo.core.regions.changes import Awaited, CardRequest, ShareRequest, Turn
+from dynamo.core.regions.channels import ChannelShareRequest
+from dynamo.core.regions.region_config import (
     ADDRESSES_MAX,
     Card,
     RegionId,
@@ -19,8 +21,6 @@ from dynamo.core.regions.book import (
     Stage,
     decode_as,
 )
-from dynamo.core.regions.changes import Awaited, CardRequest, ShareRequest, Turn
-from dynamo.core.regions.channels import ChannelShareRequest
 from dynamo.core.reports.regions import Regions, of_all
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, NotReady
 from dynamo.node.calls import call_all
@@ -36,7 +36,9 @@ from dynamo.settings import parse_address
 
 
 class RegionCommands(Part):
-    """Changes the book of this region. All raise `BadRequest` for a mistake, and change nothing."""
+    """Changes the config of this region. All raise `BadRequest` for a mistake, and change
+    nothing.
+    """
 
     def __init__(
         self,
@@ -73,7 +75,7 @@ class RegionCommands(Part):
         """How the regions stand, by all nodes of this one."""
         around, reports, silent = self._around, [], []
         asked = dict.fromkeys(
-            sorted(self._view.peers() if around.book.me else ()), ReadProspect(b"")
+            sorted(self._view.peers() if around.region_config.me else ()), ReadProspect(b"")
         )
         for node, reply in (await call_all(around.send, asked, around.call_timeout_s)).items():
             if isinstance(reply, Prospect):
@@ -87,7 +89,7 @@ class RegionCommands(Part):
         """The card of this region. The first call names it."""
         self._view.require(Feature.REGIONS)
         identity = RegionId(self._rng.randbytes(8).hex())
-        changes.with_name(self._around.book, asked.name, identity)
+        changes.with_name(self._around.region_config, asked.name, identity)
         prospects = await self._around.ask_all(ReadProspect(b""))
         own = [one.address for one in prospects.values() if one.address]
         if not own:
@@ -96,10 +98,12 @@ class RegionCommands(Part):
             _checked(asked.addresses or own[:ADDRESSES_MAX]),
             self._wire.authority(),
         )
-        await self._around.publish_book(changes.with_name(self._around.book, asked.name, identity))
+        await self._around.publish_config(
+            changes.with_name(self._around.region_config, asked.name, identity)
+        )
         return Card(
-            name=self._around.book.name,
-            identity=self._around.book.me,
+            name=self._around.region_config.name,
+            identity=self._around.region_config.me,
             cluster=self._cluster.name,
             partitions=self._cluster.partitions,
             addresses=addresses,
@@ -110,16 +114,16 @@ class RegionCommands(Part):
         """Link with the region of a card, or take its new addresses and authority."""
         self._view.require(Feature.REGIONS)
         _checked([*card.addresses])
-        book, partitions = self._around.book, self._cluster.partitions
-        await self._around.publish_book(
-            changes.with_card(book, card, partitions, has_tls=self._wire.has_tls)
+        region_config, partitions = self._around.region_config, self._cluster.partitions
+        await self._around.publish_config(
+            changes.with_card(region_config, card, partitions, has_tls=self._wire.has_tls)
         )
         return await self.status()
 
     async def turn(self, asked: Turn) -> Regions:
         """Pause, resume or remove a region."""
-        await self._around.publish_book(
-            changes.with_state(self._around.book, asked.region, asked.state)
+        await self._around.publish_config(
+            changes.with_state(self._around.region_config, asked.region, asked.state)
         )
         return await self.status()
 
@@ -140,7 +144,7 @@ class RegionCommands(Part):
             DeadlineExceeded: it has not in time.
         """
         region, since_s = (
-            changes.other_region(self._around.book, asked.region),
+            changes.other_region(self._around.region_config, asked.region),
             self._around.clock_s(),
         )
         while obstacle := await self._obstacle(region, asked.region, since_s):

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.core.ids import Bucket
-from dynamo.core.regions.book import RegionId, Share
 from dynamo.core.regions.changes import fixed_in
+from dynamo.core.regions.region_config import RegionId, Share
 from dynamo.core.reports.regions import Regions, RegionStatus, ShareStatus, slowest, worst
 from dynamo.node.part import Part
 from dynamo.node.regions.pinging import Heard
@@ -39,16 +39,18 @@ class RegionReporter(Part):
 
     def report(self, *, names_keys: bool = False) -> Regions:
         """How the regions stand. The name of a key may be a secret, so it is usually left out."""
-        book = self._around.book
-        regions = sorted(map(self._status_of, book.regions), key=lambda one: (one.name, one.state))
-        shares = [*map(self._share_status, book.shares.values())]
+        region_config = self._around.region_config
+        regions = sorted(
+            map(self._status_of, region_config.regions), key=lambda one: (one.name, one.state)
+        )
+        shares = [*map(self._share_status, region_config.shares.values())]
         fenced = [*self._view.regions.fenced.values()]
-        report = Regions(name=book.name, regions=regions, shares=shares, fenced=fenced)
+        report = Regions(name=region_config.name, regions=regions, shares=shares, fenced=fenced)
         return report if names_keys else report.without_keys()
 
     def _status_of(self, region: RegionId) -> RegionStatus:
         around, channels = self._around, self._channels.to(region)
-        known, lag_s = around.book.regions[region], self._channels.lag_s(region)
+        known, lag_s = around.region_config.regions[region], self._channels.lag_s(region)
         compared = [channel.comparing.compared_s for channel in channels]
         ago_ms = [None if at_s is None else around.ms_since(at_s) for at_s in compared]
         until_s = None if known.is_removed else self._wire.valid_until_s(known.card)
@@ -75,16 +77,19 @@ class RegionReporter(Part):
         around = self._around
         if not around.link.is_up(region):
             return ""
-        terms, name = self._heard[region].terms.get(share.origin), around.book.name_of(region)
+        terms, name = (
+            self._heard[region].terms.get(share.origin),
+            around.region_config.name_of(region),
+        )
         if terms is None:
             return f"{name} does not share it: run `dynamo region share` there, or `unshare` here"
         if terms == around.terms(share):
             return ""
         theirs = self._heard[region].shares.get(share.origin, share)
-        if (share.claims, theirs.claims) == (around.book.me, region):
+        if (share.claims, theirs.claims) == (around.region_config.me, region):
             return (
-                f"both {around.book.name} and {name} decide its claims, so a lock can have two"
-                " holders: share it with the other's name as --claims in one of them"
+                f"both {around.region_config.name} and {name} decide its claims, so a lock can have"
+                " two holders: share it with the other's name as --claims in one of them"
             )
         return f"{name} has other regions, pauses or claims for it: run the same commands there"
 
@@ -93,17 +98,17 @@ class RegionReporter(Part):
         properties = self._view.properties.of(Bucket(*map(str.encode, share.names)))
         if properties and fixed_in(properties) == (share.conflicts, share.datatype):
             return ""
-        name = self._around.book.name
+        name = self._around.region_config.name
         return f"its conflict policy or data type has changed in {name}: set [cluster] as before"
 
     def _share_status(self, share: Share) -> ShareStatus:
-        book, others = self._around.book, self._around.book.others(share)
+        region_config, others = self._around.region_config, self._around.region_config.others(share)
         bucket_type, bucket = share.names
         return ShareStatus(
             bucket_type=bucket_type,
             bucket=bucket,
-            among=sorted(map(book.name_of, (book.me, *others))),
-            claims=book.name_of(share.claims),
+            among=sorted(map(region_config.name_of, (region_config.me, *others))),
+            claims=region_config.name_of(share.claims),
             stage=("joining", "filling", "serving")[share.stage - 1],
             problem=self._own_problem(share)
             or max((self._problem_with(share, region) for region in others), default=""),
@@ -111,7 +116,7 @@ class RegionReporter(Part):
             dead_keys=self._dead_keys(share),
             deletes="win" if share.deletes_win else "lose",
             other_deletes=sorted(
-                book.name_of(region)
+                region_config.name_of(region)
                 for region, heard in self._heard.items()
                 if region in others
                 and heard.shares.get(share.origin, share).deletes_win != share.deletes_win
@@ -122,7 +127,7 @@ class RegionReporter(Part):
         around, counts, report = self._around, self._around.counts, self.report
 
         def lag_s() -> float:
-            worst_s = max(map(self._channels.lag_s, around.book.linked), default=0.0)
+            worst_s = max(map(self._channels.lag_s, around.region_config.linked), default=0.0)
             return round(min(worst_s, around.clock_s() - self._started_s), 3)
 
         def clock_difference_s() -> float:
@@ -135,7 +140,9 @@ class RegionReporter(Part):
             Gauge(
                 "regions_unreachable",
                 "linked regions that this node cannot reach",
-                lambda: sum(not around.link.is_up(region) for region in around.book.linked),
+                lambda: sum(
+                    not around.link.is_up(region) for region in around.region_config.linked
+                ),
             ),
             Gauge(
                 "region_clock_difference_seconds",

@@ -17,15 +17,15 @@ from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.features import Feature
 from dynamo.core.regions import changes
-from dynamo.core.regions.book import (
+from dynamo.core.regions.changes import ShareRequest
+from dynamo.core.regions.region_config import (
     RegionId,
     Share,
     Stage,
     decode_as,
-    join_books,
+    join_configs,
     overlap,
 )
-from dynamo.core.regions.changes import ShareRequest
 from dynamo.errors import BadRequest, DynamoError, NotReady, UnknownBucketType
 from dynamo.node.membership.cluster_view import FACTS_MAX
 from dynamo.node.regions.proof import settle_s
@@ -45,7 +45,7 @@ TRIES_MAX: Final = 5
 
 
 class ShareChanges:
-    """Changes the shares in the book of this region."""
+    """Changes the shares in the config of this region."""
 
     def __init__(self, around: Surroundings, rng: random.Random) -> None:
         self._around = around
@@ -60,7 +60,7 @@ class ShareChanges:
             NotReady: a node of this region, or a linked region of the share, does not answer; or
                 this region is to take over the claims, and may lack some.
         """
-        around, before, fences = self._around, self._around.book, self._view.regions.fences
+        around, before, fences = self._around, self._around.region_config, self._view.regions.fences
         if not asked.among and asked.prefix in fences.restored:
             await around.publisher.publish(fences.released(asked.prefix), peers_max=FACTS_MAX)
             return ""
@@ -70,8 +70,8 @@ class ShareChanges:
         if asked.among:
             await self._share(asked)
         else:
-            await around.publish_book(changes.without_share(before, asked))
-        if warning := changes.warning_of(before, around.book, asked.prefix):
+            await around.publish_config(changes.without_share(before, asked))
+        if warning := changes.warning_of(before, around.region_config, asked.prefix):
             log.warning("a share has lost a region", extra={"reason": warning})
         return warning
 
@@ -84,34 +84,42 @@ class ShareChanges:
         raise NotReady("the shares have changed meanwhile: try again")
 
     async def _has_shared(self, asked: ShareRequest) -> bool:
-        """False if the book changed while others were asked, as when another share was filled."""
-        around, book = self._around, self._around.book
-        share = changes.drafted(book, asked, self._properties(asked), self._rng.randbytes(8))
-        changes.check_takeover(book, share, asked)
-        before = book.shares.get(share.origin)
+        """False if the region config changed while others were asked, as when another share was
+        filled.
+        """
+        around, region_config = self._around, self._around.region_config
+        share = changes.drafted(
+            region_config, asked, self._properties(asked), self._rng.randbytes(8)
+        )
+        changes.check_takeover(region_config, share, asked)
+        before = region_config.shares.get(share.origin)
         is_growing = before is None or not {*share.among} <= {*before.among}
         offered = {
             region: await self._offered(region, share.prefix)
-            for region in book.others(share)
-            if is_growing or region in book.linked
+            for region in region_config.others(share)
+            if is_growing or region in region_config.linked
         }
         theirs = {region: one for region, one in offered.items() if one is not None}
         is_joining = theirs and before is None
         prospects = await around.ask_all(ReadProspect(share.prefix if is_joining else b""))
         asked_s = around.clock_s()
         is_undone = bool(before and is_growing and await self._is_undone(before, share, theirs))
-        if around.book.entries != book.entries:
+        if around.region_config.entries != region_config.entries:
             return False
         is_empty = not any(one.holds for one in prospects.values())
         era = self._view.generations.next_era() if self._view.level >= Feature.FLUSH.level else 0
         changed = changes.with_share(
-            around.book, share, theirs, is_empty=is_empty, is_undone=is_undone, era=era
+            around.region_config, share, theirs, is_empty=is_empty, is_undone=is_undone, era=era
         )
-        if before and before.stage is Stage.SERVING and before.claims != share.claims == book.me:
+        if (
+            before
+            and before.stage is Stage.SERVING
+            and before.claims != share.claims == region_config.me
+        ):
             await self._catch_up(share, [r for r in theirs if theirs[r].stage is Stage.SERVING])
         if is_undone and around.clock_s() > asked_s + settle_s(around.stragglers_s_max):
             return False  # the other region may have followed since, and a collection too
-        await around.publish_book(join_books(around.book, changed))
+        await around.publish_config(join_configs(around.region_config, changed))
         return True
 
     async def _is_undone(
@@ -124,7 +132,7 @@ class ShareChanges:
                 try:
                     pong = await around.link.call(region, RegionPing())
                 except DynamoError as error:
-                    raise NotReady(f"{around.book.name_of(region)}: {error}") from error
+                    raise NotReady(f"{around.region_config.name_of(region)}: {error}") from error
                 terms = around.terms(replace(share, claims=other.claims))
                 if (share.origin, terms) in zip(pong.origins, pong.terms, strict=False):
                     return True
@@ -138,9 +146,9 @@ class ShareChanges:
             while not await self._has_flushed(region, flush):
                 if around.clock_s() > until_s:
                     raise NotReady(
-                        f"{around.book.name} may lack claims that were won in"
-                        f" {around.book.name_of(region)}: run `dynamo region wait"
-                        f" {around.book.name}` there, and then this again"
+                        f"{around.region_config.name} may lack claims that were won in"
+                        f" {around.region_config.name_of(region)}: run `dynamo region wait"
+                        f" {around.region_config.name}` there, and then this again"
                     )
                 await asyncio.sleep(POLL_S)
 
@@ -151,15 +159,15 @@ class ShareChanges:
             return False
 
     def _properties(self, asked: ShareRequest) -> Properties:
-        book, names = self._view.properties, asked.names
-        if (properties := book.of(names)) is None:
+        region_config, names = self._view.properties, asked.names
+        if (properties := region_config.of(names)) is None:
             raise UnknownBucketType(names.bucket_type)
         if names.bucket_type == REDIS_TYPE and not asked.claims:
             raise BadRequest(
                 "say who decides SET NX and the like: `--claims REGION` for one winner, which other"
                 " regions then refuse, or `--claims each` for one winner in each region"
             )
-        for bucket, own in book.in_use().items():
+        for bucket, own in region_config.in_use().items():
             is_part = changes.prefix_of(bucket).startswith(asked.prefix)
             if is_part and changes.fixed_in(own) != changes.fixed_in(properties):
                 name = bucket.bucket.decode(errors="replace")
@@ -174,7 +182,10 @@ class ShareChanges:
         try:
             held = await link.call(region, RegionShares())
         except DynamoError as error:
-            name, why = self._around.book.name_of(region), link.contact(region).problem or error
+            name, why = (
+                self._around.region_config.name_of(region),
+                link.contact(region).problem or error,
+            )
             raise NotReady(f"the region {name} cannot be reached: {why}") from error
         shares = (decode_as(encoded, Share) for encoded in held.shares)
         return next((share for share in shares if share.prefix == prefix), None)

@@ -4,7 +4,7 @@ import math
 import random
 from collections.abc import Collection, Iterator
 
-from dynamo.core.regions.book import RegionId, Share
+from dynamo.core.regions.region_config import RegionId, Share
 from dynamo.errors import NotReady
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.regions.sending.comparing import RegionAntiEntropy
@@ -38,7 +38,7 @@ class Channel:
 
 
 class Channels(Part):
-    """The channels of this node, which follow the book."""
+    """The channels of this node, which follow the region config."""
 
     def __init__(self, around: Surroundings, rng: random.Random, *, keys_max: int) -> None:
         """`keys_max` is for the queues to one region together."""
@@ -57,20 +57,22 @@ class Channels(Part):
     def __iter__(self) -> Iterator[Channel]:
         return iter(self._channels.values())
 
-    def follow_book(self) -> list[Tasks]:
-        """Open the channels that the book has. Returns the tasks of those that it has no more."""
-        book, before = self._around.book, self._channels
+    def follow_config(self) -> list[Tasks]:
+        """Open the channels that the region config has. Returns the tasks of those that it has no
+        more.
+        """
+        region_config, before = self._around.region_config, self._channels
         self._channels = {
             (origin, region): before.pop((origin, region))
             if (origin, region) in before
             else Channel(self._around, share, region, self._rng)
-            for origin, share in book.shares.items()
-            for region in book.others(share)
+            for origin, share in region_config.shares.items()
+            for region in region_config.others(share)
         }
         self._outboxes = []
         for (origin, region), channel in self._channels.items():
             channel.outbox.keys_max = max(self._keys_max // len(self.to(region)), 1)
-            self._outboxes.append((book.shares[origin].prefix, channel.outbox))
+            self._outboxes.append((region_config.shares[origin].prefix, channel.outbox))
         return [channel.tasks for channel in before.values()]
 
     def of(self, origin: bytes, region: str) -> Channel:

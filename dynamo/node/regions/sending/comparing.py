@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from dynamo.core.ids import NodeId
 from dynamo.core.merkle import Descent, SharedTree, leaves_of
 from dynamo.core.quorum import N_MAX
-from dynamo.core.regions.book import RegionId, Share
+from dynamo.core.regions.region_config import RegionId, Share
 from dynamo.errors import DynamoError, NotReady, ProtocolError
 from dynamo.node.calls import committed
 from dynamo.node.membership.cluster_view import ClusterView
@@ -111,7 +111,10 @@ class RegionAntiEntropy:
     @property
     def obstacle(self) -> str:
         """What the current pass waits for, if that is known."""
-        waits = f"{self._around.view.me} of {self._around.book.name} is still sending a large key"
+        waits = (
+            f"{self._around.view.me} of {self._around.region_config.name} is still sending a large"
+            " key"
+        )
         return waits if self._ending else self.problem
 
     def want(self, number: int) -> None:
@@ -198,7 +201,7 @@ class RegionAntiEntropy:
     async def _differing(self, partner: Partner, partitions: list[int]) -> list[int]:
         """The tree nodes below which a key differs; none is left out."""
         if not partner.name:
-            name = self._around.book.name_of(self._region)
+            name = self._around.region_config.name_of(self._region)
             raise NotReady(f"too few primaries in {name} are up: see `dynamo status` there")
         nodes, bits = (
             self._tree(partitions).nodes,

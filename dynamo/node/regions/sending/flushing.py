@@ -13,7 +13,7 @@ import asyncio
 import math
 from typing import Final
 
-from dynamo.core.regions.book import RegionId
+from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import DynamoError, NotReady
 from dynamo.node.regions.sending.outbox import Outbox
 from dynamo.node.regions.surroundings import Surroundings
@@ -84,7 +84,7 @@ class SyncBarriers:
             now = await around.ask_each(dict.fromkeys(hinting, read))
             if not (hinting := [node for node, passes in now.items() if passes.has_hints]):
                 break
-            await wait_for(f"{hinting[0]} of {around.book.name} has hints to deliver")
+            await wait_for(f"{hinting[0]} of {around.region_config.name} has hints to deliver")
         before = await around.ask_all(read)
         wanted = {n: ReadPasses(self._origin, self._region, p.begun + 1) for n, p in before.items()}
         while True:
@@ -94,7 +94,9 @@ class SyncBarriers:
             if not (wanted := {n: one for n, one in wanted.items() if now[n].done < one.wanted}):
                 break
             problem = max(now[node].problem for node in wanted)
-            await wait_for(problem or f"{min(wanted)} of {around.book.name} is still comparing")
+            await wait_for(
+                problem or f"{min(wanted)} of {around.region_config.name} is still comparing"
+            )
         if same != (view.ring.epoch, view.peers()):
             raise NotReady("partitions have moved meanwhile")
 

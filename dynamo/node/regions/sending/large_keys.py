@@ -15,7 +15,7 @@ from typing import Final
 
 from dynamo.core.chunks.heads import roots_of, whole_bytes
 from dynamo.core.ids import decode_key
-from dynamo.core.regions.book import RegionId
+from dynamo.core.regions.region_config import RegionId
 from dynamo.core.reports.regions import SlowKey
 from dynamo.errors import DynamoError, PeerLost
 from dynamo.node.regions.chunks import CollectionTransfer

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from dynamo.core.figures import Count, Figure
-from dynamo.core.regions.book import REGIONS_MAX, RegionId
+from dynamo.core.regions.region_config import REGIONS_MAX, RegionId
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.calls import DONE
 from dynamo.node.part import Asked, Handlers, Part
@@ -76,7 +76,7 @@ class RegionBridge(Part):
         return Deliver(batch.source, batch.sequence, messages)
 
     def _on_batch(self, batch: MessageBatch) -> None:
-        for region, known in self._around.book.regions.items():
+        for region, known in self._around.region_config.regions.items():
             if not known.is_removed and (shared := self._shared_among(batch, region)).messages:
                 try:
                     self.tasks.spawn(self._send(region, shared), "messages for a region")

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from dynamo.core.chunks.heads import roots_of, whole_bytes
-from dynamo.core.regions.book import RegionId
+from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import DynamoError
 from dynamo.node.regions.sending.large_keys import LargeKeySender
 from dynamo.node.regions.sending.window import Lane

@@ -22,7 +22,7 @@ from mmh3 import mmh3_x64_128_digest as checksum_of
 from msgspec.structs import replace
 
 from dynamo.core.ids import NodeId
-from dynamo.core.regions.book import RegionId
+from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import BadRequest, DynamoError, NotReady, Overloaded
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.node.peers.large_states import INCOMING_BYTES_MAX, STATE_BYTES_MAX
@@ -168,11 +168,11 @@ class PieceAssembler(Part):
         primaries = quorum_of(around.view, piece.key).primaries
         node = next((one for one in primaries if one in around.view.reachable), None)
         if node is None:
-            raise too_few(around.book.name)
+            raise too_few(around.region_config.name)
 
         def on_reply(_node: NodeId, reply: Assembled | DynamoError) -> None:
             if isinstance(reply, DynamoError):
-                asked.respond(NotReady(f"{node} of {around.book.name}: {reply}"))
+                asked.respond(NotReady(f"{node} of {around.region_config.name}: {reply}"))
             else:
                 asked.respond(replace(reply, took_ms=around.ms_since(began_s)))
 

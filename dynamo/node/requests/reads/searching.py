@@ -40,10 +40,10 @@ Abroad = Mapping[str, Callable[[], Awaitable[Siblings]]]
 
 def home_of(view: ClusterView, key: bytes) -> bytes:
     """The `SessionEntry.home` for what this region has stored of an encoded key."""
-    book = view.regions.book
-    if view.level < Feature.REGIONAL_TOKENS.level or not key.startswith(book.prefixes):
+    region_config = view.regions.region_config
+    if view.level < Feature.REGIONAL_TOKENS.level or not key.startswith(region_config.prefixes):
         return b""
-    return bytes.fromhex(book.me)[:HOME_BYTES]
+    return bytes.fromhex(region_config.me)[:HOME_BYTES]
 
 
 class SessionSearch(Part):

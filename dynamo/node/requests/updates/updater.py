@@ -77,8 +77,8 @@ def _with_majorities(read: ReadQuorum, write: WriteQuorum) -> tuple[ReadQuorum, 
 
 def keeps_resets(env: Environment, key: bytes, read: ReadQuorum, write: WriteQuorum) -> bool:
     """Whether updates of an encoded key use level 4, because they can miss acknowledged ones."""
-    book = env.view.regions.book
-    is_shared = bool(book.prefixes) and book.share_of(key) is not None
+    region_config = env.view.regions.region_config
+    is_shared = bool(region_config.prefixes) and region_config.share_of(key) is not None
     return env.view.level >= Feature.EXACT_RESETS.level and (
         is_shared or not are_majorities(read, write)
     )
@@ -129,7 +129,7 @@ async def read_before(env: Environment, request: AnyKeyRequest, until_s: float) 
     """
     update = request.change
     assert isinstance(update, Update)
-    share = env.view.regions.book.share_of(request.encoded)
+    share = env.view.regions.region_config.share_of(request.encoded)
     sparing = (Remove,) if share and share.deletes_win else (Remove, Delete)
     removes = update.context and any(type(one) in sparing for one in update.operations)
     needed = (update.context or {}) if removes else {}
@@ -165,7 +165,9 @@ def apply(
     now_ms = time.sure_ms() if needs_time else time.now_ms()
     since_read_s = env.loop.time() - (request.sends_until_s - env.stragglers_s_max)
     regions, level = env.view.regions, env.view.level
-    share = regions.book.share_of(request.encoded) if regions.book.prefixes else None
+    share = (
+        regions.region_config.share_of(request.encoded) if regions.region_config.prefixes else None
+    )
     forest = _forest_for(env, request, update, before)
     stamping = ordered.stamping(env, request, before) if request.ballot else None
     if stamping is not None or not keeps_resets(env, request.encoded, request.read, request.write):

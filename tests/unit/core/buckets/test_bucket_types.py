@@ -12,7 +12,7 @@ from dynamo.core.buckets.bucket_types import (
 )
 from dynamo.core.buckets.property_rules import TYPE_DEFAULTS
 from dynamo.core.cluster.fact_json import BODY_BYTES_MAX
-from dynamo.core.cluster.facts import Fact, FactBook
+from dynamo.core.cluster.facts import Fact, FactRegistry
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, CodecError
 
@@ -46,10 +46,10 @@ def test_the_last_creation_wins_until_the_type_is_active() -> None:
     later = first
     for _ in range(5):
         later = encode_type(made(n_val=3), N2, later)
-    book = FactBook([first, anew, later])
-    assert book.get(first.name) == later
-    assert book.merge(active)
-    assert not book.merge(later)
+    registry = FactRegistry([first, anew, later])
+    assert registry.get(first.name) == later
+    assert registry.merge(active)
+    assert not registry.merge(later)
 
 
 @pytest.mark.parametrize("name", [b"default", b"any", b"", b"x" * 65, b"\xff"])

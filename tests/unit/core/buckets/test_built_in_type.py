@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynamo.core.buckets.property_book import PropertyBook
+from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.errors import BadRequest
 
@@ -11,35 +11,35 @@ DATABASE = Bucket(b"redis", b"0")
 
 
 def test_it_is_strict_has_the_default_n_val_and_can_be_loosened():
-    book = PropertyBook({}, {"n_val": 2, "r": 1})
-    assert book.of(DATABASE) is None
-    book.add_built_in()
-    quorum = book.of(DATABASE).read_quorum()
+    registry = PropertyRegistry({}, {"n_val": 2, "r": 1})
+    assert registry.of(DATABASE) is None
+    registry.add_built_in()
+    quorum = registry.of(DATABASE).read_quorum()
     assert (quorum.n, quorum.r, quorum.sloppy) == (2, 2, False)
-    book.apply(book.decode(book.changed(DATABASE, {"sloppy_quorum": True}, N1)))
-    assert book.of(DATABASE).sloppy_quorum
-    assert not book.of(Bucket(b"redis", b"1")).sloppy_quorum
+    registry.apply(registry.decode(registry.changed(DATABASE, {"sloppy_quorum": True}, N1)))
+    assert registry.of(DATABASE).sloppy_quorum
+    assert not registry.of(Bucket(b"redis", b"1")).sloppy_quorum
     with pytest.raises(BadRequest, match="built-in"):
-        book.creation(b"redis", {}, N1)
+        registry.creation(b"redis", {}, N1)
 
 
 @pytest.mark.parametrize("shows", [False, True])
 def test_it_is_listed_only_by_a_node_that_serves_redis_clients(shows):
-    book = PropertyBook({}, {}, shows_built_in=shows)
-    book.add_built_in()
-    assert (b"redis" in book.types()) is (Bucket(b"redis", b"") in book.in_use()) is shows
+    registry = PropertyRegistry({}, {}, shows_built_in=shows)
+    registry.add_built_in()
+    assert (b"redis" in registry.types()) is (Bucket(b"redis", b"") in registry.in_use()) is shows
 
 
 def test_a_type_of_the_settings_stays_as_it_is():
-    book = PropertyBook({"redis": {"n_val": 5}}, {})
-    before = book.of(DATABASE), book.n_vals(), book.types()
-    book.add_built_in()
-    assert (book.of(DATABASE), book.n_vals(), book.types()) == before
+    registry = PropertyRegistry({"redis": {"n_val": 5}}, {})
+    before = registry.of(DATABASE), registry.n_vals(), registry.types()
+    registry.add_built_in()
+    assert (registry.of(DATABASE), registry.n_vals(), registry.types()) == before
 
 
 @pytest.mark.parametrize("is_active", [False, True])
 def test_a_created_type_stays_as_it_is_in_whichever_order_facts_come(is_active):
-    old, early = PropertyBook({}, {}), PropertyBook({}, {})
+    old, early = PropertyRegistry({}, {}), PropertyRegistry({}, {})
     fact = old.creation(b"redis", {"n_val": 5}, N1)
     old.apply(old.decode(fact))
     if is_active:
@@ -48,5 +48,5 @@ def test_a_created_type_stays_as_it_is_in_whichever_order_facts_come(is_active):
     old.add_built_in()
     early.add_built_in()
     early.apply(early.decode(fact))
-    for book in (old, early):
-        assert (book.of(DATABASE), book.n_vals(), book.types()) == before
+    for registry in (old, early):
+        assert (registry.of(DATABASE), registry.n_vals(), registry.types()) == before

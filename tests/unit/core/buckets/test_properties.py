@@ -5,17 +5,17 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynamo.core.buckets import property_book
+from dynamo.core.buckets import property_registry
 from dynamo.core.buckets.bucket_changes import join_changes
 from dynamo.core.buckets.properties import Properties, RequestOptions
-from dynamo.core.buckets.property_book import (
-    BOOK_BYTES_MAX,
+from dynamo.core.buckets.property_registry import (
     CHANGED_BUCKETS_MAX,
-    PropertyBook,
+    REGISTRY_BYTES_MAX,
+    PropertyRegistry,
 )
 from dynamo.core.buckets.property_rules import DEFAULTS, DEPTH_MAX, TYPE_DEFAULTS
 from dynamo.core.cluster.fact_json import BODY_BYTES_MAX
-from dynamo.core.cluster.facts import PROPERTIES, Fact, FactBook
+from dynamo.core.cluster.facts import PROPERTIES, Fact, FactRegistry
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.errors import BadRequest, CodecError, ConfigError
@@ -27,19 +27,19 @@ TYPED = Bucket(b"t", b"b")
 TYPE = Bucket(b"t", b"")
 
 
-def book(
+def registry(
     types: dict[str, dict[str, object]] | None = None, defaults: dict[str, object] | None = None
-) -> PropertyBook:
-    return PropertyBook({"t": {}} if types is None else types, defaults or {})
+) -> PropertyRegistry:
+    return PropertyRegistry({"t": {}} if types is None else types, defaults or {})
 
 
-def of(kept: PropertyBook, bucket: Bucket) -> Properties:
+def of(kept: PropertyRegistry, bucket: Bucket) -> Properties:
     properties = kept.of(bucket)
     assert properties is not None
     return properties
 
 
-def change(kept: PropertyBook, bucket: Bucket, changes: dict[str, object]) -> Fact:
+def change(kept: PropertyRegistry, bucket: Bucket, changes: dict[str, object]) -> Fact:
     fact = kept.changed(bucket, changes, N1)
     kept.apply(kept.decode(fact))
     return fact
@@ -49,7 +49,7 @@ def change(kept: PropertyBook, bucket: Bucket, changes: dict[str, object]) -> Fa
 
 
 def test_a_bucket_without_a_type_has_riaks_defaults() -> None:
-    properties = of(book(), PLAIN)
+    properties = of(registry(), PLAIN)
     assert properties.everything == DEFAULTS
     assert properties.conflicts is Conflicts.LATEST
     assert properties.read_quorum() == ReadQuorum(n=3, r=2)
@@ -57,7 +57,7 @@ def test_a_bucket_without_a_type_has_riaks_defaults() -> None:
 
 
 def test_a_bucket_of_a_type_keeps_siblings() -> None:
-    properties = of(book(), TYPED)
+    properties = of(registry(), TYPED)
     assert properties.everything == TYPE_DEFAULTS
     assert properties.conflicts is Conflicts.SIBLINGS
 
@@ -73,19 +73,19 @@ def test_a_bucket_of_a_type_keeps_siblings() -> None:
 def test_properties_choose_how_conflicts_are_treated(
     changes: dict[str, object], conflicts: Conflicts
 ) -> None:
-    assert of(book({"t": changes}), TYPED).conflicts is conflicts
+    assert of(registry({"t": changes}), TYPED).conflicts is conflicts
 
 
 def test_an_unknown_type_has_no_properties() -> None:
-    assert book().of(Bucket(b"nosuch", b"b")) is None
+    assert registry().of(Bucket(b"nosuch", b"b")) is None
 
 
 def test_a_type_that_is_not_active_is_unknown() -> None:
-    assert book({"t": {"active": False}}).of(TYPED) is None
+    assert registry({"t": {"active": False}}).of(TYPED) is None
 
 
 def test_settings_define_types_and_defaults() -> None:
-    kept = book({"t": {"n_val": 5, "r": "one"}}, {"n_val": 1})
+    kept = registry({"t": {"n_val": 5, "r": "one"}}, {"n_val": 1})
     assert of(kept, TYPED).read_quorum() == ReadQuorum(n=5, r=1)
     assert of(kept, PLAIN).read_quorum() == ReadQuorum(n=1, r=1)
 
@@ -104,14 +104,14 @@ def test_settings_define_types_and_defaults() -> None:
 )
 def test_wrong_settings_are_named(types, defaults, name) -> None:
     with pytest.raises(ConfigError, match=name):
-        book(types, defaults)
+        registry(types, defaults)
 
 
 # -- changes -------------------------------------------------------------------------------------
 
 
 def test_changes_keep_other_properties() -> None:
-    kept = book()
+    kept = registry()
     change(kept, PLAIN, {"n_val": 5})
     change(kept, PLAIN, {"allow_mult": "TRUE", "r": 1})
     properties = of(kept, PLAIN)
@@ -121,7 +121,7 @@ def test_changes_keep_other_properties() -> None:
 
 
 def test_a_reset_bucket_has_the_properties_of_its_type() -> None:
-    kept = book({"t": {"n_val": 4}})
+    kept = registry({"t": {"n_val": 4}})
     change(kept, TYPED, {"n_val": 5})
     fact = kept.reset(TYPED, N1)
     assert fact is not None
@@ -131,7 +131,7 @@ def test_a_reset_bucket_has_the_properties_of_its_type() -> None:
 
 
 def test_a_change_of_a_type_applies_to_buckets_that_did_not_set_the_property() -> None:
-    kept = book()
+    kept = registry()
     change(kept, TYPED, {"n_val": 5})
     change(kept, TYPE, {"n_val": 4, "r": "all"})
     assert (of(kept, TYPED).n_val, of(kept, TYPED).r) == (5, "all")
@@ -141,14 +141,14 @@ def test_a_change_of_a_type_applies_to_buckets_that_did_not_set_the_property() -
 
 
 def test_a_change_of_a_bucket_keeps_what_its_type_changed_before() -> None:
-    kept = book()
+    kept = registry()
     change(kept, TYPE, {"n_val": 4})
     change(kept, TYPED, {"r": 1})
     assert (of(kept, TYPED).n_val, of(kept, TYPED).r) == (4, 1)
 
 
 def test_all_properties_can_be_written_back() -> None:
-    kept = book({"t": {}, "c": {"datatype": "counter"}})
+    kept = registry({"t": {}, "c": {"datatype": "counter"}})
     for bucket in (PLAIN, TYPED, TYPE, Bucket(b"c", b"b")):
         shown = {"name": "b", **of(kept, bucket).everything}
         assert kept.refused(bucket, shown) == {}
@@ -171,7 +171,7 @@ def test_all_properties_can_be_written_back() -> None:
     ],
 )
 def test_an_invalid_value_has_riaks_error(name: str, value: object, reason: str) -> None:
-    assert book().refused(PLAIN, {name: value, "n_val_too": 1}) == {name: reason}
+    assert registry().refused(PLAIN, {name: value, "n_val_too": 1}) == {name: reason}
 
 
 @pytest.mark.parametrize(
@@ -189,7 +189,7 @@ def test_an_invalid_value_has_riaks_error(name: str, value: object, reason: str)
     ],
 )
 def test_a_bucket_without_a_type_accepts_nearly_anything(name: str, value: object) -> None:
-    assert book().refused(PLAIN, {name: value}) == {}
+    assert registry().refused(PLAIN, {name: value}) == {}
 
 
 @pytest.mark.parametrize(
@@ -207,13 +207,13 @@ def test_a_bucket_without_a_type_accepts_nearly_anything(name: str, value: objec
 def test_a_type_refuses_changes_of_properties_fixed_at_creation(
     changes: dict[str, object], names: set[str]
 ) -> None:
-    kept = book()
+    kept = registry()
     assert set(kept.refused(TYPE, changes)) == names
     assert set(kept.refused(TYPED, changes)) == names
 
 
 def test_a_data_type_cannot_change_and_keeps_siblings() -> None:
-    kept = book({"t": {"datatype": "hll", "hll_precision": 14}})
+    kept = registry({"t": {"datatype": "hll", "hll_precision": 14}})
     assert set(kept.refused(TYPED, {"datatype": "set"})) == {"datatype"}
     assert set(kept.refused(TYPED, {"allow_mult": False})) == {"allow_mult"}
     assert set(kept.refused(TYPED, {"hll_precision": 15})) == {"hll_precision"}
@@ -221,23 +221,23 @@ def test_a_data_type_cannot_change_and_keeps_siblings() -> None:
 
 
 def test_changes_to_an_unknown_type_are_refused() -> None:
-    assert book().refused(Bucket(b"nosuch", b"b"), {"n_val": 3}) == {"": "no_type"}
+    assert registry().refused(Bucket(b"nosuch", b"b"), {"n_val": 3}) == {"": "no_type"}
 
 
 def test_refused_changes_make_no_fact() -> None:
     with pytest.raises(BadRequest):
-        book().changed(PLAIN, {"n_val": 0}, N1)
+        registry().changed(PLAIN, {"n_val": 0}, N1)
 
 
 def test_changes_that_are_too_large_or_not_json_are_refused() -> None:
     with pytest.raises(BadRequest):
-        book().changed(PLAIN, {"foo": "x" * BODY_BYTES_MAX}, N1)
+        registry().changed(PLAIN, {"foo": "x" * BODY_BYTES_MAX}, N1)
     with pytest.raises(BadRequest):
-        book().changed(PLAIN, {"foo": float("inf")}, N1)
+        registry().changed(PLAIN, {"foo": float("inf")}, N1)
 
 
 def test_the_number_of_changed_buckets_is_bounded() -> None:
-    kept = book()
+    kept = registry()
     for i in range(CHANGED_BUCKETS_MAX):
         fact = Fact(b"p\7default%d" % i, b"\0\0\0\0\0\1n1", b'{"n_val":4}')
         kept.apply(kept.decode(fact))
@@ -246,21 +246,23 @@ def test_the_number_of_changed_buckets_is_bounded() -> None:
     assert kept.changed(Bucket(b"default", b"7"), {"n_val": 5}, N1)
 
 
-def full(*, types: bool = False) -> PropertyBook:
-    """A book that is full to the last byte; with `types`, it has an inactive type."""
-    kept = book()
+def full(*, types: bool = False) -> PropertyRegistry:
+    """A registry that is full to the last byte; with `types`, it has an inactive type."""
+    kept = registry()
     if types:
         kept.apply(kept.decode(kept.creation(b"later", {}, N1)))
     large: dict[str, object] = {"foo": "x" * 60_000}
-    for i in range(BOOK_BYTES_MAX // 60_000 + 1):
+    for i in range(REGISTRY_BYTES_MAX // 60_000 + 1):
         try:
             change(kept, Bucket(b"default", b"%d" % i), large)
         except BadRequest:
             break
     change(
-        kept, Bucket(b"default", b"rest"), {"foo": "x" * (BOOK_BYTES_MAX - kept.size_bytes - 31)}
+        kept,
+        Bucket(b"default", b"rest"),
+        {"foo": "x" * (REGISTRY_BYTES_MAX - kept.size_bytes - 31)},
     )
-    assert BOOK_BYTES_MAX - 10 < kept.size_bytes <= BOOK_BYTES_MAX
+    assert REGISTRY_BYTES_MAX - 10 < kept.size_bytes <= REGISTRY_BYTES_MAX
     return kept
 
 
@@ -286,7 +288,7 @@ def test_a_full_book_accepts_changes_that_need_no_more_room() -> None:
 
 
 def test_a_full_book_accepts_facts_from_other_nodes() -> None:
-    kept, other = full(), book()
+    kept, other = full(), registry()
     heard = change(other, PLAIN, {"foo": "x" * 60_000, "n_val": 5})
     kept.apply(kept.decode(heard))
     assert of(kept, PLAIN).n_val == 5
@@ -298,7 +300,7 @@ def test_a_full_book_accepts_facts_from_other_nodes() -> None:
 
 
 def test_the_name_of_a_fact_tells_type_and_bucket_apart() -> None:
-    kept = book({"t": {}, "tb": {}})
+    kept = registry({"t": {}, "tb": {}})
     names = {
         kept.changed(bucket, {"n_val": 4}, N1).name
         for bucket in (TYPED, TYPE, PLAIN, Bucket(b"tb", b""), Bucket(b"t", b"\x01t"))
@@ -322,7 +324,7 @@ def test_books_with_the_same_facts_are_equal(
     steps: list[tuple[NodeId, Bucket, dict[str, object]]], shuffled: random.Random
 ) -> None:
     """Two nodes change properties at the same time; a third gets the facts in another order."""
-    books = {N1: book(), N2: book(), NodeId("n3"): book()}
+    books = {N1: registry(), N2: registry(), NodeId("n3"): registry()}
     facts = []
     for node, bucket, changes in steps:
         fact = books[node].changed(bucket, changes, node)
@@ -330,7 +332,7 @@ def test_books_with_the_same_facts_are_equal(
         facts.append(fact)
     for kept in books.values():
         shuffled.shuffle(facts)
-        known = FactBook(joins={PROPERTIES: join_changes})
+        known = FactRegistry(joins={PROPERTIES: join_changes})
         for fact in facts:
             if known.merge(fact):
                 kept.apply(kept.decode(known.joined(fact)))
@@ -343,20 +345,20 @@ def test_books_with_the_same_facts_are_equal(
 
 
 def test_a_fact_about_a_type_that_is_not_in_the_settings_changes_nothing_here() -> None:
-    kept = book({})
+    kept = registry({})
     for bucket in (TYPED, TYPE):
-        kept.apply(kept.decode(book().changed(bucket, {"n_val": 4}, N1)))
+        kept.apply(kept.decode(registry().changed(bucket, {"n_val": 4}, N1)))
     assert kept.of(TYPED) is None
 
 
-def reset(kept: PropertyBook, bucket: Bucket) -> None:
+def reset(kept: PropertyRegistry, bucket: Bucket) -> None:
     fact = kept.reset(bucket, N1)
     assert fact is not None
     kept.apply(kept.decode(fact))
 
 
 def test_reset_buckets_make_room_for_others() -> None:
-    kept = book()
+    kept = registry()
     for i in range(CHANGED_BUCKETS_MAX + 100):
         bucket = Bucket(PLAIN.bucket_type, b"%d" % i)
         kept.apply(kept.decode(kept.changed(bucket, {"n_val": 4}, N1)))
@@ -368,8 +370,8 @@ def test_reset_buckets_make_room_for_others() -> None:
 def test_the_number_of_remembered_buckets_is_bounded(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(property_book, "REMEMBERED_BUCKETS_MAX", 3)
-    kept = book()
+    monkeypatch.setattr(property_registry, "REMEMBERED_BUCKETS_MAX", 3)
+    kept = registry()
     for name in (b"1", b"2", b"3"):
         bucket = Bucket(PLAIN.bucket_type, name)
         kept.apply(kept.decode(kept.changed(bucket, {"n_val": 4}, N1)))
@@ -382,7 +384,7 @@ def test_the_number_of_remembered_buckets_is_bounded(
 
 def test_properties_written_back_unchanged_are_no_change() -> None:
     """Clients of Riak read all properties, change one, and write the whole set back."""
-    kept = book()
+    kept = registry()
     change(kept, TYPED, {"n_val": 4})
     change(kept, TYPE, {"r": "one", "w": "all"})
     assert of(kept, TYPED).delete_quorums()[1].w == 4
@@ -395,7 +397,7 @@ def test_properties_written_back_unchanged_are_no_change() -> None:
 
 
 def test_a_bucket_that_contradicts_its_changed_type_can_still_be_changed() -> None:
-    kept = book()
+    kept = registry()
     kept.apply(kept.decode(kept.changed(TYPED, {"dvv_enabled": True}, N1)))
     whole = {"last_write_wins": True, "dvv_enabled": False}
     kept.apply(kept.decode(kept.changed(TYPE, whole, N1)))
@@ -409,7 +411,7 @@ def test_the_nesting_of_values_is_limited(deep: int) -> None:
     value: object = 1
     for level in range(deep):
         value = [value] if level % 2 else {"a": value}
-    kept = book()
+    kept = registry()
     if deep > DEPTH_MAX:
         assert kept.refused(PLAIN, {"deep": value}) == {"deep": "nested more than 32 deep"}
         said = b'{"deep":%b1%b}' % (b"[" * deep, b"]" * deep)
@@ -445,16 +447,16 @@ _GOOD = Fact(b"p\1tb", b"\0\0\0\0\0\1n1", b'{"n_val":4}')
     ],
 )
 def test_a_malformed_fact_about_properties_is_refused(fact: Fact) -> None:
-    book().decode(_GOOD)
+    registry().decode(_GOOD)
     with pytest.raises(CodecError):
-        book().decode(fact)
+        registry().decode(fact)
 
 
 @settings(max_examples=100)
 @given(name=st.binary(max_size=12), version=st.binary(max_size=12), body=st.binary(max_size=30))
 def test_any_bytes_are_a_fact_or_a_codec_error(name: bytes, version: bytes, body: bytes) -> None:
     fact = Fact(b"p" + name, version, body)
-    kept = book()
+    kept = registry()
     try:
         kept.decode(fact)
     except CodecError:
@@ -484,7 +486,7 @@ def test_any_bytes_are_a_fact_or_a_codec_error(name: bytes, version: bytes, body
     ],
 )
 def test_options_of_a_read_set_its_quorum(asked: RequestOptions, quorum: ReadQuorum) -> None:
-    assert of(book(), PLAIN).read_quorum(asked) == quorum
+    assert of(registry(), PLAIN).read_quorum(asked) == quorum
 
 
 @pytest.mark.parametrize(
@@ -500,7 +502,7 @@ def test_options_of_a_read_set_its_quorum(asked: RequestOptions, quorum: ReadQuo
     ],
 )
 def test_options_of_a_write_set_its_quorum(asked: RequestOptions, quorum: WriteQuorum) -> None:
-    assert of(book(), PLAIN).write_quorum(asked) == quorum
+    assert of(registry(), PLAIN).write_quorum(asked) == quorum
 
 
 @pytest.mark.parametrize(
@@ -508,7 +510,7 @@ def test_options_of_a_write_set_its_quorum(asked: RequestOptions, quorum: WriteQ
 )
 def test_a_read_cannot_need_more_than_n_replicas(asked: RequestOptions) -> None:
     with pytest.raises(BadRequest):
-        of(book(), PLAIN).read_quorum(asked)
+        of(registry(), PLAIN).read_quorum(asked)
 
 
 @pytest.mark.parametrize(
@@ -522,11 +524,11 @@ def test_a_read_cannot_need_more_than_n_replicas(asked: RequestOptions) -> None:
 )
 def test_a_write_cannot_need_more_than_n_replicas(asked: RequestOptions) -> None:
     with pytest.raises(BadRequest):
-        of(book(), PLAIN).write_quorum(asked)
+        of(registry(), PLAIN).write_quorum(asked)
 
 
 def test_a_bucket_with_r_above_n_fails_every_read() -> None:
-    kept = book()
+    kept = registry()
     change(kept, PLAIN, {"r": 9})
     for _ in range(2):
         with pytest.raises(BadRequest):
@@ -544,12 +546,12 @@ def test_a_bucket_with_r_above_n_fails_every_read() -> None:
     ],
 )
 def test_rw_applies_to_deletes_without_r_and_w(asked: RequestOptions, r: int, w: int) -> None:
-    read, write = of(book({}, {"rw": "all"}), PLAIN).delete_quorums(asked)
+    read, write = of(registry({}, {"rw": "all"}), PLAIN).delete_quorums(asked)
     assert (read.r, write.w) == (r, w)
 
 
 def test_a_delete_has_the_quorums_of_reads_and_writes() -> None:
-    properties = of(book({}, {"r": "one", "w": "all", "pw": 1, "dw": "all"}), PLAIN)
+    properties = of(registry({}, {"r": "one", "w": "all", "pw": 1, "dw": "all"}), PLAIN)
     assert properties.delete_quorums() == (properties.read_quorum(), properties.write_quorum())
     assert properties.delete_quorums()[1] == WriteQuorum(n=3, w=3, pw=1, dw=3)
     assert properties.everything["rw"] == "quorum"
@@ -557,9 +559,9 @@ def test_a_delete_has_the_quorums_of_reads_and_writes() -> None:
 
 @pytest.mark.parametrize("where", ["bucket", "type", "settings", "created type"])
 def test_the_rw_of_a_bucket_applies_to_deletes_once_it_is_set(where: str) -> None:
-    kept = book({"t": {"w": "all"} | ({"rw": "quorum"} if where == "settings" else {})})
+    kept = registry({"t": {"w": "all"} | ({"rw": "quorum"} if where == "settings" else {})})
     if where == "created type":
-        kept = book({})
+        kept = registry({})
         kept.apply(kept.decode(kept.creation(b"t", {"w": "all", "rw": "quorum"}, N1)))
         kept.apply(kept.decode(kept.activation(b"t", N1)))
     elif where != "settings":
@@ -572,7 +574,7 @@ def test_the_rw_of_a_bucket_applies_to_deletes_once_it_is_set(where: str) -> Non
 
 @given(n=st.integers(1, 9))
 def test_quorum_words_depend_on_n(n: int) -> None:
-    properties = of(book({}, {"n_val": n}), PLAIN)
+    properties = of(registry({}, {"n_val": n}), PLAIN)
     counts = [properties.read_quorum(RequestOptions(r=word)).r for word in ("one", "quorum", "all")]
     assert counts == [1, n // 2 + 1, n]
     assert counts[1] * 2 > n

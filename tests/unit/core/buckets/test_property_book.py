@@ -1,4 +1,4 @@
-"""Bucket types in the property book: creation, activation and errors."""
+"""Bucket types in the property registry: creation, activation and errors."""
 
 import random
 
@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynamo.core.buckets.property_book import TYPES_MAX, PropertyBook
+from dynamo.core.buckets.property_registry import TYPES_MAX, PropertyRegistry
 from dynamo.core.buckets.property_rules import TYPE_DEFAULTS, creation_errors
-from dynamo.core.cluster.facts import Fact, FactBook
+from dynamo.core.cluster.facts import Fact, FactRegistry
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.errors import BadRequest, CodecError, ConfigError
 
@@ -18,25 +18,25 @@ TYPE = Bucket(CARTS, b"")
 BUCKET = Bucket(CARTS, b"b")
 
 
-def taken(book: PropertyBook, fact: Fact) -> Fact:
-    book.apply(book.decode(fact))
+def taken(registry: PropertyRegistry, fact: Fact) -> Fact:
+    registry.apply(registry.decode(fact))
     return fact
 
 
-def created(**given: object) -> PropertyBook:
-    book = PropertyBook({}, {})
-    taken(book, book.creation(CARTS, given, N1))
-    return book
+def created(**given: object) -> PropertyRegistry:
+    registry = PropertyRegistry({}, {})
+    taken(registry, registry.creation(CARTS, given, N1))
+    return registry
 
 
-def activated(**given: object) -> PropertyBook:
-    book = created(**given)
-    taken(book, book.activation(CARTS, N2))
-    return book
+def activated(**given: object) -> PropertyRegistry:
+    registry = created(**given)
+    taken(registry, registry.activation(CARTS, N2))
+    return registry
 
 
-def n_val(book: PropertyBook, bucket: Bucket) -> int | None:
-    properties = book.of(bucket)
+def n_val(registry: PropertyRegistry, bucket: Bucket) -> int | None:
+    properties = registry.of(bucket)
     return None if properties is None else properties.n_val
 
 
@@ -44,18 +44,18 @@ def n_val(book: PropertyBook, bucket: Bucket) -> int | None:
 
 
 def test_a_created_type_is_known_but_not_active() -> None:
-    book = created(n_val=5)
-    assert (book.of(TYPE), book.of(BUCKET)) == (None, None)
-    known = book.known(BUCKET)
+    registry = created(n_val=5)
+    assert (registry.of(TYPE), registry.of(BUCKET)) == (None, None)
+    known = registry.known(BUCKET)
     assert known is not None
     assert (known.n_val, known.everything["active"]) == (5, False)
-    assert book.types() == {b"default": True, CARTS: False}
-    assert book.refused(BUCKET, {"n_val": 2}) == {"": "no_type"}
+    assert registry.types() == {b"default": True, CARTS: False}
+    assert registry.refused(BUCKET, {"n_val": 2}) == {"": "no_type"}
 
 
 def test_an_activated_type_has_the_properties_of_its_creation() -> None:
-    book = activated(n_val=5, allow_mult="false")
-    properties = book.of(BUCKET)
+    registry = activated(n_val=5, allow_mult="false")
+    properties = registry.of(BUCKET)
     assert properties is not None
     assert properties.everything == {
         **TYPE_DEFAULTS,
@@ -64,52 +64,52 @@ def test_an_activated_type_has_the_properties_of_its_creation() -> None:
         "active": True,
         "claimant": N1,
     }
-    assert book.known(BUCKET) is properties
-    assert book.types() == {b"default": True, CARTS: True}
+    assert registry.known(BUCKET) is properties
+    assert registry.types() == {b"default": True, CARTS: True}
 
 
 def test_a_type_can_be_created_anew_until_it_is_active() -> None:
-    book = created(n_val=5)
-    taken(book, book.creation(CARTS, {"r": 1}, N2))
-    known = book.known(TYPE)
+    registry = created(n_val=5)
+    taken(registry, registry.creation(CARTS, {"r": 1}, N2))
+    known = registry.known(TYPE)
     assert known is not None
     assert (known.n_val, known.r, known.everything["claimant"]) == (3, 1, N2)
-    taken(book, book.activation(CARTS, N1))
+    taken(registry, registry.activation(CARTS, N1))
     with pytest.raises(BadRequest):
-        book.creation(CARTS, {}, N1)
+        registry.creation(CARTS, {}, N1)
 
 
 def test_changes_of_an_active_type_apply_to_its_buckets() -> None:
-    book = activated(n_val=5)
-    taken(book, book.changed(BUCKET, {"r": 1}, N1))
-    taken(book, book.changed(TYPE, {"n_val": 4, "r": 2}, N1))
-    properties = book.of(BUCKET)
+    registry = activated(n_val=5)
+    taken(registry, registry.changed(BUCKET, {"r": 1}, N1))
+    taken(registry, registry.changed(TYPE, {"n_val": 4, "r": 2}, N1))
+    properties = registry.of(BUCKET)
     assert properties is not None
     assert (properties.n_val, properties.r) == (4, 1)
-    assert n_val(book, Bucket(CARTS, b"other")) == 4
+    assert n_val(registry, Bucket(CARTS, b"other")) == 4
 
 
 def test_changes_that_arrive_before_their_type_apply_later() -> None:
     told = activated(n_val=5)
     change = taken(told, told.changed(TYPE, {"r": 1}, N1))
     of_bucket = taken(told, told.changed(BUCKET, {"w": 1}, N1))
-    book = PropertyBook({}, {})
-    taken(book, of_bucket)
-    taken(book, change)
-    assert book.of(BUCKET) is None
-    taken(book, told.activation(CARTS, N1))
-    properties = book.of(BUCKET)
+    registry = PropertyRegistry({}, {})
+    taken(registry, of_bucket)
+    taken(registry, change)
+    assert registry.of(BUCKET) is None
+    taken(registry, told.activation(CARTS, N1))
+    properties = registry.of(BUCKET)
     assert properties is not None
     assert (properties.n_val, properties.r, properties.w) == (5, 1, 1)
 
 
 def test_a_type_in_the_settings_takes_precedence() -> None:
-    book = PropertyBook({"carts": {"n_val": 2}}, {}, claimant=N2)
-    taken(book, activated(n_val=5).activation(CARTS, N1))
-    properties = book.of(TYPE)
+    registry = PropertyRegistry({"carts": {"n_val": 2}}, {}, claimant=N2)
+    taken(registry, activated(n_val=5).activation(CARTS, N1))
+    properties = registry.of(TYPE)
     assert properties is not None
     assert (properties.n_val, properties.everything["claimant"]) == (2, N2)
-    assert not book.is_created(CARTS)
+    assert not registry.is_created(CARTS)
 
 
 # -- refusals ------------------------------------------------------------------------------------
@@ -135,52 +135,52 @@ def test_a_type_with_invalid_properties_is_refused_with_an_error_for_each(
 ) -> None:
     assert creation_errors(given).keys() == names
     with pytest.raises(BadRequest):
-        PropertyBook({}, {}).creation(CARTS, given, N1)
+        PropertyRegistry({}, {}).creation(CARTS, given, N1)
 
 
 def test_strong_consistency_is_refused() -> None:
     with pytest.raises(BadRequest):
-        PropertyBook({}, {}).creation(CARTS, {"consistent": True}, N1)
+        PropertyRegistry({}, {}).creation(CARTS, {"consistent": True}, N1)
     with pytest.raises(ConfigError):
-        PropertyBook({"t": {"consistent": True}}, {})
+        PropertyRegistry({"t": {"consistent": True}}, {})
 
 
 @pytest.mark.parametrize("name", [b"default", b"any"])
 def test_a_reserved_name_is_refused(name: bytes) -> None:
     with pytest.raises(BadRequest):
-        PropertyBook({}, {}).creation(name, {}, N1)
+        PropertyRegistry({}, {}).creation(name, {}, N1)
 
 
 def test_a_type_in_the_settings_cannot_be_created_or_activated() -> None:
-    book = PropertyBook({"carts": {"active": False}}, {})
+    registry = PropertyRegistry({"carts": {"active": False}}, {})
     with pytest.raises(BadRequest):
-        book.creation(CARTS, {}, N1)
+        registry.creation(CARTS, {}, N1)
     with pytest.raises(BadRequest):
-        book.awaits_activation(CARTS)
+        registry.awaits_activation(CARTS)
 
 
 def test_an_unknown_type_cannot_be_activated() -> None:
     with pytest.raises(BadRequest):
-        PropertyBook({}, {}).awaits_activation(b"\xffo")
+        PropertyRegistry({}, {}).awaits_activation(b"\xffo")
 
 
 def test_the_number_of_types_is_bounded_but_not_how_often_one_is_created() -> None:
-    book = PropertyBook({}, {})
+    registry = PropertyRegistry({}, {})
     for i in range(TYPES_MAX):
-        taken(book, book.creation(b"t%d" % i, {}, N1))
+        taken(registry, registry.creation(b"t%d" % i, {}, N1))
     with pytest.raises(BadRequest):
-        book.creation(b"another", {}, N1)
-    assert book.creation(b"t7", {"n_val": 1}, N1)
+        registry.creation(b"another", {}, N1)
+    assert registry.creation(b"t7", {"n_val": 1}, N1)
 
 
 @pytest.mark.parametrize("name", ["write_once", "consistent"])
 def test_properties_fixed_at_creation_cannot_be_set_without_a_type(name: str) -> None:
-    book = PropertyBook({}, {})
+    registry = PropertyRegistry({}, {})
     plain = Bucket(b"default", b"b")
-    assert book.refused(plain, {name: True}) == (
+    assert registry.refused(plain, {name: True}) == (
         {"consistent": "there is no strong consistency here"} if name == "consistent" else {}
     ) | {name: f"cannot update {name} property"}
-    assert book.refused(plain, {name: "false"}) == {}
+    assert registry.refused(plain, {name: "false"}) == {}
 
 
 def test_all_errors_are_reported_together() -> None:
@@ -207,45 +207,45 @@ def test_books_with_the_same_facts_have_the_same_types(
     steps: list[tuple[str, NodeId, dict[str, object]]], shuffled: random.Random
 ) -> None:
     """A type that was active anywhere is active at the end."""
-    books = {N1: PropertyBook({}, {}), N2: PropertyBook({}, {})}
+    books = {N1: PropertyRegistry({}, {}), N2: PropertyRegistry({}, {})}
     facts: list[Fact] = []
     was_active = False
     for step, node, given_ in steps:
-        book = books[node]
+        registry = books[node]
         try:
             if step == "create":
-                facts.append(taken(book, book.creation(CARTS, given_, node)))
-            elif step == "activate" and book.is_created(CARTS):
-                facts.append(taken(book, book.activation(CARTS, node)))
+                facts.append(taken(registry, registry.creation(CARTS, given_, node)))
+            elif step == "activate" and registry.is_created(CARTS):
+                facts.append(taken(registry, registry.activation(CARTS, node)))
                 was_active = True
-            elif step == "change" and book.of(TYPE) is not None:
-                facts.append(taken(book, book.changed(TYPE, given_, node)))
+            elif step == "change" and registry.of(TYPE) is not None:
+                facts.append(taken(registry, registry.changed(TYPE, given_, node)))
             elif step == "hear":
-                for fact in FactBook(facts):
-                    book.apply(book.decode(fact))
+                for fact in FactRegistry(facts):
+                    registry.apply(registry.decode(fact))
         except BadRequest:
             assert step == "create"
-            assert book.of(TYPE) is not None
+            assert registry.of(TYPE) is not None
     shown = set()
-    for book in (*books.values(), PropertyBook({}, {})):
+    for registry in (*books.values(), PropertyRegistry({}, {})):
         shuffled.shuffle(facts)
-        known = FactBook()
+        known = FactRegistry()
         for fact in facts:
             if known.merge(fact):
-                taken(book, fact)
-        properties = book.known(TYPE)
+                taken(registry, fact)
+        properties = registry.known(TYPE)
         shown.add(None if properties is None else str(sorted(properties.everything.items())))
-        assert (book.of(BUCKET) is not None) == was_active
+        assert (registry.of(BUCKET) is not None) == was_active
     assert len(shown) == 1
 
 
 @settings(max_examples=60)
 @given(name=st.binary(max_size=8), version=st.binary(max_size=12), body=st.binary(max_size=60))
 def test_any_bytes_are_a_type_or_refused(name: bytes, version: bytes, body: bytes) -> None:
-    book = PropertyBook({}, {})
+    registry = PropertyRegistry({}, {})
     fact = Fact(b"t" + name, version, body)
     try:
-        book.decode(fact)
+        registry.decode(fact)
     except CodecError:
         return
-    book.apply(book.decode(fact))
+    registry.apply(registry.decode(fact))

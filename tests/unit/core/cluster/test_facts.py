@@ -1,4 +1,4 @@
-"""The book of facts: exchanges in any order end in equal books."""
+"""The registry of facts: exchanges in any order end in equal registries."""
 
 import pytest
 from hypothesis import given
@@ -10,8 +10,8 @@ from dynamo.core.cluster.facts import (
     PIECE_BYTES_MAX,
     PIECE_FACTS_MAX,
     Fact,
-    FactBook,
     FactExchange,
+    FactRegistry,
     decode_fact,
     encode_fact,
     first_piece,
@@ -31,11 +31,11 @@ _FACTS = st.lists(
 
 
 def test_higher_version_replaces_lower_and_not_the_other_way() -> None:
-    book = FactBook()
-    assert book.merge(Fact(b"ma", b"\x02", b"new"))
-    assert not book.merge(Fact(b"ma", b"\x01", b"old"))
-    assert not book.merge(Fact(b"ma", b"\x02", b"new"))
-    assert book.get(b"ma") == Fact(b"ma", b"\x02", b"new")
+    registry = FactRegistry()
+    assert registry.merge(Fact(b"ma", b"\x02", b"new"))
+    assert not registry.merge(Fact(b"ma", b"\x01", b"old"))
+    assert not registry.merge(Fact(b"ma", b"\x02", b"new"))
+    assert registry.get(b"ma") == Fact(b"ma", b"\x02", b"new")
 
 
 def both(one: Fact, other: Fact) -> Fact:
@@ -45,19 +45,19 @@ def both(one: Fact, other: Fact) -> Fact:
 
 
 def test_facts_of_a_kind_with_a_join_are_joined() -> None:
-    book = FactBook(joins={b"p": both})
-    assert book.merge(Fact(b"pa", b"1", b"x"))
-    assert book.merge(Fact(b"pa", b"0", b"yy"))
-    assert not book.merge(Fact(b"pa", b"1", b"y"))
-    assert book.get(b"pa") == Fact(b"pa", b"1", b"xy")
-    assert book.size_bytes == 5
+    registry = FactRegistry(joins={b"p": both})
+    assert registry.merge(Fact(b"pa", b"1", b"x"))
+    assert registry.merge(Fact(b"pa", b"0", b"yy"))
+    assert not registry.merge(Fact(b"pa", b"1", b"y"))
+    assert registry.get(b"pa") == Fact(b"pa", b"1", b"xy")
+    assert registry.size_bytes == 5
 
 
 @given(_FACTS, st.randoms())
 def test_books_are_equal_whatever_the_order(facts: list[Fact], random: st.DrawFn) -> None:
     shuffled = list(facts)
     random.shuffle(shuffled)  # type: ignore[attr-defined]
-    one, other = FactBook(facts), FactBook(shuffled)
+    one, other = FactRegistry(facts), FactRegistry(shuffled)
     assert set(one) == set(other)
     assert one.hash == other.hash
 
@@ -73,8 +73,8 @@ _MANY = st.lists(
 )
 
 
-def exchange(one: FactBook, other: FactBook, bytes_max: int) -> int:
-    """Complete an exchange between two books. Returns the number of pieces."""
+def exchange(one: FactRegistry, other: FactRegistry, bytes_max: int) -> int:
+    """Complete an exchange between two registries. Returns the number of pieces."""
     trade = FactExchange(one, *other.digest(), bytes_max=bytes_max)
     pieces = 0
     while any(piece := trade.next_piece()):
@@ -99,40 +99,40 @@ def test_an_exchange_in_pieces_brings_both_books_to_the_union(
     mine: list[Fact], theirs: list[Fact], bytes_max: int, joined: bool
 ) -> None:
     joins = {b"p": both} if joined else {}
-    one, other = FactBook(mine, joins=joins), FactBook(theirs, joins=joins)
+    one, other = FactRegistry(mine, joins=joins), FactRegistry(theirs, joins=joins)
     assert exchange(one, other, bytes_max) <= len(one) + len(other)
-    assert set(one) == set(other) == set(FactBook([*mine, *theirs], joins=joins))
+    assert set(one) == set(other) == set(FactRegistry([*mine, *theirs], joins=joins))
     assert one.hash == other.hash
     assert one.size_bytes == sum(len(field) for fact in one for field in fact)
 
 
 def test_an_interrupted_exchange_is_continued_by_the_next() -> None:
     facts = [Fact(b"p%d" % number, b"1", bytes(100)) for number in range(50)]
-    one, other = FactBook(facts[:25]), FactBook(facts[25:])
+    one, other = FactRegistry(facts[:25]), FactRegistry(facts[25:])
     trade = FactExchange(one, *other.digest(), bytes_max=1000)
     for encoded in trade.next_piece()[0]:
         other.merge(decode_fact(encoded))
     assert 25 < len(other) < 50
     exchange(one, other, 1000)
-    assert one.hash == other.hash == FactBook(facts).hash
+    assert one.hash == other.hash == FactRegistry(facts).hash
 
 
 def test_facts_that_arrived_from_other_nodes_are_not_asked_for() -> None:
     facts = [Fact(b"p%d" % number, b"1", b"x") for number in range(3)]
-    one = FactBook()
-    trade = FactExchange(one, *FactBook(facts).digest())
+    one = FactRegistry()
+    trade = FactExchange(one, *FactRegistry(facts).digest())
     one.merge(facts[1])
     assert trade.next_piece() == ([], [b"p0", b"p2"])
 
 
 def test_member_records_are_sent_first() -> None:
     facts = [Fact(name, b"1", b"x") for name in (b"tt", b"pb", b"ma", b"pa", b"mb")]
-    given, _ = FactExchange(FactBook(facts), [], []).next_piece()
+    given, _ = FactExchange(FactRegistry(facts), [], []).next_piece()
     assert [decode_fact(encoded).name[:1] for encoded in given] == [b"m", b"m", b"p", b"p", b"t"]
 
 
 def test_a_peer_that_does_not_send_announced_facts_ends_the_exchange() -> None:
-    trade = FactExchange(FactBook(), [b"p1", b"p2"], [b"12345678"] * 2)
+    trade = FactExchange(FactRegistry(), [b"p1", b"p2"], [b"12345678"] * 2)
     assert trade.next_piece() == ([], [b"p1", b"p2"])
     with pytest.raises(ProtocolError):
         trade.got([b"p3"])
@@ -151,13 +151,13 @@ def test_a_piece_is_bounded_but_has_at_least_one_fact() -> None:
 
 @given(_FACTS, _FACTS)
 def test_hashes_differ_where_books_do(mine: list[Fact], theirs: list[Fact]) -> None:
-    one, other = FactBook(mine), FactBook(theirs)
+    one, other = FactRegistry(mine), FactRegistry(theirs)
     assert (one.hash == other.hash) == (set(one) == set(other))
 
 
 def test_equal_books_exchange_nothing() -> None:
-    book = FactBook([Fact(b"ma", b"1", b"x")])
-    assert FactExchange(book, *book.digest()).next_piece() == ([], [])
+    registry = FactRegistry([Fact(b"ma", b"1", b"x")])
+    assert FactExchange(registry, *registry.digest()).next_piece() == ([], [])
 
 
 @given(st.builds(Fact, name=st.binary(min_size=2), version=st.binary(), body=st.binary()))

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.cluster.facts import Fact, FactBook
+from dynamo.core.cluster.facts import Fact, FactRegistry
 from dynamo.core.cluster.membership import (
     INCARNATION_HEARD_MAX,
     MemberRecord,
@@ -43,25 +43,25 @@ def test_record_of_format_2_is_read() -> None:
 
 
 def test_the_later_incarnation_wins_in_any_state() -> None:
-    book = FactBook([RECORD.to_fact()])
-    assert book.merge(replace(RECORD, incarnation=4, state=MemberState.LEAVING).to_fact())
-    assert not book.merge(RECORD.to_fact())
+    registry = FactRegistry([RECORD.to_fact()])
+    assert registry.merge(replace(RECORD, incarnation=4, state=MemberState.LEAVING).to_fact())
+    assert not registry.merge(RECORD.to_fact())
 
 
 @pytest.mark.parametrize("incarnation", [1, 3, 4])
 def test_removal_wins_over_every_incarnation(incarnation: int) -> None:
     other = replace(RECORD, incarnation=incarnation).to_fact()
-    book = FactBook([other])
-    assert book.merge(RECORD.removed().to_fact())
-    assert not book.merge(other), "gossip must not revive a removed node"
+    registry = FactRegistry([other])
+    assert registry.merge(RECORD.removed().to_fact())
+    assert not registry.merge(other), "gossip must not revive a removed node"
 
 
 @given(st.permutations([MemberState.JOINING, MemberState.MEMBER, MemberState.REMOVED]))
 def test_records_of_one_incarnation_are_joined_alike_in_any_order(
     states: list[MemberState],
 ) -> None:
-    book = FactBook(replace(RECORD, state=state).to_fact() for state in states)
-    fact = book.get(b"mn1")
+    registry = FactRegistry(replace(RECORD, state=state).to_fact() for state in states)
+    fact = registry.get(b"mn1")
     assert fact is not None
     assert decode_member(fact).state is MemberState.REMOVED
 

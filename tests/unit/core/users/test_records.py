@@ -5,33 +5,33 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.cluster.facts import Fact
-from dynamo.core.users.book import USER_BYTES_MAX, UserBook
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import ANY, Grant, Permission
 from dynamo.core.users.rates import SUBJECTS_MAX, Rates
 from dynamo.core.users.records import UserRecord, decode_user, join_users, user_fact
+from dynamo.core.users.registry import USER_BYTES_MAX, UserRegistry
 from dynamo.errors import BadRequest, CodecError
 
 READ, WRITE = Grant(Permission.GET, "t"), Grant(Permission.PUT, "t", "b")
 
 
-def book_of(*facts):
-    book = UserBook()
+def registry_of(*facts):
+    registry = UserRegistry()
     for fact in facts:
-        book.apply(fact)
-    return book
+        registry.apply(fact)
+    return registry
 
 
-MADE = UserBook().creation("app", b"1", UserChange(grant=[READ]), b"first")
+MADE = UserRegistry().creation("app", b"1", UserChange(grant=[READ]), b"first")
 
 
 def changed(fact=MADE, password=None, **change):
-    return book_of(fact).change("app", UserChange(**change), password)
+    return registry_of(fact).change("app", UserChange(**change), password)
 
 
 def joined(one, other):
     assert join_users(one, other) == join_users(other, one)
-    return book_of(join_users(one, other)).users.get("app")
+    return registry_of(join_users(one, other)).users.get("app")
 
 
 @st.composite
@@ -70,9 +70,9 @@ def test_a_revocation_survives_any_other_change_at_the_same_time():
 
 
 def test_a_removal_wins_and_a_user_made_anew_has_no_old_rights():
-    removal, granted = book_of(MADE).removal("app"), changed(changed(grant=[WRITE]), b"second")
+    removal, granted = registry_of(MADE).removal("app"), changed(changed(grant=[WRITE]), b"second")
     assert joined(removal, granted) is None
-    user = joined(book_of(removal).creation("app", b"0", UserChange(), b"third"), granted)
+    user = joined(registry_of(removal).creation("app", b"0", UserChange(), b"third"), granted)
     assert (user.info.grants, user.passwords) == ([], [b"third"])
 
 
@@ -83,12 +83,12 @@ def test_a_password_that_one_side_revoked_is_not_kept_by_the_other():
 
 def test_an_old_password_is_valid_until_it_is_dropped():
     both = changed(password=b"second", keep_old_password=True)
-    assert book_of(both).user("app").passwords == [b"second", b"first"]
-    assert book_of(changed(both, drop_old_password=True)).user("app").passwords == [b"second"]
+    assert registry_of(both).user("app").passwords == [b"second", b"first"]
+    assert registry_of(changed(both, drop_old_password=True)).user("app").passwords == [b"second"]
 
 
 def test_a_grant_covers_its_scope_and_what_is_in_it():
-    user = book_of(changed(grant=[WRITE])).user("app")
+    user = registry_of(changed(grant=[WRITE])).user("app")
     scopes = [(b"t", b"b"), (b"t", b"c"), (b"t", b""), (b"u", b"b"), ANY]
     assert [user.may(Permission.GET, scope) for scope in scopes] == [True] * 3 + [False] * 2
     assert [user.may(Permission.PUT, scope) for scope in scopes] == [True] + [False] * 4
@@ -113,7 +113,7 @@ def test_a_change_that_would_not_do_what_it_says_is_refused(change):
 @pytest.mark.parametrize("name", ["app", "", "a:b", "a\n", "local-admin", "x" * 65])
 def test_a_name_must_be_free_and_fit_a_login(name):
     with pytest.raises(BadRequest):
-        book_of(MADE).creation(name, b"1", UserChange(), b"p")
+        registry_of(MADE).creation(name, b"1", UserChange(), b"p")
 
 
 @pytest.mark.parametrize("count", [1, 3, 1000])

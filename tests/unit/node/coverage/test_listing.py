@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from dynamo.core.buckets.property_book import PropertyBook
+from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.codec import decode_siblings, encode_siblings, encode_value
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, Key, encode_key
 from dynamo.core.quorum import Conflicts, ReadQuorum
@@ -56,7 +56,7 @@ class Three:
             )
             for node, objects in self._objects.items()
         }
-        view = ClusterView(N1, PARTITIONS, PropertyBook({}, {}))
+        view = ClusterView(N1, PARTITIONS, PropertyRegistry({}, {}))
         view.ring = ring_in_order((N1, N2, N3), PARTITIONS)
         view.reachable = {N1, N2}
         self._view = view

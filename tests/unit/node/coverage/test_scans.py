@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynamo.core.buckets.property_book import PropertyBook
+from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum
 from dynamo.errors import (
@@ -99,7 +99,7 @@ def coverage(
     quorum=None,
     clock_s=lambda: 0.0,
 ):
-    view = ClusterView(N1, 8, PropertyBook({}, {}))
+    view = ClusterView(N1, 8, PropertyRegistry({}, {}))
     view.ring = RING
     view.reachable = set(reachable)
     return Coverage(

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynamo.core.buckets.property_book import BOOK_BYTES_MAX, PropertyBook
+from dynamo.core.buckets.property_registry import REGISTRY_BYTES_MAX, PropertyRegistry
 from dynamo.core.cluster.facts import FACT_BYTES_MAX, Fact
 from dynamo.core.cluster.membership import MemberState
 from dynamo.core.ids import NodeId
@@ -14,7 +14,7 @@ N1 = NodeId("n1")
 
 
 def view() -> ClusterView:
-    return ClusterView(N1, 32, PropertyBook({}, {}))
+    return ClusterView(N1, 32, PropertyRegistry({}, {}))
 
 
 def record(number: int) -> Fact:
@@ -40,7 +40,7 @@ def fill(known: ClusterView) -> int:
 def test_the_bytes_of_facts_are_bounded_well_above_what_clients_may_change() -> None:
     known = view()
     count = fill(known)
-    assert 3 * BOOK_BYTES_MAX < known.facts.size_bytes <= FACTS_BYTES_MAX
+    assert 3 * REGISTRY_BYTES_MAX < known.facts.size_bytes <= FACTS_BYTES_MAX
     assert len(known.facts) == count
     # What is not new, or takes no more room than before, needs none.
     assert not known.learn(later(0))

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from dynamo.core.cluster.facts import NAME_BYTES_MAX, Fact, FactBook, decode_fact, encode_fact
+from dynamo.core.cluster.facts import NAME_BYTES_MAX, Fact, FactRegistry, decode_fact, encode_fact
 from dynamo.errors import CommitFailed
 from dynamo.node.membership import fact_store as fact_memory
 from dynamo.node.membership.fact_store import FactStore
@@ -16,35 +16,35 @@ OLD, NEW = Fact(b"mn1", b"1", b"old"), Fact(b"mn1", b"2", b"new")
 
 async def test_newest_facts_are_loaded_after_a_restart() -> None:
     disk = Disk()
-    book = FactBook([OLD, Fact(b"mn2", b"1", b"x")])
-    memory = FactStore(MemoryEngine(disk), book)
+    registry = FactRegistry([OLD, Fact(b"mn2", b"1", b"x")])
+    memory = FactStore(MemoryEngine(disk), registry)
     memory.save(b"mn2")
-    book.merge(NEW)
+    registry.merge(NEW)
     await memory.save_durably(b"mn1")
-    loaded = FactStore(MemoryEngine(disk), FactBook()).load()
+    loaded = FactStore(MemoryEngine(disk), FactRegistry()).load()
     assert sorted(loaded) == [NEW, Fact(b"mn2", b"1", b"x")]
 
 
 async def test_fact_that_is_not_learnt_yet_is_loaded_too() -> None:
     disk = Disk()
-    memory = FactStore(MemoryEngine(disk), FactBook([OLD]))
+    memory = FactStore(MemoryEngine(disk), FactRegistry([OLD]))
     await memory.write(NEW)
-    assert FactStore(MemoryEngine(disk), FactBook()).load() == [NEW]
+    assert FactStore(MemoryEngine(disk), FactRegistry()).load() == [NEW]
 
 
 async def test_fact_that_does_not_decode_is_left_out() -> None:
     disk = Disk()
-    memory = FactStore(MemoryEngine(disk), FactBook([NEW]))
+    memory = FactStore(MemoryEngine(disk), FactRegistry([NEW]))
     await memory.save_durably(b"mn1")
     disk.apply(PutRow(Table.META, b"fact:broken", b"\xc1"))
-    assert FactStore(MemoryEngine(disk), FactBook()).load() == [NEW]
+    assert FactStore(MemoryEngine(disk), FactRegistry()).load() == [NEW]
 
 
 async def test_fact_that_could_not_be_stored_is_reported() -> None:
     engine = MemoryEngine(Disk())
     engine.fail_next_commit(Fault.FULL)
     with pytest.raises(CommitFailed):
-        await FactStore(engine, FactBook([NEW])).save_durably(b"mn1")
+        await FactStore(engine, FactRegistry([NEW])).save_durably(b"mn1")
 
 
 async def test_fact_that_could_not_be_stored_is_stored_later(
@@ -53,7 +53,7 @@ async def test_fact_that_could_not_be_stored_is_stored_later(
     monkeypatch.setattr(fact_memory, "RETRY_S", 0.001)
     disk = Disk()
     engine = MemoryEngine(disk)
-    memory = FactStore(engine, FactBook([OLD, Fact(b"mn2", b"1", b"x")]))
+    memory = FactStore(engine, FactRegistry([OLD, Fact(b"mn2", b"1", b"x")]))
     engine.fail_next_commit(Fault.FULL)
     memory.save(b"mn1")
     async with asyncio.timeout(5):
@@ -65,6 +65,6 @@ async def test_fact_that_could_not_be_stored_is_stored_later(
 async def test_longest_name_that_gossip_brings_fits_the_disk() -> None:
     name = b"?" * NAME_BYTES_MAX
     assert decode_fact(encode_fact(Fact(name, b"1", b"x"))).name == name
-    memory = FactStore(MemoryEngine(Disk()), FactBook([Fact(name, b"1", b"x")]))
+    memory = FactStore(MemoryEngine(Disk()), FactRegistry([Fact(name, b"1", b"x")]))
     await memory.save_durably(name)
     assert [fact.name for fact in memory.load()] == [name]

@@ -4,7 +4,7 @@ from typing import cast
 
 import pytest
 
-from dynamo.core.buckets.property_book import PropertyBook
+from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId
 from dynamo.errors import OutcomeUnknown
@@ -32,7 +32,7 @@ class Publishing:
     """A node's view, disk and gossip."""
 
     def __init__(self) -> None:
-        self.view = ClusterView(N1, 8, PropertyBook({}, {}, claimant=N1))
+        self.view = ClusterView(N1, 8, PropertyRegistry({}, {}, claimant=N1))
         self.engine = MemoryEngine(Disk())
         self.pushes = Pushes()
         self.publisher = Publisher(

@@ -4,7 +4,7 @@ import asyncio
 from dataclasses import replace
 from types import SimpleNamespace
 
-from dynamo.core.buckets.property_book import PropertyBook
+from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.cluster.facts import encode_fact
 from dynamo.core.cluster.placement import Seat, first
 from dynamo.errors import PeerLost, PlacementAhead, PlacementPassed
@@ -24,7 +24,7 @@ REQUEST = ReplicaPut(b"key", b"", "", 5)
 class Sender(Replicas):
     def __init__(self):
         super().__init__()
-        view = ClusterView(N1, 1, PropertyBook({}, {}, claimant=N1))
+        view = ClusterView(N1, 1, PropertyRegistry({}, {}, claimant=N1))
         self.epochs = epochs.Epochs(view, SimpleNamespace(on_stored=[]), self)
         self.epochs.stored(NOW)
         self.replies = []

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Sequence
 
 import pytest
 
-from dynamo.core.buckets.property_book import PropertyBook
+from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.cluster.membership import MemberState
 from dynamo.core.codec import clock_of, decode_siblings, encode_siblings
 from dynamo.core.ids import NodeId
@@ -30,7 +30,7 @@ class Holder:
 
     def __init__(self, *, delivers: bool = True, interval_s: float = 60.0) -> None:
         self.replicas = Replicas()
-        self.view = ClusterView(N1, 8, PropertyBook({}, {}))
+        self.view = ClusterView(N1, 8, PropertyRegistry({}, {}))
         self.store = HintStore(MemoryEngine(Disk()), lambda key: 0)
         self.pace = Pace()
         self.tasks = Tasks(tasks_max=100)

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.buckets.property_book import PropertyBook
+from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.cluster.placement import Seat, first
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.codec import decode_siblings, encode_siblings
@@ -47,7 +47,7 @@ class Keeper:
     """
 
     def __init__(self, primaries, *, bytes_max=2**30, delivers=True):
-        self.view = ClusterView(N1, 8, PropertyBook({}, {"n_val": len(primaries)}))
+        self.view = ClusterView(N1, 8, PropertyRegistry({}, {"n_val": len(primaries)}))
         self.view.ring = ring_in_order(primaries, 8)
         self.view.reachable |= set(primaries) - {N2}
         self.store = HintStore(MemoryEngine(Disk()), lambda key: 0, bytes_max=bytes_max)

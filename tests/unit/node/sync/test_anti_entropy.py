@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import pytest
 from msgspec.structs import replace
 
-from dynamo.core.buckets.property_book import PropertyBook
+from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.codec import encode_siblings
 from dynamo.core.ids import Actor, NodeId
 from dynamo.core.siblings import EMPTY
@@ -101,7 +101,7 @@ class Node:
     def __init__(self, me: NodeId, disk: Disk, traffic: Traffic) -> None:
         clock_s = asyncio.get_running_loop().time
         engine = MemoryEngine(disk)
-        view = ClusterView(me, PARTITIONS, PropertyBook({}, {}))
+        view = ClusterView(me, PARTITIONS, PropertyRegistry({}, {}))
         view.ring = RING
         view.reachable = {N1, N2}
         self.counters = Counters()
@@ -381,7 +381,7 @@ async def test_a_report_counts_a_replica_with_an_invalid_answer_as_silent(
             respond(replace(other.answers.read(request), absent=absent))
 
     node.peer = Padded(TreeDigests([], b"", []), TreeKeys([], [], b""))
-    view = ClusterView(N1, PARTITIONS, PropertyBook({}, {}))
+    view = ClusterView(N1, PARTITIONS, PropertyRegistry({}, {}))
     view.ring = RING
 
     def send(to: NodeId, request: Request, timeout_s: float, on_reply: OnReply) -> None:

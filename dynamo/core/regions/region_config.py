@@ -1,10 +1,10 @@
-"""The book of a region: the other regions, and the buckets that it shares with them.
+"""The config of a region: the other regions, and the buckets that it shares with them.
 
-Each region has a book of its own, which only its own operators change. So no region can make
-another one share a bucket. Two books agree on a share if its `terms` are equal.
+Each region has a config of its own, which only its own operators change. So no region can make
+another one share a bucket. Two region configs agree on a share if its `terms` are equal.
 
-The book is one fact. Every entry only grows under the join, so a book that was changed never equals
-an earlier one.
+The region config is one fact. Every entry only grows under the join, so a region config that was
+changed never equals an earlier one.
 """
 
 import enum
@@ -92,7 +92,9 @@ class Stage(enum.IntEnum):
     """How far a region is with a share. The numbers are stored, and only rise."""
 
     JOINING = 1
-    """It takes nothing, until all nodes of all regions of the share have it in their books."""
+    """It takes nothing, until all nodes of all regions of the share have it in their region
+    configs.
+    """
 
     FILLING = 2
     """It takes states, but serves no client."""
@@ -109,7 +111,8 @@ def _stored(default: _V) -> _V:
 class Share(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A bucket or bucket type that regions have in common.
 
-    A share that uses nothing of level 4 has the bytes of level 3, since nodes compare their books.
+    A share that uses nothing of level 4 has the bytes of level 3, since nodes compare their region
+    configs.
 
     Attributes:
         prefix: of its encoded keys.
@@ -150,8 +153,8 @@ class Share(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return "/".join(filter(None, self.names))
 
 
-class Book(msgspec.Struct, frozen=True, dict=True):
-    """The book.
+class RegionConfig(msgspec.Struct, frozen=True, dict=True):
+    """This region's configuration: its linked regions and shared buckets.
 
     Attributes:
         me: the identity of this region; "" while the cluster is none.
@@ -236,16 +239,16 @@ class Book(msgspec.Struct, frozen=True, dict=True):
         agreed = share.prefix, share.origin, share.conflicts, share.datatype, share.claims, gone
         return blake2b(_encode(agreed), digest_size=8).digest()
 
-    def with_region(self, region: Region) -> "Book":
-        """The book with a new or changed region."""
+    def with_region(self, region: Region) -> "RegionConfig":
+        """The region config with a new or changed region."""
         return replace(self, regions={**self.regions, region.card.identity: region})
 
-    def with_share(self, share: Share) -> "Book":
-        """The book with a new or changed share."""
+    def with_share(self, share: Share) -> "RegionConfig":
+        """The region config with a new or changed share."""
         return replace(self, entries={**self.entries, share.prefix.hex(): share})
 
     def to_fact(self) -> Fact:
-        """The book for gossip."""
+        """The region config for gossip."""
         return Fact(NAME, b"", _encode(self))
 
 
@@ -269,11 +272,11 @@ def decode_as(data: bytes, kind: type[_V]) -> _V:
         raise CodecError(f"not a record of regions: {error!s:.100}") from error
 
 
-def join_books(one: Book, other: Book) -> Book:
-    """The book that has the changes of both."""
+def join_configs(one: RegionConfig, other: RegionConfig) -> RegionConfig:
+    """The region config that has the changes of both."""
     me, name = max((one.me, one.name), (other.me, other.name))
     regions = united(one.regions, other.regions, _join_regions)
-    return Book(me, name, regions, united(one.entries, other.entries, _join_shares))
+    return RegionConfig(me, name, regions, united(one.entries, other.entries, _join_shares))
 
 
 def united(

@@ -49,7 +49,7 @@ TYPES_MAX = 256
 """The most types created while the cluster runs. Types are for kinds of data, not one per customer
 or day."""
 
-BOOK_BYTES_MAX = 16 * 2**20
+REGISTRY_BYTES_MAX = 16 * 2**20
 """The most that all changes and created types may take together: 4 KiB for each of the buckets
 above; a full set of Riak's properties takes 1 KiB. A starting node receives all of it before it
 serves, and every node keeps it parsed in memory, where lists of small values take 20 times as
@@ -80,7 +80,7 @@ DecodedFact = _Change | _Created
 """A decoded and checked fact. Facts are decoded before they are applied, so no invalid one is."""
 
 
-class PropertyBook:
+class PropertyRegistry:
     """The properties of all buckets, and all bucket types.
 
     The bucket with the empty name, which no client can address, stands for its whole type.
@@ -297,15 +297,16 @@ class PropertyBook:
         return fact
 
     def _check_room(self, size_bytes: int, before: DecodedFact | None) -> None:
-        """Refuse a fact that would make the book larger than `BOOK_BYTES_MAX`.
+        """Refuse a fact that would make the registry larger than `REGISTRY_BYTES_MAX`.
 
         A fact that is no larger than the one before it is always allowed. Facts from other nodes
         are not checked, because two nodes may accept changes at the same time.
         """
         growth_bytes = size_bytes - (before.size_bytes if before else 0)
-        if growth_bytes > 0 and self.size_bytes + growth_bytes > BOOK_BYTES_MAX:
+        if growth_bytes > 0 and self.size_bytes + growth_bytes > REGISTRY_BYTES_MAX:
             raise BadRequest(
-                f"all bucket types and the properties of all buckets take at most {BOOK_BYTES_MAX}"
+                "all bucket types and the properties of all buckets take at most"
+                f" {REGISTRY_BYTES_MAX}"
                 " bytes together; reset buckets that need none of their own, or give a bucket type"
                 " the properties and put the buckets there"
             )

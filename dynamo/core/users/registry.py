@@ -74,7 +74,7 @@ class User:
         )
 
 
-class UserBook:
+class UserRegistry:
     """The users among the facts.
 
     Attributes:
