@@ -30,7 +30,7 @@ from dynamo.net.open_files import FILES_WANTED, ClientFileBudget, client_share, 
 from dynamo.net.ports import require_free_ports, rpc_port
 from dynamo.node.node import Node
 from dynamo.node.placement.planner import Planner
-from dynamo.node.reports.machine import process_figures
+from dynamo.node.reports.machine import process_metrics
 from dynamo.process import advice, limits
 from dynamo.process.logs import log_to_stderr
 from dynamo.process.private_files import is_exposed
@@ -258,9 +258,9 @@ async def _serving(
         api = Api(
             node, local_password=_new_local_password(directory.path), certificates=certificates
         )
-        node.statistics.add(process_figures())
+        node.statistics.add(process_metrics())
         if certificates is not None:
-            node.statistics.add(certificates.figures())
+            node.statistics.add(certificates.metrics())
             watching = asyncio.create_task(certificates.watch(), name="certificates")
             put_away.push_async_callback(_end, watching)
         api.start()

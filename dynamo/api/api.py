@@ -106,7 +106,7 @@ class Api:
         self.logins = Logins(
             config.logins, node.view.users, self._passwords, local_password.encode()
         )
-        node.statistics.add(self.logins.figures())
+        node.statistics.add(self.logins.metrics())
         self.memory_bytes_max = max(
             config.queued_bytes_max, _LARGEST_AT_ONCE_MIN * config.object_bytes_max
         )

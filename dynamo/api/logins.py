@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from dynamo.api.password_checks import PasswordChecks
 from dynamo.config import Logins as Mode
-from dynamo.core.figures import Count, Figure
+from dynamo.core.metrics import Count, Metric
 from dynamo.core.users.channels import ALL_CHANNELS, NO_CHANNELS, ChannelGrants
 from dynamo.core.users.permissions import Permission, Scope, scope_in_words
 from dynamo.core.users.rates import Rates
@@ -96,7 +96,7 @@ class Logins:
         self._logged = Rates(LOG_PAUSE_S)
         self._refused = Counter[type[AccessRefused]]()
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         """The refusals, including those that a trial lets pass."""
         refused = self._refused
         return [

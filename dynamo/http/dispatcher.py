@@ -11,7 +11,7 @@ from functools import partial
 
 from dynamo.api.api import Api
 from dynamo.api.large_answers import LARGE_BYTES
-from dynamo.core.figures import Count, Figure, Gauge
+from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.errors import CodecError, DynamoError, NotReady, Overloaded, QuorumError
 from dynamo.http.epoch_header import EPOCH, known_epoch
 from dynamo.http.failures import WRITING, failed, reply_to, without_challenge
@@ -39,15 +39,15 @@ class Dispatcher:
     Attributes:
         admission: how many requests may be in flight.
         large_answers: how many bytes of large answers may be in memory.
-        figures: what the HTTP interface counts.
+        metrics: what the HTTP interface counts.
     """
 
-    def __init__(self, api: Api, server_figures: Sequence[Figure]) -> None:
+    def __init__(self, api: Api, server_metrics: Sequence[Metric]) -> None:
         """Build the handlers of all resources.
 
         Args:
             api: answers the requests.
-            server_figures: what the server counts itself.
+            server_metrics: what the server counts itself.
         """
         self.admission = api.admission
         self.large_answers = api.large_answers
@@ -57,14 +57,14 @@ class Dispatcher:
         self._shed = 0
         self._shed_reads = 0
         self._failures = 0
-        self.figures: Sequence[Figure] = (*self._own_figures(), *server_figures)
-        self._router = Router(api, self.figures)
+        self.metrics: Sequence[Metric] = (*self._own_metrics(), *server_metrics)
+        self._router = Router(api, self.metrics)
         self._compressor = Compressor()
         self._date_s = -1
         self._date_lines = ""
         self._refusals: dict[tuple[str, bool], HttpReply] = {}
 
-    def _own_figures(self) -> tuple[Figure, ...]:
+    def _own_metrics(self) -> tuple[Metric, ...]:
         return (
             Gauge(
                 "http_requests_in_flight",

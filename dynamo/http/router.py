@@ -5,7 +5,7 @@ from functools import partial
 from typing import Final
 
 from dynamo.api.api import Api
-from dynamo.core.figures import Figure
+from dynamo.core.metrics import Metric
 from dynamo.core.users.permissions import ANY
 from dynamo.errors import NotReady
 from dynamo.http.browser_guard import hosts_of, refusal
@@ -26,12 +26,12 @@ _KNOWN_METHODS: Final = WRITING | {"GET", "HEAD", "OPTIONS", "TRACE", "CONNECT"}
 class Router:
     """The routes with the handlers of one node."""
 
-    def __init__(self, api: Api, figures: Sequence[Figure]) -> None:
-        """`figures` is what the HTTP interface counts."""
+    def __init__(self, api: Api, metrics: Sequence[Metric]) -> None:
+        """`metrics` is what the HTTP interface counts."""
         self._api = api
         self._logins = api.logins
         self._guard = partial(refusal, hosts=hosts_of(api.config))
-        resources = Resources(api, figures, partial(document_bytes, VERSION))
+        resources = Resources(api, metrics, partial(document_bytes, VERSION))
         by_path: dict[str, dict[str, tuple[HttpRoute, Handler]]] = {}
         for route in ROUTES:
             handled = dict.fromkeys(route.methods, (route, route.handler(resources)))

@@ -128,8 +128,8 @@ class Assembly(ABC):
         restoring: restores them.
         bucket_properties: changes the properties of buckets.
         bucket_types: creates and activates bucket types.
-        figures: what the parts count and measure, and the doors.
-        statistics: takes the figures of the doors, and reports all.
+        metrics: what the parts count and measure, and the doors.
+        statistics: takes the metrics of the doors, and reports all.
         reports: about this node and about the cluster, for operators.
         request_log: logs single requests.
         user_publisher: publishes changes of users.
@@ -330,8 +330,8 @@ class Assembly(ABC):
         ]
         recorder = Recorder(self.stats, self._loop.time, wall_ms)
         self.statistics = Statistics(self.view, self.links, self.stats, recorder, config.data_dir)
-        self.statistics.add([*self.stats.figures, *(f for p in self._parts for f in p.figures())])
-        self.figures = self.statistics.figures
+        self.statistics.add([*self.stats.metrics, *(f for p in self._parts for f in p.metrics())])
+        self.metrics = self.statistics.metrics
         self.reports = self._make_reports(recorder)
         self.reports.inquiry.offers["term"] = self.terms.number_held
         self._parts.append(self.reports)

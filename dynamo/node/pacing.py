@@ -31,7 +31,7 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 
-from dynamo.core.figures import Count, Figure, Gauge
+from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.node.part import Job, Part
 
 WINDOW_S = 0.5
@@ -132,7 +132,7 @@ class Pacer(Part):
     def jobs(self) -> Mapping[str, Job]:
         return {"pacing": self.step}
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         return [
             Count("pacing_units", "admitted units of background work", lambda: int(self.units)),
             Gauge(

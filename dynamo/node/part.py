@@ -1,15 +1,15 @@
-"""What each part of a node adds to it: handlers for messages, background jobs, figures.
+"""What each part of a node adds to it: handlers for messages, background jobs, metrics.
 
-The node merges them into one table of handlers, one list of jobs and one list of figures. So a part
-declares its own messages, jobs and figures in its own file, and only needs to be added to the list
+The node merges them into one table of handlers, one list of jobs and one list of metrics. So a part
+declares its own messages, jobs and metrics in its own file, and only needs to be added to the list
 of parts.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from dynamo.core.figures import Figure
 from dynamo.core.ids import NodeId
+from dynamo.core.metrics import Metric
 from dynamo.rpc.messages.base import Reply, Request
 from dynamo.rpc.server import Respond
 
@@ -48,8 +48,8 @@ class Part:
         """The background jobs of this part, by name."""
         return {}
 
-    def figures(self) -> Sequence[Figure]:
-        """The figures of this part, for `/stats` and `/metrics`."""
+    def metrics(self) -> Sequence[Metric]:
+        """The metrics of this part, for `/stats` and `/metrics`."""
         return ()
 
 

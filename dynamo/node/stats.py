@@ -1,11 +1,11 @@
-"""Counts what a node does. Derived figures are computed only when they are read.
+"""Counts what a node does. Derived metrics are computed only when they are read.
 
-Names are Riak's where Riak has the same figure, because existing tools read `/stats`. Events of the
+Names are Riak's where Riak has the same metric, because existing tools read `/stats`. Events of the
 last minute are counted in a ring of buckets, one per second. Sizes and latencies are counted per
 half minute, of which the last two are used.
 
-To add a figure, add one line: in `Counters` for something that only increases by one, otherwise in
-the list of `Stats`, or in the `figures` of the part that has the number. `/stats` and `/metrics`
+To add a metric, add one line: in `Counters` for something that only increases by one, otherwise in
+the list of `Stats`, or in the `metrics` of the part that has the number. `/stats` and `/metrics`
 then show it.
 """
 
@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Annotated, get_type_hints
 
-from dynamo.core.figures import Count, Figure, Gauge, Histogram, HistogramBuckets
+from dynamo.core.metrics import Count, Gauge, Histogram, HistogramBuckets, Metric
 from dynamo.core.siblings import Siblings
 
 WINDOW_S = 60
@@ -71,8 +71,8 @@ class Counters:
     expired_keys_replaced: Annotated[int, "expired keys replaced by tombstones to free space"] = 0
     evicted_keys: Annotated[int, "keys that this node deleted to free space"] = 0
 
-    def figures(self) -> list[Figure]:
-        """The figures of all counters."""
+    def metrics(self) -> list[Metric]:
+        """The metrics of all counters."""
         hints = get_type_hints(type(self), include_extras=True)
         return [
             Count(name, annotated.__metadata__[0], partial(getattr, self, name))
@@ -231,7 +231,7 @@ class Stats:
         puts_at_work: writes in progress.
         get_latency: latencies of all reads in seconds, including failed ones.
         put_latency: the same for writes.
-        figures: the figures of everything that is counted here.
+        metrics: the metrics of everything that is counted here.
     """
 
     def __init__(self, clock_s: Callable[[], float]) -> None:
@@ -244,8 +244,8 @@ class Stats:
         self.put_latency = RecentLatency(clock_s)
         self._siblings = Distribution(clock_s, SIBLINGS_BUCKETS)
         self._object_bytes = Distribution(clock_s, OBJECT_BUCKETS_BYTES)
-        self.figures: list[Figure] = [
-            *self.counters.figures(),
+        self.metrics: list[Metric] = [
+            *self.counters.metrics(),
             Gauge("node_get_fsm_active", "reads in progress", lambda: self.gets_at_work),
             Gauge("node_put_fsm_active", "writes in progress", lambda: self.puts_at_work),
             _histogram("get_seconds", "latency of reads", self.get_latency, "node_get_fsm_time"),

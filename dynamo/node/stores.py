@@ -10,8 +10,8 @@ from collections.abc import Callable, Sequence
 from dynamo.config import NodeConfig
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.codec import decode_siblings
-from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId
+from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.errors import StorageError
 from dynamo.node.membership.cluster_view import ClusterView
@@ -98,7 +98,7 @@ class Stores(Part):
         self.inflow = Inflow(clock_s)
         self.refill.on_begin = self.inflow.note
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         hints, objects, engine = self.hints, self.objects, self.engine
         room = hints.room
         return [

@@ -9,7 +9,7 @@ import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 
-from dynamo.core.figures import Count, Figure
+from dynamo.core.metrics import Count, Metric
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.part import Part
 
@@ -32,7 +32,7 @@ class Tasks(Part):
         self._closed = False
         self.failures = 0
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         return [Count("task_failures", "background jobs that failed", lambda: self.failures)]
 
     def __len__(self) -> int:

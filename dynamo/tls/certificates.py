@@ -13,7 +13,7 @@ from itertools import chain
 from typing import Final
 
 from dynamo.config import NodeConfig
-from dynamo.core.figures import Figure, Gauge
+from dynamo.core.metrics import Gauge, Metric
 from dynamo.errors import ConfigError
 from dynamo.tls.contexts import RENEW, Contexts, files_of, read_contexts
 from dynamo.tls.names import node_uri
@@ -68,7 +68,7 @@ class Certificates:
                 return f"the certificate in {setting} {lapse}"
         return ""
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         """For `/stats` and `/metrics`."""
         return [
             Gauge(

@@ -359,7 +359,7 @@ async def hold(node: Node, names: Iterable[Key]) -> None:
 def test_a_node_tells_of_its_orphans_until_the_last_is_dropped():
     async def scenario(world):
         await world.start_all()
-        (gauge,) = world.node("n1").maintenance.orphans.figures()
+        (gauge,) = world.node("n1").maintenance.orphans.metrics()
         names = [key for key in keys(50) if "n1" not in primaries(world.node("n1"), key, 3)]
         await world.call("n1", lambda node: hold(node, names))
         assert gauge.read() > 0

@@ -10,8 +10,8 @@ import pytest
 from dynamo.core.codec import encode_siblings, encode_value
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Delete, Increment, SetText, Take, Touch, Update
-from dynamo.core.figures import named
 from dynamo.core.ids import encode_key
+from dynamo.core.metrics import named
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.siblings import EMPTY
 from dynamo.core.touches import touch_until
@@ -70,7 +70,7 @@ async def answer(job):
 
 def history(seed, *, declines):
     """All answers and stored states of some waves of key requests, and the figures of the nodes."""
-    rng, told, figures = Random(seed), [], Counter()
+    rng, told, metrics = Random(seed), [], Counter()
 
     async def wave(node, contexts):
         jobs = [drawn_job(rng, node.coordinator, key, contexts.get(key)) for key in KEYS]
@@ -102,7 +102,7 @@ def history(seed, *, declines):
                 merge(encode_key(KEYS[0]), encode_siblings(missed), lambda _: None)
             await asyncio.sleep(0.1)
         for node in world.running():
-            figures.update(named(node.coordinator.batcher.figures()))
+            metrics.update(named(node.coordinator.batcher.metrics()))
 
     settings = replace(Options().settings, anti_entropy=False, siblings_max=4)
     # A claim dates from its read, whose length differs too.
@@ -110,7 +110,7 @@ def history(seed, *, declines):
         updater, "Moment", lambda right: lambda now, _, *a, **k: right(now, now, *a, **k)
     ):
         in_world(seed, Options(nodes=4, settings=settings), scenario)
-    return told, figures
+    return told, metrics
 
 
 def test_the_read_of_an_update_asks_one_peer_and_checks_no_other():
@@ -130,8 +130,8 @@ def test_the_read_of_an_update_asks_one_peer_and_checks_no_other():
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_both_ways_give_the_same_answers_and_store_the_same_bytes(seed):
-    paged, figures = history(seed, declines=False)
+    paged, metrics = history(seed, declines=False)
     alone, figures_alone = history(seed, declines=True)
     assert paged == alone
-    assert figures["keys_paged_total"] > 60
+    assert metrics["keys_paged_total"] > 60
     assert figures_alone["keys_paged_total"] == 0

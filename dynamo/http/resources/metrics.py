@@ -1,7 +1,7 @@
-"""The handler for `/metrics`: all figures for Prometheus.
+"""The handler for `/metrics`: all metrics for Prometheus.
 
-A collector reads the figures when Prometheus asks, so nothing is stored twice. The registry is not
-the library's global one. The figures of the process have the names that all programs give them.
+A collector reads the metrics when Prometheus asks, so nothing is stored twice. The registry is not
+the library's global one. The metrics of the process have the names that all programs give them.
 """
 
 import re
@@ -15,11 +15,11 @@ from prometheus_client.metrics_core import (
     GaugeMetricFamily,
     HistogramMetricFamily,
     InfoMetricFamily,
-    Metric,
 )
+from prometheus_client.metrics_core import Metric as MetricFamily
 from prometheus_client.registry import Collector
 
-from dynamo.core.figures import Count, Figure, Gauge, HistogramBuckets
+from dynamo.core.metrics import Count, Gauge, HistogramBuckets, Metric
 from dynamo.core.reports.evidence import Tone
 from dynamo.core.reports.verdict import Health
 from dynamo.http.negotiation import quality_of
@@ -42,30 +42,30 @@ class Metrics:
 
     def __init__(
         self,
-        figures: Sequence[Figure],
+        metrics: Sequence[Metric],
         node_id: str,
         health: Callable[[], Awaitable[Health | None]],
     ) -> None:
-        """Register the figures.
+        """Register the metrics.
 
         Args:
-            figures: what is shown.
+            metrics: what is shown.
             node_id: of the node that they are about.
             health: asks the cluster for its verdict; None if there is none now.
         """
         self._health = health
-        self._figures = _Figures(figures, node_id)
+        self._metrics = _NodeCollector(metrics, node_id)
         self._registry = CollectorRegistry()
-        self._registry.register(self._figures)
+        self._registry.register(self._metrics)
         ProcessCollector(registry=self._registry)
 
     async def scrape(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-        """GET of all figures, in the text format or as OpenMetrics."""
-        self._figures.health = await self._health()
+        """GET of all metrics, in the text format or as OpenMetrics."""
+        self._metrics.health = await self._health()
         return self.exposition(request.headers.get("Accept", ""))
 
     def exposition(self, accept: str) -> HttpReply:
-        """All figures now, in the format that `accept` prefers."""
+        """All metrics now, in the format that `accept` prefers."""
         encode, content_type = choose_encoder(_legible(_best_first(accept)))
         head = f"Content-Type: {content_type}\r\nVary: Accept\r\n"
         return HttpReply(200, head, encode(self._registry))
@@ -94,22 +94,22 @@ def _legible(accept: str) -> str:
     return ""
 
 
-class _Figures(Collector):
-    """Gives the figures to the library."""
+class _NodeCollector(Collector):
+    """Gives the metrics to the library."""
 
-    def __init__(self, figures: Sequence[Figure], node_id: str) -> None:
+    def __init__(self, metrics: Sequence[Metric], node_id: str) -> None:
         self.health: Health | None = None
-        self._figures = figures
+        self._metrics = metrics
         self._node_id = node_id
 
-    def collect(self) -> Iterator[Metric]:
+    def collect(self) -> Iterator[MetricFamily]:
         yield InfoMetricFamily(PREFIX + "node", "which node this is", {"node": self._node_id})
-        for figure in self._figures:
-            yield _family(figure)
+        for metric in self._metrics:
+            yield _family(metric)
         yield from _of_cluster(self.health)
 
 
-def _of_cluster(health: Health | None) -> Iterator[Metric]:
+def _of_cluster(health: Health | None) -> Iterator[MetricFamily]:
     yield GaugeMetricFamily(
         PREFIX + "verdict",
         "the verdict of `dynamo status`: 0 ok, 1 warn, 2 bad, 3 this node has none",
@@ -130,15 +130,15 @@ def _of_cluster(health: Health | None) -> Iterator[Metric]:
     yield versions
 
 
-def _family(figure: Figure) -> Metric:
-    name = PREFIX + figure.name
-    if isinstance(figure, Count):
-        return CounterMetricFamily(name, figure.help, value=figure.read())
-    if isinstance(figure, Gauge):
-        return GaugeMetricFamily(name, figure.help, value=figure.read())
-    buckets = figure.read()
+def _family(metric: Metric) -> MetricFamily:
+    name = PREFIX + metric.name
+    if isinstance(metric, Count):
+        return CounterMetricFamily(name, metric.help, value=metric.read())
+    if isinstance(metric, Gauge):
+        return GaugeMetricFamily(name, metric.help, value=metric.read())
+    buckets = metric.read()
     return HistogramMetricFamily(
-        name, figure.help, buckets=_labelled(buckets), sum_value=buckets.total
+        name, metric.help, buckets=_labelled(buckets), sum_value=buckets.total
     )
 
 

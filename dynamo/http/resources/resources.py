@@ -5,7 +5,7 @@ from typing import Final
 
 from dynamo.api.api import Api
 from dynamo.core import bulk, transfers
-from dynamo.core.figures import Figure
+from dynamo.core.metrics import Metric
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import HttpReply, Stream
@@ -39,9 +39,9 @@ class Resources:
     """The handlers, by subject."""
 
     def __init__(
-        self, api: Api, figures: Sequence[Figure], description: Callable[[], bytes]
+        self, api: Api, metrics: Sequence[Metric], description: Callable[[], bytes]
     ) -> None:
-        """`figures` is what the HTTP interface counts; `description` makes `/openapi.json`."""
+        """`metrics` is what the HTTP interface counts; `description` makes `/openapi.json`."""
         bodies = BodyReader(
             body_bytes_max=api.config.object_bytes_max, reading_bytes_max=api.memory_bytes_max
         )
@@ -62,9 +62,9 @@ class Resources:
         self.types = BucketTypeHandlers(api, small_bodies)
         self.cluster = ClusterChanges(api, small_bodies)
         statistics = api.admin.statistics
-        statistics.add(figures)
+        statistics.add(metrics)
         self.info = ServerInfo(api.admin, api.readiness, description)
-        self.metrics = Metrics(statistics.figures, api.config.node_id, api.admin.health_if_known)
+        self.metrics = Metrics(statistics.metrics, api.config.node_id, api.admin.health_if_known)
         self.users = UserRequests(api, small_bodies)
         self.regions = RegionRequests(api, small_bodies)
         self.dumps = DumpRequests(api, small_bodies)

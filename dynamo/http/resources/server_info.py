@@ -87,7 +87,7 @@ class ServerInfo:
         return _OK
 
     async def stats(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-        """GET of all figures."""
+        """GET of all metrics."""
         form = form_for(request.headers, ("application/json", "text/plain"))
         if form is None:
             return NOT_ACCEPTABLE

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from dynamo.api.api import Api
-from dynamo.core.figures import Count, Figure, Gauge
+from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.server.clients import ClientConnections
 from dynamo.http.server.connection import HttpConnection
@@ -30,12 +30,12 @@ class HttpServer:
         """
         self._port = http_port(api.config)
         self._clients = clients
-        self.dispatcher = Dispatcher(api, self._own_figures())
+        self.dispatcher = Dispatcher(api, self._own_metrics())
         self.connections = ClientConnections(clients.connections_max)
         self._shedding = OverloadReplies(self.dispatcher)
         self._listener = Listener(self._connection, clients.backlog, api.tls)
 
-    def _own_figures(self) -> tuple[Figure, ...]:
+    def _own_metrics(self) -> tuple[Metric, ...]:
         return (
             Gauge(
                 "http_connections",
@@ -55,9 +55,9 @@ class HttpServer:
         )
 
     @property
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         """What the HTTP interface counts."""
-        return self.dispatcher.figures
+        return self.dispatcher.metrics
 
     async def start(self) -> None:
         """Listen.

@@ -17,8 +17,8 @@ from itertools import count
 from typing import Final, TypeVar
 
 from dynamo.core.chunks.chunk import ChunkId, id_of
-from dynamo.core.figures import Count, Figure
 from dynamo.core.ids import NodeId
+from dynamo.core.metrics import Count, Metric
 from dynamo.errors import ChunksMissing, DynamoError
 from dynamo.node.calls import Send, call, checked
 from dynamo.node.chunks.answers import PAGE_BYTES_MAX, PIN_S_MAX, PIN_S_MIN, keep
@@ -71,7 +71,7 @@ class ChunkCopier(Part):
         self._running: dict[tuple[NodeId, bytes], _RunningCopy] = {}
         self.copied = 0
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         return [Count("chunks_copied", "chunks that a replica lacked", lambda: self.copied)]
 
     def sources(self, key: bytes, first: Sequence[NodeId] = ()) -> list[NodeId]:

@@ -14,8 +14,8 @@ from typing import Final
 
 from dynamo.core.chunks.chunk import id_of
 from dynamo.core.chunks.heads import roots_of
-from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.core.ids import decode_key
+from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send, call_all, committed
 from dynamo.node.membership.cluster_view import ClusterView
@@ -74,7 +74,7 @@ class ChunkUpkeep(Part):
     def jobs(self) -> Mapping[str, Job]:
         return {"free chunks": self._free, "sweep chunks": self._sweep, "mend chunks": self._mend}
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         return [
             Gauge("chunks_damaged", "chunks that wait for a repair", lambda: len(self._missing)),
             Count("chunks_repaired", "damaged chunks that were replaced", lambda: self._repaired),

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final
 
 from dynamo.core.codec import index_entries
-from dynamo.core.figures import Count, Figure, Gauge
+from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.errors import Corrupted, DynamoError, NotReady
 from dynamo.node.calls import committed
 from dynamo.node.membership.cluster_view import ClusterView
@@ -58,7 +58,7 @@ class IndexBuilder(Part):
     def jobs(self) -> Mapping[str, Job]:
         return {"indexing": self._complete}
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         return [
             Gauge(
                 "index_building",

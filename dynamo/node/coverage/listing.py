@@ -23,7 +23,6 @@ from typing import Any, Protocol
 from dynamo.core.chunks.heads import roots_in
 from dynamo.core.datatypes.members.queries import MemberQuery
 from dynamo.core.datatypes.operations import Seen
-from dynamo.core.figures import Figure, Gauge
 from dynamo.core.ids import (
     TAG_START,
     Bucket,
@@ -33,6 +32,7 @@ from dynamo.core.ids import (
     generation_prefix,
     type_prefix,
 )
+from dynamo.core.metrics import Gauge, Metric
 from dynamo.core.queries.query import RangeQuery, of_prefix
 from dynamo.core.queries.rows import KEYS, shown_starts
 from dynamo.core.quorum import Conflicts, ReadQuorum
@@ -98,7 +98,7 @@ class KeyLister(Part):
         self._replica_timeout_s = replica_timeout_s
         self._at_work = 0
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         return [Gauge("list_fsm_active", "key listings in progress", lambda: self._at_work)]
 
     async def keys(

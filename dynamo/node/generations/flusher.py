@@ -9,7 +9,6 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from dynamo.core.buckets.property_settings import DATABASES
 from dynamo.core.features import Feature
-from dynamo.core.figures import Count, Figure
 from dynamo.core.generations import (
     FLUSHED_BUCKETS_MAX,
     NUMBER_MAX,
@@ -17,6 +16,7 @@ from dynamo.core.generations import (
     decode_generation,
 )
 from dynamo.core.ids import Bucket, encode_bucket
+from dynamo.core.metrics import Count, Metric
 from dynamo.core.regions.region_config import RegionId, Share
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown, ProtocolError
 from dynamo.node.generations.quorum import ROUND_S_MAX, FlushQuorum
@@ -40,7 +40,7 @@ class Flusher(Part):
         self._delivered: dict[tuple[bytes, RegionId, bytes], int] = {}
         self._flushed = 0
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         meaning = "buckets and databases that were flushed through this node"
         return [Count("buckets_flushed", meaning, lambda: self._flushed)]
 

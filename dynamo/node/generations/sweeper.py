@@ -13,8 +13,8 @@ from itertools import compress
 from typing import Final
 
 from dynamo.core.cluster.facts import GENERATION, Fact
-from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.core.ids import TAG_START, generation_tag
+from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.errors import DynamoError
 from dynamo.node.calls import committed
 from dynamo.node.membership.cluster_view import ClusterView
@@ -62,7 +62,7 @@ class GenerationSweeper(Part):
     def jobs(self) -> Mapping[str, Job]:
         return {"flushed keys": self.step}
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         waiting = "flushed buckets whose old keys are still being removed from the disk"
         return [
             Count("flushed_keys_dropped", "flushed keys removed from disk", lambda: self._dropped),

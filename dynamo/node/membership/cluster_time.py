@@ -12,8 +12,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from dynamo.core.cluster.clocks import Agreement, Offset, agreement
-from dynamo.core.figures import Figure, Gauge
 from dynamo.core.ids import NodeId
+from dynamo.core.metrics import Gauge, Metric
 from dynamo.errors import DynamoError, NotReady
 from dynamo.node.calls import Send, call
 from dynamo.node.membership.cluster_view import ClusterView
@@ -77,7 +77,7 @@ class ClusterTime(Part):
     def jobs(self) -> Mapping[str, Job]:
         return {"cluster time": self.step}
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         return [
             Gauge(
                 "clock_offset_seconds",

@@ -26,8 +26,8 @@ from dynamo.core.cluster.standing import (
     names,
     relation_of,
 )
-from dynamo.core.figures import Figure, Gauge
 from dynamo.core.ids import NodeId
+from dynamo.core.metrics import Gauge, Metric
 from dynamo.errors import StorageError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.marks import LineageTracker
@@ -89,7 +89,7 @@ class MembershipGate(Part):
         self._smaller_since_s = self._smaller_s = -math.inf
         view.on_change.append(self._on_fact)
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         return [
             Gauge(
                 "stranger_nodes",

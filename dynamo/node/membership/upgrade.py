@@ -25,8 +25,8 @@ from contextlib import suppress
 
 from dynamo.core.cluster.facts import LEVEL, Fact
 from dynamo.core.cluster.levels import Program, level_fact, listed, obstacles_in_words
-from dynamo.core.figures import Figure, Gauge
 from dynamo.core.ids import NodeId, is_node_id
+from dynamo.core.metrics import Gauge, Metric
 from dynamo.errors import DynamoError, LevelTooLow, OutcomeUnknown, StorageError
 from dynamo.node.calls import Send, call_all
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
@@ -82,7 +82,7 @@ class Upgrade(Part):
     def jobs(self) -> Mapping[str, Job]:
         return {"level": self._step}
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         return [
             Gauge("cluster_level", "the feature level of the cluster", lambda: self._view.level),
             Gauge(

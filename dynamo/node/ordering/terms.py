@@ -13,8 +13,8 @@ from functools import partial
 from typing import Final
 
 from dynamo.core import stamps
-from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.core.ids import NodeId
+from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.node.calls import Send, call_all, committed
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.ordering.acceptor import Acceptor
@@ -101,7 +101,7 @@ class Terms(Part):
     def handlers(self) -> Handlers:
         return {EndTerm: self._end}
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         return [
             Gauge(
                 "coordinated_partitions",

@@ -13,8 +13,8 @@ from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.cluster.detector import Detector
 from dynamo.core.cluster.levels import Program
 from dynamo.core.cluster.lineage import Lineage
-from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.core.ids import Address, NodeId
+from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.node.calls import DONE
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.gate import MembershipGate
@@ -137,7 +137,7 @@ class Links(Part):
     def jobs(self) -> Mapping[str, Job]:
         return {**self.heartbeats.jobs(), **self.gossip.jobs()}
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         peers, server = self.peers, self.server
         return [
             Gauge(

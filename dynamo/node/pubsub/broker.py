@@ -18,8 +18,8 @@ from typing import Final, NamedTuple, TypeAlias
 
 from dynamo.core.commands.channels import Audience, Topic
 from dynamo.core.features import Feature
-from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.core.ids import NodeId
+from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.errors import DeadlineExceeded, Overloaded
 from dynamo.node.calls import DONE, Send
 from dynamo.node.membership.cluster_view import ClusterView
@@ -96,7 +96,7 @@ class Broker(Part):
     def handlers(self) -> Handlers:
         return {Deliver: answered_by(self._on_deliver)}
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         return [
             Gauge(
                 "subscriptions",

@@ -53,7 +53,7 @@ class RegionReplication:
         operating: answers operators.
         channels: send what is written here.
         report: how the regions stand, as this node alone sees them.
-        parts: all that answer peers or have figures.
+        parts: all that answer peers or have metrics.
     """
 
     def __init__(

@@ -16,7 +16,7 @@ import logging
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
-from dynamo.core.figures import Count, Figure, Gauge
+from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.errors import DynamoError, StorageError
 from dynamo.node.calls import committed
 from dynamo.node.pacing import Pacer
@@ -81,7 +81,7 @@ class Scrubber(Part):
     def jobs(self) -> Mapping[str, Job]:
         return {"trees": self.keep_loaded, "scrubbing": self.scan}
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         return [
             Count("scrubbed_rows", "records checked for damage", lambda: self.rows),
             Count(

@@ -6,7 +6,7 @@ The counts are sampled once a second, so the code that counts does no extra work
 from collections import deque
 from collections.abc import Iterable
 
-from dynamo.core.figures import Count, Figure
+from dynamo.core.metrics import Count, Metric
 
 MINUTE_S = 60
 
@@ -14,15 +14,15 @@ MINUTE_S = 60
 class LastMinute:
     """By how much counts have grown in the last minute."""
 
-    def __init__(self, figures: Iterable[Figure], names: frozenset[str]) -> None:
+    def __init__(self, metrics: Iterable[Metric], names: frozenset[str]) -> None:
         """Take the first sample.
 
         Args:
-            figures: all figures.
+            metrics: all metrics.
             names: of the counts among them that are sampled.
         """
         self._counts = [
-            figure for figure in figures if isinstance(figure, Count) and figure.name in names
+            metric for metric in metrics if isinstance(metric, Count) and metric.name in names
         ]
         self._looks: deque[tuple[float, list[float]]] = deque()
         self._minute_ago = self._now()

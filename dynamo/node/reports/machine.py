@@ -1,6 +1,6 @@
-"""Figures of the process and its machine for `/stats`, with Riak's names and units.
+"""Metrics of the process and its machine for `/stats`, with Riak's names and units.
 
-Erlang's runtime counts memory by purpose. Here all of it counts as that of the system. A figure
+Erlang's runtime counts memory by purpose. Here all of it counts as that of the system. A metric
 that the operating system does not give is 0.
 """
 
@@ -11,16 +11,16 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from dynamo.core.figures import Count, Figure, Gauge
+from dynamo.core.metrics import Count, Gauge, Metric
 
 _LOAD_UNIT: Final = 256
 _STATM: Final = Path("/proc/self/statm")
 _RESIDENT, _SHARED = 1, 2
 
-Figures = dict[str, int | list[dict[str, int | str]]]
+MachineStats = dict[str, int | list[dict[str, int | str]]]
 
 
-def machine_figures(data_dir: Path) -> Figures:
+def machine_metrics(data_dir: Path) -> MachineStats:
     """Load, memory and disk now.
 
     Args:
@@ -45,7 +45,7 @@ def machine_figures(data_dir: Path) -> Figures:
     }
 
 
-def process_figures() -> list[Figure]:
+def process_metrics() -> list[Metric]:
     """CPU time from now on, and memory. Only a real process adds them, as they differ by run."""
     before_s = time.process_time()
     return [

@@ -1,4 +1,4 @@
-"""Samples a node's figures twice a minute and keeps half an hour of them. Requests pay nothing."""
+"""Samples a node's metrics twice a minute and keeps half an hour of them. Requests pay nothing."""
 
 import asyncio
 import math
@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from dynamo.core.figures import Figure, Histogram
+from dynamo.core.metrics import Histogram, Metric
 from dynamo.core.reports.history import STEP_MS, STEPS, NodeStep
 from dynamo.core.reports.vitals import Counts, Latencies
 from dynamo.node.part import Job, Part
@@ -31,7 +31,7 @@ class _Sample(NamedTuple):
 
 
 class Recorder(Part):
-    """The recent past of one node's figures."""
+    """The recent past of one node's metrics."""
 
     def __init__(
         self, stats: Stats, clock_s: Callable[[], float], wall_ms: Callable[[], int]
@@ -44,16 +44,16 @@ class Recorder(Part):
         self._latencies = -math.inf, Latencies()
         self._waiting_since: tuple[float, float] | None = None
 
-    def watch(self, figures: Iterable[Figure]) -> None:
-        """Make figures known by their names."""
-        self._readers |= {one.name: one.read for one in figures if not isinstance(one, Histogram)}
+    def watch(self, metrics: Iterable[Metric]) -> None:
+        """Make metrics known by their names."""
+        self._readers |= {one.name: one.read for one in metrics if not isinstance(one, Histogram)}
 
     def read(self, name: str) -> float:
-        """A figure now; 0 for those of the HTTP interface while there is none."""
+        """A metric now; 0 for those of the HTTP interface while there is none."""
         return self._readers.get(name, int)()
 
     def has(self, name: str) -> bool:
-        """Whether there is such a figure."""
+        """Whether there is such a metric."""
         return name in self._readers
 
     def jobs(self) -> Mapping[str, Job]:
@@ -90,7 +90,7 @@ class Recorder(Part):
         return now.since(first), max(now.at_s - first.at_s, _STEP_S_MIN)
 
     def cpu_cores(self, period_s: float) -> float | None:
-        """The CPU time for each second of the same period; None if there is no such figure."""
+        """The CPU time for each second of the same period; None if there is no such metric."""
         if not self.has("cpu_seconds"):
             return None
         first = self._first_since(self._clock_s() - period_s)

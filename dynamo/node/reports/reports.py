@@ -57,7 +57,7 @@ class Reports(Part):
     Attributes:
         own: those about this node alone.
         inquiry: asks all members.
-        recorder: the recent past of this node's figures.
+        recorder: the recent past of this node's metrics.
         moves: how far the current move is.
     """
 

@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from dynamo.core.cluster.ring import Slot, hash_of
-from dynamo.core.figures import Count, Figure
 from dynamo.core.ids import Key, decode_key, encode_key
+from dynamo.core.metrics import Count, Metric
 from dynamo.core.receipts import encode_receipt, version_tag
 from dynamo.errors import BadRequest, DynamoError
 from dynamo.node.calls import DONE
@@ -70,7 +70,7 @@ class RequestLog(Part):
     def handlers(self) -> Handlers:
         return {LogRequest: self._log_replica}
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         meaning = "slow, failed or identified requests beyond the log's limit for a second"
         return (Count("request_logs_skipped", meaning, lambda: self._skipped),)
 

@@ -1,4 +1,4 @@
-"""All figures of a node, and the report of them that has the names of Riak's `/stats`."""
+"""All metrics of a node, and the report of them that has the names of Riak's `/stats`."""
 
 import os
 import sys
@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import Final
 
 from dynamo.core.cluster.ring import Ring
-from dynamo.core.figures import Figure, named
+from dynamo.core.metrics import Metric, named
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.links import Links
 from dynamo.node.reports.last_minute import LastMinute
-from dynamo.node.reports.machine import machine_figures
+from dynamo.node.reports.machine import machine_metrics
 from dynamo.node.reports.recorder import Recorder
 from dynamo.node.stats import Stats
 from dynamo.version import VERSION
@@ -50,7 +50,7 @@ _NOTHING_HERE: Final = dict.fromkeys(
     ),
     0,
 )
-"""Riak's figures for what does not exist here, so that charts show 0 instead of a gap."""
+"""Riak's metrics for what does not exist here, so that charts show 0 instead of a gap."""
 
 _VERSIONS: Final = {
     "riak_api_version": RIAK_VERSION,
@@ -63,17 +63,17 @@ _VERSIONS: Final = {
 
 
 class Statistics:
-    """The figures of a node's parts and of its doors.
+    """The metrics of a node's parts and of its doors.
 
     Attributes:
-        figures: all of them.
+        metrics: all of them.
         last_minute: must be told to look at least once a second.
     """
 
     def __init__(
         self, view: ClusterView, links: Links, stats: Stats, recorder: Recorder, data_dir: Path
     ) -> None:
-        self.figures: list[Figure] = []
+        self.metrics: list[Metric] = []
         self.last_minute = LastMinute((), _RECENT)
         self._view = view
         self._links = links
@@ -82,21 +82,21 @@ class Statistics:
         self._data_dir = data_dir
         self._owned: tuple[Ring, str] | None = None
 
-    def add(self, figures: Sequence[Figure]) -> None:
-        """Add figures, before the node serves."""
-        self.figures += figures
-        self.last_minute = LastMinute(self.figures, _RECENT)
-        self._recorder.watch(figures)
+    def add(self, metrics: Sequence[Metric]) -> None:
+        """Add metrics, before the node serves."""
+        self.metrics += metrics
+        self.last_minute = LastMinute(self.metrics, _RECENT)
+        self._recorder.watch(metrics)
 
     def read(self) -> dict[str, object]:
-        """All figures now, by their names in `/stats`."""
+        """All metrics now, by their names in `/stats`."""
         view = self._view
         return {
             **_NOTHING_HERE,
-            **named(self.figures),
+            **named(self.metrics),
             **self._stats.recent_counts(),
             **self.last_minute.counted(),
-            **machine_figures(self._data_dir),
+            **machine_metrics(self._data_dir),
             **_VERSIONS,
             "os_pid": os.getpid(),
             "nodename": view.me,

@@ -21,7 +21,7 @@ from dynamo.core.chunks.heads import roots_in
 from dynamo.core.cluster.ring import Route
 from dynamo.core.datatypes.operations import Update
 from dynamo.core.datatypes.versions import pack
-from dynamo.core.figures import Count, Figure
+from dynamo.core.metrics import Count, Metric
 from dynamo.core.quorum import WriteQuorum
 from dynamo.core.siblings import Heads
 from dynamo.errors import CodecError, DynamoError, OutcomeUnknown, QuorumError
@@ -82,7 +82,7 @@ class Batcher(Part):
         self._batched = 0
         self._fallbacks = Counter[Reason]()
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         def fallbacks(why: Reason) -> Count:
             meaning = f"keys that took the slow path because {why.value}"
             read: Callable[[], int] = partial(self._fallbacks.__getitem__, why)

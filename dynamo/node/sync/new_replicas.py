@@ -20,8 +20,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from dynamo.core.cluster.placement import Placement
-from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.core.ids import NodeId
+from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.core.moves.survey import sources_of
 from dynamo.errors import DynamoError, NoRoom
 from dynamo.node.membership.cluster_view import ClusterView
@@ -75,7 +75,7 @@ class IncomingMoves(Part):
     def jobs(self) -> Mapping[str, Job]:
         return {"copying": self.step}
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         return [
             Gauge(
                 "placement_epoch",

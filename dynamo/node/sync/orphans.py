@@ -22,8 +22,8 @@ from collections.abc import Mapping, Sequence
 from functools import reduce
 from operator import xor
 
-from dynamo.core.figures import Figure, Gauge
 from dynamo.core.ids import NodeId
+from dynamo.core.metrics import Gauge, Metric
 from dynamo.errors import DynamoError, NotReady, Overloaded, PeerError, ProtocolError, StorageError
 from dynamo.node.calls import call, committed, give
 from dynamo.node.host import Host
@@ -107,7 +107,7 @@ class Orphans(Part):
     def jobs(self) -> Mapping[str, Job]:
         return {"orphans": self.step}
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         return [
             Gauge(
                 "orphan_partitions",

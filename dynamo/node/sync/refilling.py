@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from dynamo.core.figures import Figure, Gauge
 from dynamo.core.ids import NodeId
+from dynamo.core.metrics import Gauge, Metric
 from dynamo.errors import DynamoError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.refill import Refill
@@ -63,7 +63,7 @@ class Refiller(Part):
     def jobs(self) -> Mapping[str, Job]:
         return {"refill": self.step}
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         return [
             Gauge(
                 "refill_bytes_per_second",

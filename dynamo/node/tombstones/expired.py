@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from dynamo.core.expiry import NEVER_MS
-from dynamo.core.figures import Figure, Gauge
+from dynamo.core.metrics import Gauge, Metric
 from dynamo.core.reports.tombstones import ExpiredKeys
 from dynamo.node.part import Job
 from dynamo.node.tombstones.collector import SWITCHED_OFF, TombstoneCollector
@@ -32,7 +32,7 @@ class Expired(TombstoneCollector):
     def jobs(self) -> Mapping[str, Job]:
         return {"expired keys": self.step}
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         return [
             Gauge("expiring_keys", "keys with a TTL, expired or not", lambda: self.held),
             Gauge("expired_keys_waiting", "expired keys not collected", lambda: self.waiting.keys),

@@ -15,8 +15,8 @@ from typing import Final, NamedTuple
 
 from dynamo.core.codec import clock_of, decode_siblings
 from dynamo.core.datatypes.join import content_now, values_of
-from dynamo.core.figures import Count, Figure
 from dynamo.core.ids import NodeId, check_encoded_key
+from dynamo.core.metrics import Count, Metric
 from dynamo.errors import DynamoError, NotReady, Overloaded
 from dynamo.node.calls import DONE
 from dynamo.node.host import Host
@@ -92,7 +92,7 @@ class WaitQueues(Part):
     def jobs(self) -> Mapping[str, Job]:
         return {"expire tickets": self._expire}
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         return [Count("wake_ups_sent", "wake-ups sent to blocking pops", lambda: self._wake_ups)]
 
     # -- the own copies --------------------------------------------------------------------------

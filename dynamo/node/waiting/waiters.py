@@ -22,8 +22,8 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.figures import Figure, Gauge
 from dynamo.core.ids import Bucket, Key, NodeId, encode_key
+from dynamo.core.metrics import Gauge, Metric
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.calls import DONE
 from dynamo.node.host import Host
@@ -121,7 +121,7 @@ class Waiters(Part):
     def jobs(self) -> Mapping[str, Job]:
         return {"renew tickets": self._renew}
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         return [Gauge("blocked_clients", "clients that wait in a blocking pop", self.__len__)]
 
     @contextmanager

@@ -1,6 +1,6 @@
 """INFO, under Redis's names. `Keyspace` is of the whole cluster, and all else is of this node.
 
-A figure that the node does not have is left out. Only the sections that are asked for are made.
+A metric that the node does not have is left out. Only the sections that are asked for are made.
 """
 
 import asyncio

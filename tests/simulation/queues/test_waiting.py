@@ -48,8 +48,8 @@ def test_waiters_of_all_nodes_are_served_in_the_order_of_their_arrival_and_one_f
         tasks = [await waiting(world, node) for node in [*world.names, *world.names[::-1]]]
         for number, task in enumerate(tasks):
             assert await is_served(world, task, nodes[number % 3], f"job{number}")
-        figures = [one for node in world.running() for one in node.figures]
-        assert sum(one.read() for one in figures if one.name == "wake_ups_sent") <= 3 * len(tasks)
+        metrics = [one for node in world.running() for one in node.metrics]
+        assert sum(one.read() for one in metrics if one.name == "wake_ups_sent") <= 3 * len(tasks)
 
 
 def test_a_waiter_that_takes_from_one_key_passes_on_its_turn_at_the_other():

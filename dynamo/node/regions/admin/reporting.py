@@ -5,8 +5,8 @@ from collections.abc import Callable, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.core.ids import Bucket
+from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.core.regions.changes import fixed_in
 from dynamo.core.regions.region_config import RegionId, Share
 from dynamo.core.reports.regions import Regions, RegionStatus, ShareStatus, slowest, worst
@@ -123,7 +123,7 @@ class RegionReporter(Part):
             ),
         )
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         around, counts, report = self._around, self._around.counts, self.report
 
         def lag_s() -> float:

@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final
 
-from dynamo.core.figures import Count, Figure
+from dynamo.core.metrics import Count, Metric
 from dynamo.core.regions.region_config import REGIONS_MAX, RegionId
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.calls import DONE
@@ -60,7 +60,7 @@ class RegionBridge(Part):
             ),
         }
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         return [
             Count("region_messages_sent", "messages that reached a region", lambda: self._sent),
             Count(

@@ -12,7 +12,7 @@ from typing import Final
 
 from dynamo.core.chunks.chunk import ChunkId
 from dynamo.core.chunks.forest import Forest, Unfinished
-from dynamo.core.figures import Count, Figure
+from dynamo.core.metrics import Count, Metric
 from dynamo.errors import ChunksMissing, DynamoError, NotReady
 from dynamo.node.calls import checked
 from dynamo.node.chunks.answers import PIN_S_MAX, PIN_S_MIN
@@ -51,7 +51,7 @@ class KeyForests(Part):
         self._turn = asyncio.Lock()
         self._slices = 0
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         meaning = "slices of long reads, merges and removals in large collections"
         return [Count("collection_slices", meaning, lambda: self._slices)]
 

@@ -18,8 +18,8 @@ from typing import Final
 
 from dynamo.core.codec import decode_siblings
 from dynamo.core.features import Feature
-from dynamo.core.figures import Count, Figure
 from dynamo.core.ids import NodeId
+from dynamo.core.metrics import Count, Metric
 from dynamo.core.session_tokens import HOME_BYTES, SessionEntry, SessionState
 from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.errors import DeadlineExceeded, DynamoError
@@ -74,7 +74,7 @@ class SessionSearch(Part):
     def handlers(self) -> Handlers:
         return {FindCopies: answered_by(self._clocks)}
 
-    def figures(self) -> Sequence[Figure]:
+    def metrics(self) -> Sequence[Metric]:
         return [
             Count(
                 "session_searches",

@@ -10,7 +10,7 @@ from prometheus_client.openmetrics.parser import (
 )
 from prometheus_client.parser import text_string_to_metric_families as text_families
 
-from dynamo.core.figures import Count, Gauge, Histogram, HistogramBuckets
+from dynamo.core.metrics import Count, Gauge, Histogram, HistogramBuckets
 from dynamo.core.reports.verdict import judge
 from dynamo.http.resources.metrics import Metrics
 from dynamo.node.reports import reports
@@ -34,10 +34,10 @@ async def _scraped(talk):
     return {family.name: family for family in text_families(told.text)}
 
 
-def _only(figure):
+def _only(metric):
     """A figure as it comes back."""
-    text = Metrics([figure], "n1", health=None).exposition("").body.decode()
-    return next(family for family in text_families(text) if family.name == f"dynamo_{figure.name}")
+    text = Metrics([metric], "n1", health=None).exposition("").body.decode()
+    return next(family for family in text_families(text) if family.name == f"dynamo_{metric.name}")
 
 
 def _samples(metric):
@@ -46,17 +46,17 @@ def _samples(metric):
 
 async def test_every_count_is_in_metrics_with_its_help_and_in_stats(node, talk):
     counters = node.stats.counters
-    figures = counters.figures()
-    for value, figure in enumerate(figures):
-        setattr(counters, figure.name, value)
+    metrics = counters.metrics()
+    for value, metric in enumerate(metrics):
+        setattr(counters, metric.name, value)
     families = await _scraped(talk)
     shown = json.loads((await talk.get("/stats")).body)
-    assert len(figures) == len(Counters.__slots__)
-    for value, figure in enumerate(figures):
-        family = families[f"dynamo_{figure.name}"]
-        assert (family.type, family.documentation) == ("counter", figure.help)
-        assert _samples(family) == {(f"dynamo_{figure.name}_total", ""): value}
-        assert shown[f"{figure.name}_total"] == value
+    assert len(metrics) == len(Counters.__slots__)
+    for value, metric in enumerate(metrics):
+        family = families[f"dynamo_{metric.name}"]
+        assert (family.type, family.documentation) == ("counter", metric.help)
+        assert _samples(family) == {(f"dynamo_{metric.name}_total", ""): value}
+        assert shown[f"{metric.name}_total"] == value
 
 
 async def test_the_interface_s_own_figures_are_there_and_go_on(talk):
@@ -95,7 +95,7 @@ async def test_the_process_is_told_of_by_the_names_all_programs_use(talk):
 def test_a_scrape_changes_nothing_that_is_counted():
     stats = Stats(lambda: 1000.0)
     stats.get_latency.add(0.25)
-    metrics = Metrics(stats.figures, "n1", health=None)
+    metrics = Metrics(stats.metrics, "n1", health=None)
     first, second = (metrics.exposition("").body.splitlines() for _ in range(2))
     own = [line for line in first if line.startswith(b"dynamo_")]
     assert own

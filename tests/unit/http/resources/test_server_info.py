@@ -34,20 +34,20 @@ async def test_the_root_lists_what_there_is(talk):
 async def test_stats_are_what_node_and_interface_count(talk):
     await talk.get(K)
     told = await talk.get("/stats")
-    figures = json.loads(told.body)
+    metrics = json.loads(told.body)
     plain = await talk.get("/stats", Accept="text/plain")
     assert (await talk.get("/stats", Accept="image/png")).status == 406
     assert told.headers["content-type"] == "application/json"
-    assert figures["node_gets_total"] == 1
-    assert figures["ring_members"] == ["n1"]
-    assert figures["nodename"] == "n1"
-    assert figures["http_requests_total"] == 2
-    assert figures["http_requests_in_flight"] == 1
-    assert tuple(map(int, figures["riak_kv_version"].split("."))) >= (2, 1)
-    assert figures["riak_core_version"]
+    assert metrics["node_gets_total"] == 1
+    assert metrics["ring_members"] == ["n1"]
+    assert metrics["nodename"] == "n1"
+    assert metrics["http_requests_total"] == 2
+    assert metrics["http_requests_in_flight"] == 1
+    assert tuple(map(int, metrics["riak_kv_version"].split("."))) >= (2, 1)
+    assert metrics["riak_core_version"]
     assert plain.headers["content-type"] == "text/plain"
-    assert json.loads(plain.body).keys() == figures.keys()
-    assert plain.body.count(b"\n") > len(figures)
+    assert json.loads(plain.body).keys() == metrics.keys()
+    assert plain.body.count(b"\n") > len(metrics)
 
 
 async def test_stats_tell_the_last_minute_of_what_is_counted_from_the_start(node):
@@ -56,8 +56,8 @@ async def test_stats_tell_the_last_minute_of_what_is_counted_from_the_start(node
     async with talking(node) as talk:  # a server counts its last minute from its start
         for _ in range(2):
             await talk.get(K)
-        figures = json.loads((await talk.get("/stats")).body)
-    assert (figures["vnode_gets"], figures["vnode_gets_total"]) == (2, 3)
+        metrics = json.loads((await talk.get("/stats")).body)
+    assert (metrics["vnode_gets"], metrics["vnode_gets_total"]) == (2, 3)
 
 
 async def test_a_server_that_runs_looks_at_what_is_counted(node, monkeypatch):

@@ -47,9 +47,9 @@ class Busy:
         """The loop is in time again."""
         self.server.dispatcher.admission.limit = self.server.dispatcher.admission.in_flight_max
 
-    def figure(self, name):
+    def metric(self, name):
         """What the server counts."""
-        return next(figure.read() for figure in self.server.figures if figure.name == name)
+        return next(metric.read() for metric in self.server.metrics if metric.name == name)
 
     async def end(self):
         """Let the reads go."""
@@ -88,8 +88,8 @@ async def test_a_refused_write_is_told_that_it_had_no_effect_and_when_to_come_ag
             # The connection is as good as before.
             there.open()
             assert (await talk.put(K, body)).status == 204
-        assert there.figure("http_shed") == 1
-        assert there.figure("http_refused") == 1
+        assert there.metric("http_shed") == 1
+        assert there.metric("http_refused") == 1
 
 
 async def test_refused_reads_are_told_in_every_form(monkeypatch):
@@ -101,8 +101,8 @@ async def test_refused_reads_are_told_in_every_form(monkeypatch):
                 assert told.status == 503
                 assert told.headers["retry-after"] == "1"
                 assert ("x-dynamo-definite" in told.headers) == (method == "DELETE")
-        assert there.figure("node_get_fsm_rejected") == 2
-        assert there.figure("node_put_fsm_rejected") == 1
+        assert there.metric("node_get_fsm_rejected") == 2
+        assert there.metric("node_put_fsm_rejected") == 1
 
 
 @pytest.mark.parametrize("before", ["http://localhost", "/"])
@@ -129,9 +129,9 @@ async def test_no_more_are_let_in_than_fit_however_many_come_at_once(
         talks = [await asyncio.open_connection("127.0.0.1", there.server.port) for _ in range(20)]
         for _, writer in talks:
             writer.write(f"GET {K} HTTP/1.1\r\nHost: x:1\r\n\r\n".encode())
-        await until(lambda: there.figure("http_shed") == 15)
+        await until(lambda: there.metric("http_shed") == 15)
         await until(lambda: there.reads.waiting == 5)
-        assert there.figure("http_requests_in_flight") == 5
+        assert there.metric("http_requests_in_flight") == 5
         for _, writer in talks:
             writer.close()
 
@@ -152,7 +152,7 @@ async def test_a_request_that_comes_in_two_reads_is_refused_as_one(monkeypatch, 
         there.open()
         talk.writer.write(WHOLE_PUT)
         assert (await talk.hear()).status == 204
-        assert there.figure("http_requests_in_flight") == 0
+        assert there.metric("http_requests_in_flight") == 0
 
 
 async def test_nobody_works_for_a_client_that_has_gone(monkeypatch):
@@ -160,7 +160,7 @@ async def test_nobody_works_for_a_client_that_has_gone(monkeypatch):
         async with connected(there.server) as talk:
             await there.fill(talk)
         await until(lambda: there.reads.cancelled == 1)
-        await until(lambda: there.figure("http_requests_in_flight") == 0)
+        await until(lambda: there.metric("http_requests_in_flight") == 0)
 
 
 async def test_a_client_that_goes_before_its_request_begins_leaves_no_trace(
@@ -169,12 +169,12 @@ async def test_a_client_that_goes_before_its_request_begins_leaves_no_trace(
     async with busy(monkeypatch, limit=5) as there, connected(there.server) as talk:
         connection = await there.connection(talk)
         connection.data_received(WHOLE_PUT)
-        assert there.figure("http_requests_in_flight") == 1
+        assert there.metric("http_requests_in_flight") == 1
         connection.abort()
         connection.connection_lost(None)
-        assert there.figure("http_requests_in_flight") == 0
+        assert there.metric("http_requests_in_flight") == 0
         await asyncio.sleep(0)
-        assert there.figure("http_requests_in_flight") == 0
+        assert there.metric("http_requests_in_flight") == 0
         async with connected(there.server) as other:
             there.reads.let_go.set()
             assert (await other.get(K)).status == 404
@@ -214,10 +214,10 @@ async def test_a_refusal_does_not_overtake_the_answer_before_it(monkeypatch):
 async def test_refusals_wait_for_a_client_that_does_not_read(monkeypatch):
     async with busy(monkeypatch, limit=0) as there, connected(there.server) as talk:
         connection = await there.connection(talk)
-        before = there.figure("http_shed")
+        before = there.metric("http_shed")
         connection.pause_writing()
         connection.data_received(WHOLE_PUT)
-        assert there.figure("http_shed") == before
+        assert there.metric("http_shed") == before
         connection.resume_writing()
         assert (await talk.hear()).status == 503
 
@@ -229,7 +229,7 @@ async def test_a_refusal_is_the_same_with_and_without_the_parser(monkeypatch, me
         parsed = await talk.ask(method, K, {"X-Note": "ä"})
         del plain.headers["date"], parsed.headers["date"]
         assert plain == parsed
-        assert there.figure("http_requests") == there.figure("http_shed") == 2
+        assert there.metric("http_requests") == there.metric("http_shed") == 2
 
 
 async def test_connections_are_bounded(monkeypatch):
@@ -243,7 +243,7 @@ async def test_connections_are_bounded(monkeypatch):
             with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
                 await other.get("/ping")
         assert (await talk.get("/ping")).status == 200
-        assert there.figure("http_connections_turned_away") == 1
+        assert there.metric("http_connections_turned_away") == 1
 
 
 # -- deadlines -----------------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-from dynamo.core.figures import Count, Gauge
+from dynamo.core.metrics import Count, Gauge
 from dynamo.node.reports.last_minute import LastMinute
 
 
@@ -8,12 +8,12 @@ class Counted:
     def __init__(self):
         self.count = 7
         self.now_s = 1000.0
-        figures = [
+        metrics = [
             Count("reads", "wanted", lambda: self.count),
             Count("other", "not wanted", lambda: 1),
             Gauge("reads_now", "no count", lambda: 3),
         ]
-        self.minute = LastMinute(figures, frozenset({"reads", "reads_now", "unknown"}))
+        self.minute = LastMinute(metrics, frozenset({"reads", "reads_now", "unknown"}))
 
     def pass_by(self, seconds):
         for _ in range(seconds * 20):

@@ -1,8 +1,8 @@
 from functools import partial
 
-from dynamo.core.figures import Gauge
+from dynamo.core.metrics import Gauge
 from dynamo.core.reports.vitals import Counts
-from dynamo.node.reports.machine import process_figures
+from dynamo.node.reports.machine import process_metrics
 from dynamo.node.reports.recorder import Recorder
 from dynamo.node.stats import Stats
 from tests.unit.http.nodes import running
@@ -31,7 +31,7 @@ def test_the_use_of_the_cpu_is_its_time_for_each_second_and_unknown_without_the_
 
 async def test_every_figure_that_the_reports_read_by_name_exists():
     async with running() as node, talking(node) as talk:
-        node.statistics.add(process_figures())
+        node.statistics.add(process_metrics())
         names = set()
         node.reports.recorder.read = lambda name: names.add(name) or 0
         await talk.get("/admin/health")

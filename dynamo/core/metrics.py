@@ -1,6 +1,6 @@
-"""Figures: numbers that a node reports about itself, declared once for `/stats` and `/metrics`.
+"""Metrics: numbers that a node reports about itself, declared once for `/stats` and `/metrics`.
 
-`/stats` has Riak's format, `/metrics` that of Prometheus. A figure holds a function that reads the
+`/stats` has Riak's format, `/metrics` that of Prometheus. A metric holds a function that reads the
 number from where it is counted, so requests pay nothing for it.
 
                  /stats                          /metrics
@@ -61,18 +61,18 @@ class Histogram(NamedTuple):
     recent: Callable[[], Mapping[str, int]]
 
 
-Figure = Count | Gauge | Histogram
+Metric = Count | Gauge | Histogram
 
 
-def named(figures: Iterable[Figure]) -> dict[str, float]:
+def named(metrics: Iterable[Metric]) -> dict[str, float]:
     """The current values by their names in `/stats`."""
     now: dict[str, float] = {}
-    for figure in figures:
-        if isinstance(figure, Histogram):
-            for what, value in figure.recent().items():
-                now[f"{figure.recent_name}_{what}"] = value
-        elif isinstance(figure, Count):
-            now[f"{figure.name}_total"] = figure.read()
+    for metric in metrics:
+        if isinstance(metric, Histogram):
+            for what, value in metric.recent().items():
+                now[f"{metric.recent_name}_{what}"] = value
+        elif isinstance(metric, Count):
+            now[f"{metric.name}_total"] = metric.read()
         else:
-            now[figure.name] = figure.read()
+            now[metric.name] = metric.read()
     return now
