@@ -100,7 +100,7 @@ class Stores(Part):
 
     def metrics(self) -> Sequence[Metric]:
         hints, objects, engine = self.hints, self.objects, self.engine
-        room = hints.room
+        quota = hints.quota
         return [
             Count("hints_stored", "hints stored", lambda: hints.counts.stored),
             Count(
@@ -120,8 +120,8 @@ class Stores(Part):
             ),
             Gauge("hints_held", "hints kept now", lambda: hints.hints_held),
             Gauge("hints_bytes", "size of the hints kept now", lambda: hints.bytes_held),
-            Gauge("hints_bytes_max", "maximum size of all hints", lambda: room.bytes_max),
-            Count("hints_refused", "hints refused for lack of free space", lambda: room.refused),
+            Gauge("hints_bytes_max", "maximum size of all hints", lambda: quota.bytes_max),
+            Count("hints_refused", "hints refused for lack of free space", lambda: quota.refused),
             Gauge("tombstones_held", "deleted keys not collected yet", lambda: self.deleted.held),
             Gauge(
                 "refill_nodes_left",

@@ -43,7 +43,7 @@ from dynamo.storage.records import PARTITION_BYTES, next_storage_key, seal
 
 _TABLE = Table.OBJECTS
 
-_ROOM_BYTES_MIN = 16 * 2**20
+_FREE_BYTES_MIN = 16 * 2**20
 
 _RANGE_KEYS_MIN = 24
 """Fewer keys are looked up faster than a range is."""
@@ -113,9 +113,9 @@ class ObjectStore(ObjectReader):
         self._companions.append(companion)
 
     @property
-    def has_room(self) -> bool:
+    def has_free_space(self) -> bool:
         """Whether the disk is far from full, so that a batch will hardly fail as a whole."""
-        return self._engine.size.room_bytes > self._engine.queued_bytes + _ROOM_BYTES_MIN
+        return self._engine.size.room_bytes > self._engine.queued_bytes + _FREE_BYTES_MIN
 
     def newest(self, key: bytes) -> bytes | None:
         """The state that the next write builds on, durable or not.
@@ -344,7 +344,7 @@ class ObjectStore(ObjectReader):
         awaited: _Awaited = {}
         kept, held_bytes, now_s = [], 0, asyncio.get_running_loop().time()
         # A removal needs free space too, and on a full disk only a small one may find it.
-        bytes_max = _BATCH_BYTES_MAX if self.has_room else 0
+        bytes_max = _BATCH_BYTES_MAX if self.has_free_space else 0
         for key in keys:
             if held_bytes > bytes_max:
                 self._queue(batch.values(), awaited)

@@ -54,7 +54,7 @@ def drop_page(
     """
     partition = int.from_bytes(storage_keys.start[:PARTITION_BYTES])
     # A removal needs free space too, and on a full disk only a small one may find it.
-    limit = DROP_KEYS_MAX if objects.has_room else 1
+    limit = DROP_KEYS_MAX if objects.has_free_space else 1
     found = objects.storage_keys_between(storage_keys.start, storage_keys.stop or None, limit)
     keys = objects.keys_at(found)
     rows = zip(keys, trees.index.digests_in(partition, keys), strict=True)

@@ -1,11 +1,11 @@
 """Drops undelivered hints that are not needed any more (Dynamo 4.6, 4.7).
 
 A hint may be the only copy of an acknowledged write, so it is not dropped only because it is old or
-because there is no room. If hints are too old, or too many for their limit or for the disk, the
-other primaries of their keys are asked, starting with the oldest hint. A hint is dropped when all
-of them confirm that they have its write on disk; anti-entropy then brings it to the node that the
-hint was for. Primaries that lack the write are sent it first. The hint stays if one of them cannot
-be reached, or if there is no other primary.
+because there is no free space. If hints are too old, or too many for their limit or for the disk,
+the other primaries of their keys are asked, starting with the oldest hint. A hint is dropped when
+all of them confirm that they have its write on disk; anti-entropy then brings it to the node that
+the hint was for. Primaries that lack the write are sent it first. The hint stays if one of them
+cannot be reached, or if there is no other primary.
 
 A write that was on two machines remains on two: there must be two other primaries, or this node
 must be one, whose own copy and hint are on the same disk anyway. If the others all share a machine,
@@ -39,7 +39,7 @@ from dynamo.storage.large_objects import LARGE_BYTES_MIN
 log = logging.getLogger(__name__)
 
 FULLNESS_MAX: Final = 0.75
-"""When the hints fill this share of their room, the oldest are dropped if possible. When the room
+"""When the hints fill this share of their space, the oldest are dropped if possible. When the space
 is full, new hints are refused."""
 
 HINTS_AT_ONCE: Final = 16
@@ -158,7 +158,7 @@ class HintExpiry(Part):
         oldest = self._hints.oldest()
         try:
             while rows := list(itertools.islice(oldest, HINTS_AT_ONCE)):
-                is_full = self._hints.room.fullness > FULLNESS_MAX
+                is_full = self._hints.quota.fullness > FULLNESS_MAX
                 if rows[0].hinted_at_ms >= before_ms and not is_full:
                     break
                 await self._expire_some(

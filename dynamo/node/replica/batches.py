@@ -83,7 +83,7 @@ class BatchAnswers(Part):
         if not request.keys:
             raise BadRequest("a batch of writes is empty")
         self._counters.vnode_puts += len(request.keys)
-        if self._objects.has_room:
+        if self._objects.has_free_space:
             with suppress(DynamoError):
                 for key, stamp in zip(request.keys, request.stamps, strict=False):
                     self._replica.check_stamp(key, stamp)

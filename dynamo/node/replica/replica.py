@@ -78,9 +78,9 @@ class Replica(Part):
         }
 
     @property
-    def has_room(self) -> bool:
+    def has_free_space(self) -> bool:
         """See `ObjectStore`."""
-        return self._objects.has_room
+        return self._objects.has_free_space
 
     def take_writes(self, takes: bool) -> None:
         """Store what is sent from now on, or refuse it because this node is leaving."""
@@ -104,7 +104,7 @@ class Replica(Part):
         Raises:
             BadRequest: the hint is for an invalid node id.
             CodecError: the state does not decode.
-            HintsFull: there is no room for the hint.
+            HintsFull: there is no free space for the hint.
             NoRoom: there is none for the copy.
             NotReady: this node is leaving.
             Outranked: the stamp is below a promise.
@@ -137,8 +137,8 @@ class Replica(Part):
         """As `Acceptor.admits`, if a read has a ballot."""
         return not ballot or (self.acceptor is not None and self.acceptor.admits(key, ballot))
 
-    def check_room(self, stands_in_for: NodeId, key: bytes, state: bytes) -> None:
-        """Check that there is room for a hint now.
+    def check_free_space(self, stands_in_for: NodeId, key: bytes, state: bytes) -> None:
+        """Check that there is space for a hint now.
 
         Raises:
             HintsFull: there is none.

@@ -90,7 +90,7 @@ class SpaceReclaimer(Part):
 
     @property
     def _has_many_hints(self) -> bool:
-        return self._stores.hints.room.fullness > FULLNESS_MAX
+        return self._stores.hints.quota.fullness > FULLNESS_MAX
 
     def _is_needed(self) -> bool:
         return self._space.missing_bytes(MARGIN) > 0

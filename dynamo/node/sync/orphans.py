@@ -175,7 +175,7 @@ class Orphans(Part):
 
     async def _drop_range(self, partition: int, primaries: tuple[NodeId, ...]) -> None:
         """Drop a whole partition if these nodes confirm it, until something else changes it."""
-        if not self._objects.has_room:  # small commits by key share their flushes
+        if not self._objects.has_free_space:  # small commits by key share their flushes
             return
         trees, stage = self._trees, self._view.ring.changed(partition)
         root = root_of(trees, partition)
@@ -231,7 +231,7 @@ class Orphans(Part):
         rows = zip(keys, self._trees.index.digests(keys), strict=True)
         same = {key: digest for key, digest in rows if digest == confirmed[key]}
         # A removal needs free space too, and on a full disk only a small one may find it.
-        pages = [same] if self._objects.has_room else [{key: same[key]} for key in same]
+        pages = [same] if self._objects.has_free_space else [{key: same[key]} for key in same]
         dropped = sum(self._objects.drop(page, lambda _error: None) for page in pages)
         await self._dropped(partition, dropped)
 

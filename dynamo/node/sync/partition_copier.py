@@ -105,7 +105,7 @@ class PartitionCopier:
         return True
 
     async def _copy_page(self, partition: int, source: NodeId, cursor: CopyCursor) -> int:
-        if not self._objects.has_room:  # each key of a page that fails has to be checked
+        if not self._objects.has_free_space:  # each key of a page that fails has to be checked
             cursor.is_sampled, cursor.to_stream = True, None
         if cursor.to_stream is not None:
             fetched, cursor.to_stream = await self._streaming.fetch_page(source, cursor.to_stream)

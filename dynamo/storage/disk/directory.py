@@ -28,7 +28,7 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import StartupError, StorageError
 from dynamo.process.private_files import DIRECTORY_MODE
 from dynamo.storage.disk import reserve
-from dynamo.storage.disk.files import NO_ROOM_CODES, sync_directory, write_durably
+from dynamo.storage.disk.files import NO_SPACE_CODES, sync_directory, write_durably
 from dynamo.storage.disk.lineage import LineageFile
 from dynamo.storage.disk.migration import move_hints
 
@@ -112,7 +112,7 @@ class DataDirectory:
             map_bytes_max: the most that the store may hold.
 
         Raises:
-            StartupError: the disk has no room for it, or failed.
+            StartupError: the disk has no free space for it, or failed.
         """
         try:
             if self._format == _WITHOUT_LINEAGE and self.lineage.read() is None:
@@ -237,7 +237,7 @@ def _name_holder(lock: int) -> None:
     try:
         os.ftruncate(lock, os.pwrite(lock, b"%d\n" % os.getpid(), 0))
     except OSError as error:
-        if error.errno not in NO_ROOM_CODES:  # a node starts on a full disk
+        if error.errno not in NO_SPACE_CODES:  # a node starts on a full disk
             raise
 
 
@@ -282,7 +282,7 @@ def _obstacle(path: Path, error: OSError) -> str:
     if isinstance(error, FileExistsError | NotADirectoryError):
         return f"{path} cannot be a data directory: {error.filename} is not a directory"
     where = "" if error.filename in (None, str(path)) else f" at {error.filename}"
-    remedy = "free some space" if error.errno in NO_ROOM_CODES else "give this user write access"
+    remedy = "free some space" if error.errno in NO_SPACE_CODES else "give this user write access"
     return (
         f"{path} cannot be used as a data directory{where}: {error.strerror}; {remedy}, or change"
         " [node] data_dir"

@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-NO_ROOM_CODES: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
+NO_SPACE_CODES: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 """The errors of a full disk, a quota, and a limit on the size of files."""
 
 FULL_FSYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)

@@ -65,7 +65,7 @@ def mark_in_use(store: Path) -> None:
 def mark_unreadable(store: Path) -> None:
     """This process ends because it cannot read the store."""
     mark = store / _IN_USE
-    # In place, as there may be no room for another block.
+    # In place, as there may be no free space for another block.
     with suppress(OSError), mark.open("r+b" if mark.exists() else "wb") as file:
         file.write(_UNREADABLE)
         file.truncate()

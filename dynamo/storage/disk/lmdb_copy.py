@@ -26,7 +26,7 @@ import lmdb
 from dynamo.errors import Corrupted, StorageError
 from dynamo.storage.disk.lmdb_check import DATA_FILE, TABLES_MAX
 from dynamo.storage.disk.lmdb_files import reserve_lock
-from dynamo.storage.disk.lmdb_room import pages_bytes
+from dynamo.storage.disk.lmdb_space import pages_bytes
 from dynamo.storage.disk.lmdb_store import read_mark
 from dynamo.storage.disk.log.frames import BLOCK_BYTES
 from dynamo.storage.disk.log.log_files import LOG_FILES, read_log

@@ -156,11 +156,13 @@ class LmdbEngine:
     @property
     def size(self) -> Size:
         """How much is stored: the pages of LMDB's tables, and the data that they still lack."""
-        room = self._lmdb.room
+        space = self._lmdb.space
         fresh_bytes = sum(memtable.size_bytes for memtable in self._overlay.memtables)
-        held_bytes = room.used_bytes + fresh_bytes
+        held_bytes = space.used_bytes + fresh_bytes
         return Size(
-            held_bytes, max(room.data_bytes - fresh_bytes, 0), max(room.file_bytes - held_bytes, 0)
+            held_bytes,
+            max(space.data_bytes - fresh_bytes, 0),
+            max(space.file_bytes - held_bytes, 0),
         )
 
     @property

@@ -36,7 +36,7 @@ def create_store(path: Path) -> None:
     lost its content.
 
     Raises:
-        OSError, lmdb.Error: the disk has no room for it.
+        OSError, lmdb.Error: the disk has no free space for it.
     """
     new = path / _NEW
     shutil.rmtree(new, ignore_errors=True)  # of a start that was cut off
@@ -58,11 +58,12 @@ def create_store(path: Path) -> None:
 def reserve_lock(path: Path) -> None:
     """Give the lock file its full size.
 
-    LMDB maps it, and each read writes to the map. If the disk has no room for a page then, the
-    process ends. Btrfs needs room for every write, unless it is told so while the file is empty.
+    LMDB maps it, and each read writes to the map. If the disk has no free space for a page then,
+    the process ends. Btrfs needs space for every write, unless it is told so while the file is
+    empty.
 
     Raises:
-        OSError: the disk has no room for it, or it may not be written.
+        OSError: the disk has no free space for it, or it may not be written.
     """
     with (path / LOCK_FILE).open("ab") as file:
         if file.tell() == 0 and sys.platform == "linux":

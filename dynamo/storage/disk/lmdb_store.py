@@ -15,11 +15,11 @@ from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 import lmdb
 
 from dynamo.errors import Corrupted, NoRoom, StartupError, StorageError
-from dynamo.storage.disk.files import NO_ROOM_CODES
+from dynamo.storage.disk.files import NO_SPACE_CODES
 from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_in_use, mark_unused
 from dynamo.storage.disk.lmdb_files import COMPACTED_FILE, MARK_TABLE, create_store, reserve_lock
 from dynamo.storage.disk.lmdb_read_ahead import extent_of, read_ahead
-from dynamo.storage.disk.lmdb_room import Room, map_bytes, pages_bytes
+from dynamo.storage.disk.lmdb_space import LmdbSpace, map_bytes, pages_bytes
 from dynamo.storage.engine import Table
 from dynamo.storage.free_space import is_near, wanted_of
 from dynamo.storage.records import seal, unseal
@@ -80,7 +80,7 @@ class LmdbStore:
 
     Attributes:
         mark: the one that is stored.
-        room: how large the store is and may become.
+        space: how large the store is and may become.
     """
 
     def __init__(self, path: Path, *, sync: bool, map_bytes_max: int, partitions: int = 0) -> None:
@@ -116,8 +116,8 @@ class LmdbStore:
             if sync:  # a process that was killed may have left the mark only in the system's cache
                 self._env.sync(True)
             with self._env.begin() as reading:
-                self.room = Room(self._env, data, self._used_bytes(reading), partitions)
-            opened.callback(self.room.close)
+                self.space = LmdbSpace(self._env, data, self._used_bytes(reading), partitions)
+            opened.callback(self.space.close)
             self._page_bytes: int = self._env.stat()["psize"]
             self._file = os.open(data, os.O_RDONLY)
             opened.callback(os.close, self._file)
@@ -219,7 +219,7 @@ class LmdbStore:
     ) -> None:
         """Store changes, and a mark if one is given, in one transaction, and flush it.
 
-        Without `use_reserve`, the changes may take only the room for data.
+        Without `use_reserve`, the changes may take only the space for data.
 
         Raises:
             NoRoom: it does not fit; the store is as before.
@@ -229,8 +229,8 @@ class LmdbStore:
             # Otherwise the pages that a killed backup was reading would never be reused.
             self._env.reader_check()
             # LMDB joins pages that are nearly empty after a delete, but not after a value shrinks.
-            free_bytes = self.room.data_bytes
-            is_tight = is_near(free_bytes, wanted_of(self.room.used_bytes + free_bytes))
+            free_bytes = self.space.data_bytes
+            is_tight = is_near(free_bytes, wanted_of(self.space.used_bytes + free_bytes))
             with self._env.begin(write=True) as writing:
                 for table, rows in changes.items():
                     db, joins_pages = self._tables[table], is_tight and table is Table.OBJECTS
@@ -243,20 +243,20 @@ class LmdbStore:
                     payload = mark.generation.to_bytes(_GENERATION_BYTES, "big") + mark.salt
                     writing.put(_MARK_KEY, seal(_MARK_KEY, _MARK_KEY, payload), db=self._marks)
                 used_bytes = self._used_bytes(writing)
-                if not use_reserve and used_bytes - self.room.used_bytes > self.room.data_bytes:
+                if not use_reserve and used_bytes - self.space.used_bytes > self.space.data_bytes:
                     raise NoRoom("no room on the disk, or within map_bytes_max")
         except lmdb.Error as error:
-            if self._is_no_room(error):
+            if self._is_out_of_space(error):
                 raise NoRoom(f"no room on the disk: {error}") from error
             raise
         self.mark = mark or self.mark
-        self.room.measure(used_bytes)
+        self.space.measure(used_bytes)
 
     def _used_bytes(self, transaction: lmdb.Transaction) -> int:
         return pages_bytes(transaction, self._tables.values())
 
-    def _is_no_room(self, error: Exception) -> bool:
-        """Whether the disk only had no room: nothing was lost, and a smaller batch may fit.
+    def _is_out_of_space(self, error: Exception) -> bool:
+        """Whether the disk only had no free space: nothing was lost, and a smaller batch may fit.
 
         LMDB writes new pages that nothing refers to, flushes them, and only then writes the meta
         page that refers to them. If that last step fails, it is unknown which state is on the disk,
@@ -274,7 +274,7 @@ class LmdbStore:
         except lmdb.Error:
             return False
         code = getattr(error, "code", None)
-        return code in NO_ROOM_CODES or (code == errno.EIO and not self.room.can_grow())
+        return code in NO_SPACE_CODES or (code == errno.EIO and not self.space.can_grow())
 
 
 def _keys_between(cursor: _Cursor, start: bytes, stop: bytes | None) -> Iterable[bytes]:

@@ -18,7 +18,7 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import Corrupted
 from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_in_use, mark_unused
 from dynamo.storage.disk.lmdb_files import reserve_lock
-from dynamo.storage.disk.lmdb_room import map_bytes
+from dynamo.storage.disk.lmdb_space import map_bytes
 from dynamo.storage.engine import Table
 from dynamo.storage.hints.hint_format import hint_storage_key, prefix_of, unseal_row
 from dynamo.storage.records import seal, storage_key_of, unseal
@@ -40,7 +40,7 @@ def move_hints(store: Path, partitions: int, *, map_bytes_max: int) -> Iterator[
         map_bytes_max: the most that the store may hold.
 
     Raises:
-        lmdb.Error, OSError: the disk has no room, or failed.
+        lmdb.Error, OSError: the disk has no free space, or failed.
     """
     data = store / DATA_FILE
     if not data.exists() or not data.stat().st_size:  # the engine creates it, or refuses it

@@ -1,6 +1,6 @@
 """Keeps disk space back for what a full node must still store: facts, votes and deletions.
 
-The store leaves some space free (`lmdb_room.py`), but another program may take that. So a file
+The store leaves some space free (`lmdb_space.py`), but another program may take that. So a file
 beside the store holds as much again. It is removed for a write that needs the space, and for a
 start, and then takes what is left.
 """

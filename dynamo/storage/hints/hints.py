@@ -21,7 +21,7 @@ from dynamo.core.chunks.heads import roots_of
 from dynamo.core.codec import clock_of, decode_siblings
 from dynamo.core.ids import NodeId, decode_key
 from dynamo.errors import BadRequest, Corrupted, DynamoError, Overloaded, StorageError
-from dynamo.storage.commits import has_room
+from dynamo.storage.commits import has_free_space
 from dynamo.storage.engine import Engine, Operation, PutRow, Table
 from dynamo.storage.hints.hint_format import (
     LEDGER_STORAGE_KEY,
@@ -34,13 +34,13 @@ from dynamo.storage.hints.hint_format import (
 )
 from dynamo.storage.hints.hint_limits import HintLimits
 from dynamo.storage.hints.hint_mending import mend
+from dynamo.storage.hints.hint_quota import HintQuota
 from dynamo.storage.hints.hint_reader import HintReader
-from dynamo.storage.hints.hint_room import HintQuota
 from dynamo.storage.hints.hint_totals import HintChange, HintTotals
 
 BATCH_BYTES_MAX: Final = 4 * 2**20
 """What one batch reads and writes for merges. A larger hint has a batch of its own: if the disk has
-no room for it, no other hint fails with it."""
+no free space for it, no other hint fails with it."""
 
 _MERGE_BYTES: Final = 256
 """The memory of a merge besides its key and state."""
@@ -53,7 +53,7 @@ Name = tuple[NodeId, bytes]
 
 
 class _Merge(NamedTuple):
-    """A state to join to a hint; its room is reserved."""
+    """A state to join to a hint; its space is reserved."""
 
     name: Name
     state: bytes
@@ -83,7 +83,7 @@ class _HintBatch:
         counted: what is added to the ledger, by the names of its fields.
         operations: what to store, but for the ledger.
         changes: the hints that change.
-        merges: those whose room is released at the end.
+        merges: those whose space is released at the end.
         told: who is told the outcome; an error here is told in place of the commit's.
         work_bytes: of what was read and is written for merges.
         corrupted: how many records and rows it mends.
@@ -105,7 +105,7 @@ class HintStore(HintReader):
     """The hints of one node. Keys and states are encoded.
 
     Attributes:
-        room: how much may be held.
+        quota: how much may be held.
         counts: the ledger; durable.
         corrupted: how many records and rows were unreadable, and were mended or dropped.
     """
@@ -140,7 +140,7 @@ class HintStore(HintReader):
         """
         super().__init__(engine, partition_of, HintTotals(on_change), self._mend_soon)
         self._count_all()
-        self.room = HintQuota(self._totals, bytes_max)
+        self.quota = HintQuota(self._totals, bytes_max)
         self.counts = unseal_ledger(
             engine.get(Table.META, LEDGER_STORAGE_KEY), held=self.hints_held
         )
@@ -172,7 +172,7 @@ class HintStore(HintReader):
         if not (self._is_busy or self._totals):
             return False
         # An unreadable hint does not count: it will never be delivered.
-        return self.room.is_coming(key) or any(
+        return self.quota.is_coming(key) or any(
             self.get(target, key) is not None for target in self.targets()
         )
 
@@ -188,7 +188,7 @@ class HintStore(HintReader):
 
         Raises:
             CodecError: `incoming` or `key` does not decode; nothing was stored.
-            HintsFull: there is no room; nothing was stored.
+            HintsFull: there is no free space; nothing was stored.
             Overloaded: too much waits for the disk; nothing was stored.
             StorageError: the disk cannot be read; nothing was stored.
         """
@@ -196,14 +196,14 @@ class HintStore(HintReader):
         decode_siblings(incoming)
         decode_key(key)
         queued_bytes = self._engine.queued_bytes + self._waiting_bytes
-        if not has_room(queued_bytes, len(key) + len(incoming), self._queued_bytes_max):
+        if not has_free_space(queued_bytes, len(key) + len(incoming), self._queued_bytes_max):
             raise Overloaded(
                 f"{queued_bytes} bytes wait for the disk, the most for hints is"
                 f" {self._queued_bytes_max}"
             )
         reserved_bytes = self.growth_bytes(target, key, incoming)
         merge = _Merge((target, key), incoming, hinted_at_ms, reserved_bytes, on_done)
-        self.room.reserve(target, key, reserved_bytes)
+        self.quota.reserve(target, key, reserved_bytes)
         self._on_change(key, 1)
         self._waiting_bytes += merge.size_bytes
         self._merges.setdefault(merge.name, []).append(merge)
@@ -213,14 +213,14 @@ class HintStore(HintReader):
         """How many bytes more are held once a state is joined to the hint, if it comes now.
 
         Raises:
-            HintsFull: there is no room for that.
+            HintsFull: there is no free space for that.
             StorageError: the disk cannot be read, or the state refers to chunks.
         """
         if roots_of(incoming):
             refusal = StorageError("only its primaries can store a large collection")
             refusal.definite = True
             raise refusal
-        return self.room.growth_bytes(target, key, incoming, lambda: self.get(target, key))
+        return self.quota.growth_bytes(target, key, incoming, lambda: self.get(target, key))
 
     def drop(self, target: NodeId, key: bytes, delivered: bytes, on_done: OnDone) -> None:
         """Forget a hint that its target has; it stays if more has come since.
@@ -381,7 +381,7 @@ class HintStore(HintReader):
         elif batch.mended:
             self._take_waiting(batch)  # if they waited on, each batch would try to mend again
         for (target, key), _, _, reserved_bytes, _ in batch.merges:
-            self.room.release(target, key, reserved_bytes)
+            self.quota.release(target, key, reserved_bytes)
             self._on_change(key, -1)
         if self._merges or self._removals or self._unreadable:
             asyncio.get_running_loop().call_soon(self._begin)

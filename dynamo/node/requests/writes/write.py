@@ -15,8 +15,9 @@ it, so they would not ask its stand-in.
 
 A node that had no space for a key of a bucket with eviction is asked again: it evicts more first.
 
-If this node is a stand-in itself and has no room for the hint, the next stand-in takes its place
-before anything is sent. If there is none and the other nodes are too few, the write is refused.
+If this node is a stand-in itself and has no free space for the hint, the next stand-in takes its
+place before anything is sent. If there is none and the other nodes are too few, the write is
+refused.
 """
 
 import asyncio
@@ -52,7 +53,7 @@ from dynamo.node.requests.tracing import Notes, Replies, untraced_account
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import ReplicaPut
 
-CheckRoom = Callable[[NodeId, bytes, bytes], object]
+CheckFreeSpace = Callable[[NodeId, bytes, bytes], object]
 """Raises `StorageError` if this node cannot keep a hint now. Arguments: primary, encoded key,
 encoded state."""
 
@@ -82,7 +83,7 @@ class Write:
         route: Route,
         quorum: WriteQuorum,
         stand_ins: Callable[[bytes, WriteQuorum], list[NodeId]],
-        check_room: CheckRoom,
+        check_free_space: CheckFreeSpace,
         replaces_until_s: float,
         notes: Notes | None = None,
     ) -> None:
@@ -94,7 +95,7 @@ class Write:
             route: the nodes to ask first.
             quorum: the acknowledgements that are needed.
             stand_ins: returns the stand-ins that can be asked now, in order of preference.
-            check_room: checks whether this node can keep a hint.
+            check_free_space: checks whether this node can keep a hint.
             replaces_until_s: loop time after which no node is replaced, because the write may have
                 been deleted and forgotten since.
             notes: the record for the receipt, if the client wants one.
@@ -107,7 +108,7 @@ class Write:
         self._env = env
         self._preference = route.preference
         self._stand_ins = stand_ins
-        self._check_room = check_room
+        self._check_free_space = check_free_space
         self._stand_ins_left: list[NodeId] | None = None
         self._replaces_until_s = replaces_until_s
         self._began_s = env.stopwatch_s()
@@ -131,7 +132,7 @@ class Write:
         return len(self._tally.good)
 
     def check(self, state: bytes) -> None:
-        """Before the start: if this node is a stand-in without room for the hint, replace it.
+        """Before the start: if this node is a stand-in without space for the hint, replace it.
 
         Raises:
             QuorumError: there is no other stand-in, and the other nodes are too few; definite.
@@ -140,7 +141,7 @@ class Write:
         if primary is None:
             return
         try:
-            self._check_room(primary, self._key, state)
+            self._check_free_space(primary, self._key, state)
         except StorageError as error:
             stand_in = self._next_stand_in(me)  # never this node, which is still in `_waiting`
             del self._waiting[me]
@@ -320,7 +321,7 @@ class Write:
     def _keep_hint(self, primary: NodeId) -> None:
         """Keep a hint here. If this fails, anti-entropy repairs the primary."""
         try:
-            self._check_room(primary, self._key, self._state)
+            self._check_free_space(primary, self._key, self._state)
         except StorageError:
             return
         self._is_definite = False

@@ -63,7 +63,10 @@ class WriteBatches:
         """Begin the writes of a batch."""
         env, fetcher, now_s = self.env, self.env.replica.fetcher, self.env.loop.time()
         # A full disk still takes deletes, so they must not share a commit with other writes.
-        is_full, may_wait = len(key_requests) > 1 and not env.replica.has_room, fetcher.is_needed
+        is_full, may_wait = (
+            len(key_requests) > 1 and not env.replica.has_free_space,
+            fetcher.is_needed,
+        )
         if (space := env.replica.space).is_near and not is_full:
             is_full = space.would_wait(sum(map(stored_bytes, key_requests)))
         batch: list[tuple[AnyKeyRequest, Route, int | Write]] = []
@@ -238,14 +241,14 @@ class WriteBatches:
         """
         env = self.env
         notes = None if key_request.trace is None else key_request.trace.begin_write(env.me)
-        check_room, until_s = env.replica.check_room, key_request.sends_until_s
+        check_free_space, until_s = env.replica.check_free_space, key_request.sends_until_s
         write = Write(
             env,
             key_request.encoded,
             route,
             key_request.write,
             self._stand_ins,
-            check_room,
+            check_free_space,
             until_s,
             notes,
         )

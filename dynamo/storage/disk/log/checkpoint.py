@@ -92,7 +92,7 @@ class Checkpoint:
 
 
 def drain(store: LmdbStore, memtables: Sequence[Memtable]) -> None:
-    """Write what LMDB lacks of some memtables, given newest first, in as little room as can be.
+    """Write what LMDB lacks of some memtables, given newest first, in as little space as can be.
 
     Raises:
         NoRoom: some of it does not fit.

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from dynamo.errors import Corrupted, NoRoom
-from dynamo.storage.disk.files import FULL_FSYNC, NO_ROOM_CODES, flush, sync_directory
+from dynamo.storage.disk.files import FULL_FSYNC, NO_SPACE_CODES, flush, sync_directory
 from dynamo.storage.disk.lmdb_store import LogMark
 from dynamo.storage.disk.log.frames import (
     BLOCK_BYTES,
@@ -73,7 +73,7 @@ def create_log(store: Path, salt: bytes) -> None:
     """Make both files, without frames.
 
     Raises:
-        OSError: the disk has no room, or failed.
+        OSError: the disk has no free space, or failed.
     """
     for name in LOG_FILES:
         with (store / name).open("wb") as file:
@@ -166,6 +166,6 @@ def _write(file: int, data: bytes, offset: int) -> None:
         while done < len(data):  # cut short: the next call says why
             done += os.pwrite(file, memoryview(data)[done:], offset + done)
     except OSError as error:
-        if error.errno in NO_ROOM_CODES:
+        if error.errno in NO_SPACE_CODES:
             raise NoRoom(f"no room on the disk: {error.strerror}") from error
         raise

@@ -1,4 +1,4 @@
-"""Makes groups of batches durable: in the log, or in LMDB itself where room is short.
+"""Makes groups of batches durable: in the log, or in LMDB itself where space is short.
 
 The stored state is always LMDB with the log replayed over it, from the generation that LMDB's mark
 names. Each step keeps that true:
@@ -10,7 +10,7 @@ names. Each step keeps that true:
 4. The log is closed: LMDB gets all memtables, then the mark says so, then the files are removed.
 5. Groups go straight to LMDB only while the log is closed.
 
-What the log acknowledges must fit into LMDB later, so room for it is reserved first. If there is
+What the log acknowledges must fit into LMDB later, so space for it is reserved first. If there is
 none, the log is closed, and LMDB decides for each batch whether it fits. A reservation can prove
 too small, as while a backup keeps old pages in use. The log is then *stuck*: it takes only
 batches that add no data, until an attempt to close it succeeds.
@@ -65,7 +65,7 @@ class LoggedStore:
     """
 
     def __init__(self, path: Path, store: LmdbStore, limits: LogLimits, *, sync: bool) -> None:
-        """Read the log into memory, if there is one. That needs no room on the disk.
+        """Read the log into memory, if there is one. That needs no free space on the disk.
 
         Raises:
             Corrupted: the log is damaged.
@@ -158,12 +158,12 @@ class LoggedStore:
         for memtable in self.overlay.memtables:
             keys += memtable.keys
             size_bytes += memtable.size_bytes
-        self._store.room.reserve(keys, size_bytes)
+        self._store.space.reserve(keys, size_bytes)
         log.append(body)
 
     def _write_directly(self, batches: Sequence[Batch]) -> Errors:
         half = len(batches) // 2
-        if half and sum(map(len, batches)) > self._store.room.keys_at_once_max:
+        if half and sum(map(len, batches)) > self._store.space.keys_at_once_max:
             return [*self._write_directly(batches[:half]), *self._write_directly(batches[half:])]
         try:
             self._store.write(_changes_of(batches), use_reserve=False)
@@ -184,14 +184,14 @@ class LoggedStore:
         except NoRoom as error:
             return error
         finally:
-            reserve.keep(self._path, self._store.room.partitions)
+            reserve.keep(self._path, self._store.space.partitions)
         return None
 
     def _write_stuck(self, log: LogWriter, batches: Sequence[Batch]) -> Errors:
         refusal = NoRoom("no room on the disk: the store cannot take what its log holds")
-        has_room = self._fill(log) < _STUCK_FILL_MAX
+        has_free_space = self._fill(log) < _STUCK_FILL_MAX
         errors: Errors = [
-            None if has_room and not self._adds_data(batch) else refusal for batch in batches
+            None if has_free_space and not self._adds_data(batch) else refusal for batch in batches
         ]
         taken = [batch for batch, error in zip(batches, errors, strict=True) if error is None]
         try:
@@ -255,11 +255,11 @@ class LoggedStore:
         self._log = log
 
     def _open_log(self) -> None:
-        """Open it if there is room for two full generations, so that it will stay open."""
-        limits, room = self._limits, self._store.room
+        """Open it if there is space for two full generations, so that it will stay open."""
+        limits, space = self._limits, self._store.space
         self._retry_at_s = time.monotonic() + limits.rest_s
         log_bytes = 2 * limits.bytes_max
-        if room.free_bytes < log_bytes + room.needed_bytes(2 * limits.keys_max, log_bytes):
+        if space.free_bytes < log_bytes + space.needed_bytes(2 * limits.keys_max, log_bytes):
             return
         mark = LogMark(self._store.mark.generation + 1, os.urandom(SALT_BYTES))
         try:
@@ -281,7 +281,7 @@ class LoggedStore:
             self._is_stuck = True
         else:
             self._forget_log()
-            self._store.room.release()
+            self._store.space.release()
         self._retry_at_s = time.monotonic() + self._limits.rest_s
 
     def _forget_log(self) -> None:

@@ -56,7 +56,7 @@ class Traced:
             route(slots),
             WriteQuorum(n=3, w=w),
             stand_ins=lambda key, quorum: list(stand_ins),
-            check_room=lambda target, key, state: None,
+            check_free_space=lambda target, key, state: None,
             replaces_until_s=asyncio.get_running_loop().time() + 10.0,
             notes=self.trace.begin_write(N1),
         )

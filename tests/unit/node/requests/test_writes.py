@@ -19,7 +19,7 @@ from dynamo.errors import (
     PeerUnreachable,
     QuorumError,
 )
-from dynamo.node.requests.writes.write import CheckRoom, Write
+from dynamo.node.requests.writes.write import CheckFreeSpace, Write
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import ReplicaPut
 from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, quorum_error, route
@@ -37,7 +37,7 @@ def _write(
     stand_ins: tuple[NodeId, ...] = (),
     *,
     me: NodeId = ME,
-    check_room: CheckRoom = lambda target, key, state: None,
+    check_free_space: CheckFreeSpace = lambda target, key, state: None,
     replaces_for_s: float = 10.0,
     **quorum: int,
 ) -> Write:
@@ -48,7 +48,7 @@ def _write(
         route(slots),
         needed,
         stand_ins=lambda key, quorum: list(stand_ins),
-        check_room=check_room,
+        check_free_space=check_free_space,
         replaces_until_s=asyncio.get_running_loop().time() + replaces_for_s,
     )
 
@@ -219,7 +219,7 @@ SLOTS_OF_ME = (Slot(N1), Slot(ME, N2), Slot(N4, N3))
 
 async def test_a_full_coordinator_is_replaced_by_the_next_stand_in():
     replicas = Replicas()
-    write = _write(replicas, SLOTS_OF_ME, stand_ins=(ME, N4, N5), check_room=full, w=3)
+    write = _write(replicas, SLOTS_OF_ME, stand_ins=(ME, N4, N5), check_free_space=full, w=3)
     write.check(b"state")
     write.start(b"state", stored_by=None)
     assert sorted(replicas.names()) == [N1, N4, N5]
@@ -228,7 +228,7 @@ async def test_a_full_coordinator_is_replaced_by_the_next_stand_in():
 
 async def test_a_write_that_needs_the_hint_of_a_full_coordinator_is_refused():
     replicas = Replicas()
-    write = _write(replicas, SLOTS_OF_ME, check_room=full, w=3)
+    write = _write(replicas, SLOTS_OF_ME, check_free_space=full, w=3)
     with pytest.raises(QuorumError) as caught:
         write.check(b"state")
     error = caught.value
@@ -239,7 +239,7 @@ async def test_a_write_that_needs_the_hint_of_a_full_coordinator_is_refused():
 
 async def test_a_full_coordinator_writes_if_the_other_nodes_are_enough():
     replicas = Replicas()
-    write = _write(replicas, SLOTS_OF_ME, check_room=full, w=2)
+    write = _write(replicas, SLOTS_OF_ME, check_free_space=full, w=2)
     write.check(b"state")
     write.start(b"state", stored_by=None)
     assert replicas.names() == [N1, N4]
@@ -258,7 +258,7 @@ async def test_a_stand_in_without_room_is_replaced():
 
 async def test_a_write_without_room_anywhere_is_definitely_not_stored():
     replicas = Replicas()
-    write = _write(replicas, (Slot(N4, N1),), check_room=full, w=1)
+    write = _write(replicas, (Slot(N4, N1),), check_free_space=full, w=1)
     write.start(b"state", stored_by=None)
     replicas.answer(N4, HintsFull("no room"))
     with pytest.raises(QuorumError) as caught:
@@ -271,7 +271,7 @@ async def test_a_write_without_room_anywhere_is_definitely_not_stored():
 async def test_a_bad_request_gets_no_stand_in_and_is_definite_if_all_refuse(others):
     replicas = Replicas()
     slots = (Slot(N3, N1), Slot(N4, N2))
-    write = _write(replicas, slots, stand_ins=(N5,), check_room=full)
+    write = _write(replicas, slots, stand_ins=(N5,), check_free_space=full)
     write.start(b"state", stored_by=None)
     replicas.answer(N3, BadRequest("too many siblings"))
     assert replicas.names() == [N4]
@@ -321,7 +321,7 @@ async def test_a_write_that_all_primaries_store_looks_for_no_stand_ins() -> None
         route(PRIMARIES),
         WriteQuorum(n=3, w=2),
         stand_ins=never,
-        check_room=never,
+        check_free_space=never,
         replaces_until_s=0.0,
     )
     write.start(b"state", stored_by=None)
@@ -339,7 +339,7 @@ async def test_a_node_that_joined_meanwhile_is_no_stand_in_where_machines_count(
         Route(PRIMARIES, replace(route(PRIMARIES).preference, machines=machines), 1),
         WriteQuorum(n=3, w=3, node_confirms=node_confirms),
         stand_ins=lambda key, quorum: [N5, N4],
-        check_room=lambda target, key, state: None,
+        check_free_space=lambda target, key, state: None,
         replaces_until_s=asyncio.get_running_loop().time() + 10,
     )
     write.start(b"state", stored_by=None)

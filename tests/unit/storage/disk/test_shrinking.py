@@ -13,7 +13,7 @@ def test_values_that_shrink_give_their_pages_back(tmp_path):
             for start in range(0, len(KEYS), 30):
                 rows = [(key, bytes(size_bytes)) for key in KEYS[start : start + 30]]
                 store.write({Table.OBJECTS: rows})
-        assert store.room.used_bytes < 450 * len(KEYS)
+        assert store.space.used_bytes < 450 * len(KEYS)
         assert {store.get(Table.OBJECTS, key) for key in KEYS} == {bytes(100)}
     finally:
         store.close()

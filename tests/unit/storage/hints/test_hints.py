@@ -19,7 +19,7 @@ from dynamo.errors import (
 )
 from dynamo.storage.engine import DeleteRow, Table
 from dynamo.storage.hints.hint_format import HintCounts, hint_storage_key, row_storage_key
-from dynamo.storage.hints.hint_room import TARGETS_MAX
+from dynamo.storage.hints.hint_quota import TARGETS_MAX
 from dynamo.storage.hints.hints import BATCH_BYTES_MAX, HintStore
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from tests.unit.storage.samples import A, B, Told, key, state, texts, value
@@ -420,7 +420,7 @@ async def test_a_hint_without_room_is_refused_and_none_is_dropped_for_it():
             opened.begin_merge(target, key(b"10"), state(A, b"x"))
         assert caught.value.definite
     assert [await told.error() for told in tolds] == [None] * 10
-    assert (opened.store.room.fullness, opened.store.room.refused) == (1.0, 2)
+    assert (opened.store.quota.fullness, opened.store.quota.refused) == (1.0, 2)
     assert opened.store.counts == again(opened).counts == HintCounts(stored=10)
     assert opened.store.targets() == again(opened).targets() == {N1: 5, N2: 5}
 

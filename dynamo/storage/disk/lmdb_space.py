@@ -1,9 +1,9 @@
-"""Knows how far the file of an LMDB store can grow, and reserves room for writes that come later.
+"""Knows how far the file of an LMDB store can grow, and reserves space for writes that come later.
 
 On Linux the file system allocates the blocks behind the end of the file (fallocate), so that a
 quota counts them and no other program takes them. Elsewhere, free space is only looked at.
 
-LMDB uses freed pages again and never returns them, so they count as room for data. They do not
+LMDB uses freed pages again and never returns them, so they count as space for data. They do not
 count for a reservation: a backup may hold them, and a large value needs adjacent ones.
 """
 
@@ -22,7 +22,7 @@ import lmdb
 from dynamo.config import MAP_BYTES_MIN_UNLIMITED, MAP_BYTES_UNLIMITED
 from dynamo.errors import NoRoom
 from dynamo.storage.disk import reserve
-from dynamo.storage.disk.files import NO_ROOM_CODES
+from dynamo.storage.disk.files import NO_SPACE_CODES
 
 _STEP_BYTES: Final = 2**20
 
@@ -67,8 +67,8 @@ def pages_bytes(transaction: lmdb.Transaction, tables: Iterable["lmdb._Database"
     )
 
 
-class Room:
-    """The room of one store.
+class LmdbSpace:
+    """The space of one store.
 
     Attributes:
         partitions: of the cluster, on which the reserve depends.
@@ -134,7 +134,7 @@ class Room:
         return new_bytes + touched_bytes + min(2 * touched_bytes, _COPIES_BYTES) + _STEP_BYTES
 
     def reserve(self, keys: int, size_bytes: int) -> None:
-        """Have room for such writes, which include those of earlier calls that are still to come.
+        """Have space for such writes, which include those of earlier calls that are still to come.
 
         Raises:
             NoRoom: there is not so much.
@@ -149,7 +149,7 @@ class Room:
         if _fallocate is not None:
             if _fallocate(self._file, _KEEP_SIZE, start, end - start) == 0:
                 self._allocated_end = end
-            elif (code := ctypes.get_errno()) in NO_ROOM_CODES:
+            elif (code := ctypes.get_errno()) in NO_SPACE_CODES:
                 raise NoRoom(f"no room on the disk: {os.strerror(code)}")
         self._reserved_end = end
 
@@ -169,7 +169,7 @@ class Room:
             finally:
                 os.ftruncate(self._file, end)
         except OSError as error:
-            return error.errno not in NO_ROOM_CODES
+            return error.errno not in NO_SPACE_CODES
 
     def close(self) -> None:
         """No calls afterwards."""

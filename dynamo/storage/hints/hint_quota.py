@@ -1,7 +1,7 @@
-"""Decides whether there is room for another hint.
+"""Decides whether there is space for another hint.
 
-A hint that is on its way to the disk has its part of the room reserved. So a refusal comes before
-anything is stored anywhere, and a hint that was accepted is never refused for want of room later.
+A hint that is on its way to the disk has its part of the space reserved. So a refusal comes before
+anything is stored anywhere, and a hint that was accepted is never refused for want of space later.
 """
 
 import logging
@@ -17,14 +17,14 @@ from dynamo.storage.hints.hint_totals import HintTotals
 log = logging.getLogger(__name__)
 
 COMPLAINT_EVERY: Final = 1000
-"""While there is no room, every write may be refused; the log tells of one in so many."""
+"""While there is no free space, every write may be refused; the log tells of one in so many."""
 
 TARGETS_MAX: Final = 1024
 """For how many nodes hints are kept, so that a peer cannot fill the memory with made-up names."""
 
 
 class HintQuota:
-    """The room for the hints of one node.
+    """The space for the hints of one node.
 
     Attributes:
         bytes_max: the most bytes of keys and states.
@@ -46,7 +46,7 @@ class HintQuota:
 
     @property
     def fullness(self) -> float:
-        """The part of the room that durable hints take; 1.0 is all of it."""
+        """The part of the space that durable hints take; 1.0 is all of it."""
         return self._totals.size_bytes / self.bytes_max
 
     def is_coming(self, key: bytes) -> bool:
@@ -65,15 +65,15 @@ class HintQuota:
             held: reads the hint as it is; None if there is none.
 
         Raises:
-            HintsFull: there is no room for that.
+            HintsFull: there is no free space for that.
             StorageError: the disk cannot be read.
         """
-        if not self._has_room_for(target):
+        if not self._has_space_for(target):
             raise self._refusal(f"hints are kept for {TARGETS_MAX} nodes, which is the most")
         needed_bytes = len(key) + len(state)
         free_bytes = max(self.bytes_max - self._totals.size_bytes - self._reserved_bytes, 0)
         # The hint grows by less if the state replaces a part of it. That takes a read, so it is
-        # looked at only if room is short, and only while the hint is not being changed.
+        # looked at only if space is short, and only while the hint is not being changed.
         if needed_bytes > free_bytes and key not in self._coming.get(target, ()):
             before = held()
             needed_bytes = needed_bytes if before is None else _growth_bytes(before, state)
@@ -84,7 +84,7 @@ class HintQuota:
             )
         return needed_bytes
 
-    def _has_room_for(self, target: NodeId) -> bool:
+    def _has_space_for(self, target: NodeId) -> bool:
         if self._totals.of(target).hints or target in self._coming:
             return True
         return len(self._totals.targets().keys() | self._coming.keys()) < TARGETS_MAX
