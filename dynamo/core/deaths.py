@@ -8,7 +8,7 @@ from dynamo.core.codec import (
     stamps_in,
     written_death_ms,
 )
-from dynamo.core.datatypes.join import lives_of, values_of, versions_of
+from dynamo.core.datatypes.join import incarnations_of, values_of, versions_of
 from dynamo.core.datatypes.merging import deletes
 from dynamo.core.datatypes.versions import Version, ended_by, level_of, to_value
 from dynamo.core.expiry import NEVER_MS
@@ -34,7 +34,10 @@ def death_ms(encoded: bytes) -> int | None:
         may_have_no_say = None in instants and any(level_of(value) >= 3 for value in values)
         if may_have_no_say or (instants and any(map(ended_by, values))):
             # A sibling without an expiry may have no say in that of its key, or have been ended.
-            instants = [life.expires_at_ms for life in lives_of(versions_of(values), NEVER_MS)]
+            instants = [
+                incarnation.expires_at_ms
+                for incarnation in incarnations_of(versions_of(values), NEVER_MS)
+            ]
             plain = [one for one in values if not (one.datatype_state or one.deleted)]
             instants += [1, *(value.expires_at_ms for value in plain)]
     except CodecError:

@@ -37,7 +37,7 @@ def keeps_old_score():
 
 def undo_shares_members():
     """A script's undo keeps the members that the script goes on to change."""
-    return replaced(draft, "copy_of", lambda _: lambda life: life)
+    return replaced(draft, "copy_of", lambda _: lambda incarnation: incarnation)
 
 
 def resumes_another_join():

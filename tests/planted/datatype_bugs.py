@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from dynamo.core.datatypes import join, updates
 from dynamo.core.datatypes.content import Kind, Run
 from dynamo.core.datatypes.draft import Draft
-from dynamo.core.datatypes.merging import deletes, lives
+from dynamo.core.datatypes.merging import deletes, incarnations
 from dynamo.core.datatypes.merging.overlay import ContentOverlay
 from dynamo.core.datatypes.merging.resets import ResetFinder
 from dynamo.core.siblings import EMPTY
@@ -22,7 +22,7 @@ def expires_then_chooses() -> Iterator[None]:
 
     def wrong(right):
         def joined(versions, now_ms):
-            alive = [one for one in versions if not one.lives or right([one], now_ms)]
+            alive = [one for one in versions if not one.incarnations or right([one], now_ms)]
             return right(alive, now_ms)
 
         return joined
@@ -54,7 +54,7 @@ def deletes_do_not_say_what_they_saw() -> Iterator[None]:
 
     def wrong(right):
         def to_value(version, now_ms):
-            is_plain = not version.lives or version.lives[-1].kind is Kind.STRING
+            is_plain = not version.incarnations or version.incarnations[-1].kind is Kind.STRING
             return right(version._replace(seen={}) if is_plain else version, now_ms)
 
         return to_value
@@ -105,7 +105,7 @@ def a_delete_wins() -> Iterator[None]:
 
     def wrong(right):
         def joined(versions, now_ms):
-            return right(versions, now_ms) if all(one.lives for one in versions) else None
+            return right(versions, now_ms) if all(one.incarnations for one in versions) else None
 
         return joined
 
@@ -162,7 +162,7 @@ def the_latest_claim_wins() -> Iterator[None]:
 @contextmanager
 def overlap_is_one_life() -> Iterator[None]:
     """Lives that overlap in time end together."""
-    with replaced(lives, "_is_copy", lambda _: lives._overlap):
+    with replaced(incarnations, "_is_copy", lambda _: incarnations._overlap):
         yield
 
 

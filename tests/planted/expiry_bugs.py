@@ -7,7 +7,7 @@ from dataclasses import replace
 from dynamo.api import views
 from dynamo.core import conflicts, touches
 from dynamo.core.codec import decode_value, encode_value
-from dynamo.core.datatypes.merging import lives
+from dynamo.core.datatypes.merging import incarnations
 from dynamo.core.expiry import NEVER_MS, expired_dots
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.tombstones.answers import TombstoneAnswers
@@ -96,4 +96,8 @@ def touch_is_a_write() -> Iterator[None]:
 
 def shortest_ttl_counts():
     """Of the concurrent TTLs of a data type, the shortest counts."""
-    return replaced(lives, "_order", lambda right: lambda life: (-life.end_ms, *right(life)[1:]))
+    return replaced(
+        incarnations,
+        "_order",
+        lambda right: lambda incarnation: (-incarnation.end_ms, *right(incarnation)[1:]),
+    )

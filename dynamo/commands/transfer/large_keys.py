@@ -89,12 +89,12 @@ class LargeKeyTransfer:
         """Replace what a read has found. It is one write of an actor that never writes again."""
         dot, now_ms = Dot(Actor(secrets.token_bytes(ACTOR_BYTES)), 1), self._requests.cluster_ms()
         members = ChunkedMembers(collection.kind, collection.build(dot, now_ms))
-        life = Content(collection.kind, ContentNode((), members), now_ms)
+        incarnation = Content(collection.kind, ContentNode((), members), now_ms)
         if ttl_s:
-            life.expires_at_ms = min(now_ms + round(1000 * ttl_s), NEVER_MS)
-            life.named_by = ExpiryDot(*dot, now_ms)
+            incarnation.expires_at_ms = min(now_ms + round(1000 * ttl_s), NEVER_MS)
+            incarnation.named_by = ExpiryDot(*dot, now_ms)
         replaced = dict(decode_context(found.context.token)) if found.context else {}
-        head = to_value(Version({**replaced, dot.actor: dot.counter}, [life], 3), now_ms)
+        head = to_value(Version({**replaced, dot.actor: dot.counter}, [incarnation], 3), now_ms)
         state = EMPTY.write(dot.actor, encode_value(head), replaced, 0)
         encoded, roots = encode_key(Key(*self._requests.bucket, key)), roots_in(state)
 

@@ -13,7 +13,7 @@ what a script is for, so its promise follows from the operations that it makes.
    Claims of other regions are no rivals.
 
 A loser's other changes take effect. They remove or extend only the entries that it has read,
-because a delete spares unseen dots, and an expiry belongs to the life in which it was named.
+because a delete spares unseen dots, and an expiry belongs to the incarnation in which it was named.
 """
 
 import hashlib
@@ -204,8 +204,8 @@ class _Caller:
     def _require_no_rivals(self) -> None:
         draft = self._draft
         lost_ms = draft.moment.read_at_ms - CLAIMED_MS - SETTLED_MS
-        for life in filter(None, (draft.content, *draft.expired)):
-            for node in (life.root, *maybe_claimed(life.root).values()):
+        for incarnation in filter(None, (draft.content, *draft.expired)):
+            for node in (incarnation.root, *maybe_claimed(incarnation.root).values()):
                 if len(node.entries) > 1:
                     own = [one for one in node.entries if draft.is_own_claim(one)]
                     is_open = len(own) > 1 and not any(one.is_confirmed for one in own)

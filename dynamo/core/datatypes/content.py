@@ -244,7 +244,7 @@ class ExpiryDot(Struct, frozen=True, array_like=True, gc=False):
 
 
 class Content(Struct, array_like=True, gc=False):
-    """All that a key holds in one life: from when it is created until it expires.
+    """All that a key holds in one incarnation: from when it is created until it expires.
 
     Attributes:
         created_at_ms: of two kinds that were created concurrently, the later one is shown.
@@ -266,7 +266,7 @@ class Content(Struct, array_like=True, gc=False):
 
     @property
     def began_ms(self) -> float:
-        """A life begins before it ends, whatever the clock of its creator said."""
+        """An incarnation begins before it ends, whatever the clock of its creator said."""
         return min(self.created_at_ms, self.end_ms - 1)
 
     @property

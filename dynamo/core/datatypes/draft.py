@@ -72,19 +72,23 @@ class Draft(ListEditor):
         """A function that undoes all later operations."""
         before = self.content, list(self.expired)
         flags = self.is_changed, self.has_deleted, self.has_claims
-        lives = [
-            (life, copy_of(life) if is_chunked(life.root) else pack(life))
-            for life in (self.content, *self.expired)
-            if life
+        incarnations = [
+            (
+                incarnation,
+                copy_of(incarnation) if is_chunked(incarnation.root) else pack(incarnation),
+            )
+            for incarnation in (self.content, *self.expired)
+            if incarnation
         ]
 
         def undo() -> None:
             self.content, self.expired = before
             self.is_changed, self.has_deleted, self.has_claims = flags
-            for life, saved in lives:  # in place, since a life is told by its identity
+            # in place, since an incarnation is told by its identity
+            for incarnation, saved in incarnations:
                 old = unpack_content(saved) if isinstance(saved, bytes) else saved
                 for name, value in asdict(old).items():
-                    setattr(life, name, value)
+                    setattr(incarnation, name, value)
 
         return undo
 
@@ -173,7 +177,9 @@ class Draft(ListEditor):
         if self._context is not None and self.content and self.content.kind is Kind.OBJECT:
             raise OperationRefused(Refusal.WRONG_KIND, PLAIN_OBJECT)  # it has no entries to spare
         self.is_changed |= existed or bool(self.expired) or self.moment.deletes_win
-        self.expired = [life for life in self.expired if self._spares(life.root)]
+        self.expired = [
+            incarnation for incarnation in self.expired if self._spares(incarnation.root)
+        ]
         if self.content is None or not self._spares(self.content.root):
             self.content, self.has_deleted = None, True
         return int(existed)
@@ -268,36 +274,44 @@ class Draft(ListEditor):
 
     def _confirm(self, won: Confirm) -> None:
         """Only now does a claim replace what has expired, which a late extension could revive."""
-        lives, dot = [*filter(None, (*self.expired, self.content))], (won.actor, won.counter)
-        for life in lives:
-            for name, node in [(None, life.root), *maybe_claimed(life.root, dot).items()]:
+        incarnations, dot = [*filter(None, (*self.expired, self.content))], (won.actor, won.counter)
+        for incarnation in incarnations:
+            for name, node in [
+                (None, incarnation.root),
+                *maybe_claimed(incarnation.root, dot).items(),
+            ]:
                 claims = {(one.actor, one.counter): one for one in node.entries if is_pending(one)}
                 if (claim := claims.get(dot)) is None:
                     continue
                 others = (entry for entry in node.entries if entry is not claim)
                 node.entries, self.is_changed = (replace(claim, is_confirmed=True), *others), True
-                naming = life.named_by
+                naming = incarnation.named_by
                 if name is None and naming and (naming.actor, naming.counter) in claims:
-                    life.expires_at_ms = won.expires_at_ms  # a rival's may have taken its place
+                    # a rival's may have taken its place
+                    incarnation.expires_at_ms = won.expires_at_ms
                     if (naming.actor, naming.counter) != dot:
-                        life.named_by = ExpiryDot(*self.dot, life.created_at_ms)
-                for other in (other for other in lives if other.began_ms < life.end_ms):
-                    self._drop_rivals(other, name, life)
-        self.expired = [life for life in self.expired if life.root.exists]
+                        incarnation.named_by = ExpiryDot(*self.dot, incarnation.created_at_ms)
+                for other in (
+                    other for other in incarnations if other.began_ms < incarnation.end_ms
+                ):
+                    self._drop_rivals(other, name, incarnation)
+        self.expired = [incarnation for incarnation in self.expired if incarnation.root.exists]
         if self.content is not None and not self.content.root.exists:
             self.content = None
 
-    def _drop_rivals(self, life: Content, name: bytes | None, winner: Content) -> None:
+    def _drop_rivals(self, incarnation: Content, name: bytes | None, winner: Content) -> None:
         """Remove from a key or field this region's pending claims; all, if it ended before."""
-        node = life.root if name is None else life.root.children.get(name, ContentNode())
+        node = (
+            incarnation.root if name is None else incarnation.root.children.get(name, ContentNode())
+        )
         rivals = [one for one in node.entries if is_pending(one) and self.is_own_claim(one)]
         node.entries = tuple(one for one in node.entries if one not in rivals)
-        if life.end_ms <= winner.began_ms:
+        if incarnation.end_ms <= winner.began_ms:
             node.entries, node.children = (), {}
-        elif rivals and name is None and winner.end_ms < life.end_ms:
-            life.expires_at_ms = winner.expires_at_ms  # for the increments on top of them
+        elif rivals and name is None and winner.end_ms < incarnation.end_ms:
+            incarnation.expires_at_ms = winner.expires_at_ms  # for the increments on top of them
         if name is not None and not node.exists:
-            life.root.children.pop(name, None)
+            incarnation.root.children.pop(name, None)
 
     def is_own_claim(self, entry: Entry) -> TypeGuard[Claim]:
         """Whether an entry is a claim that was made in this region."""

@@ -52,7 +52,7 @@ class Editor:
 
     Attributes:
         content: None while the key is missing.
-        expired: the other lives of the key. Only what a client removes is removed from them.
+        expired: the other incarnations of the key. Only what a client removes is removed from them.
         dot: of the update, for all entries that it makes.
         moment: of the update.
         is_changed: whether there is anything to store.
@@ -167,11 +167,13 @@ class Editor:
         return sum(name not in children for name in present)
 
     def _remove_expired(self, kind: Kind, path: Path, names: Collection[bytes]) -> None:
-        """Remove children from the expired lives, so that no late extension brings them back."""
-        for life in self.expired:
-            if life.kind is kind:
-                self._remove_from(life.root, path, names)
-        self.expired = [life for life in self.expired if life.root.exists]
+        """Remove children from the expired incarnations, so that no late extension brings them
+        back.
+        """
+        for incarnation in self.expired:
+            if incarnation.kind is kind:
+                self._remove_from(incarnation.root, path, names)
+        self.expired = [incarnation for incarnation in self.expired if incarnation.root.exists]
 
     def _remove_from(self, node: ContentNode, path: Path, names: Iterable[bytes]) -> None:
         """Remove children of the node at a path, and the nodes on it of which nothing is left."""
@@ -196,18 +198,18 @@ class Editor:
     def _add_scores(self, adding: AddScores) -> Result:
         members = self._find(Kind.ZSET).children
         new, result = sorted_sets.with_scores(members, adding, self.dot, self._ending)
-        if not adding.increments:  # an old score would be concurrent if its life is extended
+        if not adding.increments:  # an old score would be concurrent if its incarnation is extended
             self._remove_expired(Kind.ZSET, (), new)
         self._put(Kind.ZSET, (), new)
         return result
 
     def _trim(self, trim: Trim) -> int:
         order = self._order(self._find(Kind.ZSET), Kind.ZSET)
-        for life in self.expired if isinstance(trim.span, Scores) else ():
-            if life.kind is Kind.ZSET:
-                its = self._order(life.root, Kind.ZSET)
-                if not self._cut(life.root, its, ranks := its.ranks(trim.span)):
-                    self._remove_from(life.root, (), its.names(ranks.start, ranks.stop))
+        for incarnation in self.expired if isinstance(trim.span, Scores) else ():
+            if incarnation.kind is Kind.ZSET:
+                its = self._order(incarnation.root, Kind.ZSET)
+                if not self._cut(incarnation.root, its, ranks := its.ranks(trim.span)):
+                    self._remove_from(incarnation.root, (), its.names(ranks.start, ranks.stop))
         return self._remove_ranks(Kind.ZSET, order, order.ranks(trim.span))
 
     def _pop(self, pop: Pop) -> Result:
@@ -232,11 +234,13 @@ class Editor:
         before = replace(root := self._find(kind))
         if not self._cut(root, order, ranks):
             return self._remove(Remove(kind, tuple(order.names(ranks.start, ranks.stop))))
-        for life in self.expired:
-            if life.kind is kind:
+        for incarnation in self.expired:
+            if incarnation.kind is kind:
                 removed = without(before, root)
-                life.root.children = large.reduced_children(life.root, removed, _nothing_left)
-        self._remove(Remove(kind, ()))  # drops the lives that are empty now
+                incarnation.root.children = large.reduced_children(
+                    incarnation.root, removed, _nothing_left
+                )
+        self._remove(Remove(kind, ()))  # drops the incarnations that are empty now
         return len(ranks)
 
     def _cut(self, root: ContentNode, order: MemberOrder, ranks: range) -> bool:
@@ -268,8 +272,10 @@ class Editor:
         return node
 
     def _begin(self, kind: Kind, root: ContentNode) -> Content:
-        """A new life, later than the one that it replaces and than the end of the expired ones."""
-        after_ms = [life.expires_at_ms or 0 for life in self.expired]
+        """A new incarnation, later than the one that it replaces and than the end of the expired
+        ones.
+        """
+        after_ms = [incarnation.expires_at_ms or 0 for incarnation in self.expired]
         if self.content is not None:
             after_ms.append(self.content.created_at_ms + 1)
         self.content = Content(kind, root, max([self.moment.now_ms, *after_ms]))

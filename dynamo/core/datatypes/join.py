@@ -3,14 +3,15 @@
 Replicas merge `Siblings` as for any key, and the join is a function of the merged state. So it is
 commutative, associative and idempotent because that merge is. Its steps are in `merging/`:
 
-    deletes.py   turns the versions that a winning delete has ended into tombstones
-    resets.py    subtracts from each counter what a reset has seen of it
-    lives.py     finds the lives of the key, and when each expires
-    trees.py     joins the entries of each life
-    overlay.py   shows the lives that have not ended, as one
+    deletes.py        turns the versions that a winning delete has ended into tombstones
+    resets.py         subtracts from each counter what a reset has seen of it
+    incarnations.py   finds the incarnations of the key, and when each expires
+    trees.py          joins the entries of each incarnation
+    overlay.py        shows the incarnations that have not ended, as one
 
 Only the last step knows the time, so time only hides. An update that finds its key expired begins a
-new life, and keeps the old one beside it (`updates.py`), since another replica may extend that.
+new incarnation, and keeps the old one beside it (`updates.py`), since another replica may extend
+that.
 
 With its forest, the join of a large collection may raise `Unfinished` or `ChunksMissing`.
 Without it, the result is an outline (`merging/large.py`).
@@ -23,7 +24,7 @@ from dynamo.core.chunks.forest import Forest
 from dynamo.core.codec import decode_value
 from dynamo.core.datatypes.content import Content, ContentNode, Kind
 from dynamo.core.datatypes.merging.deletes import without_ended
-from dynamo.core.datatypes.merging.lives import Lives
+from dynamo.core.datatypes.merging.incarnations import Incarnations
 from dynamo.core.datatypes.merging.overlay import as_one, shown_of
 from dynamo.core.datatypes.versions import Version, first_expiry_ms, to_version
 from dynamo.core.siblings import Siblings
@@ -77,11 +78,11 @@ def content_of(
 def content_now(
     values: Sequence[Value], cluster_ms: Callable[[], int], forest: Forest | None = None
 ) -> Content | None:
-    """`content_of` at the time of `time_for`. Most keys have one value with one life."""
+    """`content_of` at the time of `time_for`. Most keys have one value with one incarnation."""
     if len(values) == 1 and values[0].datatype_state:
-        lives, at_ms = to_version(values[0], forest).lives, values[0].expires_at_ms
-        if len(lives) == 1 and (at_ms is None or cluster_ms() < at_ms):
-            return lives[0]
+        incarnations, at_ms = to_version(values[0], forest).incarnations, values[0].expires_at_ms
+        if len(incarnations) == 1 and (at_ms is None or cluster_ms() < at_ms):
+            return incarnations[0]
     return content_of(values, time_for(values, cluster_ms), forest)
 
 
@@ -100,13 +101,17 @@ def object_in(values: Sequence[Value], now_ms: int) -> Content | None:
 
 def join(versions: Sequence[Version], now_ms: int) -> Content | None:
     """The content that concurrent versions add up to at this time; None if nothing is left."""
-    return as_one(shown_of(lives_of(versions, now_ms), now_ms, now_ms))
+    return as_one(shown_of(incarnations_of(versions, now_ms), now_ms, now_ms))
 
 
-def lives_of(versions: Sequence[Version], now_ms: int) -> list[Content]:
-    """The lives of concurrent versions, expired or not, by their ends. Level 2 needs the time."""
-    if not versions or (len(versions) == 1 and len(versions[0].lives) < 2):
-        return [*versions[0].lives] if versions else []
+def incarnations_of(versions: Sequence[Version], now_ms: int) -> list[Content]:
+    """The incarnations of concurrent versions, expired or not, by their ends. Level 2 needs the
+    time.
+    """
+    if not versions or (len(versions) == 1 and len(versions[0].incarnations) < 2):
+        return [*versions[0].incarnations] if versions else []
     if all(version.level < 3 for version in versions):
-        return [life] if (life := Lives(versions).as_at_level_2(now_ms)) else []
-    return Lives(without_ended(versions)).joined()
+        return (
+            [incarnation] if (incarnation := Incarnations(versions).as_at_level_2(now_ms)) else []
+        )
+    return Incarnations(without_ended(versions)).joined()

@@ -15,7 +15,7 @@ class Moment(NamedTuple):
         now_ms: TTLs count from here. It stands still during the update.
         read_at_ms: when the read before the update began. A key that has expired since then counts
             as alive, because that read may have missed an extension.
-        settled_ms: lives that expired by then are settled (`updates.py`).
+        settled_ms: incarnations that expired by then are settled (`updates.py`).
         level: whose rules apply. That is the cluster's level, but at most 3 where each update reads
             all acknowledged ones, since the records of level 4 would tell it nothing.
         deletes_win: a delete also ends concurrent updates of its key (`merging/deletes.py`).

@@ -3,12 +3,12 @@
 That value replaces exactly the siblings that were joined. A client's context only selects the
 entries to remove: given to `Siblings.write`, it would drop siblings whose entries nobody joined.
 
-The value keeps an expired life until it is *settled*: no update that extends it can be
+The value keeps an expired incarnation until it is *settled*: no update that extends it can be
 acknowledged any more. To drop it sooner would let one node's view of the time delete it for all.
 
-1. An update that extends a life is acknowledged only until `LATE_MS` after its old instant.
-2. A life is settled by a read that began `SETTLED_MS` after that instant, by a majority of all
-   clocks, and that finds every acknowledged update (`node/requests/` chooses the replicas).
+1. An update that extends an incarnation is acknowledged only until `LATE_MS` after its old instant.
+2. An incarnation is settled by a read that began `SETTLED_MS` after that instant, by a majority of
+   all clocks, and that finds every acknowledged update (`node/requests/` chooses the replicas).
 """
 
 from collections.abc import Callable, Sequence
@@ -22,7 +22,13 @@ from mmh3 import hash64
 from dynamo.core.codec import encode_value
 from dynamo.core.datatypes.content import Content, Ending, Kind
 from dynamo.core.datatypes.draft import Draft
-from dynamo.core.datatypes.join import content_of, lives_of, object_in, values_of, versions_of
+from dynamo.core.datatypes.join import (
+    content_of,
+    incarnations_of,
+    object_in,
+    values_of,
+    versions_of,
+)
 from dynamo.core.datatypes.members import forms
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, decode_member, is_chunked
 from dynamo.core.datatypes.merging import deletes, resets
@@ -41,7 +47,7 @@ from dynamo.core.datatypes.operations import (
     has_one_winner,
 )
 from dynamo.core.datatypes.versions import (
-    LIVES_MAX,
+    INCARNATIONS_MAX,
     Version,
     first_expiry_ms,
     pack,
@@ -88,7 +94,8 @@ class Updated(NamedTuple):
         results: one for each operation.
         has_won: an operation with one winner succeeded, as far as this state can tell.
         confirm: what to write if it has really won; None if it has made no claim.
-        due_ms: it extends a life or makes a claim, and must not be acknowledged after this instant.
+        due_ms: it extends an incarnation or makes a claim, and must not be acknowledged after this
+            instant.
         is_changed: False also if the same content has only got a new stamp.
         is_stamped: the state has the stamp of this update.
     """
@@ -183,7 +190,7 @@ class _Found:
         moment: with the level whose rules the key follows.
         content: what is shown; the update changes it in place.
         ending: see `ContentOverlay`.
-        expired: all other lives.
+        expired: all other incarnations.
         named: the context of a delete that wins.
     """
 
@@ -200,18 +207,23 @@ class _Found:
         if level < 3 and any(map(feature_of_level_3, update.operations)):
             level = 3  # the node that was asked knows it
         self.moment = moment if level == moment.level else moment._replace(level=level)
-        lives = lives_of(versions, moment.now_ms)
+        incarnations = incarnations_of(versions, moment.now_ms)
         if level >= 4:
             self._versions = deletes.with_origins(versions)
-            self._resetting = resets.ResetFinder(versions, lives)
-        shown = shown_of(lives, moment.read_at_ms, moment.now_ms)
+            self._resetting = resets.ResetFinder(versions, incarnations)
+        shown = shown_of(incarnations, moment.read_at_ms, moment.now_ms)
         if len(shown) > 1 and Confirm in map(type, update.operations):
-            del shown[:-1]  # it changes each life by itself
+            del shown[:-1]  # it changes each incarnation by itself
         self.expired = []
-        if moment.is_ordered:  # no update that extends an expired life can come after this one
-            self._has_expired = len(lives) > len(shown)
-        elif len(lives) > len(shown):
-            self.expired = [life for life in lives if not any(life is one for one in shown)]
+        # no update that extends an expired incarnation can come after this one
+        if moment.is_ordered:
+            self._has_expired = len(incarnations) > len(shown)
+        elif len(incarnations) > len(shown):
+            self.expired = [
+                incarnation
+                for incarnation in incarnations
+                if not any(incarnation is one for one in shown)
+            ]
         # No operation has joined a plain object, so only those that replace any kind may drop it.
         if len(versions) < len(values) and (plain := object_in(values, moment.now_ms)):
             shown = [plain]
@@ -246,24 +258,26 @@ class _Found:
         moment, level = self.moment, self.moment.level
         shown = [] if draft.content is None else [draft.content]
         if self._overlay is not None:
-            shown = self._overlay.apart(draft.content, LIVES_MAX - 1)
+            shown = self._overlay.apart(draft.content, INCARNATIONS_MAX - 1)
         if moment.stamping is not None:
             stamp = moment.stamping.stamp
         else:
             stamp = inherited(one.stamp for one in self._versions)
         whole = least = Version(seen, shown, level, stamp=stamp)
         if draft.expired and level >= 3 and (kept := _unsettled(draft.expired, moment.settled_ms)):
-            surplus = max(len(kept) + len(shown) - LIVES_MAX, 0)
+            surplus = max(len(kept) + len(shown) - INCARNATIONS_MAX, 0)
             del kept[1 : 1 + surplus]  # the other side of a split has the oldest too
-            whole = least._replace(lives=sorted(kept + shown, key=attrgetter("end_ms")))
+            whole = least._replace(incarnations=sorted(kept + shown, key=attrgetter("end_ms")))
         if self._resetting is not None:
             left = [*draft.expired, *shown]
-            needed, spent = self._resetting.after(left, whole.lives, draft.dot.actor, moment)
+            needed, spent = self._resetting.after(left, whole.incarnations, draft.dot.actor, moment)
             whole = self._with_origins(whole, draft)._replace(resets=needed + spent)
-            least = whole._replace(lives=shown, resets=needed)
+            least = whole._replace(incarnations=shown, resets=needed)
         if moment.forest is not None and level >= 3:
-            for life in whole.lives:
-                forms.choose_form(life, moment.forest, MEMBERS_MAX, bytes_max // (LIVES_MAX + 1))
+            for incarnation in whole.incarnations:
+                forms.choose_form(
+                    incarnation, moment.forest, MEMBERS_MAX, bytes_max // (INCARNATIONS_MAX + 1)
+                )
         value = to_value(whole, moment.now_ms)
         is_too_large = whole is not least and _size_bytes(value) > bytes_max
         return to_value(least, moment.now_ms) if is_too_large else value
@@ -275,7 +289,7 @@ class _Found:
             ended = deletes.ending(versions, self.named, moment.read_at_ms if is_missing else -1)
         is_new = is_missing or draft.has_deleted
         origins = deletes.origins_after(versions, draft.dot, moment, ended, is_new=is_new)
-        return version._replace(origins=origins if version.lives else None, ended=ended)
+        return version._replace(origins=origins if version.incarnations else None, ended=ended)
 
 
 def _results(
@@ -329,7 +343,7 @@ def can_shrink(state: Siblings, settled_ms: int) -> bool:
 
 
 def _unsettled(expired: list[Content], settled_ms: int) -> list[Content]:
-    return [life for life in expired if life.end_ms > settled_ms]
+    return [incarnation for incarnation in expired if incarnation.end_ms > settled_ms]
 
 
 def _size_bytes(value: Value) -> int:

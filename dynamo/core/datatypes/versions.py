@@ -3,12 +3,12 @@
     level   datatype_state                                         body
     2       the dots that its writer had seen, by actor            the `Content`
     3       an array: the same, and the earliest instant at        an array: a `Content` for each
-            which one of its lives expires                         life
+            which one of its incarnations expires                  incarnation
     4       that array with the origins, the ended origins and     the same
             the resets
 
-Both are MessagePack. The value expires with the last of its lives. A tombstone has no body, and
-below level 4 it has the state of level 2. In a strict database at level 4, the state follows a
+Both are MessagePack. The value expires with the last of its incarnations. A tombstone has no body,
+and below level 4 it has the state of level 2. In a strict database at level 4, the state follows a
 stamp (`core/stamps.py`).
 
 The body of a large collection is a head (`core/chunks/heads.py`).
@@ -32,7 +32,7 @@ from dynamo.core.siblings import Context
 from dynamo.core.values import Value, make_value
 from dynamo.errors import CodecError
 
-LIVES_MAX: Final = 9
+INCARNATIONS_MAX: Final = 9
 """Of one version: those that are shown, and the expired ones that may still be extended."""
 
 DEPTH_MAX: Final = 32
@@ -83,8 +83,8 @@ _unpack_state_of_level_4 = unpacker(
     tuple[dict[Actor, int], int | None, Origins | None, Origins | None, list[Reset]],
     "the state of a data type",
 )
-_unpack_lives: Callable[[bytes], list[Content]] = unpacker(
-    Annotated[list[Content], msgspec.Meta(min_length=1, max_length=LIVES_MAX)],  # type: ignore[arg-type]
+_unpack_incarnations: Callable[[bytes], list[Content]] = unpacker(
+    Annotated[list[Content], msgspec.Meta(min_length=1, max_length=INCARNATIONS_MAX)],  # type: ignore[arg-type]
     "the lives of a data type",
 )
 
@@ -95,7 +95,7 @@ class Version(NamedTuple):
     Attributes:
         seen: the key's clock when it was written. It has removed each entry that this covers and
             that it lacks.
-        lives: the one that ends last comes last; none in a tombstone, and one at level 2.
+        incarnations: the one that ends last comes last; none in a tombstone, and one at level 2.
         level: whose rules its writer followed.
         written_at_ms: when; `to_value` takes it as an argument.
         origins: of its key; None below level 4, and in a tombstone.
@@ -105,7 +105,7 @@ class Version(NamedTuple):
     """
 
     seen: Context
-    lives: Sequence[Content] = ()
+    incarnations: Sequence[Content] = ()
     level: int = 2
     written_at_ms: int = 0
     origins: Origins | None = None
@@ -116,23 +116,26 @@ class Version(NamedTuple):
 
 def to_value(version: Version, now_ms: int) -> Value:
     """The value to store."""
-    seen, lives, level, _, origins, ended, resets, stamp = version
-    first_ms = last_ms = lives[0].expires_at_ms if lives else None
-    if len(lives) > 1:
-        first_ms, last_ms = (end(lives, key=_end_ms).expires_at_ms for end in (min, max))
+    seen, incarnations, level, _, origins, ended, resets, stamp = version
+    first_ms = last_ms = incarnations[0].expires_at_ms if incarnations else None
+    if len(incarnations) > 1:
+        first_ms, last_ms = (end(incarnations, key=_end_ms).expires_at_ms for end in (min, max))
     state: object = dict(seen)
     if level >= 4:
         state = state, first_ms, origins, ended, resets
-    elif level == 3 and lives:
+    elif level == 3 and incarnations:
         state = state, first_ms
-    for life in lives:
-        if type(life.root.children) is ChunkedMembers:
-            body, form = _pack_head(lives), CHUNKED
+    for incarnation in incarnations:
+        if type(incarnation.root.children) is ChunkedMembers:
+            body, form = _pack_head(incarnations), CHUNKED
             break
     else:
-        body, form = pack(lives if level >= 3 else lives[-1]) if lives else b"", ""
+        body, form = (
+            pack(incarnations if level >= 3 else incarnations[-1]) if incarnations else b"",
+            "",
+        )
     packed = pack(stamp) + pack(state) if stamp else pack(state)
-    return make_value(body, form, "", (), (), (), now_ms, last_ms, packed, not lives)
+    return make_value(body, form, "", (), (), (), now_ms, last_ms, packed, not incarnations)
 
 
 def to_version(value: Value, forest: Forest | None = None) -> Version:
@@ -142,19 +145,21 @@ def to_version(value: Value, forest: Forest | None = None) -> Version:
         CodecError: the value is none of a data type.
     """
     (stamp, level, state), at_ms = _parts_of(value), value.modified_at_ms
-    lives: list[Content] = []
+    incarnations: list[Content] = []
     if not value.deleted:
         if value.content_type == CHUNKED:
-            lives = _unpack_head(value.body, forest)
+            incarnations = _unpack_head(value.body, forest)
         else:
-            lives = _unpack_lives(value.body) if level >= 3 else [_unpack_content(value.body)]
-        last = lives[0] if len(lives) == 1 else max(lives, key=_end_ms)
+            incarnations = (
+                _unpack_incarnations(value.body) if level >= 3 else [_unpack_content(value.body)]
+            )
+        last = incarnations[0] if len(incarnations) == 1 else max(incarnations, key=_end_ms)
         last.expires_at_ms = value.expires_at_ms  # a touch of the object may have moved it
     if level >= 4:
         seen, _, origins, ended, resets = _unpack_state_of_level_4(state)
-        return Version(seen, lives, level, at_ms, origins, ended, resets, stamp)
+        return Version(seen, incarnations, level, at_ms, origins, ended, resets, stamp)
     seen = _unpack_state(state)[0] if level == 3 else _unpack_seen(state)
-    return Version(seen, lives, level, at_ms, None, None, (), stamp)
+    return Version(seen, incarnations, level, at_ms, None, None, (), stamp)
 
 
 def _parts_of(value: Value) -> tuple[bytes, int, bytes]:
@@ -219,32 +224,38 @@ def unpack_content(data: bytes) -> Content:
     return _unpack_head(data, None)[0] if data[:1] == _HEAD_START else _unpack_content(data)
 
 
-def copy_of(life: Content) -> Content:
+def copy_of(incarnation: Content) -> Content:
     """One that no change of the original reaches."""
-    if type(children := life.root.children) is not ChunkedMembers:
-        return _unpack_content(pack(life))
-    return msgspec.structs.replace(life, root=ContentNode(life.root.entries, children.copy()))
+    if type(children := incarnation.root.children) is not ChunkedMembers:
+        return _unpack_content(pack(incarnation))
+    return msgspec.structs.replace(
+        incarnation, root=ContentNode(incarnation.root.entries, children.copy())
+    )
 
 
-def _pack_head(lives: Sequence[Content]) -> bytes:
-    tries: list[Tries | None] = [None] * len(lives)
-    rest = list(lives)
-    for at, life in enumerate(lives):
-        if type(children := life.root.children) is ChunkedMembers:
+def _pack_head(incarnations: Sequence[Content]) -> bytes:
+    tries: list[Tries | None] = [None] * len(incarnations)
+    rest = list(incarnations)
+    for at, incarnation in enumerate(incarnations):
+        if type(children := incarnation.root.children) is ChunkedMembers:
             tries[at] = children.tries
-            rest[at] = msgspec.structs.replace(life, root=ContentNode(life.root.entries))
+            rest[at] = msgspec.structs.replace(
+                incarnation, root=ContentNode(incarnation.root.entries)
+            )
     return head_body(tries, pack(rest))
 
 
 def _unpack_head(body: bytes, forest: Forest | None) -> list[Content]:
     tries, rest = split_head(body)
-    if len(lives := _unpack_lives(rest)) != len(tries):
-        raise CodecError(f"a head has the roots of {len(tries)} lives, and {len(lives)} lives")
-    for life, its in zip(lives, tries, strict=True):
+    if len(incarnations := _unpack_incarnations(rest)) != len(tries):
+        raise CodecError(
+            f"a head has the roots of {len(tries)} lives, and {len(incarnations)} lives"
+        )
+    for incarnation, its in zip(incarnations, tries, strict=True):
         if its is not None:
-            life.root.children = ChunkedMembers(life.kind, its, forest)
-    return lives
+            incarnation.root.children = ChunkedMembers(incarnation.kind, its, forest)
+    return incarnations
 
 
-def _end_ms(life: Content) -> float:
-    return life.end_ms
+def _end_ms(incarnation: Content) -> float:
+    return incarnation.end_ms

@@ -60,12 +60,21 @@ def check_items(state: Siblings) -> None:
 def check_join(values: Sequence[Value]) -> None:
     """Check siblings before they are joined, which looks for each node and entry in each."""
     versions = versions_of(values)
-    lives = [life for version in versions for life in version.lives]
-    if len(versions) == len(lives) == 1 and lives[0].kind is not Kind.HLL:
+    incarnations = [incarnation for version in versions for incarnation in version.incarnations]
+    if len(versions) == len(incarnations) == 1 and incarnations[0].kind is not Kind.HLL:
         return
-    # The lives of each beginning are joined by themselves, and each is compared with all others.
-    beginnings = {life.created_at_ms for one in versions if one.level > 2 for life in one.lives}
-    places, steps = [[life.root for life in lives]], len(beginnings) * len(lives) ** 2
+    # The incarnations of each beginning are joined by themselves, and each is compared with all
+    # others.
+    beginnings = {
+        incarnation.created_at_ms
+        for one in versions
+        if one.level > 2
+        for incarnation in one.incarnations
+    }
+    places, steps = (
+        [[incarnation.root for incarnation in incarnations]],
+        len(beginnings) * len(incarnations) ** 2,
+    )
     while places:
         nodes = places.pop()  # those that the siblings have at one path
         entries = [entry for node in nodes for entry in node.entries]

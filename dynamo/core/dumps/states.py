@@ -121,14 +121,14 @@ def _plain_until_ms(encoded: bytes, level: int) -> int:
 
 
 def _is_string(encoded: bytes, level: int) -> bool:
-    """Whether the one value of a state is a valid Redis string, with one life."""
+    """Whether the one value of a state is a valid Redis string, with one incarnation."""
     if len(encoded) > KEY_ITEMS_MAX:
         return False
     [value] = values_of(decode_siblings(encoded))
     if level_of(value) > level or not all(map(is_plausible, filter(None, stamps_in(encoded)))):
         return False
-    life, *others = to_version(value).lives
-    return life.kind is Kind.STRING and not others and life.value is not None
+    incarnation, *others = to_version(value).incarnations
+    return incarnation.kind is Kind.STRING and not others and incarnation.value is not None
 
 
 def _check_state(encoded: bytes, level: int) -> None:
@@ -159,11 +159,11 @@ def _check_headers(headers: str, entries: Sequence[tuple[str, str]]) -> None:
 
 def _check_value(value: Value) -> None:
     _check_headers(value.content_type + value.content_encoding, (*value.meta, *value.indexes))
-    for life in to_version(value).lives if value.datatype_state else ():
-        if is_chunked(life.root):
+    for incarnation in to_version(value).incarnations if value.datatype_state else ():
+        if is_chunked(incarnation.root):
             continue
         try:
-            life.value  # noqa: B018  as a read would compute it
+            incarnation.value  # noqa: B018  as a read would compute it
         except RecursionError as error:
             raise CodecError("its data type is nested too deeply") from error
 

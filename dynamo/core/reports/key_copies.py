@@ -169,8 +169,8 @@ def _first_members(
 ) -> Content | None:
     """A large collection with only those; None if they cannot be read at once."""
     with suppress(NotReady):
-        lives = to_version(value, None if chunks is None else Forest(chunks)).lives
-        content, first = as_one(shown_of(lives, now_ms, now_ms)) or lives[-1], {}
+        incarnations = to_version(value, None if chunks is None else Forest(chunks)).incarnations
+        content, first = as_one(shown_of(incarnations, now_ms, now_ms)) or incarnations[-1], {}
         for name, member in order_of(content.root, content.kind).members_from(0):
             first[name] = member
             if (bytes_max := bytes_max - len(name) - len(pack(member)) - _MEMBER_BYTES) < 0:
@@ -184,8 +184,8 @@ def _sibling(
 ) -> Sibling:
     members = None
     size_bytes, datatype = len(data), ""
-    if value.datatype_state and (lives := to_version(value).lives):
-        content = as_one(shown_of(lives, now_ms, now_ms)) or lives[-1]
+    if value.datatype_state and (incarnations := to_version(value).incarnations):
+        content = as_one(shown_of(incarnations, now_ms, now_ms)) or incarnations[-1]
         if is_chunked(content.root):
             members = len(content.root.children)
             content = _first_members(value, now_ms, bytes_max, chunks) or content

@@ -12,24 +12,25 @@ CHUNKED_KINDS: Final = HASHED_KINDS | {Kind.LIST}
 CHUNKED_MEMBERS_MAX: Final = 10_000_000
 
 
-def choose_form(life: Content, forest: Forest, members_max: int, bytes_max: int) -> None:
-    """Chunk a life above the size of two leaves, and take it back into its value at that of one.
+def choose_form(incarnation: Content, forest: Forest, members_max: int, bytes_max: int) -> None:
+    """Chunk an incarnation above the size of two leaves, and take it back into its value at that
+    of one.
 
-    The gap keeps a key from changing its form with every update. Where chunks are refused, a life
-    goes back as soon as it is within these limits, so that stand-ins can hold it again.
+    The gap keeps a key from changing its form with every update. Where chunks are refused, an
+    incarnation goes back as soon as it is within these limits, so that stand-ins can hold it again.
     """
-    children = life.root.children
+    children = incarnation.root.children
     if type(children) is ChunkedMembers:
         root = children.tries.members
         if root is None or root.size_bytes <= forest.leaf_bytes:
-            life.root.children = dict(children.members_from(0))
+            incarnation.root.children = dict(children.members_from(0))
         elif forest.refusal and root.count <= members_max and root.size_bytes <= bytes_max:
             whole = ContentNode((), dict(children.members_from(0)))
             if sum(1 for _ in whole.below()) <= members_max:  # fields of a map have members too
-                life.root.children = whole.children
+                incarnation.root.children = whole.children
     elif (
-        life.kind in CHUNKED_KINDS
+        incarnation.kind in CHUNKED_KINDS
         and not forest.refusal
         and len(pack(children)) > 2 * forest.leaf_bytes
     ):
-        life.root.children = in_chunks(children, life.kind, forest)
+        incarnation.root.children = in_chunks(children, incarnation.kind, forest)

@@ -23,8 +23,8 @@ from dynamo.core.siblings import Context, join_contexts
 
 
 def with_origins(versions: Sequence[Version]) -> list[Version]:
-    """These versions with their origins, so that their lives may be changed."""
-    return [one._replace(origins=_origins_of(one)) if one.lives else one for one in versions]
+    """These versions with their origins, so that their incarnations may be changed."""
+    return [one._replace(origins=_origins_of(one)) if one.incarnations else one for one in versions]
 
 
 def without_ended(versions: Sequence[Version]) -> Sequence[Version]:
@@ -38,7 +38,7 @@ def without_ended(versions: Sequence[Version]) -> Sequence[Version]:
         return is_named or origins.at_ms <= ended.at_ms
 
     return [
-        one._replace(lives=()) if one.lives and is_ended(_origins_of(one)) else one
+        one._replace(incarnations=()) if one.incarnations and is_ended(_origins_of(one)) else one
         for one in versions
     ]
 
@@ -50,7 +50,7 @@ def ended_in(versions: Iterable[Version]) -> Origins | None:
 
 def ending(versions: Sequence[Version], context: Context, until_ms: int) -> Origins | None:
     """What is ended after a delete of these versions and this context, and of all until then."""
-    found = [Origins(_origins_of(one).dots, -1) for one in versions if one.lives]
+    found = [Origins(_origins_of(one).dots, -1) for one in versions if one.incarnations]
     before = [one.ended for one in versions if one.ended]
     return _highest([*before, *found, Origins([*context.items()], until_ms)])
 
@@ -59,10 +59,10 @@ def origins_after(
     versions: Sequence[Version], dot: Dot, moment: Moment, ended: Origins | None, *, is_new: bool
 ) -> Origins:
     """Those of the version that replaces these. `is_new` says that it has made its key anew."""
-    found = [] if is_new else [one for one in without_ended(versions) if one.lives]
+    found = [] if is_new else [one for one in without_ended(versions) if one.incarnations]
     if not found:
         return Origins([dot], max(moment.now_ms, ended.at_ms + 1 if ended else 0))
-    alive = [one for one in found if moment.read_at_ms < one.lives[-1].end_ms]
+    alive = [one for one in found if moment.read_at_ms < one.incarnations[-1].end_ms]
     all_origins = [*map(_origins_of, alive or found)]
     # An actor's first origin is ended before its others, and its last one ends them.
     dots = sorted({dot for origins in all_origins for dot in origins.dots})
@@ -74,9 +74,9 @@ def _origins_of(version: Version) -> Origins:
     """Below level 4, a version's first entry stands for its origin."""
     if version.origins is not None:
         return version.origins
-    life = version.lives[-1]
-    first = [dot] if (dot := first_dot(life.root)) else []
-    return Origins(first, min(life.created_at_ms, NEVER_MS))
+    incarnation = version.incarnations[-1]
+    first = [dot] if (dot := first_dot(incarnation.root)) else []
+    return Origins(first, min(incarnation.created_at_ms, NEVER_MS))
 
 
 def _highest(ended: Sequence[Origins]) -> Origins | None:

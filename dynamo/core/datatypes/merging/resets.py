@@ -55,9 +55,15 @@ _RUNS: Final = Run, FloatRun
 _WITHOUT_RUNS: Final = Kind.SET, Kind.GSET
 
 
-def runs_in(lives: Iterable[Content], names: Sequence[bytes] = ()) -> dict[RunId, AnyRun]:
-    """All runs of some lives; of a large collection, only those in the members with these names."""
-    roots = [_part(life.root, names) for life in lives if life.kind not in _WITHOUT_RUNS]
+def runs_in(incarnations: Iterable[Content], names: Sequence[bytes] = ()) -> dict[RunId, AnyRun]:
+    """All runs of some incarnations; of a large collection, only those in the members with these
+    names.
+    """
+    roots = [
+        _part(incarnation.root, names)
+        for incarnation in incarnations
+        if incarnation.kind not in _WITHOUT_RUNS
+    ]
     return {_id(path, run): run for root in roots for path, run in _runs(root, ())}
 
 
@@ -90,18 +96,18 @@ class ResetFinder:
     """Finds the resets for the version that an update writes."""
 
     def __init__(self, versions: Sequence[Version], joined: Sequence[Content]) -> None:
-        """Note the runs and resets of a key, before the update changes its lives."""
+        """Note the runs and resets of a key, before the update changes its incarnations."""
         self._resets = latest(versions)
         names = _names_of(self._resets) if self._resets else []
         self._runs = runs_in(joined, names)
         self._large = [
-            copy_of(life)
-            for life in joined
-            if is_chunked(life.root) and life.kind not in _WITHOUT_RUNS
+            copy_of(incarnation)
+            for incarnation in joined
+            if is_chunked(incarnation.root) and incarnation.kind not in _WITHOUT_RUNS
         ]
         self._complete = set(self._resets)
         for version in versions if self._resets else ():
-            runs, own = runs_in(version.lives, names), latest([version])
+            runs, own = runs_in(version.incarnations, names), latest([version])
             self._complete &= {
                 name
                 for name, reset in self._resets.items()
@@ -114,17 +120,17 @@ class ResetFinder:
         """The resets of runs that go on, and those of spent ones.
 
         Args:
-            left: the lives as the update has left them.
+            left: the incarnations as the update has left them.
             stored: those of them that it keeps.
             actor: of the update.
             moment: of the update.
         """
-        for life in self._large:
-            self._runs |= runs_in([life], _changed_names(life, left))
+        for incarnation in self._large:
+            self._runs |= runs_in([incarnation], _changed_names(incarnation, left))
         if not (self._runs or self._resets):
             return [], []
         resets, complete = dict(self._resets), set(self._complete)
-        is_large = any(is_chunked(life.root) for life in left)
+        is_large = any(is_chunked(incarnation.root) for incarnation in left)
         names = _names_of([*self._runs, *resets]) if is_large else []
         unchanged, going_on = runs_in(left, names), runs_in(stored, names)
         for name, run in self._runs.items():
@@ -222,8 +228,11 @@ def _rebased(version: Version, newest: Mapping[RunId, Reset]) -> Version:
         children.update(_mapped(part, (), rest).children)
         return ContentNode(root.entries, children)
 
-    lives = [replace(life, root=rebased_root(life.root)) for life in version.lives]
-    return version._replace(lives=lives, resets=[*own.values()])
+    incarnations = [
+        replace(incarnation, root=rebased_root(incarnation.root))
+        for incarnation in version.incarnations
+    ]
+    return version._replace(incarnations=incarnations, resets=[*own.values()])
 
 
 def _mapped(

@@ -2,7 +2,7 @@
 
 This is the observed-remove rule (Bieniusa et al., "An optimized conflict-free replicated set",
 2012). A removal needs no record of its own, and an add that it has not seen survives it. The rule
-knows nothing of time; `lives.py` says which trees are joined.
+knows nothing of time; `incarnations.py` says which trees are joined.
 """
 
 from collections.abc import Collection, Hashable, Iterable, Sequence
@@ -132,7 +132,8 @@ class SiblingTrees:
     ) -> list[tuple[Entry, list[int]]]:
         """The entries of the chosen trees that no sibling has removed, with those that have them.
 
-        An entry is the same in all lives, so that no actor continues an older copy of its run.
+        An entry is the same in all incarnations, so that no actor continues an older copy of its
+        run.
         """
         copies: dict[tuple[bytes, int, str], dict[int, Entry]] = {}
         for tree in filter(nodes.__contains__, chosen):

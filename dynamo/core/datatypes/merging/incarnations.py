@@ -1,0 +1,306 @@
+"""Joins the incarnations of concurrent versions, and finds when each expires.
+
+An *incarnation* lasts from the update that finds its key missing or expired, or from a SET, until
+it expires. Here two regions count windows of 4 s while their link is down:
+
+    eu   [0     4)[4     8)[8    12)
+    us       [2     6)[6    10)
+
+After the heal these are five incarnations. A read at 9 adds up the last two (`overlay.py`).
+
+1. The expiry of an incarnation is a register with a dot. An update that names an expiry replaces
+   those that it has seen. An update that names none has no say.
+2. The copies of an incarnation in different versions are joined, and the longest of their expiries
+   counts. So an extension that arrives late brings back an incarnation that had expired here.
+3. Incarnations that began independently stay apart, and each ends at its own instant. So an update
+   extends only what it has seen.
+4. An incarnation without a say takes the expiry of one that it overlaps, as if its updates had come
+   first; a later expiry only if that incarnation has its entries, or if its text is the one that is
+   shown. But if it was updated after that incarnation had ended, it goes on with the entries that
+   the ended one lacks.
+5. Of incarnations that overlap, the newest kind and the newest text hide the others for good, so no
+   expiry uncovers them. A string whose text is hidden ends with the one that is shown, at the
+   latest.
+
+Versions of level 2 have no register. Among themselves they keep their rule: an entry expires with
+the last version that has it.
+"""
+
+import enum
+import itertools
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from functools import cache, partial, reduce
+
+from msgspec.structs import replace
+
+from dynamo.core.datatypes.content import Content, ContentNode, Kind, Text
+from dynamo.core.datatypes.members.chunked import is_chunked, is_outline
+from dynamo.core.datatypes.members.rewriting import BATCH_MEMBERS
+from dynamo.core.datatypes.merging import large, resets
+from dynamo.core.datatypes.merging.trees import (
+    SiblingTrees,
+    hides,
+    is_pending,
+    shown_texts,
+    without,
+    without_hidden,
+    without_hidden_by,
+)
+from dynamo.core.datatypes.versions import Version
+from dynamo.core.ids import Actor
+
+
+class _Say(enum.IntEnum):
+    """How much the expiry of an incarnation counts."""
+
+    REPLACED = 0  # another version has seen it, and lacks it
+    NONE = 1  # no update has named one
+    INHERITED = 2  # from level 2
+    NAMED = 3
+
+
+@dataclass(slots=True)
+class _Group:
+    """The incarnations of several versions that count as one.
+
+    Attributes:
+        incarnation: has its kind, beginning and expiry.
+        say: of that expiry.
+        members: by their indexes.
+        lapsed: members of other groups, which had ended when one of these was updated.
+    """
+
+    incarnation: Content
+    say: _Say
+    members: list[int] = field(default_factory=list)
+    lapsed: list[int] = field(default_factory=list)
+
+
+class Incarnations:
+    """The incarnations of concurrent versions. An incarnation is named by its index."""
+
+    def __init__(self, versions: Sequence[Version]) -> None:
+        # In an order of their own, which decides ties.
+        versions = sorted(resets.rebased(versions), key=lambda one: sorted(one.seen.items()))
+        owned = [
+            (incarnation, at)
+            for at, version in enumerate(versions)
+            for incarnation in version.incarnations
+        ]
+        self._incarnations = [incarnation for incarnation, _ in owned]
+        self._versions = [versions[at] for _, at in owned]
+        # A version does not remove a run for which it has a reset.
+        trees = [(incarnation.root, at) for incarnation, at in owned]
+        trees += [(resets.tree_of(one.resets), at) for at, one in enumerate(versions) if one.resets]
+        self._dots = cache(partial(_dots_of, self._incarnations))
+        seen = [version.seen for version in versions]
+        kinds = [incarnation.kind for incarnation in self._incarnations] + [None] * (
+            len(trees) - len(owned)
+        )
+        self._trees = SiblingTrees(
+            seen, [at for _, at in trees], [root for root, _ in trees], kinds
+        )
+
+    def joined(self) -> list[Content]:
+        """Each incarnation once, if anything is left of it. The one that ends last comes last."""
+        found: list[tuple[Content, float]] = []
+        for group in self._groups():
+            root = self._trees.join(group.members).root
+            for at in group.lapsed:
+                root = without(root, self._incarnations[at].root)
+            if root.exists:
+                updated_ms = max(map(self._updated_ms, group.members))
+                found.append((replace(group.incarnation, root=root), updated_ms))
+        incarnations = [replace(incarnation) for incarnation, _ in found]
+        texts = cache(lambda at: shown_texts(found[at][0].root))
+        for at, (one, updated_ms) in enumerate(found):
+            hiding = [
+                place
+                for place, (other, _) in enumerate(found)
+                if place != at and _overlap(one, other) and updated_ms < other.end_ms
+            ]
+            for place in hiding:
+                _hide(incarnations[at], one, found[place][0])
+            alike = [place for place in hiding if found[place][0].kind is one.kind]
+            if not (alike and one.kind in (Kind.STRING, Kind.HASH, Kind.MAP)):
+                continue
+            roots = [found[place][0].root for place in alike]
+            if any(map(is_chunked, (one.root, *roots))):
+                incarnations[at].root = reduce(without_hidden_by, roots, incarnations[at].root)
+            else:
+                incarnations[at].root = without_hidden(
+                    incarnations[at].root, texts(at), map(texts, alike)
+                )
+        return sorted(
+            (incarnation for incarnation in incarnations if incarnation.root.exists), key=_order
+        )
+
+    def as_at_level_2(self, now_ms: int) -> Content | None:
+        """All incarnations of the newest kind as one, without the entries that only expired ones
+        have.
+        """
+        incarnations = self._incarnations
+        for kind in dict.fromkeys(
+            incarnation.kind for incarnation in sorted(incarnations, key=_rank, reverse=True)
+        ):
+            chosen = [at for at, incarnation in enumerate(incarnations) if incarnation.kind is kind]
+            root, holders = self._trees.join(chosen)
+            if not root.exists:
+                continue
+            last = max(
+                (incarnations[at] for at in holders), key=lambda incarnation: incarnation.end_ms
+            )
+            expired = [at for at in chosen if incarnations[at].end_ms <= now_ms]
+            if expired and now_ms < last.end_ms:
+                root = self._trees.join(chosen, expired).root
+            created_at_ms = max(incarnations[at].created_at_ms for at in chosen)
+            return Content(kind, root, created_at_ms, last.expires_at_ms)
+        return None
+
+    def _groups(self) -> list[_Group]:
+        """Rules 2 to 4. The first member of a group has the most say, and the longest expiry."""
+        groups: list[_Group] = []
+        ranked = [
+            (self._say(at), _order(incarnation), at)
+            for at, incarnation in enumerate(self._incarnations)
+        ]
+        for say, _, at in sorted(ranked, reverse=True):
+            incarnation, updated_ms = self._incarnations[at], self._updated_ms(at)
+            near = [group for group in groups if self._may_join(at, say, group)]
+            lapsed = [group for group in near if group.incarnation.end_ms <= updated_ms]
+            if homes := [group for group in near if updated_ms < group.incarnation.end_ms]:
+                home = min(homes, key=lambda group: _distance(incarnation, group))
+            else:
+                ends_ms = [group.incarnation.expires_at_ms or 0 for group in lapsed]
+                created_at_ms = max(ends_ms, default=incarnation.created_at_ms)
+                home = _Group(replace(incarnation, created_at_ms=created_at_ms), say)
+                groups.append(home)
+            home.members.append(at)
+            home.lapsed += itertools.chain.from_iterable(group.members for group in lapsed)
+        return groups
+
+    def _may_join(self, at: int, say: _Say, group: _Group) -> bool:
+        """Whether an incarnation with this say takes the expiry of a group."""
+        incarnation, first = self._incarnations[at], group.incarnation
+        if incarnation.kind is not first.kind:
+            return False
+        if any(_is_copy(incarnation, self._incarnations[member]) for member in group.members):
+            return True
+        if say is _Say.NAMED:
+            return False
+        # A claim that may have lost passes its expiry on to no value that is shown.
+        if hides(incarnation.root, first.root) and _is_pending_expiry(first):
+            return False
+        if incarnation.created_at_ms == first.created_at_ms:
+            return True
+        # An update that names an expiry makes one incarnation of all that it shows.
+        return _overlap(incarnation, first) and (
+            first.end_ms <= incarnation.end_ms
+            or hides(incarnation.root, first.root)
+            or self._share_an_entry(at, group.members[0])
+        )
+
+    def _share_an_entry(self, one: int, other: int) -> bool:
+        roots = self._incarnations[one].root, self._incarnations[other].root
+        if any(map(is_chunked, roots)):
+            return large.share_an_entry(*roots)
+        return not self._dots(one).isdisjoint(self._dots(other))
+
+    def _say(self, at: int) -> _Say:
+        incarnation = self._incarnations[at]
+        if self._versions[at].level < 3:
+            return _Say.NAMED if self._trees.join([at]).root.exists else _Say.REPLACED
+        if (naming := incarnation.named_by) is None:
+            return _Say.NONE if incarnation.expires_at_ms is None else _Say.INHERITED
+        having = [at for at, other in enumerate(self._incarnations) if other.named_by == naming]
+        return _Say.NAMED if self._trees.survives(naming, having) else _Say.REPLACED
+
+    def _updated_ms(self, at: int) -> float:
+        """Of an incarnation that had expired when its version was written, only the beginning is
+        known.
+        """
+        incarnation, at_ms = self._incarnations[at], self._versions[at].written_at_ms
+        return (
+            max(at_ms, incarnation.began_ms) if at_ms < incarnation.end_ms else incarnation.began_ms
+        )
+
+
+def _is_copy(one: Content, other: Content) -> bool:
+    """Whether two versions have the same incarnation. Two assignments are two, also if made at
+    once.
+    """
+    if one.created_at_ms != other.created_at_ms:
+        return False
+    ours, theirs = _texts(one), _texts(other)
+    return not (ours and theirs and ours.keys().isdisjoint(theirs))
+
+
+def _dots_of(incarnations: Sequence[Content], at: int) -> set[tuple[Actor, int]]:
+    return incarnations[at].root.dots
+
+
+def _is_pending_expiry(incarnation: Content) -> bool:
+    """Whether the expiry of an incarnation was named by a claim that may still lose."""
+    naming = incarnation.named_by
+    text = _texts(incarnation).get((naming.actor, naming.counter)) if naming else None
+    return text is not None and is_pending(text)
+
+
+def _texts(incarnation: Content) -> dict[tuple[Actor, int], Text]:
+    return {
+        (one.actor, one.counter): one for one in incarnation.root.entries if isinstance(one, Text)
+    }
+
+
+def _overlap(one: Content, other: Content) -> bool:
+    return one.began_ms < other.end_ms and other.began_ms < one.end_ms
+
+
+def _distance(incarnation: Content, home: _Group) -> tuple[int, bool, bool, float]:
+    """Of the groups with the most say, an incarnation joins its own copy, or else the first
+    to end.
+    """
+    first = home.incarnation
+    is_another = incarnation.created_at_ms != first.created_at_ms
+    return -home.say, not _is_copy(incarnation, first), is_another, first.end_ms
+
+
+def _hide(incarnation: Content, whole: Content, other: Content) -> None:
+    """Rule 5 for an incarnation as a whole. `whole` is the incarnation before anything was
+    hidden.
+    """
+    if whole.kind is not other.kind:
+        is_known = not (is_outline(whole.root) or is_outline(other.root))
+        incarnation.root = (
+            ContentNode() if is_known and _rank(whole) < _rank(other) else incarnation.root
+        )
+    elif hides(other.root, whole.root) and other.end_ms < incarnation.end_ms:
+        incarnation.expires_at_ms = other.expires_at_ms
+
+
+def _order(
+    incarnation: Content,
+) -> tuple[float, int, tuple[Actor, int], list[tuple[Actor, int]], Kind]:
+    """By their ends, and the same for any order of the versions."""
+    naming = incarnation.named_by
+    dot = (naming.actor, naming.counter) if naming else (Actor(b""), 0)
+    return (
+        incarnation.end_ms,
+        incarnation.created_at_ms,
+        dot,
+        sorted(_texts(incarnation)),
+        incarnation.kind,
+    )
+
+
+def _rank(incarnation: Content) -> tuple[bool, int, Kind]:
+    """Of kinds. An incarnation that has only pending claims hides no other.
+
+    Of a large collection, the first members stand for all.
+    """
+    below = itertools.islice(
+        incarnation.root.below(), BATCH_MEMBERS if is_chunked(incarnation.root) else None
+    )
+    entries = (entry for node in (incarnation.root, *below) for entry in node.entries)
+    return not all(map(is_pending, entries)), incarnation.created_at_ms, incarnation.kind
