@@ -140,7 +140,7 @@ class Stores(Part):
                 lambda: engine.size.unused_bytes,
             ),
             Count("corrupted_records", "records that failed checks", lambda: objects.corrupted),
-            Count("records_mended", "damaged records that were replaced", lambda: objects.mended),
+            Count("records_mended", "damaged records that were replaced", lambda: objects.repaired),
             Count("commits", "flushes to the disk", lambda: engine.commit_counts.groups),
             Count(
                 "commit_writes",

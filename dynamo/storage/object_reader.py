@@ -38,7 +38,7 @@ class ObjectReader:
 
     Attributes:
         corrupted: how many records were found lost.
-        mended: how many of them were replaced since, by another replica's copy or by a new write.
+        repaired: how many of them were replaced since, by another replica's copy or by a new write.
         large: which objects are large.
         fetcher: reads objects off the loop, ahead of the methods here.
     """
@@ -64,7 +64,7 @@ class ObjectReader:
         self.fetcher = Fetcher(engine, self.large, index, self._storage_key)
         self._fetched = self.fetcher.states
         self.corrupted = 0
-        self.mended = 0
+        self.repaired = 0
         self._engine = engine
         self._partition_of = partition_of
         self._on_loss = on_loss

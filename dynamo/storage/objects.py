@@ -315,7 +315,9 @@ class ObjectStore(ObjectReader):
         return len(changes)
 
     def drop_lost(self, start: bytes, stop: bytes, on_done: OnCommit) -> None:
-        """As `drop`, for the lost records in a range of storage keys that no replica will mend."""
+        """As `drop`, for the lost records in a range of storage keys that no replica will
+        repair.
+        """
         lost = self._lost[bisect_left(self._lost, start) : bisect_left(self._lost, stop)]
         # Their digests are unknown, and so is a long key. The doubt has the index put right.
         changes = [
@@ -437,7 +439,7 @@ class ObjectStore(ObjectReader):
                 self._in_doubt(storage_key)
             elif self._lost and self._is_lost(storage_key):
                 self._lost.remove(storage_key)
-                self.mended += bool(change.after)
+                self.repaired += bool(change.after)
                 self.chunks.at(storage_key).sweep_later()
         for follower in followers:
             try:

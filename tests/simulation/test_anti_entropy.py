@@ -82,7 +82,7 @@ def moved(world: World) -> int:
     )
 
 
-def mended(world: World, name: str) -> object:
+def repaired(world: World, name: str) -> object:
     return world.node(name).statistics.read()["records_mended_total"]
 
 
@@ -214,7 +214,7 @@ def test_rot_that_nobody_read_is_mended_from_the_other_replicas(seed: int) -> No
         for place in rotten:
             disk.corrupt(Table.OBJECTS, place, rng)
         await scrub(world, "n2")
-        await until(lambda: mended(world, "n2") == 5, within_s=HEALED_S, every_s=0.5)
+        await until(lambda: repaired(world, "n2") == 5, within_s=HEALED_S, every_s=0.5)
         assert not differing(world, names)
 
     in_world(seed, THREE, scenario)
@@ -232,7 +232,7 @@ def test_a_rotten_value_is_not_served_and_is_mended_after_it_was_met(seed: int) 
         state = await get(world, "n1", name, ReadQuorum(n=3, r=1))
         assert seen_in(state).values <= {"x"}
         await healed(world, names)
-        assert mended(world, "n1") == 1
+        assert repaired(world, "n1") == 1
 
     in_world(seed, THREE, scenario)
 
@@ -423,7 +423,7 @@ def test_an_orphan_mends_the_only_replica_that_cannot_read_its_own() -> None:
         place = next(p for p, _ in disk.scan(Table.OBJECTS, b"", None, 10) if key.key in p)
         disk.corrupt(Table.OBJECTS, place, world.rng("rot"))
         await healed(world, names, 1)
-        assert mended(world, replica) == 1
+        assert repaired(world, replica) == 1
 
     in_world(1, LONE, scenario)
 

@@ -72,7 +72,7 @@ class ChunkUpkeep(Part):
         self._repaired = 0
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"free chunks": self._free, "sweep chunks": self._sweep, "mend chunks": self._mend}
+        return {"free chunks": self._free, "sweep chunks": self._sweep, "mend chunks": self._repair}
 
     def metrics(self) -> Sequence[Metric]:
         return [
@@ -155,7 +155,7 @@ class ChunkUpkeep(Part):
                 self._has_missing.set()
                 log.error("a chunk is damaged", extra={"place": f"{one.chunks.storage_key!r:.100}"})
 
-    async def _mend(self) -> None:
+    async def _repair(self) -> None:
         await self._has_missing.wait()
         self._has_missing.clear()
         for one in [*self._missing]:

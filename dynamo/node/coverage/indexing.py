@@ -1,4 +1,4 @@
-"""Indexes the values that a node stored before its cluster reached level 3, and mends entries.
+"""Indexes the values that a node stored before its cluster reached level 3, and repairs entries.
 
 From the switch on, each change stores its own entries (`storage/terms.py`). One pass over the disk
 adds the others, and then sets a mark. Until then this node answers no query for terms. A restart
@@ -50,7 +50,7 @@ class IndexBuilder(Part):
         self._objects = objects
         self._terms = terms
         self._pacer = pacer
-        self._mended = 0
+        self._repaired = 0
         self._due = asyncio.Event()
         view.on_change.append(lambda _fact: self._notice())
         self._notice()
@@ -68,7 +68,7 @@ class IndexBuilder(Part):
             Count(
                 "index_entries_mended",
                 "keys whose wrong index entries were repaired",
-                lambda: self._mended,
+                lambda: self._repaired,
             ),
         ]
 
@@ -123,7 +123,7 @@ class IndexBuilder(Part):
             and state
             and not terms.is_right(self._objects.storage_key(key), key, state)
         ):
-            self._mended += 1
+            self._repaired += 1
             await self._index([(key, state)])
 
     async def _index(self, durable: Sequence[tuple[bytes, bytes]]) -> None:

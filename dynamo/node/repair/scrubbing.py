@@ -60,7 +60,7 @@ class Scrubber(Part):
 
     Attributes:
         rows: number of objects and index entries checked by scans.
-        entries_mended: number of index entries that were corrected.
+        entries_repaired: number of index entries that were corrected.
         on_object: further checks, which get each key and its durable state.
     """
 
@@ -68,7 +68,7 @@ class Scrubber(Part):
         self, trees: MerkleTrees, objects: ObjectStore, pacer: Pacer, *, partitions: int
     ) -> None:
         self.rows = 0
-        self.entries_mended = 0
+        self.entries_repaired = 0
         self.on_object: list[Callable[[bytes, bytes | None], Awaitable[None]]] = []
         self._trees = trees
         self._objects = objects
@@ -87,7 +87,7 @@ class Scrubber(Part):
             Count(
                 "tree_entries_mended",
                 "repaired entries of the index of the hash trees (Merkle trees)",
-                lambda: self.entries_mended,
+                lambda: self.entries_repaired,
             ),
             Gauge(
                 "trees_unloaded",
@@ -204,7 +204,7 @@ class Scrubber(Part):
             entry.digest is None and index.storage_key(entry.key) != entry.storage_key
         ):
             # The key of the entry is damaged. If its object exists, it gets a new entry later.
-            self.entries_mended += 1
+            self.entries_repaired += 1
             await committed(lambda on_commit: self._trees.remove(entry, on_commit))
         if entry.key is not None:
             await self._check(entry.key)
@@ -227,7 +227,7 @@ class Scrubber(Part):
             await committed(lambda on_commit: self._objects.after_newest(key, on_commit))
         if self._trees.index.is_right(key, self._objects.get(key)):
             return
-        self.entries_mended += 1
+        self.entries_repaired += 1
         await committed(
             lambda on_commit: self._trees.put_right(key, self._objects.newest(key), on_commit)
         )

@@ -43,7 +43,7 @@ class HintReader:
             engine: where they are.
             partition_of: the partition of an encoded key.
             totals: of the hints.
-            on_unreadable: told of what is to be mended.
+            on_unreadable: told of what is to be repaired.
         """
         self._engine = engine
         self._partition_of = partition_of
@@ -121,7 +121,7 @@ class HintReader:
     def rows(self, target: NodeId, after: int, limit: int) -> list[HintRow]:
         """Hints for one node in the order of delivery, without their states.
 
-        Unreadable rows are left out until they are mended.
+        Unreadable rows are left out until they are repaired.
 
         Args:
             target: for whom.
@@ -165,7 +165,7 @@ class HintReader:
     def keys(self, target: NodeId, partition: int, bucket: bytes, after: bytes, limit: int) -> Page:
         """The keys of a bucket in a partition of which there are hints for one node.
 
-        Unreadable hints are left out; they are mended when they are due for delivery.
+        Unreadable hints are left out; they are repaired when they are due for delivery.
 
         Args:
             target: for whom.

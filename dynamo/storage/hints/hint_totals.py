@@ -101,7 +101,7 @@ class HintTotals:
         self.size_bytes += size_bytes
         self._held[target] = held
         if not held.hints:
-            # Not always 0: an unreadable row counts as one of no size until it is mended.
+            # Not always 0: an unreadable row counts as one of no size until it is repaired.
             self.size_bytes -= held.size_bytes
             del self._held[target]
 

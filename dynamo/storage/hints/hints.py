@@ -33,9 +33,9 @@ from dynamo.storage.hints.hint_format import (
     unseal_ledger,
 )
 from dynamo.storage.hints.hint_limits import HintLimits
-from dynamo.storage.hints.hint_mending import mend
 from dynamo.storage.hints.hint_quota import HintQuota
 from dynamo.storage.hints.hint_reader import HintReader
+from dynamo.storage.hints.hint_repair import repair
 from dynamo.storage.hints.hint_totals import HintChange, HintTotals
 
 BATCH_BYTES_MAX: Final = 4 * 2**20
@@ -86,8 +86,8 @@ class _HintBatch:
         merges: those whose space is released at the end.
         told: who is told the outcome; an error here is told in place of the commit's.
         work_bytes: of what was read and is written for merges.
-        corrupted: how many records and rows it mends.
-        mended: what it mends, see `HintStore._unreadable`.
+        corrupted: how many records and rows it repairs.
+        repaired: what it repairs, see `HintStore._unreadable`.
     """
 
     sequence: int
@@ -98,7 +98,7 @@ class _HintBatch:
     told: list[tuple[OnDone, DynamoError | None]] = field(default_factory=list)
     work_bytes: int = 0
     corrupted: int = 0
-    mended: set[tuple[NodeId, bytes | int]] = field(default_factory=set)
+    repaired: set[tuple[NodeId, bytes | int]] = field(default_factory=set)
 
 
 class HintStore(HintReader):
@@ -107,7 +107,7 @@ class HintStore(HintReader):
     Attributes:
         quota: how much may be held.
         counts: the ledger; durable.
-        corrupted: how many records and rows were unreadable, and were mended or dropped.
+        corrupted: how many records and rows were unreadable, and were repaired or dropped.
     """
 
     def __init__(
@@ -138,7 +138,7 @@ class HintStore(HintReader):
         Raises:
             StorageError: the disk cannot be read.
         """
-        super().__init__(engine, partition_of, HintTotals(on_change), self._mend_soon)
+        super().__init__(engine, partition_of, HintTotals(on_change), self._repair_soon)
         self._count_all()
         self.quota = HintQuota(self._totals, bytes_max)
         self.counts = unseal_ledger(
@@ -240,8 +240,8 @@ class HintStore(HintReader):
         self._removals.setdefault(name, []).append(removal)
         self._begin_soon()
 
-    def _mend_soon(self, target: NodeId, what: bytes | int) -> None:
-        """Mend an unreadable record or row; after a restart if this is closing."""
+    def _repair_soon(self, target: NodeId, what: bytes | int) -> None:
+        """Repair an unreadable record or row; after a restart if this is closing."""
         if not self._is_closing:
             self._unreadable.add((target, what))
             self._begin_soon()
@@ -267,7 +267,7 @@ class HintStore(HintReader):
         batch = _HintBatch(self._sequence)
         try:
             if self._unreadable:
-                self._mend(batch)
+                self._repair(batch)
             else:
                 self._fill(batch)
             counts = self.counts.plus(batch.counted)
@@ -284,17 +284,19 @@ class HintStore(HintReader):
             if not batch.operations:
                 self._end(batch, counts, None)
 
-    def _mend(self, batch: _HintBatch) -> None:
-        """Mend what is unreadable among the hints for one target, before anything else changes."""
+    def _repair(self, batch: _HintBatch) -> None:
+        """Repair what is unreadable among the hints for one target, before anything else
+        changes.
+        """
         target, _ = next(iter(self._unreadable))
-        batch.mended = {one for one in self._unreadable if one[0] == target}
-        keys = [what for _, what in batch.mended if isinstance(what, bytes)]
-        sequences = {what for _, what in batch.mended if isinstance(what, int)}
-        mended = mend(self._engine, self._storage_key, target, keys, sequences)
-        batch.operations += mended.operations
-        batch.changes += [HintChange(row, None) for row in mended.gone]
-        batch.counted["expired"] = len(mended.gone)
-        batch.corrupted = mended.corrupted
+        batch.repaired = {one for one in self._unreadable if one[0] == target}
+        keys = [what for _, what in batch.repaired if isinstance(what, bytes)]
+        sequences = {what for _, what in batch.repaired if isinstance(what, int)}
+        repaired = repair(self._engine, self._storage_key, target, keys, sequences)
+        batch.operations += repaired.operations
+        batch.changes += [HintChange(row, None) for row in repaired.gone]
+        batch.counted["expired"] = len(repaired.gone)
+        batch.corrupted = repaired.corrupted
 
     def _fill(self, batch: _HintBatch) -> None:
         """Take what waits, removals first, as much as one batch may have."""
@@ -370,7 +372,7 @@ class HintStore(HintReader):
 
     def _end(self, batch: _HintBatch, counts: HintCounts, error: DynamoError | None) -> None:
         """A batch is stored, or nothing of it is and nothing of it counts."""
-        self._unreadable -= batch.mended
+        self._unreadable -= batch.repaired
         self._has_failed = error is not None
         if error is None:
             self.counts = counts
@@ -378,8 +380,8 @@ class HintStore(HintReader):
             self._sequence = batch.sequence
             for change in batch.changes:
                 self._totals.changed(change)
-        elif batch.mended:
-            self._take_waiting(batch)  # if they waited on, each batch would try to mend again
+        elif batch.repaired:
+            self._take_waiting(batch)  # if they waited on, each batch would try to repair again
         for (target, key), _, _, reserved_bytes, _ in batch.merges:
             self.quota.release(target, key, reserved_bytes)
             self._on_change(key, -1)
@@ -398,8 +400,8 @@ class HintStore(HintReader):
                 )
 
     def _take_waiting(self, batch: _HintBatch) -> None:
-        """Take what waits for the target of a batch that could not mend its hints."""
-        [target] = {target for target, _ in batch.mended}
+        """Take what waits for the target of a batch that could not repair its hints."""
+        [target] = {target for target, _ in batch.repaired}
         for name in [name for name in self._removals if name[0] == target]:
             batch.told += [(removal.on_done, None) for removal in self._removals.pop(name)]
         for name in [name for name in self._merges if name[0] == target]:

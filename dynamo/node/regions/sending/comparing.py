@@ -1,6 +1,6 @@
 """Compares what this node holds of a share with another region, and sends what differs.
 
-This is the guarantee: it mends crashes, overflows and outages, fills a new region, and carries
+This is the guarantee: it repairs crashes, overflows and outages, fills a new region, and carries
 states around a cut link. A node only sends. What it lacks comes by the other side's comparisons.
 
 A share has hash trees of its own, so a digest says nothing of resident keys. Below the tree nodes

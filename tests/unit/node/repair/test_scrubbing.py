@@ -252,7 +252,7 @@ def test_a_damaged_entry_is_written_again(name: bytes) -> None:
         kept.crash(survivors=0)
         await kept.settled()
         assert kept.indexed() == before
-        assert kept.scrubbing.entries_mended > 0
+        assert kept.scrubbing.entries_repaired > 0
 
     in_loop(scenario)
 
@@ -302,10 +302,10 @@ def test_objects_older_than_the_index_get_their_entries_at_the_first_start() -> 
         await kept.settled()
         assert (kept.indexed(), kept.in_memory()) == before
         # The next start uses the index as it is.
-        mended = kept.scrubbing.entries_mended
+        repaired = kept.scrubbing.entries_repaired
         kept.crash(survivors=0)
         await kept.settled()
-        assert (mended, kept.scrubbing.entries_mended) == (len(KEYS + LONG), 0)
+        assert (repaired, kept.scrubbing.entries_repaired) == (len(KEYS + LONG), 0)
 
     in_loop(scenario)
 

@@ -1,4 +1,4 @@
-"""Mends hints whose record or row is unreadable.
+"""Repairs hints whose record or row is unreadable.
 
 A record names the sequence of its row, and a row the key of its record. So when one of them is
 unreadable, its other half is found by reading all rows or all records for the target. That takes
@@ -26,7 +26,7 @@ from dynamo.storage.records import after_prefix
 _ROWS_AT_ONCE = 256
 
 
-class Mended(NamedTuple):
+class RepairedHints(NamedTuple):
     """What to store so that each record has a row again, and each row a record.
 
     Attributes:
@@ -40,14 +40,14 @@ class Mended(NamedTuple):
     corrupted: int
 
 
-def mend(
+def repair(
     engine: Engine,
     storage_key_of: Callable[[NodeId, bytes], bytes],
     target: NodeId,
     keys: Collection[bytes],
     sequences: Collection[int],
-) -> Mended:
-    """Mend what was found unreadable among the hints for one target.
+) -> RepairedHints:
+    """Repair what was found unreadable among the hints for one target.
 
     Args:
         engine: where they are.
@@ -95,7 +95,7 @@ def mend(
                 continue
         gone.append(row)
         operations.append(DeleteRow(Table.HINT_ORDER, row_storage_key(target, row.sequence)))
-    return Mended(operations, gone, corrupted)
+    return RepairedHints(operations, gone, corrupted)
 
 
 def _is_unreadable(storage_key: bytes, record: bytes | None) -> bool:
