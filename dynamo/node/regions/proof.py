@@ -34,7 +34,7 @@ from dynamo.errors import DynamoError, NotReady, ProtocolError
 from dynamo.node.calls import checked
 from dynamo.node.regions.relay import Relay
 from dynamo.node.regions.surroundings import Surroundings
-from dynamo.node.tombstones.questions import Ripe
+from dynamo.node.tombstones.questions import Collectable
 from dynamo.node.tombstones.rounds import ClockRounds, Round
 from dynamo.node.tombstones.watch import Since
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX
@@ -183,36 +183,40 @@ class SharedQuestions:
             return f"the paused region {self._paused[0]} may hold it"
         return ""
 
-    async def collect(self, ripe: Sequence[Ripe]) -> dict[bytes, str]:
+    async def collect(self, collectable: Sequence[Collectable]) -> dict[bytes, str]:
         """Collect what is possible. Returns the other keys with the reasons why they must wait."""
         waits: dict[bytes, str] = {}
         try:
-            for more in (await _of_each({r: self._ask(r, ripe) for r in self._members})).values():
+            for more in (
+                await _of_each({r: self._ask(r, collectable) for r in self._members})
+            ).values():
                 waits |= more
             others = [region for region in self._members if region != self._me]
             for regions in (others, [self._me]):
-                if left := [one for one in ripe if one.key not in waits]:
+                if left := [one for one in collectable if one.key not in waits]:
                     for kept in (
                         await _of_each({r: self._collect(r, left) for r in regions})
                     ).values():
                         waits |= dict.fromkeys(kept, "not all replicas have collected it yet")
         except DynamoError as error:
-            return {one.key: str(error) for one in ripe}
+            return {one.key: str(error) for one in collectable}
         return waits
 
-    def _columns(self, region: RegionId, ripe: Sequence[Ripe]) -> tuple[list[bytes], list[bytes]]:
-        keys = [one.key for one in ripe]
+    def _columns(
+        self, region: RegionId, collectable: Sequence[Collectable]
+    ) -> tuple[list[bytes], list[bytes]]:
+        keys = [one.key for one in collectable]
         if region != self._me and not self._around.is_open(self._origin, region, keys):
             raise NotReady(
                 f"the region {self._around.region_config.name_of(region)} cannot be reached"
             )
-        return keys, [one.digest for one in ripe]
+        return keys, [one.digest for one in collectable]
 
-    async def _ask(self, region: RegionId, ripe: Sequence[Ripe]) -> dict[bytes, str]:
+    async def _ask(self, region: RegionId, collectable: Sequence[Collectable]) -> dict[bytes, str]:
         clocks, around = self._clocks[region], self._around
         request = RegionAsk(
             self._origin,
-            *self._columns(region, ripe),
+            *self._columns(region, collectable),
             self._members[region],
             [*clocks],
             [since.process for since in clocks.values()],
@@ -220,13 +224,13 @@ class SharedQuestions:
         )
         is_own, name = region == self._me, around.region_config.name_of(region)
         answer = await (self._relay.ask(request) if is_own else around.link.call(region, request))
-        if len(answer.reasons) != len(ripe):
+        if len(answer.reasons) != len(collectable):
             raise ProtocolError(f"{name} gave an invalid answer")
         reasons = zip(request.keys, answer.reasons, strict=True)
         return {key: why if is_own else f"in {name}: {why:.100}" for key, why in reasons if why}
 
-    async def _collect(self, region: RegionId, ripe: Sequence[Ripe]) -> set[bytes]:
-        request = RegionCollect(self._origin, *self._columns(region, ripe))
+    async def _collect(self, region: RegionId, collectable: Sequence[Collectable]) -> set[bytes]:
+        request = RegionCollect(self._origin, *self._columns(region, collectable))
         if region == self._me:
             return {*(await self._relay.collect(request)).keys}
         return {*(await self._around.link.call(region, request)).keys} & {*request.keys}

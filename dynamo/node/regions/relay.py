@@ -7,7 +7,7 @@ from dynamo.core.regions.region_config import NAME
 from dynamo.errors import BadRequest, NotReady
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.tombstones.answers import KEYS_MAX
-from dynamo.node.tombstones.questions import Questions, Ripe
+from dynamo.node.tombstones.questions import Collectable, Questions
 from dynamo.node.tombstones.rounds import Round
 from dynamo.node.tombstones.watch import Since
 from dynamo.rpc.messages.regions import Clocks, Obstacles, RegionAsk, RegionCollect
@@ -61,22 +61,24 @@ class Relay:
         settled = Round(
             request.members, dict(zip(map(NodeId, request.nodes), moments, strict=True))
         )
-        ripe = self._ripe(request.keys, request.digests)
-        waits = await self._questions(ripe, settled).check(ripe)
+        collectable = self._collectable(request.keys, request.digests)
+        waits = await self._questions(collectable, settled).check(collectable)
         return Obstacles([waits.get(key, "") for key in request.keys])
 
     async def collect(self, request: RegionCollect) -> TombstonesKept:
         """Let the primaries of this region collect dead keys. Returns those that some may keep."""
-        ripe = self._ripe(request.keys, request.digests)
-        return TombstonesKept([*await self._questions(ripe, Round(b"", {})).drop(ripe)])
+        collectable = self._collectable(request.keys, request.digests)
+        return TombstonesKept(
+            [*await self._questions(collectable, Round(b"", {})).drop(collectable)]
+        )
 
-    def _ripe(self, keys: Sequence[bytes], digests: Sequence[bytes]) -> list[Ripe]:
+    def _collectable(self, keys: Sequence[bytes], digests: Sequence[bytes]) -> list[Collectable]:
         if not len(keys) == len(digests) <= KEYS_MAX or not all(digests):
             raise BadRequest(f"at most {KEYS_MAX} keys at once, and a digest for each")
-        return [*map(Ripe, keys, map(self._view.ring.partition_of, keys), digests)]
+        return [*map(Collectable, keys, map(self._view.ring.partition_of, keys), digests)]
 
-    def _questions(self, ripe: Sequence[Ripe], settled: Round) -> Questions:
-        partitions = sorted({one.partition for one in ripe})
+    def _questions(self, collectable: Sequence[Collectable], settled: Round) -> Questions:
+        partitions = sorted({one.partition for one in collectable})
         timeout_s = self._around.call_timeout_s
         return Questions(
             self._view, self._around.send, partitions, settled, call_timeout_s=timeout_s

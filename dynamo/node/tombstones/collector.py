@@ -94,7 +94,7 @@ from dynamo.node.pacing import Allowance, Pacer
 from dynamo.node.part import Job, Part
 from dynamo.node.stats import Counters
 from dynamo.node.tombstones.answers import KEYS_MAX, PARTITIONS_MAX, digest_of
-from dynamo.node.tombstones.questions import SETTLING, Questions, Ripe
+from dynamo.node.tombstones.questions import SETTLING, Collectable, Questions
 from dynamo.node.tombstones.rounds import ClockRounds, Round
 from dynamo.node.tombstones.watch import Since, Watch
 from dynamo.storage.objects import ObjectStore
@@ -126,7 +126,7 @@ class TombstoneInquiry(Protocol):
 
     def obstacle(self, state: bytes) -> str: ...
 
-    async def collect(self, ripe: Sequence[Ripe]) -> dict[bytes, str]: ...
+    async def collect(self, collectable: Sequence[Collectable]) -> dict[bytes, str]: ...
 
 
 class Proof(Protocol):
@@ -143,7 +143,7 @@ class _Checked(NamedTuple):
 
     questions: TombstoneInquiry
     since: Since
-    ripe: list[Ripe]
+    collectable: list[Collectable]
 
 
 class TombstoneCollector(Part):
@@ -281,15 +281,15 @@ class TombstoneCollector(Part):
                 if obstacle or check is None:
                     found.wait(keys, obstacle or SETTLING)
                     continue
-                check.ripe.extend(self._ripe(partition, keys, check, found))
-                while len(check.ripe) >= KEYS_MAX:
-                    left[proof] -= await self._collect_ripe(
-                        check.questions, check.ripe[:KEYS_MAX], found
+                check.collectable.extend(self._collectable(partition, keys, check, found))
+                while len(check.collectable) >= KEYS_MAX:
+                    left[proof] -= await self._collect_all(
+                        check.questions, check.collectable[:KEYS_MAX], found
                     )
-                    del check.ripe[:KEYS_MAX]
+                    del check.collectable[:KEYS_MAX]
         for proof, check in checks.items():
-            if check is not None and check.ripe:
-                left[proof] -= await self._collect_ripe(check.questions, check.ripe, found)
+            if check is not None and check.collectable:
+                left[proof] -= await self._collect_all(check.questions, check.collectable, found)
 
     def _begin(self, proof: Proof | None, partitions: Sequence[int]) -> _Checked | None:
         """None if no round is settled."""
@@ -316,9 +316,9 @@ class TombstoneCollector(Part):
         """Entries with a later instant are left out."""
         return NEVER_MS
 
-    def _ripe(
+    def _collectable(
         self, partition: int, keys: Iterable[bytes], check: _Checked, found: TombstoneTally
-    ) -> Iterator[Ripe]:
+    ) -> Iterator[Collectable]:
         """The keys that were deleted before the settled round, as far as this node knows."""
         settling: list[bytes] = []
         now_ms = self._cluster_ms()
@@ -330,7 +330,7 @@ class TombstoneCollector(Part):
             elif obstacle := check.questions.obstacle(state):
                 found.wait([key], obstacle)
             else:
-                yield Ripe(key, partition, digest_of(state))
+                yield Collectable(key, partition, digest_of(state))
         found.wait(settling, SETTLING)
 
     def _deleted(self, key: bytes, now_ms: int) -> bytes | None:
@@ -343,15 +343,15 @@ class TombstoneCollector(Part):
             self._store.strike(key, _removed)
         return None
 
-    async def _collect_ripe(
-        self, questions: TombstoneInquiry, ripe: Sequence[Ripe], found: TombstoneTally
+    async def _collect_all(
+        self, questions: TombstoneInquiry, collectable: Sequence[Collectable], found: TombstoneTally
     ) -> int:
         """Collect those of these keys that all nodes confirm, at the permitted rate; how many."""
-        await self._pacer.admit(len(ripe), rate_min=self._allowance.rate)
-        waits = await questions.collect(ripe)
+        await self._pacer.admit(len(collectable), rate_min=self._allowance.rate)
+        waits = await questions.collect(collectable)
         for key, reason in waits.items():
             found.wait([key], reason)
-        collected = len(ripe) - len(waits)
+        collected = len(collectable) - len(waits)
         found.owned -= collected
         found.collected += collected
         self._count_collected(collected)

@@ -33,7 +33,7 @@ _REASONS: Final = {
 }
 
 
-class Ripe(NamedTuple):
+class Collectable(NamedTuple):
     """A deleted key that its owner is ready to collect.
 
     Attributes:
@@ -92,22 +92,22 @@ class Questions:
         """Why a dead state cannot be collected, whatever the nodes hold: never within a cluster."""
         return ""
 
-    async def collect(self, ripe: Sequence[Ripe]) -> dict[bytes, str]:
+    async def collect(self, collectable: Sequence[Collectable]) -> dict[bytes, str]:
         """Collect what is possible. Returns the other keys with the reasons why they must wait."""
-        waits = await self.check(ripe)
-        return waits | await self.drop([one for one in ripe if one.key not in waits])
+        waits = await self.check(collectable)
+        return waits | await self.drop([one for one in collectable if one.key not in waits])
 
-    async def check(self, ripe: Sequence[Ripe]) -> dict[bytes, str]:
+    async def check(self, collectable: Sequence[Collectable]) -> dict[bytes, str]:
         """The keys that must wait, with the reasons."""
         if self._holders is None:
             self._holders = await self._find_holders()
         if self._view.members_hash != self._settled.members:
-            return {one.key: "the members changed meanwhile" for one in ripe}
-        return await self._ask(ripe, self._holders)
+            return {one.key: "the members changed meanwhile" for one in collectable}
+        return await self._ask(collectable, self._holders)
 
-    def _groups(self, ripe: Sequence[Ripe]) -> Iterator[_KeyGroup]:
+    def _groups(self, collectable: Sequence[Collectable]) -> Iterator[_KeyGroup]:
         """The runs of keys that are of one bucket in one partition."""
-        for _, run in groupby(ripe, lambda one: (one.partition, prefixes_of(one.key)[0])):
+        for _, run in groupby(collectable, lambda one: (one.partition, prefixes_of(one.key)[0])):
             keys, partitions, digests = zip(*run, strict=True)
             yield _KeyGroup(partitions[0], self._view.primaries(keys[0]), keys, digests)
 
@@ -125,13 +125,13 @@ class Questions:
         return holders
 
     async def _ask(
-        self, ripe: Sequence[Ripe], holders: dict[int, list[NodeId]]
+        self, collectable: Sequence[Collectable], holders: dict[int, list[NodeId]]
     ) -> dict[bytes, str]:
         """Ask all nodes that may hold something of these keys. Returns the keys that must wait."""
         waits: dict[bytes, str] = {}
         questions: dict[NodeId, TombstoneAsk] = {}
         clocks = self._settled.clocks
-        for partition, primaries, keys, digests in self._groups(ripe):
+        for partition, primaries, keys, digests in self._groups(collectable):
             if not primaries:
                 waits |= dict.fromkeys(keys, "its bucket type is unknown here")
             if self._view.ring.is_moving(partition) or not clocks.keys() >= {*primaries}:
@@ -146,7 +146,7 @@ class Questions:
             waits |= _obstacles(node, questions[node].keys, reply)
         return waits
 
-    async def drop(self, settled: Sequence[Ripe]) -> dict[bytes, str]:
+    async def drop(self, settled: Sequence[Collectable]) -> dict[bytes, str]:
         """Let the other primaries collect these keys, then this node. Returns those that remain."""
         me = self._view.me
         asked: dict[NodeId, TombstoneCollect] = {}
