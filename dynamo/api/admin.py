@@ -46,7 +46,7 @@ class Admin:
     """The reports of one node.
 
     Attributes:
-        statistics: the metrics of the node, to which each door adds its own.
+        statistics: the metrics of the node, to which each front end adds its own.
         of_cluster: by name, the functions that make the reports about the whole cluster.
     """
 

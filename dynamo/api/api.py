@@ -1,6 +1,6 @@
-"""What a client may ask of a node. Each door (a protocol) parses, calls this, and renders.
+"""What a client may ask of a node. Each front end (a protocol) parses, calls this, and renders.
 
-A rule that is here holds at every door, and the simulation reaches it without one.
+A rule that is here holds at every front end, and the simulation reaches it without one.
 """
 
 import asyncio
@@ -36,7 +36,7 @@ _LARGEST_AT_ONCE_MIN: Final = 4
 
 
 class Api:
-    """The interface of one node for all its doors.
+    """The interface of one node for all its front ends.
 
     Attributes:
         objects: reads and writes.
@@ -56,12 +56,12 @@ class Api:
         dumps: dumps the cluster, and restores dumps.
         users: changes users and their grants.
         logins: decides who may make a request.
-        admission: how many requests may be in flight, at all doors together.
+        admission: how many requests may be in flight, at all front ends together.
         memory_bytes_max: for the values that arrive, and as much for large answers.
         large_answers: the answers that clients have not read yet.
         config: the node's settings.
         cluster_name: as in the settings.
-        tls: for the `Listener` of each door.
+        tls: for the `Listener` of each front end.
         random_bits: its source of randomness.
         stopwatch_s: its exact clock, for latencies.
     """

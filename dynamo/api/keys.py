@@ -30,7 +30,7 @@ _KEY_REQUEST_STEPS: Final = 16
 
 
 class Keys:
-    """Requests for many keys, at all doors."""
+    """Requests for many keys, at all front ends."""
 
     def __init__(self, admission: Admission) -> None:
         self._admission = admission
@@ -55,7 +55,7 @@ class Keys:
             is_read: of a place. Reads of a key that follow each other share the first's result.
             order: is needed if work may raise `OutOfTurn`. That is made again in its turn.
             at_once: how many keys are at work.
-            admitted: requests in flight that the door has counted for this one.
+            admitted: requests in flight that the front end has counted for this one.
 
         Raises:
             Overloaded: nothing was begun.

@@ -1,6 +1,7 @@
-"""Decides who may make a request: the one check of logins, grants and rate limits for all doors.
+"""Decides who may make a request: the one check of logins, grants and rate limits for all front
+ends.
 
-A door calls `check` before each request, with what the client sent and what its table says the
+A front end calls `check` before each request, with what the client sent and what its table says the
 request needs. Nothing is remembered for a connection, so a revocation holds from the next request.
 
     logins = "off"        only requests that manage users are checked
@@ -130,7 +131,8 @@ class Logins:
     ) -> Awaitable[None] | None:
         """Check a request that needs these permissions on a scope; with none, only the login.
 
-        It counts as `keys` for the rate limit. A door that knows them only later calls `count`.
+        It counts as `keys` for the rate limit. A front end that knows them only later calls
+        `count`.
 
         Returns None if it may go ahead now. Otherwise the result has to be awaited first.
 

@@ -210,7 +210,7 @@ class Objects:
     ) -> float:
         """Check the condition of the `put` or `delete` that follows. Returns the seconds left.
 
-        It is a step of its own, so that a door need not take in a value that will be refused.
+        It is a step of its own, so that a front end need not take in a value that will be refused.
 
         Raises:
             ConditionFailed: it does not hold.

@@ -37,7 +37,7 @@ class PopClient(NamedTuple):
     """What a pop needs of its client.
 
     Attributes:
-        waiter: the door ends it when the client goes.
+        waiter: the front end ends it when the client goes.
         timeout_s: for each read and update.
         check: raises if the client has lost its grant while it waited.
     """

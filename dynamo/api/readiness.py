@@ -1,4 +1,4 @@
-"""Whether clients of a door should be sent to this node: what a balancer or Sentinel asks.
+"""Whether clients of a front end should be sent to this node: what a balancer or Sentinel asks.
 
 A node that is cut off from its peers is healthy, and fails every request. It knows that from its
 heartbeats, so the answer costs no message.
@@ -23,19 +23,19 @@ from dynamo.errors import DynamoError
 from dynamo.node.node import Node
 
 
-class Door(enum.StrEnum):
+class FrontEnd(enum.StrEnum):
     """A protocol of clients."""
 
     HTTP = "http"
     REDIS = "redis"
 
 
-_BUCKET_TYPES: Final = {Door.HTTP: DEFAULT_BUCKET_TYPE, Door.REDIS: REDIS_TYPE}
-"""The type whose properties are the default quorums of a door."""
+_BUCKET_TYPES: Final = {FrontEnd.HTTP: DEFAULT_BUCKET_TYPE, FrontEnd.REDIS: REDIS_TYPE}
+"""The type whose properties are the default quorums of a front end."""
 
 
 class Readiness:
-    """Tells why a door of this node should get no clients now.
+    """Tells why a front end of this node should get no clients now.
 
     Attributes:
         redis_closed: why the Redis port takes no connections, or "".
@@ -50,25 +50,29 @@ class Readiness:
         self._databases = databases
         self._unready = unready
 
-    def obstacle(self, door: Door | None = None) -> str:
-        """Why clients of `door` should use other nodes, or "". Without one, quorums are ignored."""
-        return self._obstacle(door, with_quorums=True)
+    def obstacle(self, front_end: FrontEnd | None = None) -> str:
+        """Why clients of `front_end` should use other nodes, or "". Without one, quorums are
+        ignored.
+        """
+        return self._obstacle(front_end, with_quorums=True)
 
     def _takes_redis_clients(self) -> bool:
-        return not self._obstacle(Door.REDIS, with_quorums=self._is_in_minority())
+        return not self._obstacle(FrontEnd.REDIS, with_quorums=self._is_in_minority())
 
     def _is_in_minority(self) -> bool:
         return 2 * len(self._view.reachable) < len(self._view.peers()) + 1
 
-    def _obstacle(self, door: Door | None, *, with_quorums: bool) -> str:
-        if (reason := self._unready()) or door is None:
+    def _obstacle(self, front_end: FrontEnd | None, *, with_quorums: bool) -> str:
+        if (reason := self._unready()) or front_end is None:
             return reason
         try:
-            if door is Door.REDIS:
+            if front_end is FrontEnd.REDIS:
                 if self.redis_closed:
                     return self.redis_closed
                 self._databases.require_usable()
-            return self._lack_of_quorum(Bucket(_BUCKET_TYPES[door], b"")) if with_quorums else ""
+            return (
+                self._lack_of_quorum(Bucket(_BUCKET_TYPES[front_end], b"")) if with_quorums else ""
+            )
         except DynamoError as error:  # also a default quorum above n_val
             return str(error)
 

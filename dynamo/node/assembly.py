@@ -128,8 +128,8 @@ class Assembly(ABC):
         restoring: restores them.
         bucket_properties: changes the properties of buckets.
         bucket_types: creates and activates bucket types.
-        metrics: what the parts count and measure, and the doors.
-        statistics: takes the metrics of the doors, and reports all.
+        metrics: what the parts count and measure, and the front ends.
+        statistics: takes the metrics of the front ends, and reports all.
         reports: about this node and about the cluster, for operators.
         request_log: logs single requests.
         user_publisher: publishes changes of users.

@@ -37,7 +37,7 @@ _BROKEN: Final = b"-ERR outcome unknown: internal error\r\n"
 
 
 class ConnectionRegistry(Protocol):
-    """The connections of all doors, which share the open files and are drained together."""
+    """The connections of all front ends, which share the open files and are drained together."""
 
     tasks: set[asyncio.Task[None]]
     is_stopped: bool

@@ -23,7 +23,7 @@ class RespServer:
 
         Args:
             api: what is served.
-            clients: the connections of all doors; whoever owns them ends them.
+            clients: the connections of all front ends; whoever owns them ends them.
             backlog: the most connections that wait to be accepted.
         """
         self.totals = totals = Totals(started_s=asyncio.get_running_loop().time())

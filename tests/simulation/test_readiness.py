@@ -6,7 +6,7 @@ from itertools import product
 
 import pytest
 
-from dynamo.api.readiness import Door
+from dynamo.api.readiness import FrontEnd
 from tests.simulation.support.links import Cut
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.world import Options
@@ -20,7 +20,7 @@ async def passing(world, names):
     """The digits of the nodes that pass for HTTP, and of those that pass for Redis."""
 
     async def obstacles(api):
-        return [api.readiness.obstacle(door) for door in (Door.HTTP, Door.REDIS)]
+        return [api.readiness.obstacle(door) for door in (FrontEnd.HTTP, FrontEnd.REDIS)]
 
     found = {name: await world.ask(name, obstacles) for name in names}
     return tuple("".join(name[1] for name in names if not found[name][i]) for i in (0, 1))

@@ -7,7 +7,7 @@ description is made.
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from dynamo.api.readiness import Door
+from dynamo.api.readiness import FrontEnd
 from dynamo.core.buckets.property_rules import COUNT_MAX, QUORUM_WORDS
 from dynamo.core.ids import BUCKET_BYTES_MAX, BUCKET_TYPE_BYTES_MAX, KEY_BYTES_MAX
 from dynamo.http.epoch_header import EPOCH
@@ -80,7 +80,7 @@ _QUERY: Final = (
     _query(
         "quorum",
         "Also check that the node can meet the default quorums of this protocol for most keys.",
-        {"type": "string", "enum": [door.value for door in Door]},
+        {"type": "string", "enum": [front_end.value for front_end in FrontEnd]},
     ),
     *(_query(name, _USES[name], _QUORUM) for name in QUORUM_PARAMETERS),
     *(_query(name, _USES[name], _FLAG) for name in BOOLEAN_PARAMETERS),

@@ -4,7 +4,7 @@ import json
 from collections.abc import Callable
 
 from dynamo.api.admin import Admin
-from dynamo.api.readiness import Door, Readiness
+from dynamo.api.readiness import FrontEnd, Readiness
 from dynamo.errors import BadRequest, NotReady
 from dynamo.http.negotiation import form_for
 from dynamo.http.parameters import parse_query
@@ -79,10 +79,10 @@ class ServerInfo:
         That is a parameter and no path, because earlier releases ignore it: during an upgrade they
         stay in a load balancer that asks so.
         """
-        door = parse_query(query).get("quorum")
-        if door not in (None, *Door):
-            raise BadRequest(f"quorum is {door!r:.80}, but must be {' or '.join(Door)}")
-        if reason := self._readiness.obstacle(Door(door) if door else None):
+        front_end = parse_query(query).get("quorum")
+        if front_end not in (None, *FrontEnd):
+            raise BadRequest(f"quorum is {front_end!r:.80}, but must be {' or '.join(FrontEnd)}")
+        if reason := self._readiness.obstacle(FrontEnd(front_end) if front_end else None):
             raise NotReady(reason)
         return _OK
 

@@ -63,7 +63,7 @@ _VERSIONS: Final = {
 
 
 class Statistics:
-    """The metrics of a node's parts and of its doors.
+    """The metrics of a node's parts and of its front ends.
 
     Attributes:
         metrics: all of them.

@@ -1,4 +1,4 @@
-"""A key request: what a client asks of one key, from its door to the replicas and back.
+"""A key request: what a client asks of one key, from its front end to the replicas and back.
 
 It is the same for a read, a put, a touch and an update. A batch serves it if it is a usual one.
 Otherwise it falls back, and takes the slow path from where the batch has left it

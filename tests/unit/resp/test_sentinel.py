@@ -6,7 +6,7 @@ import pytest
 
 from chaos.host.ports import free_ports
 from dynamo.api.logins import ConnectionOrigin
-from dynamo.api.readiness import Door
+from dynamo.api.readiness import FrontEnd
 from dynamo.core.ids import Address, Bucket
 from dynamo.resp import connection, failover
 from tests.unit.http.nodes import add_members
@@ -190,7 +190,7 @@ async def test_a_node_that_reaches_half_of_the_members_keeps_its_clients():
     async with sentinel(n_val=3) as at:
         add_members(at.node, n2=(1, 2), n3=(3, 4), n4=(5, 6))
         at.node.view.reachable.add("n3")
-        assert "quorums" in at.api.readiness.obstacle(Door.REDIS)
+        assert "quorums" in at.api.readiness.obstacle(FrontEnd.REDIS)
         assert (await at.talk.ask("HELLO", 2))[:2] == [b"server", b"redis"]
         assert await at.talk.ask(*ADDRESS) == [b"a.example", b"1"]
         at.node.view.reachable.remove("n3")
