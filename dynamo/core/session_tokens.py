@@ -5,10 +5,10 @@ knows, so any node can tell whether an answer is too old: read-your-writes and m
 (Terry et al., "Session Guarantees for Weakly Consistent Replicated Data", 1994). It promises
 nothing across keys. The client carries it, so neither nodes nor application servers keep anything.
 
-    token    base64url of: version (1 byte) | number of keys (1 byte) | marks, oldest first
-    mark     hash of the key (8 bytes) | primaries (1 byte) | u16 length | context (`codec.py`)
+    token    base64url of: version (1 byte) | number of keys (1 byte) | entries, oldest first
+    entry    hash of the key (8 bytes) | primaries (1 byte) | u16 length | context (`codec.py`)
 
-In version 2 each mark ends with its home (4 bytes). Only a cluster at level 4 sets homes.
+In version 2 each entry ends with its home (4 bytes). Only a cluster at level 4 sets homes.
 """
 
 import base64
@@ -40,7 +40,7 @@ HOME_BYTES: Final = 4
 _NO_HOME = bytes(HOME_BYTES)
 _HOME_BYTES_OF_VERSION = {1: 0, 2: HOME_BYTES}
 _HASH_BYTES = 8
-_MARK = struct.Struct(f">{_HASH_BYTES}sBH")
+_ENTRY = struct.Struct(f">{_HASH_BYTES}sBH")
 
 
 class SessionEntry(NamedTuple):
@@ -58,11 +58,11 @@ class SessionEntry(NamedTuple):
     home: bytes = b""
 
     def join(self, other: "SessionEntry") -> "SessionEntry":
-        """The mark of a session that knows both."""
+        """The entry of a session that knows both."""
         if self.context == other.context:
             if self.home != other.home:
                 return self if self.home else other
-            return max(self, other, key=lambda mark: mark.primaries)
+            return max(self, other, key=lambda entry: entry.primaries)
         both = join_contexts(self.context, other.context)
         is_short = isinstance(self.context, Heads) or isinstance(other.context, Heads)
         home = self.home if self.home == other.home else b""
@@ -72,52 +72,52 @@ class SessionEntry(NamedTuple):
 
 
 class SessionState:
-    """The marks of one client, which its requests bring up to date. Keys are encoded."""
+    """The entries of one client, which its requests bring up to date. Keys are encoded."""
 
     def __init__(self) -> None:
-        self._marks: dict[bytes, SessionEntry] = {}
+        self._entries: dict[bytes, SessionEntry] = {}
 
-    def mark(self, key: bytes) -> SessionEntry | None:
+    def entry(self, key: bytes) -> SessionEntry | None:
         """What the session knows of a key."""
-        return self._marks.get(_hash(key))
+        return self._entries.get(_hash(key))
 
     def covering(self, key: bytes, context: Context) -> Context:
         """A context that also covers what the session knows of a key."""
-        mark = self.mark(key)
-        return context if mark is None else mark.join(SessionEntry(context, 0)).context
+        entry = self.entry(key)
+        return context if entry is None else entry.join(SessionEntry(context, 0)).context
 
     def read(self, key: bytes, clock: Clock, primaries: int, home: bytes = b"") -> None:
-        """The client is shown a state that has everything of its mark that still exists."""
-        before = self._marks.pop(_hash(key), None)
+        """The client is shown a state that has everything of its entry that still exists."""
+        before = self._entries.pop(_hash(key), None)
         if clock.entries:
-            mark = SessionEntry(_context_of(clock), primaries, home)
-            if before is not None and before.context == mark.context:
-                mark = mark.join(before)
-            self._marks[_hash(key)] = mark
+            entry = SessionEntry(_context_of(clock), primaries, home)
+            if before is not None and before.context == entry.context:
+                entry = entry.join(before)
+            self._entries[_hash(key)] = entry
 
     def wrote(self, key: bytes, clock: Clock, primaries: int, home: bytes = b"") -> None:
         """A write of the client has left its coordinator with a state of this clock."""
-        before = self._marks.pop(_hash(key), None)
-        mark = SessionEntry(_context_of(clock), primaries, home)
+        before = self._entries.pop(_hash(key), None)
+        entry = SessionEntry(_context_of(clock), primaries, home)
         if before is not None and not clock.has_seen(before.context):
-            mark = mark.join(before)
-        self._marks[_hash(key)] = mark
+            entry = entry.join(before)
+        self._entries[_hash(key)] = entry
 
     def token(self) -> str:
         """The session as text for the client."""
-        marks: list[bytes] = []
-        version = 2 if any(mark.home for mark in self._marks.values()) else 1
+        entries: list[bytes] = []
+        version = 2 if any(entry.home for entry in self._entries.values()) else 1
         size_bytes = 2
-        for name, (context, primaries, home) in reversed(self._marks.items()):
+        for name, (context, primaries, home) in reversed(self._entries.items()):
             encoded, end = (
                 encode_context(context),
                 (home or _NO_HOME)[: _HOME_BYTES_OF_VERSION[version]],
             )
-            size_bytes += _MARK.size + len(encoded) + len(end)
-            if len(marks) == KEYS_MAX or (marks and size_bytes > BYTES_MAX):
+            size_bytes += _ENTRY.size + len(encoded) + len(end)
+            if len(entries) == KEYS_MAX or (entries and size_bytes > BYTES_MAX):
                 break
-            marks.append(_MARK.pack(name, primaries, len(encoded)) + encoded + end)
-        whole = bytes([version, len(marks)]) + b"".join(reversed(marks))
+            entries.append(_ENTRY.pack(name, primaries, len(encoded)) + encoded + end)
+        whole = bytes([version, len(entries)]) + b"".join(reversed(entries))
         return base64.urlsafe_b64encode(whole).rstrip(b"=").decode()
 
     @classmethod
@@ -130,15 +130,15 @@ class SessionState:
         session = cls()
         for token in map(str.strip, tokens.split(",")):
             try:
-                marks = [] if token == NEW else _marks_in(token)
+                entries = [] if token == NEW else _entries_in(token)
             except (CodecError, ValueError, struct.error) as error:
                 raise BadRequest(
                     f"not a session token of this store: send the last one unchanged, or '{NEW}'"
                 ) from error
-            for name, mark in marks:
-                before = session._marks.pop(name, None)
-                session._marks[name] = mark if before is None else mark.join(before)
-                if len(session._marks[name].context) > ACTORS_MAX:
+            for name, entry in entries:
+                before = session._entries.pop(name, None)
+                session._entries[name] = entry if before is None else entry.join(before)
+                if len(session._entries[name].context) > ACTORS_MAX:
                     raise BadRequest(f"a session token has at most {ACTORS_MAX} writers of a key")
         return session
 
@@ -154,16 +154,16 @@ def _context_of(clock: Clock) -> Context:
     return Heads({actor: seen for actor, (seen, gone) in entries if seen > gone})
 
 
-def _marks_in(token: str) -> list[tuple[bytes, SessionEntry]]:
+def _entries_in(token: str) -> list[tuple[bytes, SessionEntry]]:
     data = base64.b64decode(token + "=" * (-len(token) % 4), b"-_", validate=True)
     version, count = data[:2]
-    marks, at, home_bytes = [], 2, _HOME_BYTES_OF_VERSION.get(version, 0)
+    entries, at, home_bytes = [], 2, _HOME_BYTES_OF_VERSION.get(version, 0)
     for _ in range(count):
-        name, primaries, size_bytes = _MARK.unpack_from(data, at)
-        end = at + _MARK.size + size_bytes
+        name, primaries, size_bytes = _ENTRY.unpack_from(data, at)
+        end = at + _ENTRY.size + size_bytes
         context, home = decode_context(data[end - size_bytes : end]), data[end : end + home_bytes]
-        marks.append((name, SessionEntry(context, primaries, b"" if home == _NO_HOME else home)))
+        entries.append((name, SessionEntry(context, primaries, b"" if home == _NO_HOME else home)))
         at = end + home_bytes
     if version not in _HOME_BYTES_OF_VERSION or at != len(data):
         raise CodecError("a token of another version or length")
-    return marks
+    return entries

@@ -18,7 +18,7 @@ from contextlib import closing
 from pathlib import Path
 
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
-from dynamo.storage.disk.lmdb_store import LmdbStore, LogMark
+from dynamo.storage.disk.lmdb_store import CheckpointPosition, LmdbStore
 from dynamo.storage.disk.log.frames import encode_body
 from dynamo.storage.disk.log.log_files import LogWriter, create_log
 from dynamo.storage.disk.log.logged_store import LogLimits
@@ -48,7 +48,7 @@ def spread(times_s):
 
 
 async def recovery(path, _):
-    mark = LogMark(1, b"measured")
+    mark = CheckpointPosition(1, b"measured")
     create_log(path, mark.salt)
     with closing(LmdbStore(path, sync=True, map_bytes_max=2**30)) as store:
         store.write({}, mark)

@@ -9,8 +9,8 @@ The copy comes through a pipe. LMDB holds the writer's lock while it writes the 
 a pipe takes them at once, however slow the disk is that the copy is written to.
 
 The log is read after that moment, so it has all that a checkpoint had written by then. It lacks
-nothing older either if the store's mark is the same before and after: no generation is overwritten
-until the mark has moved. Otherwise both are taken again.
+nothing older either if the store's checkpoint position is the same before and after: no generation
+is overwritten until the checkpoint position has moved. Otherwise both are taken again.
 """
 
 import os
@@ -27,7 +27,7 @@ from dynamo.errors import Corrupted, StorageError
 from dynamo.storage.disk.lmdb_check import DATA_FILE, TABLES_MAX
 from dynamo.storage.disk.lmdb_files import reserve_lock
 from dynamo.storage.disk.lmdb_space import pages_bytes
-from dynamo.storage.disk.lmdb_store import read_mark
+from dynamo.storage.disk.lmdb_store import read_position
 from dynamo.storage.disk.log.frames import BLOCK_BYTES
 from dynamo.storage.disk.log.log_files import LOG_FILES, read_log
 
@@ -95,18 +95,18 @@ class Snapshot:
         """Start the copier and read the log that goes with it; returns what stops the copier."""
         damage = None
         for _ in range(_ATTEMPTS_MAX):
-            mark = read_mark(self._env)
+            position = read_position(self._env)
             with ExitStack() as copying:
                 self._start_copier(copying, compact=compact)
                 try:
-                    files = read_log(self._store, mark) if mark.is_open else ()
+                    files = read_log(self._store, position) if position.is_open else ()
                 except Corrupted as error:
                     # A frame that was written while it was read looks damaged, but only once.
-                    if damage == (mark, str(error)):
+                    if damage == (position, str(error)):
                         raise
-                    damage = (mark, str(error))
+                    damage = (position, str(error))
                     continue
-                if read_mark(self._env) == mark:
+                if read_position(self._env) == position:
                     for path, content, frames in files:
                         self.log[path.name] = content[: frames.end] + bytes(BLOCK_BYTES)
                     return copying.pop_all()

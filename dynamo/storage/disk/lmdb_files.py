@@ -15,7 +15,7 @@ from dynamo.storage.disk.files import sync_directory
 from dynamo.storage.disk.lmdb_check import DATA_FILE
 from dynamo.storage.engine import Table
 
-MARK_TABLE: Final = b"log"
+POSITION_TABLE: Final = b"log"
 """The table of the log's mark, which the engine's users do not see."""
 
 LOCK_FILE: Final = "lock.mdb"
@@ -48,7 +48,7 @@ def create_store(path: Path) -> None:
         with lmdb.open(str(new), max_dbs=len(Table) + 1, lock=False) as env:
             for table in Table:
                 env.open_db(table.value.encode())
-            env.open_db(MARK_TABLE)
+            env.open_db(POSITION_TABLE)
         (new / DATA_FILE).replace(path / DATA_FILE)
     finally:
         shutil.rmtree(new, ignore_errors=True)

@@ -1,7 +1,8 @@
 """The tables of a node in LMDB, a copy-on-write B+ tree in a memory-mapped file.
 
 Each read has a transaction of its own that ends at once, because an open one keeps LMDB from
-reusing pages that are freed later. Beside the tables the store keeps the mark of its log.
+reusing pages that are freed later. Beside the tables the store keeps the checkpoint position of its
+log.
 """
 
 import errno
@@ -17,7 +18,12 @@ import lmdb
 from dynamo.errors import Corrupted, NoRoom, StartupError, StorageError
 from dynamo.storage.disk.files import NO_SPACE_CODES
 from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_in_use, mark_unused
-from dynamo.storage.disk.lmdb_files import COMPACTED_FILE, MARK_TABLE, create_store, reserve_lock
+from dynamo.storage.disk.lmdb_files import (
+    COMPACTED_FILE,
+    POSITION_TABLE,
+    create_store,
+    reserve_lock,
+)
 from dynamo.storage.disk.lmdb_read_ahead import extent_of, read_ahead
 from dynamo.storage.disk.lmdb_space import LmdbSpace, map_bytes, pages_bytes
 from dynamo.storage.engine import Table
@@ -27,7 +33,7 @@ from dynamo.storage.records import seal, unseal
 Changes = Mapping[Table, Collection[tuple[bytes, bytes | None]]]
 """Keys, each once, with their new values; None deletes."""
 
-_MARK_KEY: Final = b"mark"
+_POSITION_KEY: Final = b"mark"
 _GENERATION_BYTES: Final = 8
 _READ_AHEAD_BYTES_MIN: Final = 2**14
 
@@ -38,8 +44,8 @@ _T = TypeVar("_T")
 _Cursor: TypeAlias = "lmdb.Cursor[Any]"
 
 
-class LogMark(NamedTuple):
-    """Says which log belongs to a store. A mark that was replaced never returns.
+class CheckpointPosition(NamedTuple):
+    """Says which log belongs to a store. A checkpoint position that was replaced never returns.
 
     Attributes:
         generation: the first one of the log that the tables may lack.
@@ -55,31 +61,33 @@ class LogMark(NamedTuple):
         return bool(self.salt)
 
 
-def read_mark(env: lmdb.Environment) -> LogMark:
-    """The mark of a store now.
+def read_position(env: lmdb.Environment) -> CheckpointPosition:
+    """The checkpoint position of a store now.
 
     Raises:
         Corrupted, lmdb.Error: it cannot be read.
     """
     try:
-        table = env.open_db(MARK_TABLE, create=False)
+        table = env.open_db(POSITION_TABLE, create=False)
     except lmdb.NotFoundError:  # formats 2 to 4
-        return LogMark()
+        return CheckpointPosition()
     with env.begin(table) as reading, reading.cursor() as cursor:
         if not cursor.first():
-            return LogMark()
+            return CheckpointPosition()
         try:
-            _, mark = unseal(cursor.key(), 0, cursor.value())
+            _, position = unseal(cursor.key(), 0, cursor.value())
         except Corrupted as error:
             raise Corrupted(f"{Path(env.path(), DATA_FILE)} is damaged: {error}") from error
-    return LogMark(int.from_bytes(mark[:_GENERATION_BYTES], "big"), mark[_GENERATION_BYTES:])
+    return CheckpointPosition(
+        int.from_bytes(position[:_GENERATION_BYTES], "big"), position[_GENERATION_BYTES:]
+    )
 
 
 class LmdbStore:
     """An open store. Any thread may read, and one at a time may write. Reads raise StorageError.
 
     Attributes:
-        mark: the one that is stored.
+        position: the one that is stored.
         space: how large the store is and may become.
     """
 
@@ -111,9 +119,11 @@ class LmdbStore:
             )
             opened.callback(self._env.close)
             self._tables = {table: self._env.open_db(table.value.encode()) for table in Table}
-            self._marks = self._env.open_db(MARK_TABLE)
-            self.mark = read_mark(self._env)
-            if sync:  # a process that was killed may have left the mark only in the system's cache
+            self._positions = self._env.open_db(POSITION_TABLE)
+            self.position = read_position(self._env)
+            # a process that was killed may have left the checkpoint position only in the system's
+            # cache
+            if sync:
                 self._env.sync(True)
             with self._env.begin() as reading:
                 self.space = LmdbSpace(self._env, data, self._used_bytes(reading), partitions)
@@ -215,9 +225,14 @@ class LmdbStore:
         return entries - replaced + sum(value is not None for value in changes.values())
 
     def write(
-        self, changes: Changes, mark: LogMark | None = None, *, use_reserve: bool = True
+        self,
+        changes: Changes,
+        position: CheckpointPosition | None = None,
+        *,
+        use_reserve: bool = True,
     ) -> None:
-        """Store changes, and a mark if one is given, in one transaction, and flush it.
+        """Store changes, and a checkpoint position if one is given, in one transaction, and
+        flush it.
 
         Without `use_reserve`, the changes may take only the space for data.
 
@@ -239,9 +254,13 @@ class LmdbStore:
                             writing.delete(key, db=db)
                     with writing.cursor(db) as cursor:
                         cursor.putmulti([(key, value) for key, value in rows if value is not None])
-                if mark is not None:
-                    payload = mark.generation.to_bytes(_GENERATION_BYTES, "big") + mark.salt
-                    writing.put(_MARK_KEY, seal(_MARK_KEY, _MARK_KEY, payload), db=self._marks)
+                if position is not None:
+                    payload = position.generation.to_bytes(_GENERATION_BYTES, "big") + position.salt
+                    writing.put(
+                        _POSITION_KEY,
+                        seal(_POSITION_KEY, _POSITION_KEY, payload),
+                        db=self._positions,
+                    )
                 used_bytes = self._used_bytes(writing)
                 if not use_reserve and used_bytes - self.space.used_bytes > self.space.data_bytes:
                     raise NoRoom("no room on the disk, or within map_bytes_max")
@@ -249,7 +268,7 @@ class LmdbStore:
             if self._is_out_of_space(error):
                 raise NoRoom(f"no room on the disk: {error}") from error
             raise
-        self.mark = mark or self.mark
+        self.position = position or self.position
         self.space.measure(used_bytes)
 
     def _used_bytes(self, transaction: lmdb.Transaction) -> int:

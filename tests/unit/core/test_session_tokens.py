@@ -32,33 +32,33 @@ def session_of(clock, primaries, keys=(b"k",)):
 def test_a_token_keeps_the_last_16_keys_within_2000_characters(actors):
     keys = [b"%d" % number for number in range(40)]
     session = session_of(written_by(*ACTORS[:actors], replacing=True), 2, keys)
-    assert [key for key in keys if session.mark(key)] == keys[-KEYS_MAX:]
+    assert [key for key in keys if session.entry(key)] == keys[-KEYS_MAX:]
     assert len(session.token()) <= 2000
-    assert isinstance(session.mark(keys[-1]).context, Heads) is (actors == 99)
+    assert isinstance(session.entry(keys[-1]).context, Heads) is (actors == 99)
 
 
 def test_a_key_with_many_siblings_pushes_older_keys_out():
     session = session_of(written_by(*ACTORS), 2, [b"old", b"new"])
-    assert (session.mark(b"old"), len(session.mark(b"new").context)) == (None, 100)
+    assert (session.entry(b"old"), len(session.entry(b"new").context)) == (None, 100)
 
 
 def test_a_write_that_has_not_seen_the_mark_is_added_to_it():
     session = session_of(written_by(A), 1)
     session.wrote(b"k", written_by(B), 2)
-    assert session.mark(b"k") == SessionEntry({A: 1, B: 1}, 1)
+    assert session.entry(b"k") == SessionEntry({A: 1, B: 1}, 1)
 
 
 def test_a_read_of_the_same_state_keeps_the_higher_count_and_one_of_nothing_drops_the_key():
     session = session_of(written_by(A), 2)
     session.read(b"k", written_by(A), 0)
-    assert session.mark(b"k") == SessionEntry({A: 1}, 2)
+    assert session.entry(b"k") == SessionEntry({A: 1}, 2)
     session.read(b"k", written_by(), 2)
-    assert session.mark(b"k") is None
+    assert session.entry(b"k") is None
 
 
 def test_tokens_of_parallel_requests_are_merged():
     tokens = [session_of(written_by(actor), 2).token() for actor in (A, B)]
-    assert SessionState.of(f"{tokens[0]}, new,{tokens[1]}").mark(b"k") == SessionEntry(
+    assert SessionState.of(f"{tokens[0]}, new,{tokens[1]}").entry(b"k") == SessionEntry(
         {A: 1, B: 1}, 2
     )
 

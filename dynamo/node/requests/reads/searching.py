@@ -50,7 +50,7 @@ class SessionSearch(Part):
     """Searches for the writes of sessions, and answers the searches of other nodes.
 
     Attributes:
-        abroad: returns the other regions that may have the dots of a mark of an encoded key.
+        abroad: returns the other regions that may have the dots of an entry of an encoded key.
     """
 
     def __init__(
@@ -62,7 +62,7 @@ class SessionSearch(Part):
         *,
         replica_timeout_s: float,
     ) -> None:
-        self.abroad: Callable[[bytes, SessionEntry], Abroad] = lambda _key, _mark: {}
+        self.abroad: Callable[[bytes, SessionEntry], Abroad] = lambda _key, _entry: {}
         self._view = view
         self._send = send
         self._replica = replica
@@ -113,22 +113,22 @@ class SessionSearch(Part):
         Raises:
             DeadlineExceeded: nodes that may have the missing writes do not answer; definite.
         """
-        mark, home = session.mark(key), home_of(self._view, key)
-        if mark is not None and not state.clock().has_seen(mark.context):
-            abroad = {} if home and mark.home == home else self.abroad(key, mark)
-            state, holders = await self._search(key, mark, state, until_s, abroad), 0
+        entry, home = session.entry(key), home_of(self._view, key)
+        if entry is not None and not state.clock().has_seen(entry.context):
+            abroad = {} if home and entry.home == home else self.abroad(key, entry)
+            state, holders = await self._search(key, entry, state, until_s, abroad), 0
         session.read(key, state.clock(), holders, home if holders else b"")
         return state
 
-    async def here(self, key: bytes, mark: SessionEntry, until_s: float) -> Siblings:
+    async def here(self, key: bytes, entry: SessionEntry, until_s: float) -> Siblings:
         """Search this cluster for another region. Raises as `complete`."""
-        return await self._search(key, mark, EMPTY, until_s, {})
+        return await self._search(key, entry, EMPTY, until_s, {})
 
     async def _search(
-        self, key: bytes, mark: SessionEntry, known: Siblings, until_s: float, abroad: Abroad
+        self, key: bytes, entry: SessionEntry, known: Siblings, until_s: float, abroad: Abroad
     ) -> Siblings:
         self._searches += 1
-        search = _Search(self._send, key, mark, known)
+        search = _Search(self._send, key, entry, known)
         within_s = min(until_s - self._clock_s(), SEARCH_S_MAX)
         try:
             async with asyncio.timeout(within_s):
@@ -149,21 +149,21 @@ class SessionSearch(Part):
 class _Search:
     """One search, and the merge of what it has found."""
 
-    def __init__(self, send: Send, key: bytes, mark: SessionEntry, known: Siblings) -> None:
+    def __init__(self, send: Send, key: bytes, entry: SessionEntry, known: Siblings) -> None:
         self.known = known
         self.silent: set[NodeId] = set()
         self.regions: set[str] = set()  # those that have not answered
         self._send = send
         self._key = key
-        self._mark = mark
+        self._entry = entry
 
     async def run(self, view: ClusterView, timeout_s: float) -> None:
-        """Ask until everything of the mark is found, or is surely nowhere."""
+        """Ask until everything of the entry is found, or is surely nowhere."""
         key, all_answered = self._key, False
         while True:
             ring, primaries = view.ring, set(view.primaries(key))
             answered = await self._ask(primaries & view.reachable, ring.epoch, timeout_s)
-            is_covered = answered and len(primaries - answered) < self._mark.primaries
+            is_covered = answered and len(primaries - answered) < self._entry.primaries
             if self._has_all() or (is_covered and not ring.is_moving(ring.partition_of(key))):
                 return
             members = {view.me, *view.peers()}
@@ -200,7 +200,7 @@ class _Search:
                 one.cancel()
 
     def _has_all(self) -> bool:
-        return self.known.clock().has_seen(self._mark.context)
+        return self.known.clock().has_seen(self._entry.context)
 
     async def _ask(self, nodes: set[NodeId], epoch: int, timeout_s: float) -> set[NodeId]:
         """Merge what some nodes hold. Returns those that surely have shown everything."""

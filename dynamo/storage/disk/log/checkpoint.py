@@ -3,7 +3,7 @@
 LMDB holds a copy of each page that a transaction changes, and in a large store each key has a page
 of its own. One transaction for a whole memtable would take 250 MB of memory, as much more of the
 disk, and a flush behind which the log would wait. A crash between two transactions does no harm:
-the mark moves last, so the log is replayed over whatever part LMDB has.
+the checkpoint position moves last, so the log is replayed over whatever part LMDB has.
 
 Pauses between the transactions leave disk and interpreter to the log, unless writers are close to
 waiting for the checkpoint.
@@ -16,7 +16,7 @@ from itertools import islice
 from typing import Final
 
 from dynamo.errors import NoRoom
-from dynamo.storage.disk.lmdb_store import LmdbStore, LogMark
+from dynamo.storage.disk.lmdb_store import CheckpointPosition, LmdbStore
 from dynamo.storage.disk.log.memtable import Memtable, Row, overlaid
 from dynamo.storage.engine import Table
 
@@ -38,9 +38,9 @@ _LEAD_MIN: Final = 0.25
 
 
 class Checkpoint:
-    """Writes one memtable in a thread of its own, and then the mark."""
+    """Writes one memtable in a thread of its own, and then the checkpoint position."""
 
-    def __init__(self, store: LmdbStore, memtable: Memtable, mark: LogMark) -> None:
+    def __init__(self, store: LmdbStore, memtable: Memtable, position: CheckpointPosition) -> None:
         """Start. The memtable must not change any more."""
         self._share = 0.0
         self._needed_share = -1.0
@@ -48,7 +48,7 @@ class Checkpoint:
         self._error: Exception | None = None
         self._progress = threading.Condition()
         threading.Thread(
-            target=self._run, args=(store, memtable, mark), name="checkpoint", daemon=True
+            target=self._run, args=(store, memtable, position), name="checkpoint", daemon=True
         ).start()
 
     def wait(self, share: float) -> bool:
@@ -69,7 +69,7 @@ class Checkpoint:
     def _is_urgent(self) -> bool:
         return self._share - self._needed_share < _LEAD_MIN
 
-    def _run(self, store: LmdbStore, memtable: Memtable, mark: LogMark) -> None:
+    def _run(self, store: LmdbStore, memtable: Memtable, position: CheckpointPosition) -> None:
         failure = None
         keys = 0
         try:
@@ -83,7 +83,7 @@ class Checkpoint:
                         self._share = keys / memtable.keys
                         self._progress.notify()
                         self._progress.wait_for(self._is_urgent, pause_s)
-            store.write({}, mark)
+            store.write({}, position)
         except Exception as error:  # whatever it is, the writer must hear of it
             failure = error
         with self._progress:
@@ -113,7 +113,7 @@ def drain(store: LmdbStore, memtables: Sequence[Memtable]) -> None:
         for step in _steps(freeing[table]):
             _write_in_halves(store, table, step)
     # LMDB reuses freed pages two transactions later.
-    store.write({}, store.mark)
+    store.write({}, store.position)
     for table in Table:
         for step in _steps(taking[table]):
             # Not in halves: that would take the last pages, without which nothing can be deleted.

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from dynamo.errors import Corrupted, NoRoom
 from dynamo.storage.disk.files import FULL_FSYNC, NO_SPACE_CODES, flush, sync_directory
-from dynamo.storage.disk.lmdb_store import LogMark
+from dynamo.storage.disk.lmdb_store import CheckpointPosition
 from dynamo.storage.disk.log.frames import (
     BLOCK_BYTES,
     LogSegment,
@@ -40,16 +40,16 @@ class LogFile(NamedTuple):
     frames: LogSegment
 
 
-def read_log(store: Path, mark: LogMark) -> tuple[LogFile, LogFile]:
-    """The generation that `mark` names, and the next one, which may have no frames.
+def read_log(store: Path, position: CheckpointPosition) -> tuple[LogFile, LogFile]:
+    """The generation that `position` names, and the next one, which may have no frames.
 
     Raises:
         Corrupted: the log lacks something that was durable.
         OSError: a file cannot be read.
     """
     # The newer first: if a running node has begun it, the older is complete.
-    newer = _read(store, mark.salt, mark.generation + 1)
-    older = _read(store, mark.salt, mark.generation)
+    newer = _read(store, position.salt, position.generation + 1)
+    older = _read(store, position.salt, position.generation)
     if older.frames.end < newer.frames.end_before:
         raise Corrupted(
             f"{older.path} is damaged: needed frames up to byte {newer.frames.end_before},"
@@ -84,7 +84,7 @@ def create_log(store: Path, salt: bytes) -> None:
 
 
 def remove_log(store: Path) -> None:
-    """Remove the files of a log that no mark names. Those that stay do no harm."""
+    """Remove the files of a log that no checkpoint position names. Those that stay do no harm."""
     for name in LOG_FILES:
         with suppress(OSError):
             (store / name).unlink()
@@ -94,13 +94,13 @@ class LogWriter:
     """Appends frames. Its methods raise OSError.
 
     Attributes:
-        mark: names the generation that is being written.
+        position: names the generation that is being written.
         end: the offset of its next frame.
     """
 
-    def __init__(self, store: Path, mark: LogMark, *, sync: bool) -> None:
-        """Begin at the start of the generation that `mark` names."""
-        self.mark = mark
+    def __init__(self, store: Path, position: CheckpointPosition, *, sync: bool) -> None:
+        """Begin at the start of the generation that `position` names."""
+        self.position = position
         self.end = BLOCK_BYTES
         self._end_before = 0
         self._files: list[int] = []
@@ -127,7 +127,7 @@ class LogWriter:
                 extra={"file": found.path, "offset": self.end},
             )
         with suppress(NoRoom):  # a node starts on a full disk
-            _write(self._files[self.mark.generation % 2], found.content[last : self.end], last)
+            _write(self._files[self.position.generation % 2], found.content[last : self.end], last)
         for file in self._files:
             flush(file)
 
@@ -137,7 +137,7 @@ class LogWriter:
         Raises:
             NoRoom: it does not fit.
         """
-        generation, salt = self.mark
+        generation, salt = self.position
         turn = generation % 2
         data = frame(salt, generation, self.end, self._end_before, body)
         end = self.end + len(data)
@@ -151,7 +151,7 @@ class LogWriter:
 
     def rotate(self) -> None:
         """Begin the next generation. It overwrites the one before the current."""
-        self.mark = LogMark(self.mark.generation + 1, self.mark.salt)
+        self.position = CheckpointPosition(self.position.generation + 1, self.position.salt)
         self._end_before, self.end = self.end, BLOCK_BYTES
 
     def _grow(self, turn: int, needed_bytes: int) -> None:

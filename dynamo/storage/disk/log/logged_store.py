@@ -1,13 +1,15 @@
 """Makes groups of batches durable: in the log, or in LMDB itself where space is short.
 
-The stored state is always LMDB with the log replayed over it, from the generation that LMDB's mark
-names. Each step keeps that true:
+The stored state is always LMDB with the log replayed over it, from the generation that LMDB's
+checkpoint position names. Each step keeps that true:
 
-1. The log is opened: its files are made, then the mark names them.
+1. The log is opened: its files are made, then the checkpoint position names them.
 2. A group is one frame of the current generation, and enters the newest memtable once durable.
 3. When that is full, the next generation begins in the other file, and a checkpoint writes the
-   memtable to LMDB and then moves the mark. Only after that is its file written again.
-4. The log is closed: LMDB gets all memtables, then the mark says so, then the files are removed.
+   memtable to LMDB and then moves the checkpoint position. Only after that is its file written
+   again.
+4. The log is closed: LMDB gets all memtables, then the checkpoint position says so, then the files
+   are removed.
 5. Groups go straight to LMDB only while the log is closed.
 
 What the log acknowledges must fit into LMDB later, so space for it is reserved first. If there is
@@ -27,7 +29,7 @@ from typing import Final, NamedTuple
 from dynamo.errors import CommitFailed, NoRoom, StorageError
 from dynamo.storage.commits import added_bytes
 from dynamo.storage.disk import reserve
-from dynamo.storage.disk.lmdb_store import Changes, LmdbStore, LogMark
+from dynamo.storage.disk.lmdb_store import Changes, CheckpointPosition, LmdbStore
 from dynamo.storage.disk.log.checkpoint import Checkpoint, drain
 from dynamo.storage.disk.log.frames import SALT_BYTES, encode_body
 from dynamo.storage.disk.log.log_files import LogWriter, create_log, read_log, remove_log
@@ -81,7 +83,7 @@ class LoggedStore:
         self._checkpoint: Checkpoint | None = None
         self._is_stuck = False
         self._retry_at_s = -math.inf
-        if store.mark.is_open:
+        if store.position.is_open:
             self._recover()
         else:
             remove_log(path)
@@ -215,7 +217,7 @@ class LoggedStore:
         (full,) = self.overlay.memtables
         log.rotate()
         self.overlay.memtables = (Memtable(), full)
-        self._checkpoint = Checkpoint(self._store, full, log.mark)
+        self._checkpoint = Checkpoint(self._store, full, log.position)
 
     def _await_checkpoint(self, log: LogWriter, share: float) -> bool:
         """Wait until LMDB has over a share of the older memtable; returns whether it has all."""
@@ -223,7 +225,7 @@ class LoggedStore:
         if len(memtables) == 1:
             return True
         if self._checkpoint is None:  # a crash interrupted it
-            self._checkpoint = Checkpoint(self._store, memtables[1], log.mark)
+            self._checkpoint = Checkpoint(self._store, memtables[1], log.position)
         if not self._checkpoint.wait(share):
             return False
         self._checkpoint = None
@@ -240,8 +242,8 @@ class LoggedStore:
     # -- opening and closing the log -------------------------------------------------------------
 
     def _recover(self) -> None:
-        older, newer = read_log(self._path, self._store.mark)
-        log = LogWriter(self._path, self._store.mark, sync=self._sync)
+        older, newer = read_log(self._path, self._store.position)
+        log = LogWriter(self._path, self._store.position, sync=self._sync)
         try:
             log.resume(older)
             self.overlay.memtables = (Memtable(older.frames.batches),)
@@ -261,11 +263,11 @@ class LoggedStore:
         log_bytes = 2 * limits.bytes_max
         if space.free_bytes < log_bytes + space.needed_bytes(2 * limits.keys_max, log_bytes):
             return
-        mark = LogMark(self._store.mark.generation + 1, os.urandom(SALT_BYTES))
+        position = CheckpointPosition(self._store.position.generation + 1, os.urandom(SALT_BYTES))
         try:
-            create_log(self._path, mark.salt)
-            self._log = LogWriter(self._path, mark, sync=self._sync)
-            self._store.write({}, mark)
+            create_log(self._path, position.salt)
+            self._log = LogWriter(self._path, position, sync=self._sync)
+            self._store.write({}, position)
         except (OSError, NoRoom):  # nothing depends on the files yet
             self._forget_log()
         else:
@@ -276,7 +278,7 @@ class LoggedStore:
         self._join_checkpoint()
         try:
             drain(self._store, self.overlay.memtables)
-            self._store.write({}, LogMark(log.mark.generation + 1))
+            self._store.write({}, CheckpointPosition(log.position.generation + 1))
         except NoRoom:
             self._is_stuck = True
         else:

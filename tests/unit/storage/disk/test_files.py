@@ -9,7 +9,7 @@ import pytest
 
 import dynamo
 from dynamo.storage.disk import files
-from dynamo.storage.disk.lmdb_store import LogMark
+from dynamo.storage.disk.lmdb_store import CheckpointPosition
 from dynamo.storage.disk.log import log_files
 from dynamo.storage.disk.log.frames import SALT_BYTES
 
@@ -36,7 +36,7 @@ def test_files_directories_and_frames_are_flushed_fully(tmp_path, macos):
     files.write_durably(tmp_path / "file", b"content")
     assert macos.full == [(tmp_path / "file").stat().st_ino, tmp_path.stat().st_ino]
     log_files.create_log(tmp_path, bytes(SALT_BYTES))
-    log = log_files.LogWriter(tmp_path, LogMark(1, bytes(SALT_BYTES)), sync=True)
+    log = log_files.LogWriter(tmp_path, CheckpointPosition(1, bytes(SALT_BYTES)), sync=True)
     macos.full.clear()
     log.append(b"body")
     log.close()

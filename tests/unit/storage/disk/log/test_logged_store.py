@@ -13,7 +13,7 @@ from dynamo.errors import NoRoom, Overloaded, StartupError, StorageError
 from dynamo.storage.disk import lmdb_copy
 from dynamo.storage.disk.lmdb_copy import Snapshot
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
-from dynamo.storage.disk.lmdb_store import LmdbStore, LogMark
+from dynamo.storage.disk.lmdb_store import CheckpointPosition, LmdbStore
 from dynamo.storage.disk.log import checkpoint
 from dynamo.storage.disk.log.frames import SALT_BYTES, encode_body
 from dynamo.storage.disk.log.log_files import LogWriter, create_log, read_log
@@ -106,8 +106,10 @@ async def test_a_store_does_not_open_without_its_log(crashed, name):
 
 
 async def test_a_backup_has_a_log_that_was_opened_just_as_it_began(crashed, store, monkeypatch):
-    marks, read_mark = [LogMark()], lmdb_copy.read_mark
-    monkeypatch.setattr(lmdb_copy, "read_mark", lambda env: (marks or [read_mark(env)]).pop())
+    marks, read_position = [CheckpointPosition()], lmdb_copy.read_position
+    monkeypatch.setattr(
+        lmdb_copy, "read_position", lambda env: (marks or [read_position(env)]).pop()
+    )
     with Snapshot(crashed, compact=False) as held:
         for name, content in {"data.mdb": b"".join(held.chunks()), **held.log}.items():
             (store / name).write_bytes(content)
@@ -212,7 +214,7 @@ async def test_a_log_that_no_longer_fits_is_read_and_deletes_let_it_in(store):
 
 
 def test_the_first_delete_in_the_second_file_needs_no_room_on_the_disk(store):
-    mark, delete = LogMark(1, bytes(SALT_BYTES)), DeleteRow(OBJECTS, b"k")
+    mark, delete = CheckpointPosition(1, bytes(SALT_BYTES)), DeleteRow(OBJECTS, b"k")
     create_log(store, mark.salt)
     with closing(LogWriter(store, mark, sync=False)) as log:
         log.append(encode_body([[PutRow(OBJECTS, b"k", b"v")]]))
