@@ -93,7 +93,7 @@ class RegionAnswers(Part):
             messages.RegionTrees: crossing(later(self._trees_of_nodes)),
             messages.RegionDigests: crossing(later(self._digests_of_nodes)),
             messages.RegionSearch: crossing(later(self._search)),
-            messages.RegionFlush: crossing(self._flush),
+            messages.RegionFlush: crossing(self._sync_barrier),
             RegionGeneration: crossing(later(self._around.flusher.answer)),
             messages.RegionAsk: crossing(later(lambda request, _: relay.ask(request))),
             messages.RegionCollect: crossing(later(lambda request, _: relay.collect(request))),
@@ -186,9 +186,9 @@ class RegionAnswers(Part):
         self._relay.is_asked = True
         return await self._relay.round(request.origin)
 
-    def _flush(self, request: messages.RegionFlush, asked: Asked) -> None:
-        flushing = self._channels.of(request.origin, asked.node).flushing
-        asked.respond(messages.Flushed(flushing.has_flushed_for(request.ticket)))
+    def _sync_barrier(self, request: messages.RegionFlush, asked: Asked) -> None:
+        barriers = self._channels.of(request.origin, asked.node).barriers
+        asked.respond(messages.Flushed(barriers.has_synced_for(request.ticket)))
 
     # -- keys ------------------------------------------------------------------------------------
 

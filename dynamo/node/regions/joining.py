@@ -2,7 +2,8 @@
 
 joining    It is empty, and takes nothing. A round shows when every node of every region has
            the same terms. From then on no key is collected without asking this region.
-filling    It takes states, until every other region has flushed to it (`sending/flushing.py`).
+filling    It takes states, until every other region has completed a sync barrier to it
+           (`sending/sync_barriers.py`).
 serving    Clients get 503 before this. A delete with a context from elsewhere could otherwise
            be collected here alone, and its value would arrive afterwards.
 """
@@ -35,7 +36,7 @@ class ShareJoiner:
         if share.stage is Stage.JOINING and not rounds.paused:
             await self._advance(share, Stage.FILLING)
 
-    async def ask_for_flushes(self) -> None:
+    async def ask_for_barriers(self) -> None:
         """Ask the other regions to fill this one, and serve when they have."""
         around, region_config = self._around, self._around.region_config
         filling = [one for one in region_config.shares.values() if one.stage is Stage.FILLING]
@@ -43,10 +44,10 @@ class ShareJoiner:
             one: self._tickets.get(one) or 1 + self._rng.getrandbits(62) for one in filling
         }
         for share, ticket in self._tickets.items() if around.is_first else ():
-            flush = RegionFlush(share.origin, ticket)
+            barrier = RegionFlush(share.origin, ticket)
             try:
                 answers = [
-                    await around.link.call(one, flush) for one in region_config.others(share)
+                    await around.link.call(one, barrier) for one in region_config.others(share)
                 ]
             except DynamoError:
                 continue

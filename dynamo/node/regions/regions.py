@@ -194,7 +194,7 @@ class RegionReplication:
         self._pauses.renew()
         self._assembling.drop_idle()
         await self._pauses.seal(self._rounds.values())
-        await self._joining.ask_for_flushes()
+        await self._joining.ask_for_barriers()
 
     # -- session tokens --------------------------------------------------------------------------
 

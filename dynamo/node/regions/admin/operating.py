@@ -158,7 +158,7 @@ class RegionCommands(Part):
         """Why a region does not serve all that was acknowledged before a time; "" if it does."""
         if not (channels := self._channels.to(region)):
             raise BadRequest(f"nothing is shared with {name}")
-        if left := [one.flushing for one in channels if not one.flushing.has_flushed(since_s)]:
+        if left := [one.barriers for one in channels if not one.barriers.has_synced(since_s)]:
             return left[0].obstacle or "the comparison has not ended"
         try:
             shares = (await self._around.link.call(region, RegionShares())).shares

@@ -65,7 +65,7 @@ class RegionReporter(Part):
         )
         if not around.link.is_up(region):
             return status
-        obstacles = (one.flushing.obstacle for one in channels if one.outbox.lag_s > SLOW_S)
+        obstacles = (one.barriers.obstacle for one in channels if one.outbox.lag_s > SLOW_S)
         return replace(
             status,
             waits_for=max(obstacles, default=""),

@@ -140,10 +140,10 @@ class ShareChanges:
 
     async def _catch_up(self, share: Share, regions: list[RegionId]) -> None:
         """Wait for the claims that these regions have decided, or they could be won again here."""
-        around, flush = self._around, RegionFlush(share.origin, 1 + self._rng.getrandbits(62))
+        around, barrier = self._around, RegionFlush(share.origin, 1 + self._rng.getrandbits(62))
         until_s = around.clock_s() + CATCH_UP_S_MAX
         for region in regions:
-            while not await self._has_flushed(region, flush):
+            while not await self._has_synced(region, barrier):
                 if around.clock_s() > until_s:
                     raise NotReady(
                         f"{around.region_config.name} may lack claims that were won in"
@@ -152,9 +152,9 @@ class ShareChanges:
                     )
                 await asyncio.sleep(POLL_S)
 
-    async def _has_flushed(self, region: RegionId, flush: RegionFlush) -> bool:
+    async def _has_synced(self, region: RegionId, barrier: RegionFlush) -> bool:
         try:
-            return (await self._around.link.call(region, flush)).is_done
+            return (await self._around.link.call(region, barrier)).is_done
         except DynamoError:
             return False
 

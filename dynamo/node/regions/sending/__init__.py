@@ -1,1 +1,1 @@
-"""Sends shared keys to other regions: the queue, comparisons, flushes, and large keys."""
+"""Sends shared keys to other regions: the queue, comparisons, sync barriers, and large keys."""

@@ -1,4 +1,4 @@
-"""A channel for each share and other region: its outbox, its comparisons and its flushes."""
+"""A channel for each share and other region: its outbox, its comparisons and its sync barriers."""
 
 import math
 import random
@@ -8,8 +8,8 @@ from dynamo.core.regions.region_config import RegionId, Share
 from dynamo.errors import NotReady
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.regions.sending.comparing import RegionAntiEntropy
-from dynamo.node.regions.sending.flushing import SyncBarriers
 from dynamo.node.regions.sending.outbox import Outbox
+from dynamo.node.regions.sending.sync_barriers import SyncBarriers
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.regions import Delivered, Passes, ReadDelivered, ReadPasses
@@ -31,10 +31,10 @@ class Channel:
         self.tasks = Tasks(tasks_max=_TASKS_MAX)
         self.outbox = Outbox(around, share.origin, region, self.tasks, rng)
         self.comparing = RegionAntiEntropy(around, share, region, self.outbox, rng)
-        self.flushing = SyncBarriers(around, share.origin, region, self.outbox)
+        self.barriers = SyncBarriers(around, share.origin, region, self.outbox)
         self.tasks.repeat(self.outbox.step, "outbox for a region")
         self.tasks.repeat(self.comparing.step, "comparing with a region")
-        self.tasks.repeat(self.flushing.step, "flushing to a region")
+        self.tasks.repeat(self.barriers.step, "flushing to a region")
 
 
 class Channels(Part):

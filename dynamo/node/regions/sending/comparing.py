@@ -78,7 +78,7 @@ class RegionAntiEntropy:
 
     At an interval, this node compares the partitions that it owns with their owners there. A *pass*
     then compares all that it holds with a write quorum there (`quorums.py`). It is made when a
-    flush wants one (`flushing.py`).
+    sync barrier wants one (`sync_barriers.py`).
 
     Attributes:
         begun: the number of passes that were begun.

@@ -2,7 +2,7 @@
 
 The queue is for speed, and has only names. A state is read in the turn in which it is sent, since
 no old state may be kept in memory (`node/tombstones/collector.py`). Whatever the queue loses puts
-the outbox in *doubt*, until a comparison has shown that the region has it (`flushing.py`).
+the outbox in *doubt*, until a comparison has shown that the region has it (`sync_barriers.py`).
 A key that exceeds the window of the link, or whose chunks the region lacks, is handed to
 `large_keys.py`.
 """
@@ -105,7 +105,7 @@ class Outbox:
         self._doubt_until_s = max(self._doubt_until_s, until_s) if is_more else until_s
         self.doubted.set()
 
-    def flushed(self, at_s: float) -> None:
+    def synced(self, at_s: float) -> None:
         """The region has all that was acknowledged before this time."""
         if at_s > self._doubt_until_s:
             self._doubt_since_s = math.inf

@@ -24,17 +24,17 @@ RETRY_S: Final = 1.0
 
 
 class SyncBarriers:
-    """The flushes of one share to one region, as far as this node leads them.
+    """The sync barriers of one share to one region, as far as this node leads them.
 
     Attributes:
-        flushed_s: the region has all that was acknowledged before this time.
-        obstacle: what the current flush waits for.
+        synced_s: the region has all that was acknowledged before this time.
+        obstacle: what the current sync barrier waits for.
     """
 
     def __init__(
         self, around: Surroundings, origin: bytes, region: RegionId, outbox: Outbox
     ) -> None:
-        self.flushed_s = -math.inf
+        self.synced_s = -math.inf
         self.obstacle = ""
         self._around = around
         self._origin = origin
@@ -42,33 +42,33 @@ class SyncBarriers:
         self._outbox = outbox
         self._ticket = 0, 0.0
 
-    def has_flushed(self, since_s: float) -> bool:
-        """Whether a flush has begun after this time, and ended. If not, one will."""
-        if self.flushed_s <= since_s:
+    def has_synced(self, since_s: float) -> bool:
+        """Whether a sync barrier has begun after this time, and ended. If not, one will."""
+        if self.synced_s <= since_s:
             self._outbox.doubt(math.inf, since_s)
-        return self.flushed_s > since_s
+        return self.synced_s > since_s
 
-    def has_flushed_for(self, ticket: int) -> bool:
-        """`has_flushed` since the other region first showed this ticket."""
+    def has_synced_for(self, ticket: int) -> bool:
+        """`has_synced` since the other region first showed this ticket."""
         if self._ticket[0] != ticket:
             self._ticket = ticket, self._around.clock_s()
-        return self.has_flushed(self._ticket[1])
+        return self.has_synced(self._ticket[1])
 
     async def step(self) -> None:
-        """Wait until a flush is needed, and make one."""
+        """Wait until a sync barrier is needed, and make one."""
         await self._outbox.doubted.wait()
         await asyncio.sleep(POLL_S / 10)
         began_s = self._around.clock_s()
         try:
-            await self._flush()
+            await self._sync_barrier()
         except DynamoError as error:
             self.obstacle = str(error)
         else:
-            self.flushed_s, self.obstacle = began_s, ""
-            self._outbox.flushed(began_s)
+            self.synced_s, self.obstacle = began_s, ""
+            self._outbox.synced(began_s)
         await asyncio.sleep(RETRY_S)
 
-    async def _flush(self) -> None:
+    async def _sync_barrier(self) -> None:
         around, view = self._around, self._around.view
         same = view.ring.epoch, view.peers()
         read = ReadPasses(self._origin, self._region, 0)
