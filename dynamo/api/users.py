@@ -7,7 +7,7 @@ from dynamo.api.password_checks import PasswordChecks
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.features import Feature
 from dynamo.core.users.changes import UserChange, UserChanged, UserInfo, UserList
-from dynamo.core.users.doubts import doubts_about
+from dynamo.core.users.grant_warnings import warnings_about
 from dynamo.core.users.passwords import (
     GENERATED_BYTES,
     SALT_BYTES,
@@ -88,5 +88,5 @@ class UserAdmin:
             user=user.info if user else None,
             password=password,
             unaware=[*unaware],
-            warnings=doubts_about(change, user, self._properties.types()) if user else [],
+            warnings=warnings_about(change, user, self._properties.types()) if user else [],
         )

@@ -273,7 +273,7 @@ class MerkleTrees:
             if load.last in load.changed:
                 continue
             if key is None or digest is None:
-                self.doubt([partition])
+                self.recheck([partition])
                 return False
             self._toggle(load.trees, key, entry.position, digest)
             self._keys[partition] += 1
@@ -330,7 +330,7 @@ class MerkleTrees:
         if not self.index.is_right(key, state):
             self.in_doubt(partition_prefix(self._partition_of(key)) + key)
 
-    def doubt(self, partitions: Iterable[int]) -> None:
+    def recheck(self, partitions: Iterable[int]) -> None:
         """Have all entries of these partitions checked."""
         for partition in partitions:
             self.in_doubt(partition_prefix(partition))

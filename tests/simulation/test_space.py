@@ -92,7 +92,7 @@ async def only(world, *running):
         lambda: all(
             world.machines[name].serving
             and world.node(name).view.reachable | {name} == {*running}
-            and not world.node(name).time.doubt
+            and not world.node(name).time.why_unsynchronised
             for name in running
         ),
         within_s=30,

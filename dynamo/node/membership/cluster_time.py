@@ -1,9 +1,9 @@
 """Compares wall clocks with the other machines, for the time by which values expire.
 
-`core/cluster/clocks.py` has the rule. The time is right or it is not used: it is *in doubt* while
-the votes are tied, while a node that could be asked may still outvote this one, and after the own
-wall clock has jumped. A jump may be a wrong clock, or a suspend during which the monotonic clock
-stood still, so that all offsets are wrong. One answer of a peer tells which.
+`core/cluster/clocks.py` has the rule. The time is right or it is not used: it is *not synchronised*
+while the votes are tied, while a node that could be asked may still outvote this one, and after the
+own wall clock has jumped. A jump may be a wrong clock, or a suspend during which the monotonic
+clock stood still, so that all offsets are wrong. One answer of a peer tells which.
 """
 
 import asyncio
@@ -65,7 +65,7 @@ class ClusterTime(Part):
         self._own_ms = self._own_offset_ms()  # that which goes with `_heard`
         self._agreed = Agreement()
         self._is_alone = True
-        self._doubt = ""
+        self._why_unsynchronised = ""
         self._wake = asyncio.Event()
         self._returned_s = -math.inf
         view.on_return.append(self._on_return)
@@ -87,7 +87,7 @@ class ClusterTime(Part):
             Gauge(
                 "clock_in_doubt",
                 "1 while clocks are not synchronised, so that this node refuses keys with a TTL",
-                lambda: int(bool(self.doubt)),
+                lambda: int(bool(self.why_unsynchronised)),
             ),
         ]
 
@@ -110,22 +110,23 @@ class ClusterTime(Part):
         return self.passed_ms() if is_calm and view.reachable.issuperset(view.peers()) else 0
 
     @property
-    def doubt(self) -> str:
+    def why_unsynchronised(self) -> str:
         """Why the time must not be used now; "" if it may."""
         if self._heard and self._has_jumped(self._own_ms):
             self._wake.set()
             return "its clock has jumped, and no other node has confirmed the time yet"
-        return self._doubt
+        return self._why_unsynchronised
 
     def sure_ms(self) -> int:
         """The time by which to set an instant for a client, or to judge one.
 
         Raises:
-            NotReady: it is in doubt.
+            NotReady: it is not synchronised.
         """
-        if doubt := self.doubt:
+        if why_unsynchronised := self.why_unsynchronised:
             raise NotReady(
-                f"a key with a TTL needs the time, and {self._view.me} does not know it: {doubt}"
+                f"a key with a TTL needs the time, and {self._view.me} does not know it:"
+                f" {why_unsynchronised}"
             )
         return self.now_ms()
 
@@ -186,7 +187,8 @@ class ClusterTime(Part):
         elif before is not None:
             offset = offset.narrowed(before.offset, _DRIFT_MS_PER_S * (came_s - before.at_s))
         self._own_ms, self._heard[node] = own_ms, _Heard(offset, came_s)
-        if before is None or has_moved or has_jumped or self._doubt:  # or else once, in `compare`
+        # or else once, in `compare`
+        if before is None or has_moved or has_jumped or self._why_unsynchronised:
             self._count_votes()
 
     def _count_votes(self) -> None:
@@ -205,16 +207,16 @@ class ClusterTime(Part):
         self._is_alone = machines == 1 and view.me in voters
         is_compared = bool(self._heard) and not self._is_alone
         self._agreed = agreement(votes.values(), machines) if is_compared else Agreement()
-        self._doubt = ""
+        self._why_unsynchronised = ""
         if self._agreed.tie_ms > TIE_MS_MAX:
-            self._doubt = (
+            self._why_unsynchronised = (
                 f"half of the clocks that it knows are {self._agreed.tie_ms / 1000:.0f} s ahead of"
                 " the others; set the machines' clocks right, with NTP"
             )
         elif len(votes) < min(machines // 2 + 1, _VOTES_ENOUGH) and any(
             machine not in votes for node, machine in voters.items() if node in view.reachable
         ):
-            self._doubt = "it has not compared its clock with those of the others yet"
+            self._why_unsynchronised = "it has not compared its clock with those of the others yet"
 
     def _voters(self) -> dict[NodeId, str]:
         """The machine of each member that holds data."""

@@ -133,7 +133,7 @@ class RegionReplication:
             self._follow_config()
         elif fact.name[:1] == MEMBER and self._view.is_removed(decode_member(fact).node_id):
             for channel in self.channels:  # the queue of that node is gone with it
-                channel.outbox.doubt(-math.inf, self._around.clock_s())
+                channel.outbox.require_resync(-math.inf, self._around.clock_s())
 
     def _follow_config(self) -> None:
         around, region_config = self._around, self._around.region_config

@@ -129,7 +129,7 @@ class Scrubber(Part):
                 for key in keys or ():
                     await self._check(key)
             except DynamoError:
-                self._trees.doubt([partition, *doubts])
+                self._trees.recheck([partition, *doubts])
                 raise
 
     async def _load(self) -> None:

@@ -158,7 +158,7 @@ class _KeyPage:
     def _add(self, partition: int, entry: TreeEntry) -> None:
         _, key, digest = entry
         if key is None or digest is None:
-            self._trees.doubt([partition])
+            self._trees.recheck([partition])
             raise NotReady(f"an entry of the index of partition {partition} is damaged")
         self._last = key
         self._bytes += len(key)

@@ -251,7 +251,7 @@ class Orphans(Part):
         entries, more = self._trees.index.page(partition, after, PAGE_KEYS_MAX, self._bytes_max)
         readable = {key: digest for _, key, digest in entries if key and digest}
         if len(readable) < len(entries):
-            self._trees.doubt([partition])
+            self._trees.recheck([partition])
         replicas = self._view.placement.replicas[partition]
         rows = zip(readable.items(), primaries_of(self._view, readable), strict=True)
         digests = dict(row for row, theirs in rows if (theirs or replicas) == primaries)

@@ -60,7 +60,7 @@ class Inventory(Part):
         keys, digests = [], []
         for _, key, digest in entries:
             if key is None or digest is None:
-                self._trees.doubt([request.partition])
+                self._trees.recheck([request.partition])
                 raise NotReady(f"the index of partition {request.partition} is being repaired")
             keys.append(key)
             digests.append(digest)

@@ -102,7 +102,7 @@ class Channels(Part):
         now_s = self._around.clock_s()
         for prefix, outbox in self._outboxes:
             if key.startswith(prefix):
-                outbox.doubt(now_s, now_s + self._around.stragglers_s_max)
+                outbox.require_resync(now_s, now_s + self._around.stragglers_s_max)
 
     def lag_s(self, region: str) -> float:
         """See `Outbox.lag_s`."""

@@ -250,7 +250,7 @@ class RegionAntiEntropy:
                 )
                 for after, key, digest in entries:  # noqa: B007
                     if key is None or digest is None:
-                        trees.doubt([partition])
+                        trees.recheck([partition])
                         raise NotReady(f"the index of partition {partition} is damaged")
                     if key.startswith(self._prefix):
                         page[key] = digest

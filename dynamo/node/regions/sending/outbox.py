@@ -2,9 +2,9 @@
 
 The queue is for speed, and has only names. A state is read in the turn in which it is sent, since
 no old state may be kept in memory (`node/tombstones/collector.py`). Whatever the queue loses puts
-the outbox in *doubt*, until a comparison has shown that the region has it (`sync_barriers.py`).
-A key that exceeds the window of the link, or whose chunks the region lacks, is handed to
-`large_keys.py`.
+the outbox in need of a *resync*, until a comparison has shown that the region has it
+(`sync_barriers.py`). A key that exceeds the window of the link, or whose chunks the region lacks,
+is handed to `large_keys.py`.
 """
 
 import asyncio
@@ -44,7 +44,7 @@ class Outbox:
 
     Attributes:
         keys_max: the size of the queue.
-        doubted: set while it is in doubt.
+        needs_resync: set while it needs a resync.
         problem: why a page has last failed.
         large: the keys that do not go in pages.
     """
@@ -58,10 +58,10 @@ class Outbox:
         rng: random.Random,
     ) -> None:
         self.keys_max = 0
-        self.doubted = asyncio.Event()
+        self.needs_resync = asyncio.Event()
         self.problem = ""
         self.large = LargeKeySender(around, origin, region, tasks, rng)
-        self.large.on_loss = lambda since_s: self.doubt(since_s, self._clock_s())
+        self.large.on_loss = lambda since_s: self.require_resync(since_s, self._clock_s())
         self._window = around.link.contact(region).window
         self._around = around
         self._origin = origin
@@ -72,8 +72,8 @@ class Outbox:
         self._load = 0
         self._flying: dict[object, float] = {}  # pages, likewise
         self._wake = asyncio.Event()
-        self._doubt_since_s = self._doubt_until_s = math.inf
-        self.doubt(-math.inf, self._clock_s())  # an earlier process may have left anything
+        self._resync_since_s = self._resync_until_s = math.inf
+        self.require_resync(-math.inf, self._clock_s())  # an earlier process may have left anything
 
     def __len__(self) -> int:
         return len(self._queue) + len(self.large)
@@ -84,7 +84,7 @@ class Outbox:
         now_s = self._clock_s()
         queued_s = next(iter(self._queue.values()), now_s)
         return now_s - min(
-            queued_s, self._doubt_since_s, self.large.since_s, *self._flying.values()
+            queued_s, self._resync_since_s, self.large.since_s, *self._flying.values()
         )
 
     def note(self, key: bytes) -> None:
@@ -92,26 +92,26 @@ class Outbox:
         if key in self._queue:
             return
         if self._load >= self.keys_max:
-            self.doubt(self._clock_s(), self._clock_s())
+            self.require_resync(self._clock_s(), self._clock_s())
             return
         self._queue[key] = self._clock_s()
         self._load += 1 + len(key) // _KEY_BYTES
         self._wake.set()
 
-    def doubt(self, since_s: float, until_s: float) -> None:
+    def require_resync(self, since_s: float, until_s: float) -> None:
         """Writes that are acknowledged between these times may not be sent by the queue."""
-        self._doubt_since_s = min(self._doubt_since_s, since_s)
-        is_more = self.doubted.is_set()
-        self._doubt_until_s = max(self._doubt_until_s, until_s) if is_more else until_s
-        self.doubted.set()
+        self._resync_since_s = min(self._resync_since_s, since_s)
+        is_more = self.needs_resync.is_set()
+        self._resync_until_s = max(self._resync_until_s, until_s) if is_more else until_s
+        self.needs_resync.set()
 
     def synced(self, at_s: float) -> None:
         """The region has all that was acknowledged before this time."""
-        if at_s > self._doubt_until_s:
-            self._doubt_since_s = math.inf
-            self.doubted.clear()
+        if at_s > self._resync_until_s:
+            self._resync_since_s = math.inf
+            self.needs_resync.clear()
         else:
-            self._doubt_since_s = max(self._doubt_since_s, at_s)
+            self._resync_since_s = max(self._resync_since_s, at_s)
 
     async def step(self) -> None:
         """Wait for keys, and send as many as may be on their way."""
@@ -135,7 +135,7 @@ class Outbox:
         finally:
             since_s = self._flying.pop(name)
             if not is_sent:
-                self.doubt(since_s, self._clock_s())
+                self.require_resync(since_s, self._clock_s())
             if self._queue:
                 self._wake.set()
 

@@ -5,8 +5,8 @@
    write quorum there has each of these keys.
 3. The placement is the same as before, so no write has moved from a late node to an early one.
 
-All nodes must answer, as one that is down may have the only copy of a write. This ends the doubt of
-an outbox, lets a new region serve, and answers `dynamo region wait`.
+All nodes must answer, as one that is down may have the only copy of a write. This ends the resync
+of an outbox, lets a new region serve, and answers `dynamo region wait`.
 """
 
 import asyncio
@@ -45,7 +45,7 @@ class SyncBarriers:
     def has_synced(self, since_s: float) -> bool:
         """Whether a sync barrier has begun after this time, and ended. If not, one will."""
         if self.synced_s <= since_s:
-            self._outbox.doubt(math.inf, since_s)
+            self._outbox.require_resync(math.inf, since_s)
         return self.synced_s > since_s
 
     def has_synced_for(self, ticket: int) -> bool:
@@ -56,7 +56,7 @@ class SyncBarriers:
 
     async def step(self) -> None:
         """Wait until a sync barrier is needed, and make one."""
-        await self._outbox.doubted.wait()
+        await self._outbox.needs_resync.wait()
         await asyncio.sleep(POLL_S / 10)
         began_s = self._around.clock_s()
         try:

@@ -159,7 +159,7 @@ def apply(
     """
     time, update, before = env.time, request.change, held.merge(request.state)
     assert isinstance(update, Update)
-    needs_time = time.doubt and (
+    needs_time = time.why_unsynchronised and (
         updates.expires_by(before, NEVER_MS) or any(map(names_an_instant, update.operations))
     )
     now_ms = time.sure_ms() if needs_time else time.now_ms()

@@ -13,7 +13,7 @@ from dynamo.core.users.registry import User
 _TYPES_NAMED_MAX: Final = 5  # the search for a similar name is slow
 
 
-def doubts_about(change: UserChange, user: User, types: Mapping[bytes, bool]) -> list[str]:
+def warnings_about(change: UserChange, user: User, types: Mapping[bytes, bool]) -> list[str]:
     """The warnings of a change that has led to `user`. `types` says whether each is active."""
     by_type = {grant.bucket_type: grant for grant in change.grant if grant.bucket_type}
     doubts = (doubt for grant in by_type.values() for doubt in _about_type(grant, types))
