@@ -26,7 +26,7 @@ from dynamo.core.users.passwords import GENERATED_BYTES, generated
 from dynamo.errors import DynamoError, NodeRemoved, StartupError
 from dynamo.http.server.server import HttpServer
 from dynamo.local.processes import REMOVED_STATUS, MachineProcess, configs_of, require_all_run
-from dynamo.net.open_files import FILES_WANTED, ClientFileBudget, client_share, raise_limit
+from dynamo.net.open_files import FILES_WANTED, ClientFileBudget, client_budget, raise_limit
 from dynamo.net.ports import require_free_ports, rpc_port
 from dynamo.node.node import Node
 from dynamo.node.placement.planner import Planner
@@ -224,15 +224,15 @@ async def _run(
     return True
 
 
-def _client_share() -> ClientFileBudget:
+def _client_budget() -> ClientFileBudget:
     files = raise_limit(FILES_WANTED)
-    share = client_share(files)
+    budget = client_budget(files)
     if files < FILES_WANTED:
         log.warning(
             "the system allows few open files, so fewer clients can connect (ulimit -n)",
-            extra={"files": files, "wanted": FILES_WANTED, "clients": share.connections_max},
+            extra={"files": files, "wanted": FILES_WANTED, "clients": budget.connections_max},
         )
-    return share
+    return budget
 
 
 @asynccontextmanager
@@ -241,7 +241,7 @@ async def _serving(
 ) -> AsyncIterator[Node]:
     """A serving node, which is shut down at the end of the context."""
     config = settings.node
-    clients = _client_share()
+    clients = _client_budget()
     wire = TcpWire(certificates if config.certs_dir else None, dials_tls=config.dials_with_tls)
     async with AsyncExitStack() as put_away:
         planning = ThreadPoolExecutor(1, "planning")

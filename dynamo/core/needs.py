@@ -59,7 +59,9 @@ def needs_of(
     if sets:
         is_sloppy = quorum.sloppy and not any(need.of_primaries for need in needs)
         shares = [
-            replace(one, count=min(share_of(one.count, len(nodes), quorum.n), most), places=nodes)
+            replace(
+                one, count=min(scaled_quorum(one.count, len(nodes), quorum.n), most), places=nodes
+            )
             for nodes, most in _counted(sets, slots, is_sloppy=is_sloppy)
             for one in needs
         ]
@@ -84,7 +86,7 @@ def fewest(needs: Iterable[Need]) -> tuple[int, Set[NodeId] | None] | None:
     return count, among
 
 
-def share_of(needed: int, nodes: int, n: int) -> int:
+def scaled_quorum(needed: int, nodes: int, n: int) -> int:
     """How many of some nodes correspond to `needed` of n."""
     return min(-(-needed * nodes // n), nodes)
 

@@ -22,7 +22,7 @@ CLIENTS_MOST = ClientFileBudget(connections_max=8192, backlog=1024)
 FILES_WANTED = 10 * 1024
 
 
-def client_share(files: int) -> ClientFileBudget:
+def client_budget(files: int) -> ClientFileBudget:
     """The clients' share of a number of open files: 80 % for connections, 10 % for the backlog."""
     return ClientFileBudget(
         connections_max=min(CLIENTS_MOST.connections_max, max(files * 8 // 10, 1)),

@@ -75,7 +75,7 @@ LULL_SAMPLES_MIN = 100
 """Lulls with fewer requests are added up, because fewer samples underestimate the percentile."""
 
 _LULLS_KEPT = 5  # their median counts, so that a stall of the disk does not raise the target
-_SLOW_SHARE = 0.01
+_SLOW_FRACTION = 0.01
 _SLOWDOWN_MAX = 4
 _SAMPLES_MAX = 20_000
 _BURST_S = 0.05
@@ -276,8 +276,8 @@ class Pacer(Part):
             self.rate = min(self.rate, max(self.rate / GROWTH, RATE_START))
             return
         # The percentile of one window is noisy. The share of slow requests averages out over many.
-        slow_share = 1 - bisect_right(latencies_s, self.target_s) / len(latencies_s)
-        factor = max(GROWTH ** (1 - slow_share / _SLOW_SHARE), 1 / _SLOWDOWN_MAX)
+        slow_fraction = 1 - bisect_right(latencies_s, self.target_s) / len(latencies_s)
+        factor = max(GROWTH ** (1 - slow_fraction / _SLOW_FRACTION), 1 / _SLOWDOWN_MAX)
         # With less work than permitted, low latencies do not show that the rate could be higher.
         if factor < 1 or units > self.rate * window_s / 2:
             self.rate = min(max(factor * self.rate, RATE_MIN), RATE_MAX)
@@ -288,7 +288,7 @@ class Pacer(Part):
 
 
 def _p99_s(sorted_s: Sequence[float]) -> float:
-    return sorted_s[int(len(sorted_s) * (1 - _SLOW_SHARE))]
+    return sorted_s[int(len(sorted_s) * (1 - _SLOW_FRACTION))]
 
 
 class Allowance:

@@ -37,7 +37,7 @@ _ONE_PIECE_BYTES_MAX = 2**20
 
 _PLACEMENT_S_MAX = 5.0
 
-_SERVER_SHARE = 0.9
+_SERVER_FRACTION = 0.9
 """The server's timeout as a share of the attempt's. It should answer first, because its answer
 tells how many replicas have a write."""
 
@@ -154,7 +154,7 @@ class Transport:
         """Send the request and wait for the headers of the answer."""
         if self._session.closed:
             raise Unreachable("the client was closed before the request was sent")
-        server_ms = max(1, int(attempt.answer_s * _SERVER_SHARE * 1000))
+        server_ms = max(1, int(attempt.answer_s * _SERVER_FRACTION * 1000))
         query = query_text([*request.options, *_time_left(request), ("timeout", server_ms)])
         body: bytes | io.BytesIO | None = request.body
         if isinstance(body, bytes) and len(body) > _ONE_PIECE_BYTES_MAX:

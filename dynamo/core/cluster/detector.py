@@ -18,7 +18,7 @@ from dynamo.core.ids import NodeId
 
 INTERVALS_MAX = 100  # 50 s of heartbeats with the default settings
 
-INTERVAL_SHARE_MAX = 1.5
+INTERVAL_FRACTION_MAX = 1.5
 """The most that one interval counts, as a multiple of the expected one. Otherwise a single long
 pause would delay the detection of the next failure by seconds."""
 
@@ -104,7 +104,7 @@ class Detector:
         heard = self._of(node)
         if heard.last_heartbeat_s is not None and heard.suspected_since_s is None:
             interval_s = now_s - heard.last_heartbeat_s
-            heard.add(min(interval_s, INTERVAL_SHARE_MAX * self.expected_s))
+            heard.add(min(interval_s, INTERVAL_FRACTION_MAX * self.expected_s))
         heard.last_heartbeat_s = now_s
         heard.last_s = now_s
         heard.suspected_since_s = None

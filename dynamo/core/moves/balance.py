@@ -49,7 +49,7 @@ class _Domain(NamedTuple):
             yield from part.shares(part.load(rate), rate_max)
 
 
-def fair_shares(
+def fair_loads(
     weights: Sequence[int], sites: Sequence[FailureDomains], partitions: int, copies: int
 ) -> list[float]:
     """The number of partitions that each node should hold.
@@ -114,7 +114,7 @@ class Prefix:
         self.rows = rows
         self.k = k
         self.nobody = len(weights)
-        self.shares = fair_shares(weights, sites, len(rows), k)
+        self.shares = fair_loads(weights, sites, len(rows), k)
         self.least = [*(floor(share + _ROUNDING) for share in self.shares), 0]
         self.most = [*(ceil(share - _ROUNDING) for share in self.shares), 0]
         self.loads = [0] * (self.nobody + 1)

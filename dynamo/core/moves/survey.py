@@ -13,7 +13,7 @@ from dynamo.core.cluster.placement import COUNTED, Placement, Seat, SeatState
 from dynamo.core.cluster.zones import sites_of
 from dynamo.core.ids import NodeId
 from dynamo.core.moves.agreement import is_quorum
-from dynamo.core.moves.balance import fair_shares
+from dynamo.core.moves.balance import fair_loads
 from dynamo.errors import CodecError
 
 OBSTACLE_CHARS_MAX: Final = 200
@@ -208,7 +208,7 @@ class Survey:
 def _fair_copies(placement: Placement, seats: Mapping[NodeId, Seat]) -> dict[NodeId, float]:
     """How many partitions each of these would hold. Far quicker than to deal them."""
     sites = sites_of(seats)
-    shares = fair_shares(
+    shares = fair_loads(
         [seats[node].weight for node in sites],
         [*sites.values()],
         len(placement.replicas),

@@ -23,8 +23,8 @@ _RENEW: Final = (
 _MEDIAN_REQUESTS_S_MIN: Final = 0.5
 """The median of fewer requests says too little about a node."""
 
-NOTICED_SHARE: Final = 0.001
-ALARMING_SHARE: Final = 0.05
+NOTICED_FRACTION: Final = 0.001
+ALARMING_FRACTION: Final = 0.05
 """Shares of requests that fail."""
 
 _SIGNS: Final[Mapping[str, Callable[[Vitals], object]]] = {
@@ -254,7 +254,7 @@ def failed_requests(seen: Evidence) -> Iterator[Finding]:
     """Unmet quorums, and refusals for overload."""
     requests = seen.total(lambda vitals: vitals.recent.requests)
     failed = seen.total(lambda vitals: vitals.recent.failed)
-    if failed <= NOTICED_SHARE * requests:
+    if failed <= NOTICED_FRACTION * requests:
         return
     shed = seen.total(lambda vitals: vitals.recent.http_shed)
     if 2 * shed > failed:
@@ -263,7 +263,7 @@ def failed_requests(seen: Evidence) -> Iterator[Finding]:
     else:
         said = f"{many(failed - shed, 'request')} ended without a quorum {LATELY}."
         to_do = "See under Traffic in the console why they failed."
-    if failed > ALARMING_SHARE * requests:
+    if failed > ALARMING_FRACTION * requests:
         yield Finding(Tone.BAD, "Requests failed", said, "No. Many clients get errors.", to_do)
     else:
         yield Finding(Tone.WARN, "Requests failed", said, "At a cost. Some get errors.", to_do)

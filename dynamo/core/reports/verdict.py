@@ -119,7 +119,7 @@ def _clients(seen: Evidence, outlook: Outlook) -> str:
         return f"Yes: {listed(expired)} cannot be reached with TLS."
     if outlook.now:
         return f"Yes: {outlook.now} fail."
-    if failed > node_rules.NOTICED_SHARE * requests:
+    if failed > node_rules.NOTICED_FRACTION * requests:
         return f"Yes: {counted}"
     if not seen.fewest:
         return f'They may: a stand-in answers "not found" for a key that exists. {counted}'

@@ -18,7 +18,7 @@ from typing import Final
 
 from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId
-from dynamo.core.needs import share_of
+from dynamo.core.needs import scaled_quorum
 from dynamo.core.queries.query import RangeQuery
 from dynamo.core.queries.rows import name_in
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, PlacementPassed
@@ -117,7 +117,9 @@ class Search:
             (node for node in primaries if node in view.reachable and node not in coverage.failed),
             key=lambda node: (node in preference.newcomers, node < view.me, node),
         )
-        shares = [(one, share_of(needed, len(one), coverage.quorum.n)) for one in preference.sets]
+        shares = [
+            (one, scaled_quorum(needed, len(one), coverage.quorum.n)) for one in preference.sets
+        ]
         chosen: dict[NodeId, None] = {}
         for nodes, count in [*shares, (set(primaries), needed)]:
             some = [node for node in usable if node in nodes][:count]

@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 from dynamo.core.cluster.replica_counts import Counts, ReplicaCount, entry_of
 from dynamo.core.cluster.ring import PreferenceList, Slot
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId, decode_key
-from dynamo.core.needs import share_of
+from dynamo.core.needs import scaled_quorum
 from dynamo.core.quorum import Conflicts, ReadQuorum
 from dynamo.errors import (
     CodecError,
@@ -273,7 +273,7 @@ class Scan:
         if len(primaries) < quorum.pr:
             raise self.coverage.unmet("PR", quorum.pr, len(primaries))
         for nodes in self._preference.sets:
-            needed, got = share_of(quorum.pr, len(nodes), quorum.n), len(nodes & primaries)
+            needed, got = scaled_quorum(quorum.pr, len(nodes), quorum.n), len(nodes & primaries)
             if got < needed:
                 raise self.coverage.unmet("PR", needed, got)
 
@@ -287,7 +287,7 @@ class Scan:
         if len(places) < coverage.needed:
             return coverage.needed, len(places)
         for nodes in self._preference.sets:
-            needed = share_of(coverage.needed, len(nodes), coverage.quorum.n)
+            needed = scaled_quorum(coverage.needed, len(nodes), coverage.quorum.n)
             if coverage.quorum.sloppy and not coverage.quorum.pr:
                 needed = min(needed, len(nodes & filled))
             got = sum(place in nodes for place in places)

@@ -7,7 +7,7 @@ from typing import Final
 from dynamo.core.cluster.facts import encode_fact
 from dynamo.core.generations import Generation
 from dynamo.core.ids import NodeId, decode_bucket
-from dynamo.core.needs import share_of
+from dynamo.core.needs import scaled_quorum
 from dynamo.core.reports.wording import listed
 from dynamo.errors import DynamoError, NotReady, PlacementPassed, UnknownBucketType
 from dynamo.node.calls import Send, call
@@ -39,7 +39,7 @@ def can_spare(view: ClusterView, bucket: bytes, missing: Set[NodeId]) -> bool:
         for replicas in preference.sets or [frozenset(preference.primaries)]:
             # In a sloppy quorum any node can stand in for a replica.
             apart = len(missing if write.sloppy else missing & replicas)
-            if apart >= share_of(needed, len(replicas), write.n) or 2 * apart >= len(replicas):
+            if apart >= scaled_quorum(needed, len(replicas), write.n) or 2 * apart >= len(replicas):
                 return False
     return True
 

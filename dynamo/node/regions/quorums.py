@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.ids import Bucket, NodeId, check_encoded_key, decode_key
-from dynamo.core.needs import share_of
+from dynamo.core.needs import scaled_quorum
 from dynamo.core.regions.changes import prefix_of
 from dynamo.core.regions.region_config import Share
 from dynamo.errors import DynamoError, NotReady
@@ -44,7 +44,7 @@ class Quorum(NamedTuple):
 
 def _quorum(preference: PreferenceList, w: int, n: int) -> Quorum:
     sets = preference.sets or [frozenset(preference.primaries)]
-    needs = [(nodes, max(len(nodes) // 2 + 1, share_of(w, len(nodes), n))) for nodes in sets]
+    needs = [(nodes, max(len(nodes) // 2 + 1, scaled_quorum(w, len(nodes), n))) for nodes in sets]
     return Quorum(preference.primaries, tuple(needs))
 
 

@@ -26,7 +26,7 @@ from dynamo.storage.records import CUT_BYTES, after_prefix, partition_prefix
 SMALL_BYTES: Final = 192
 """A state up to this size is hardly larger than its tombstone."""
 
-CHOSEN_SHARE: Final = 8
+CHOSEN_ONE_IN: Final = 8
 CHOSEN_MAX: Final = 50_000
 
 _PAGE: Final = 256
@@ -114,7 +114,7 @@ class Victims:
             async for key in self._copies_to_draw():
                 size_bytes = self._stores.objects.large.size_bytes(key)
                 drawn.offer(self._rng.random(), Victim(key, math.inf, size_bytes))
-        evicted = sorted(nearest.share(CHOSEN_SHARE) + drawn.share(CHOSEN_SHARE))
+        evicted = sorted(nearest.share(CHOSEN_ONE_IN) + drawn.share(CHOSEN_ONE_IN))
         return self._own_first(expired.share(1)) + self._own_first(evicted)
 
     def _own_first(self, ranked: list[tuple[float, Victim]]) -> list[Victim]:

@@ -29,7 +29,7 @@ _STEP_BYTES: Final = 2**20
 _COPIES_BYTES: Final = 2**25
 """Pages that three transactions of a checkpoint replace, before LMDB reuses the first of them."""
 
-_MAP_RESERVE_SHARE: Final = 16
+_MAP_RESERVE_ONE_IN: Final = 16
 _MAP_RESERVE_BYTES_MAX: Final = 2**24
 """Data leaves 1/16 of the map free, up to this, for deletions: no file backs the map up. What
 placements need comes on top."""
@@ -82,7 +82,7 @@ class LmdbSpace:
         self._env = env
         self._page_bytes = env.stat()["psize"]
         size_bytes = env.info()["map_size"]
-        self._share_bytes = min(size_bytes // _MAP_RESERVE_SHARE, _MAP_RESERVE_BYTES_MAX)
+        self._share_bytes = min(size_bytes // _MAP_RESERVE_ONE_IN, _MAP_RESERVE_BYTES_MAX)
         self._end_in_map = size_bytes - self._share_bytes - reserve.placements_bytes(partitions)
         self._reserved_end = 0
         self._allocated_end = 0

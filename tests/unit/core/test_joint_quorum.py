@@ -5,7 +5,7 @@ from itertools import product
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.needs import fewest, needs_of, share_of
+from dynamo.core.needs import fewest, needs_of, scaled_quorum
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.tally import QuorumVerdict, ReadTally, Tally
 
@@ -53,7 +53,7 @@ def test_the_fewest_that_a_page_counts_meet_the_tally(old, new, w, pw, order):
 def test_quorums_that_meet_do_so_in_a_set_of_any_size():
     for n, size, r, w in product(range(1, 8), repeat=4):
         if max(r, w) <= n < r + w:
-            assert share_of(r, size, n) + share_of(w, size, n) > size
+            assert scaled_quorum(r, size, n) + scaled_quorum(w, size, n) > size
 
 
 def test_a_stand_in_counts_only_where_its_primary_does():

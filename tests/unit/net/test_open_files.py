@@ -5,18 +5,18 @@ import resource
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.net.open_files import CLIENTS_MOST, FILES_WANTED, client_share, raise_limit
+from dynamo.net.open_files import CLIENTS_MOST, FILES_WANTED, client_budget, raise_limit
 
 
 @given(st.integers(20, 100_000))
 def test_clients_leave_a_tenth_to_peers_and_disks(files: int) -> None:
-    share = client_share(files)
+    share = client_budget(files)
     assert sum(share) <= files * 0.9 or files > FILES_WANTED
     assert share <= CLIENTS_MOST
 
 
 def test_what_a_node_wants_is_enough_for_most_clients() -> None:
-    assert client_share(FILES_WANTED) == CLIENTS_MOST
+    assert client_budget(FILES_WANTED) == CLIENTS_MOST
 
 
 def test_the_soft_limit_is_raised_as_far_as_the_hard_one_lets_it() -> None:

@@ -99,8 +99,10 @@ class Window:
             self._shrink_to(flight.window_bytes * self._target_s / delay_s)
         elif flight.is_limited:
             # It doubles in each round trip; near the target it gains `BYTES_MIN`.
-            share = 1 if delay_s < self._target_s / 2 else BYTES_MIN / self.size_bytes
-            self.size_bytes = min(self.size_bytes + math.ceil(share * flight.size_bytes), BYTES_MAX)
+            fraction = 1 if delay_s < self._target_s / 2 else BYTES_MIN / self.size_bytes
+            self.size_bytes = min(
+                self.size_bytes + math.ceil(fraction * flight.size_bytes), BYTES_MAX
+            )
 
     def lost(self, flight: Flight) -> None:
         """A message was not answered in time."""

@@ -34,7 +34,9 @@ _PAUSE_S_MAX: Final = 0.05
 """A pause lasts so many times as long as the transaction before it, up to this limit."""
 
 _LEAD_MIN: Final = 0.25
-"""There are no pauses while the checkpoint is less than this share ahead of what writers need."""
+"""There are no pauses while the checkpoint is less than this fraction ahead of what writers
+need.
+"""
 
 
 class Checkpoint:
@@ -42,8 +44,8 @@ class Checkpoint:
 
     def __init__(self, store: LmdbStore, memtable: Memtable, position: CheckpointPosition) -> None:
         """Start. The memtable must not change any more."""
-        self._share = 0.0
-        self._needed_share = -1.0
+        self._fraction = 0.0
+        self._needed_fraction = -1.0
         self._has_ended = False
         self._error: Exception | None = None
         self._progress = threading.Condition()
@@ -51,23 +53,23 @@ class Checkpoint:
             target=self._run, args=(store, memtable, position), name="checkpoint", daemon=True
         ).start()
 
-    def wait(self, share: float) -> bool:
-        """Wait until more than a share of it is written, or all; returns whether it has ended.
+    def wait(self, fraction: float) -> bool:
+        """Wait until more than a fraction of it is written, or all; returns whether it has ended.
 
         Raises:
             Exception: what ended it, as of `LmdbStore.write`.
         """
         with self._progress:
-            self._needed_share = share
+            self._needed_fraction = fraction
             if self._is_urgent():
                 self._progress.notify_all()
-            self._progress.wait_for(lambda: self._has_ended or self._share > share)
+            self._progress.wait_for(lambda: self._has_ended or self._fraction > fraction)
             if self._error is not None:
                 raise self._error
             return self._has_ended
 
     def _is_urgent(self) -> bool:
-        return self._share - self._needed_share < _LEAD_MIN
+        return self._fraction - self._needed_fraction < _LEAD_MIN
 
     def _run(self, store: LmdbStore, memtable: Memtable, position: CheckpointPosition) -> None:
         failure = None
@@ -80,7 +82,7 @@ class Checkpoint:
                     pause_s = min(_PAUSE_STEPS * (time.monotonic() - began_s), _PAUSE_S_MAX)
                     keys += len(rows)
                     with self._progress:
-                        self._share = keys / memtable.keys
+                        self._fraction = keys / memtable.keys
                         self._progress.notify()
                         self._progress.wait_for(self._is_urgent, pause_s)
             store.write({}, position)

@@ -219,14 +219,14 @@ class LoggedStore:
         self.overlay.memtables = (Memtable(), full)
         self._checkpoint = Checkpoint(self._store, full, log.position)
 
-    def _await_checkpoint(self, log: LogWriter, share: float) -> bool:
-        """Wait until LMDB has over a share of the older memtable; returns whether it has all."""
+    def _await_checkpoint(self, log: LogWriter, fraction: float) -> bool:
+        """Wait until LMDB has over a fraction of the older memtable; returns whether it has all."""
         memtables = self.overlay.memtables
         if len(memtables) == 1:
             return True
         if self._checkpoint is None:  # a crash interrupted it
             self._checkpoint = Checkpoint(self._store, memtables[1], log.position)
-        if not self._checkpoint.wait(share):
+        if not self._checkpoint.wait(fraction):
             return False
         self._checkpoint = None
         self.overlay.memtables = memtables[:1]

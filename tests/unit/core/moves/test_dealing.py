@@ -8,7 +8,7 @@ import pytest
 
 from dynamo.core.cluster.ring import PARTITIONS_MAX
 from dynamo.core.cluster.zones import sites_of
-from dynamo.core.moves.balance import Prefix, fair_shares
+from dynamo.core.moves.balance import Prefix, fair_loads
 from dynamo.core.moves.dealing import MemberLoad, deal
 from tests.unit.core.moves.sizes import IS_THOROUGH, seeds
 
@@ -124,7 +124,7 @@ def test_many_partitions_that_do_not_repeat_stay_where_they_are_too():
 def assert_fair(replicas, members):
     sites = sites_of(members)
     weights = [members[node].weight for node in sites]
-    fair = fair_shares(weights, [*sites.values()], len(replicas), len(replicas[0]))
+    fair = fair_loads(weights, [*sites.values()], len(replicas), len(replicas[0]))
     assert [loads(replicas)[node] for node in sites] == pytest.approx(fair, abs=1)
 
 
