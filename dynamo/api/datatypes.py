@@ -14,7 +14,7 @@ from dynamo.core.commands.scripts import require_few_scripts
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import object_in
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery, Selected
-from dynamo.core.datatypes.members.selecting import select
+from dynamo.core.datatypes.members.selector import select
 from dynamo.core.datatypes.operations import (
     NEEDS_ORDER,
     Look,

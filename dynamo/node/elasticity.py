@@ -21,14 +21,14 @@ from dynamo.errors import OutcomeUnknown
 from dynamo.node.host import Host
 from dynamo.node.maintenance import Maintenance
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
-from dynamo.node.membership.publishing import Publisher
+from dynamo.node.membership.publisher import Publisher
 from dynamo.node.ordering.acceptor import Acceptor
 from dynamo.node.part import Part
-from dynamo.node.placement.leaving import Decommissioner
+from dynamo.node.placement.decommissioner import Decommissioner
+from dynamo.node.placement.move_driver import MoveDriver
 from dynamo.node.placement.planner import Planner
 from dynamo.node.placement.plans import Plans
 from dynamo.node.placement.proposer import Proposer
-from dynamo.node.placement.steering import MoveDriver
 from dynamo.node.placement.surveys import Surveys
 from dynamo.node.placement.voter import Voter
 from dynamo.node.stores import Stores
@@ -37,8 +37,8 @@ from dynamo.node.sync.new_replicas import IncomingMoves
 from dynamo.node.sync.pace import MoveMeter, RefillMeter
 from dynamo.node.sync.partition_copier import PartitionCopier
 from dynamo.node.sync.partition_pages import Inventory
-from dynamo.node.sync.refilling import Refiller
-from dynamo.node.sync.streaming import RangeStreamer
+from dynamo.node.sync.range_streamer import RangeStreamer
+from dynamo.node.sync.refiller import Refiller
 from dynamo.storage.engine import Engine
 
 log = logging.getLogger(__name__)
@@ -185,7 +185,8 @@ class Elasticity:
         return self.copying.obstacle or self._steering.obstacle
 
     async def found(self) -> None:
-        """Try to make the first placement, of the nodes that are there (`membership/joining.py`).
+        """Try to make the first placement, of the nodes that are there
+        (`membership/cluster_joiner.py`).
 
         It is in use once it is on disk. If the disk refuses it now, it is stored later.
         """

@@ -16,7 +16,7 @@ from dynamo.core.codec import clock_of
 from dynamo.core.ids import Bucket, decode_key, encode_bucket
 from dynamo.errors import CodecError, Corrupted, StorageError
 from dynamo.storage.engine import KEY_BYTES_MAX, Engine, Table
-from dynamo.storage.fetching import Fetcher
+from dynamo.storage.fetcher import Fetcher
 from dynamo.storage.large_objects import LargeObjects
 from dynamo.storage.pages import PAGE_BYTES_MAX, Page, read_page
 from dynamo.storage.records import (

@@ -47,7 +47,7 @@ class TermIndex:
 
     Attributes:
         is_kept: changes store their entries. Programs below level 3 would not keep them right.
-        is_complete: so have the objects from before that (`node/coverage/indexing.py`).
+        is_complete: so have the objects from before that (`node/coverage/index_builder.py`).
     """
 
     def __init__(self, engine: Engine) -> None:

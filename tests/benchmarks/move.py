@@ -42,7 +42,7 @@ from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import COMMAND
 from dynamo.node.pacing import Pacer
 from dynamo.node.sync.copy_budget import BUSY_PAGE_BYTES_MAX
-from dynamo.node.sync.pulling import UNIT_BYTES
+from dynamo.node.sync.state_puller import UNIT_BYTES
 from dynamo.node.tasks import Tasks
 from dynamo.settings import Settings
 from tests.benchmarks.figures import bench, tell

@@ -10,7 +10,7 @@ from dynamo.errors import PlacementAhead, PlacementPassed
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.peers.epochs import Epochs
 from dynamo.node.placement import voter
-from dynamo.node.placement.leaving import Decommissioner
+from dynamo.node.placement.decommissioner import Decommissioner
 from dynamo.node.requests.reads import read as reads
 from dynamo.node.requests.writes import write as writes
 from dynamo.node.requests.writes.write_batches import WriteBatches

@@ -9,12 +9,12 @@ from dynamo.core.deaths import death_ms, is_dead
 from dynamo.core.regions import changes
 from dynamo.core.regions.facts import Inner, RegionFacts
 from dynamo.core.regions.region_config import Region, Stage
-from dynamo.node.regions.marks import RollbackGuard
 from dynamo.node.regions.pauses import Pauses
 from dynamo.node.regions.proof import SharedQuestions, SharedRounds
 from dynamo.node.regions.regions import RegionReplication
 from dynamo.node.regions.relay import Relay
-from dynamo.node.regions.sending.comparing import RegionAntiEntropy
+from dynamo.node.regions.rollback_guard import RollbackGuard
+from dynamo.node.regions.sending.anti_entropy import RegionAntiEntropy
 from dynamo.node.regions.sending.outbox import Outbox
 from dynamo.node.regions.sending.pieces import PieceTransfer
 from dynamo.node.regions.sending.window import Lane

@@ -5,7 +5,7 @@ from dynamo.core.datatypes.merging import trees
 from dynamo.errors import DynamoError, QuorumError
 from dynamo.node.requests.key_request import Reason
 from dynamo.node.requests.reads.read_batches import ReadBatches
-from dynamo.node.requests.reads.searching import SessionSearch
+from dynamo.node.requests.reads.session_search import SessionSearch
 from dynamo.node.requests.updates import updater
 from dynamo.node.requests.writes.version_generator import Store
 from dynamo.node.requests.writes.writer import Writer

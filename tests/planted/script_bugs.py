@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 from msgspec.structs import replace
 
-from dynamo.node.requests.updates import scripting
+from dynamo.node.requests.updates import script_runner
 from tests.planted.replacing import replaced
 
 
@@ -16,5 +16,5 @@ def scripts_never_decide() -> Iterator[None]:
     def wrong(right):
         return lambda *arguments: replace(right(*arguments), number=0)
 
-    with replaced(scripting, "run_script", wrong):
+    with replaced(script_runner, "run_script", wrong):
         yield

@@ -18,7 +18,7 @@ from dynamo.core.moves.changes import Changes
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, LevelTooLow, NotReady, QuorumError, RequestError
-from dynamo.node.coverage import dumping, scans
+from dynamo.node.coverage import dump_reader, scans
 from dynamo.storage.engine import Table
 from dynamo.storage.records import partition_prefix, storage_key_of
 from tests.search import sized
@@ -46,7 +46,7 @@ NOTICED_S = 3.0
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch):
     monkeypatch.setattr(scans, "PAGE_KEYS", 4)
-    monkeypatch.setattr(dumping, "HINTS_S_MAX", 5.0)
+    monkeypatch.setattr(dump_reader, "HINTS_S_MAX", 5.0)
 
 
 def states_in(dump):

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from dynamo.core.ids import Address, NodeId
-from dynamo.node.placement.steering import MoveDriver
+from dynamo.node.placement.move_driver import MoveDriver
 from tests.search import sized
 from tests.simulation.support.links import Cut
 from tests.simulation.support.scenario import in_world

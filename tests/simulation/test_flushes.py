@@ -15,7 +15,7 @@ from dynamo.core.quorum import Conflicts, ReadQuorum
 from dynamo.core.session_tokens import SessionState
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, NotReady
-from dynamo.node.coverage import counting
+from dynamo.node.coverage import key_counter
 from dynamo.node.generations import flusher
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.sync.partition_copier import CopyCursor
@@ -341,7 +341,7 @@ def test_dbsize_is_exact_where_replicas_agree_and_where_they_differ(monkeypatch)
         await heal(world)
         assert await redis(world, "n3", "DBSIZE") == [55]
 
-    monkeypatch.setattr(counting, "PAGE_KEYS", 3)
+    monkeypatch.setattr(key_counter, "PAGE_KEYS", 3)
     settings = replace(THREE.settings, anti_entropy=False, hinted_handoff=False)
     run(scenario, replace(THREE, settings=settings))
 

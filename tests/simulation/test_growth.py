@@ -22,7 +22,7 @@ from dynamo.core.moves.waves import WAVE_COPIES_MIN
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.siblings import Siblings
 from dynamo.errors import BadRequest
-from dynamo.node.placement import steering
+from dynamo.node.placement import move_driver
 from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
 from tests.simulation.support.copies import held, primaries
 from tests.simulation.support.history import History
@@ -351,7 +351,7 @@ def test_a_joiner_that_stays_away_is_given_up(monkeypatch):
         await until(lambda: is_held_by(world, "n1", "n2", "n3"), within_s=30)
         assert (await status(world)).waiting == ["n4"]
 
-    monkeypatch.setattr(steering, "JOINER_AWAY_S_MAX", 15)
+    monkeypatch.setattr(move_driver, "JOINER_AWAY_S_MAX", 15)
     in_world(1, Options(nodes=3), scenario)
 
 

@@ -18,7 +18,7 @@ from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError
 from dynamo.node import elasticity
 from dynamo.node.membership.gossip import Gossip
-from dynamo.node.placement.steering import MoveDriver
+from dynamo.node.placement.move_driver import MoveDriver
 from tests.planted import move_bugs
 from tests.planted.replacing import replaced
 from tests.simulation.support.asking import get, key_of, put, seen_in

@@ -13,7 +13,7 @@ from dynamo.core.queries.rows import name_in
 from dynamo.core.values import Value
 from dynamo.errors import LevelTooLow, QuorumError
 from dynamo.node.coverage import queries
-from dynamo.node.coverage.indexing import IndexBuilder
+from dynamo.node.coverage.index_builder import IndexBuilder
 from dynamo.node.coverage.query_answers import QueryAnswers
 from dynamo.storage.engine import DeleteRow, PutRow, Table
 from tests.planted.replacing import replaced

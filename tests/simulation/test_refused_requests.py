@@ -9,7 +9,7 @@ import pytest
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Outcome
 from dynamo.errors import DeadlineExceeded, QuorumError
-from dynamo.node.requests.observing import NOTABLE_PER_S_MAX, SAMPLE_EVERY
+from dynamo.node.requests.observers import NOTABLE_PER_S_MAX, SAMPLE_EVERY
 from tests.simulation.support.asking import get, key_of, put
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.links import Weather

@@ -12,7 +12,7 @@ from dynamo.node import pacing
 from dynamo.node.calls import committed
 from dynamo.node.part import Asked as Sender
 from dynamo.node.peers.dispatch import Dispatch
-from dynamo.node.sync import orphans, streaming
+from dynamo.node.sync import orphans, range_streamer
 from dynamo.rpc.messages.sync import ReadDigests, ReadRange, ReadRoot, ReadStates
 from dynamo.storage.engine import Table
 from dynamo.storage.records import partition_prefix
@@ -114,7 +114,7 @@ def test_a_stream_goes_on_after_a_crash_where_it_was(asked):
 
 def test_a_stream_gets_through_a_link_that_is_too_slow_for_large_pages(asked, monkeypatch):
     def too_slow(request):
-        if type(request) is ReadRange and request.bytes_max > streaming.PAGE_BYTES_MIN:
+        if type(request) is ReadRange and request.bytes_max > range_streamer.PAGE_BYTES_MIN:
             asked[PeerLost] += 1
             raise PeerLost("no answer in time")
         return request
@@ -136,7 +136,7 @@ def test_large_states_long_keys_and_what_one_source_cannot_read_arrive_too():
 
     async def scenario(world):
         await filled(world, keys)
-        await hold(world, world.names, large, state(B, bytes(streaming.PAGE_BYTES_MAX)))
+        await hold(world, world.names, large, state(B, bytes(range_streamer.PAGE_BYTES_MAX)))
         for first, name in enumerate(world.names):
             for place, _ in held_by(world, name)[first::20]:
                 world.machines[name].disk.corrupt(Table.OBJECTS, place, world.rng("rot"))
@@ -199,12 +199,12 @@ def test_a_stream_skips_a_bucket_of_which_the_node_is_no_replica():
         await world.call("n1", lambda node: node.bucket_properties.change(bucket, {"n_val": 1}))
         await world.all_well()
         owner, other, _ = world.node("n1").ring.placement.replicas[0]
-        await hold(world, [owner], lone, state(A, bytes(streaming.PAGE_BYTES_MAX)))
+        await hold(world, [owner], lone, state(A, bytes(range_streamer.PAGE_BYTES_MAX)))
         await hold(world, [owner], later)
         [part] = [
-            p for p in world.node(other).elasticity.parts if type(p) is streaming.RangeStreamer
+            p for p in world.node(other).elasticity.parts if type(p) is range_streamer.RangeStreamer
         ]
-        whole = streaming.Range(partition_prefix(0), partition_prefix(1))
+        whole = range_streamer.Range(partition_prefix(0), partition_prefix(1))
         fetched, rest = await world.call(other, lambda _: part.fetch_page(owner, whole))
         assert not fetched
         fetched, rest = await world.call(other, lambda _: part.fetch_page(owner, rest))

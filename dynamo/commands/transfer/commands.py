@@ -22,7 +22,7 @@ from dynamo.commands.output_files import is_stream
 from dynamo.commands.transfer.destination import Destination
 from dynamo.commands.transfer.exporting import list_into, may_have_ttl, read_listed
 from dynamo.commands.transfer.files import created, errors_of, opened, read_entries
-from dynamo.commands.transfer.importing import Done, Importer
+from dynamo.commands.transfer.importer import Done, Importer
 from dynamo.commands.transfer.json_lines import line_of
 from dynamo.commands.transfer.large_keys import LargeKeyTransfer, is_large
 from dynamo.commands.transfer.lines import BadLine

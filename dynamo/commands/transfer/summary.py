@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from dynamo.commands.printing import one_line
-from dynamo.commands.transfer.importing import Done, ImportOutcome
+from dynamo.commands.transfer.importer import Done, ImportOutcome
 from dynamo.core.reports.wording import many
 from dynamo.errors import DynamoError
 

@@ -8,7 +8,7 @@ from msgspec import Struct
 from dynamo.core.commands.replies import Failure, Reply, unsupported
 from dynamo.core.datatypes.content import ContentNode, Kind, parse_number
 from dynamo.core.datatypes.members.queries import TOO_MANY, MemberQuery, Selected
-from dynamo.core.datatypes.members.selecting import select
+from dynamo.core.datatypes.members.selector import select
 from dynamo.core.datatypes.operations import LOOK, Look, Operation, Outcome, Refusal, Result
 from dynamo.core.ids import Key
 from dynamo.core.steps import DECODED_BYTES_PER_STEP, Steps

@@ -23,7 +23,7 @@ from dynamo.core.datatypes.editor import PLAIN_OBJECT, OperationRefused
 from dynamo.core.datatypes.lists import ListEditor
 from dynamo.core.datatypes.members.chunked import is_chunked, maybe_claimed
 from dynamo.core.datatypes.members.queries import MemberQuery
-from dynamo.core.datatypes.members.selecting import select
+from dynamo.core.datatypes.members.selector import select
 from dynamo.core.datatypes.merging.trees import is_pending
 from dynamo.core.datatypes.operations import (
     NEEDS_ORDER,

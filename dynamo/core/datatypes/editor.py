@@ -21,7 +21,7 @@ from dynamo.core.datatypes.content import (
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, is_chunked
 from dynamo.core.datatypes.members.order import ChunkedOrder, MemberOrder, order_of
 from dynamo.core.datatypes.members.queries import SELECTED_MAX, TOO_MANY
-from dynamo.core.datatypes.members.rewriting import BATCH_MEMBERS
+from dynamo.core.datatypes.members.rewrite import BATCH_MEMBERS
 from dynamo.core.datatypes.merging import large
 from dynamo.core.datatypes.merging.trees import has_removed, without
 from dynamo.core.datatypes.moment import Moment

@@ -20,7 +20,7 @@ from dynamo.core.datatypes.content import (
     Score,
     exact_parts,
 )
-from dynamo.core.datatypes.members.rewriting import BATCH_MEMBERS
+from dynamo.core.datatypes.members.rewrite import BATCH_MEMBERS
 from dynamo.core.datatypes.operations import (
     AddScores,
     Pop,

@@ -1,7 +1,8 @@
 """The facts about regions: the region config, the marks, the fences, and each node's inner actors.
 
 A *mark* is a number that a region raises while dead keys are collected, and that the others
-remember. A region whose disks show a lower one is back from the past (`node/regions/marks.py`).
+remember. A region whose disks show a lower one is back from the past
+(`node/regions/rollback_guard.py`).
 
 An *inner* actor was drawn after all nodes had stopped talking to a paused region, so that region
 has none of its values (`node/regions/pauses.py`).

@@ -24,7 +24,7 @@ FETCHES_MAX: Final = 8
 
 
 class PulledHeads:
-    """The slow path of `node/sync/pulling.py`."""
+    """The slow path of `node/sync/state_puller.py`."""
 
     def __init__(
         self, objects: ObjectStore, copier: ChunkCopier, send: Send, call_timeout_s: float

@@ -22,7 +22,7 @@ from dynamo.core.needs import scaled_quorum
 from dynamo.core.queries.query import RangeQuery
 from dynamo.core.queries.rows import name_in
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, PlacementPassed
-from dynamo.node.coverage.gathering import BulkReplicaClient
+from dynamo.node.coverage.bulk_replica_client import BulkReplicaClient
 from dynamo.node.coverage.scans import CATCH_UP_S, Coverage
 from dynamo.rpc.messages.coverage import PARTITIONS_MAX, ROWS_MAX, UNSURE, FindRows, RowsPage
 

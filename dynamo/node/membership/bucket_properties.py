@@ -11,7 +11,7 @@ from dynamo.core.regions.changes import fixed_in, prefix_of
 from dynamo.core.regions.region_config import overlap
 from dynamo.errors import BadRequest
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.publishing import Publisher
+from dynamo.node.membership.publisher import Publisher
 
 
 class BucketProperties:

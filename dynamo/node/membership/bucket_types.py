@@ -5,7 +5,7 @@ policy the others do not know. So before a node activates a type, every node of 
 confirm that it has this version of the type on disk. A node that is down prevents this, because it
 might return without the type. Nodes that join at the same time are not missed: each confirmation
 lists all members that its node knows, and a joining node serves only after a node that knows it has
-told it all facts (`node/membership/joining.py`).
+told it all facts (`node/membership/cluster_joiner.py`).
 
 Two nodes may activate a type at the same time. Each needs the other's confirmation, and a node that
 has activated a version accepts no other. So a type has only one set of properties once it is used.
@@ -31,7 +31,7 @@ from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown, Pro
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.gossip import Gossip
-from dynamo.node.membership.publishing import Publisher
+from dynamo.node.membership.publisher import Publisher
 from dynamo.node.part import Handlers, Part
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.membership import ConfirmType, TypeHeld

@@ -2,7 +2,7 @@
 
 Such a node does not know what it held. If it and one other node acknowledged a write, a read that
 asks it and a third node could miss the write, although R + W > N. So its answers do not count until
-it has copied what it lacks from every node that it may share keys with (`sync/refilling.py`). The
+it has copied what it lacks from every node that it may share keys with (`sync/refiller.py`). The
 disk remembers that some are left, because a restart does not bring data back.
 
 A node notices the loss when gossip brings a newer record of itself than its disk has, or when the

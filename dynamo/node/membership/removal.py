@@ -1,10 +1,10 @@
 """Removes a node from the cluster permanently, on an operator's command (Dynamo 4.8.1).
 
 A node that is only down remains a member. The partitions of a removed node move to the others
-(`placement/steering.py`), which copy them from the remaining replicas and receive the hints for the
-removed node. It never returns: the data on its disk may have been deleted and collected since. So
-its name stays removed, and its handshakes are refused (`gate.py`). To serve again, a machine needs
-a new name and an empty directory.
+(`placement/move_driver.py`), which copy them from the remaining replicas and receive the hints for
+the removed node. It never returns: the data on its disk may have been deleted and collected since.
+So its name stays removed, and its handshakes are refused (`gate.py`). To serve again, a machine
+needs a new name and an empty directory.
 
 A removal needs no majority, so it is also the way out when half of the members are gone for good:
 all that are left decide the next placement together (`core/moves/agreement.py`). So two sides of
@@ -23,7 +23,7 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, PeerError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.gate import YIELD_S, MembershipGate
-from dynamo.node.membership.publishing import Publisher
+from dynamo.node.membership.publisher import Publisher
 from dynamo.node.part import Job, Part
 from dynamo.rpc.peers import Peers
 

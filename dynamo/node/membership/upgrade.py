@@ -30,7 +30,7 @@ from dynamo.core.metrics import Gauge, Metric
 from dynamo.errors import DynamoError, LevelTooLow, OutcomeUnknown, StorageError
 from dynamo.node.calls import Send, call_all
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
-from dynamo.node.membership.publishing import Publisher
+from dynamo.node.membership.publisher import Publisher
 from dynamo.node.part import Handlers, Job, Part, answered_by
 from dynamo.rpc.instances import Instances
 from dynamo.rpc.messages.membership import Heartbeat, LevelPrepared, PrepareLevel

@@ -6,7 +6,7 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send, call_all
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.publishing import Publisher
+from dynamo.node.membership.publisher import Publisher
 from dynamo.rpc.messages.membership import GossipExchange
 
 CONFIRM_S_MAX = 2.0

@@ -22,7 +22,7 @@ from dynamo.rpc.messages.replicas import (
     ReplicaPutPart,
     ReplicaPuts,
 )
-from dynamo.storage.fetching import Fetcher
+from dynamo.storage.fetcher import Fetcher
 from dynamo.storage.free_space import FreeSpace
 
 

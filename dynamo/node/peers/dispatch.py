@@ -33,7 +33,7 @@ from dynamo.rpc.messages.base import EpochCheck, Request
 from dynamo.rpc.messages.membership import GossipExchange, GossipOffer, Heartbeat
 from dynamo.rpc.messages.replicas import ReplicaGet
 from dynamo.rpc.server import Respond
-from dynamo.storage.fetching import Fetcher
+from dynamo.storage.fetcher import Fetcher
 from dynamo.storage.free_space import FreeSpace
 
 _FOR_REMOVED: Final = frozenset({Heartbeat, GossipOffer, GossipExchange})

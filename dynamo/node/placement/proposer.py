@@ -12,7 +12,7 @@ from dynamo.core.moves.agreement import Ballot, Proposal, Vote
 from dynamo.errors import DynamoError, OutcomeUnknown, PlacementPassed
 from dynamo.node.calls import Send, committed
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
-from dynamo.node.membership.publishing import Publisher
+from dynamo.node.membership.publisher import Publisher
 from dynamo.node.placement.voter import Voter
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.placement import AskVote, VoteGiven

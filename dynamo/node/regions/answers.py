@@ -20,11 +20,11 @@ from dynamo.node.regions.chunks import answer_fill, answer_read
 from dynamo.node.regions.quorums import quorum_digests, quorums_by_partition
 from dynamo.node.regions.receiving import receive
 from dynamo.node.regions.relay import Relay
+from dynamo.node.regions.sending.anti_entropy import LISTED_MAX, owner_of, tree_of
 from dynamo.node.regions.sending.channels import Channels
-from dynamo.node.regions.sending.comparing import LISTED_MAX, owner_of, tree_of
 from dynamo.node.regions.sending.pieces import PieceAssembler
 from dynamo.node.regions.surroundings import Surroundings
-from dynamo.node.requests.reads.searching import SessionSearch
+from dynamo.node.requests.reads.session_search import SessionSearch
 from dynamo.node.sync.comparison import NODES_MAX, partitions_of
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages import regions as messages

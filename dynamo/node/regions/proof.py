@@ -11,7 +11,7 @@ It is the proof of `node/tombstones/collector.py`, with these changes:
 3. Each region is asked about each key, and judges by its own time whether it is dead. Then the
    other regions collect it, and this one last.
 4. A region that is added gets nothing until all nodes of all others have it in their region
-   configs, and is empty until then (`joining.py`). A removed one is refused for ever.
+   configs, and is empty until then (`share_joiner.py`). A removed one is refused for ever.
 5. A paused region is not asked. So only keys go that it cannot have: those of inner actors
    (`pauses.py`).
 

@@ -24,21 +24,21 @@ from dynamo.node.maintenance import Maintenance
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.part import Part
 from dynamo.node.pubsub.broker import Broker
-from dynamo.node.regions.admin.operating import RegionCommands
-from dynamo.node.regions.admin.reporting import RegionReporter
+from dynamo.node.regions.admin.region_commands import RegionCommands
+from dynamo.node.regions.admin.reporter import RegionReporter
 from dynamo.node.regions.answers import RegionAnswers
 from dynamo.node.regions.chunks import fetch_from
-from dynamo.node.regions.joining import ShareJoiner
-from dynamo.node.regions.marks import RollbackGuard
 from dynamo.node.regions.pauses import Pauses
-from dynamo.node.regions.pinging import PING_S, Heard, RegionPinger
+from dynamo.node.regions.pinger import PING_S, Heard, RegionPinger
 from dynamo.node.regions.proof import SharedRounds
 from dynamo.node.regions.relay import Relay
+from dynamo.node.regions.rollback_guard import RollbackGuard
 from dynamo.node.regions.sending.channels import Channels
 from dynamo.node.regions.sending.messages import RegionBridge
 from dynamo.node.regions.sending.pieces import PieceAssembler
+from dynamo.node.regions.share_joiner import ShareJoiner
 from dynamo.node.regions.surroundings import Surroundings
-from dynamo.node.requests.reads.searching import SessionSearch
+from dynamo.node.requests.reads.session_search import SessionSearch
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.regions import RegionSearch
 from dynamo.rpc.regions.wire import RegionWire

@@ -18,7 +18,8 @@ class Relay:
     """Asks the nodes of this region, for a collector in this or another one.
 
     Attributes:
-        is_asked: set when this node takes part in a round with another region (`marks.py`).
+        is_asked: set when this node takes part in a round with another region
+            (`rollback_guard.py`).
     """
 
     def __init__(self, around: Surroundings) -> None:

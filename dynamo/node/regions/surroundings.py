@@ -19,12 +19,12 @@ from dynamo.node.calls import Send, call_all
 from dynamo.node.chunks.copier import ChunkCopier
 from dynamo.node.generations.flusher import Flusher
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
-from dynamo.node.membership.publishing import Publisher
+from dynamo.node.membership.publisher import Publisher
 from dynamo.node.pacing import Pacer
 from dynamo.node.regions.link import RegionLink
 from dynamo.node.regions.sending.window import Lane
 from dynamo.node.stores import Stores
-from dynamo.node.sync.pulling import state_units
+from dynamo.node.sync.state_puller import state_units
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.messages.regions import RegionPut, RegionStored

@@ -33,7 +33,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Job, Part
 from dynamo.node.stats import Counters
-from dynamo.node.sync.pulling import UNIT_BYTES
+from dynamo.node.sync.state_puller import UNIT_BYTES
 from dynamo.node.tasks import Tasks, woken
 from dynamo.rpc.messages.base import Done, Reply
 from dynamo.rpc.messages.replicas import ReplicaPut

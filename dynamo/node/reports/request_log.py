@@ -24,7 +24,7 @@ from dynamo.node.host import Host
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.node.replica.replica import Replica
-from dynamo.node.requests.observing import Notable
+from dynamo.node.requests.observers import Notable
 from dynamo.rpc.messages.replicas import ReplicaGet
 from dynamo.rpc.messages.reports import REQUEST_ID_CHARS_MAX, LogRequest
 

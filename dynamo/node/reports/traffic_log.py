@@ -14,7 +14,7 @@ from dynamo.core.reports.traffic import (
     NodeRequest,
     NodeTraffic,
 )
-from dynamo.node.requests.observing import SAMPLE_EVERY, Kind, Notable
+from dynamo.node.requests.observers import SAMPLE_EVERY, Kind, Notable
 
 KEPT_S: Final = 3600
 _WINDOW_S: Final = 30

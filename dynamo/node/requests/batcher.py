@@ -30,12 +30,12 @@ from dynamo.node.requests.collections.member_reads import MemberReads
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.flushed import retry_flushed
 from dynamo.node.requests.key_request import AnyKeyRequest, Reason
-from dynamo.node.requests.observing import Observers
+from dynamo.node.requests.observers import Observers
 from dynamo.node.requests.reads.read_batches import ReadBatches
 from dynamo.node.requests.reads.reader import Reader
-from dynamo.node.requests.reads.searching import SessionSearch
+from dynamo.node.requests.reads.session_search import SessionSearch
 from dynamo.node.requests.updates import ordered, updater
-from dynamo.node.requests.writes.forwarding import WriteForwarder, coordinators_before, relayed_for
+from dynamo.node.requests.writes.forwarder import WriteForwarder, coordinators_before, relayed_for
 from dynamo.node.requests.writes.version_generator import Store, VersionGenerator
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
 from dynamo.node.requests.writes.write import tally_of

@@ -39,8 +39,8 @@ from dynamo.errors import DynamoError, NotReady, QuorumError
 from dynamo.node.requests.batcher import Batcher
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest
-from dynamo.node.requests.observing import Notable, Observers
-from dynamo.node.requests.reads.searching import SessionSearch
+from dynamo.node.requests.observers import Notable, Observers
+from dynamo.node.requests.reads.session_search import SessionSearch
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.updates.updater import keeps_resets, quorums_for
 from dynamo.node.requests.writes.forwarded import ForwardedWrites

@@ -34,7 +34,7 @@ from dynamo.node.part import Job, Part
 from dynamo.node.stats import Counters
 from dynamo.node.sync.comparison import ANY_N, Ask, Difference, TreeAnswers, TreeComparison
 from dynamo.node.sync.inflow import QUIET_S
-from dynamo.node.sync.pulling import StatePuller
+from dynamo.node.sync.state_puller import StatePuller
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.replicas import ReplicaGet

@@ -10,7 +10,7 @@ from typing import Final
 
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
-from dynamo.node.sync.pulling import PAUSE_S_MAX, UNIT_BYTES
+from dynamo.node.sync.state_puller import PAUSE_S_MAX, UNIT_BYTES
 
 PAGE_BYTES_MAX: Final = 2**20
 """Without clients. To merge such a page takes the event loop up to 5 ms."""

@@ -5,8 +5,8 @@ with their digests (`partition_pages.py`), and those that differ are fetched. It
 all buckets, so the result does not depend on which `n_val` it has heard of.
 
 The list is in the order of hashes, so its first page is a random sample. If this node lacks most of
-the sample's keys in some range of the disk, it streams that range (`streaming.py`) and then starts
-the list again. Level 1 has no streams.
+the sample's keys in some range of the disk, it streams that range (`range_streamer.py`) and then
+starts the list again. Level 1 has no streams.
 """
 
 from collections.abc import Callable
@@ -22,8 +22,8 @@ from dynamo.node.ordering.acceptor import Acceptor
 from dynamo.node.sync.copy_budget import CopyBudget
 from dynamo.node.sync.partition_pages import PAGE_KEYS_MAX, held_digests, root_of
 from dynamo.node.sync.primaries import are_held_here
-from dynamo.node.sync.pulling import StatePuller
-from dynamo.node.sync.streaming import RangeStreamer, range_to_stream
+from dynamo.node.sync.range_streamer import RangeStreamer, range_to_stream
+from dynamo.node.sync.state_puller import StatePuller
 from dynamo.rpc.messages.sync import ListPartition, PartitionPage, ReadRange
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.ranges import Range, range_of

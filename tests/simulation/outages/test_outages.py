@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from dynamo.node.regions.quorums import Quorum
-from dynamo.node.space.reclaiming import SpaceReclaimer
+from dynamo.node.space.reclaimer import SpaceReclaimer
 from tests.planted import datatype_bugs
 from tests.planted.replacing import replaced
 from tests.simulation import swarm

@@ -7,7 +7,7 @@ import pytest
 from dynamo.core.ids import Bucket, encode_key
 from dynamo.core.regions.region_config import Stage
 from dynamo.errors import DeadlineExceeded
-from dynamo.node.regions.sending import comparing
+from dynamo.node.regions.sending import anti_entropy
 from dynamo.node.sync.new_replicas import IncomingMoves
 from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of
 from tests.simulation.support.links import Cut
@@ -138,7 +138,7 @@ def test_a_wait_does_not_end_while_a_node_here_keeps_a_hint():
 
 
 def test_the_lag_covers_keys_that_found_the_queue_full(monkeypatch):
-    monkeypatch.setattr(comparing, "INTERVAL_S", 3600.0)
+    monkeypatch.setattr(anti_entropy, "INTERVAL_S", 3600.0)
     keys = [*map(cart, "abcdef")]
 
     async def story(globe):

@@ -17,7 +17,7 @@ from dynamo.cli import main
 from dynamo.client.client import Client
 from dynamo.commands import dump_requests
 from dynamo.errors import NotReady
-from dynamo.node.coverage import restoring, scans
+from dynamo.node.coverage import dump_restorer, scans
 from tests.unit.http.nodes import running
 from tests.unit.http.talk import serving
 
@@ -28,7 +28,7 @@ DUMP, PARTIAL = Path("a.dump"), Path("a.dump.partial")
 @pytest.fixture(autouse=True)
 def small_and_quick(monkeypatch, tmp_path):
     monkeypatch.setattr(scans, "PAGE_KEYS", 2)
-    monkeypatch.setattr(restoring, "PAGE_S", 0.0)
+    monkeypatch.setattr(dump_restorer, "PAGE_S", 0.0)
     monkeypatch.setattr(dump_requests, "PAUSES_S", (0.0,))
     monkeypatch.chdir(tmp_path)
 

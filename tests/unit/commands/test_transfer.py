@@ -9,7 +9,7 @@ import pytest
 
 from dynamo import TEXT, Client, RateLimited, Value
 from dynamo.client.errors import Lost, Unreachable
-from dynamo.commands.transfer import importing, retries
+from dynamo.commands.transfer import importer, retries
 from dynamo.commands.transfer.requests import Requests
 from tests.unit.commands.running import run
 from tests.unit.http.nodes import add_members, running
@@ -84,7 +84,7 @@ async def test_existing_keys_stay_unless_they_are_to_be_replaced(at, file):
 
 
 async def test_the_lines_of_one_key_take_effect_in_order(at, file, monkeypatch):
-    monkeypatch.setattr(importing, "PAGE_KEYS", 2)
+    monkeypatch.setattr(importer, "PAGE_KEYS", 2)
     path = file("key,value\n" + "".join(f"{number % 3},{number}\n" for number in range(12)))
     await run(at, "import", "--type", "multi", "b", path)
     assert await texts(at, "multi") == {"0": ["0"], "1": ["1"], "2": ["2"]}

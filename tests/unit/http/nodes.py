@@ -13,7 +13,7 @@ from dynamo.core.cluster.membership import MemberRecord, MemberState
 from dynamo.core.cluster.token_ring import placement_of_tokens
 from dynamo.core.ids import Address, NodeId
 from dynamo.core.moves.transitions import seated
-from dynamo.node.membership import joining
+from dynamo.node.membership import cluster_joiner
 from dynamo.node.node import Node
 from dynamo.node.requests.key_request import Reason
 from dynamo.storage.disk.lineage import LineageMemory
@@ -94,7 +94,7 @@ async def running(*, n_val=1, joins=True, engine=None, http_port=0, wall_ms=None
     await node.start()
     try:
         if joins:
-            with patch.object(joining, "CHECK_S", 0.001):  # else most of a test's time
+            with patch.object(cluster_joiner, "CHECK_S", 0.001):  # else most of a test's time
                 await node.joined()
         yield node
     finally:

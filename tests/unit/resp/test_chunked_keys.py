@@ -12,7 +12,8 @@ from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.chunks import forest
 from dynamo.core.chunks.heads import roots_of
 from dynamo.core.codec import decode_siblings
-from dynamo.core.datatypes.members import chunked, selecting
+from dynamo.core.datatypes.members import chunked
+from dynamo.core.datatypes.members import selector as selecting
 from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import ObjectTooLarge

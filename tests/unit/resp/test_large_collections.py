@@ -11,7 +11,7 @@ from dynamo.api.databases import DATABASES
 from dynamo.client.paths import admin_path
 from dynamo.core.chunks import forest
 from dynamo.core.datatypes import updates
-from dynamo.core.datatypes.members import selecting
+from dynamo.core.datatypes.members import selector
 from dynamo.core.ids import Key
 from dynamo.core.reports import key_copies
 from dynamo.errors import BadRequest
@@ -26,7 +26,7 @@ NAMES = [f"m{at}" for at in range(100)]
 def small(monkeypatch):
     monkeypatch.setattr(forest, "LEAF_BYTES", 64)
     monkeypatch.setattr(forest, "SLICE_STEPS", 300)
-    monkeypatch.setattr(selecting, "SELECTED_MAX", 80)
+    monkeypatch.setattr(selector, "SELECTED_MAX", 80)
     monkeypatch.setattr(updates, "MEMBERS_MAX", 100)
 
 

@@ -25,7 +25,7 @@ from dynamo.commands.transfer.from_redis.discovery import Discovery, Topology
 from dynamo.commands.transfer.from_redis.server import SourceError
 from dynamo.commands.transfer.from_redis.source import TOO_LARGE, Source, SourceKey, Unfit
 from dynamo.commands.transfer.from_redis.url import parse_url
-from dynamo.commands.transfer.importing import Importer, pages_of
+from dynamo.commands.transfer.importer import Importer, pages_of
 from dynamo.commands.transfer.records import ImportedValue, ImportEntry
 from dynamo.commands.transfer.requests import Requests
 from dynamo.commands.transfer.spooled import SpooledCollection

@@ -22,7 +22,7 @@ from dynamo.core.datatypes.members.chunked import (
     sortable,
 )
 from dynamo.core.datatypes.members.queries import MemberSpan, Ranks, Scores
-from dynamo.core.datatypes.members.rewriting import Rewrite, rewritten
+from dynamo.core.datatypes.members.rewrite import Rewrite, rewritten
 from dynamo.core.ids import Actor
 
 PAGE_MEMBERS_MAX: Final = 1000

@@ -1,6 +1,6 @@
 """What a read asks of a collection. A query is data, so it can go to a node that has the chunks.
 
-`selecting.py` answers them.
+`selector.py` answers them.
 """
 
 from typing import Annotated, Final, TypeAlias

@@ -36,7 +36,7 @@ from msgspec.structs import replace
 
 from dynamo.core.datatypes.content import Content, ContentNode, Kind, Text
 from dynamo.core.datatypes.members.chunked import is_chunked, is_outline
-from dynamo.core.datatypes.members.rewriting import BATCH_MEMBERS
+from dynamo.core.datatypes.members.rewrite import BATCH_MEMBERS
 from dynamo.core.datatypes.merging import large, resets
 from dynamo.core.datatypes.merging.trees import (
     SiblingTrees,

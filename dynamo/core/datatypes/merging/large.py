@@ -12,7 +12,7 @@ from dynamo.core.chunks.chunk import CHUNK_ID_BYTES, Ref
 from dynamo.core.chunks.heads import Tries
 from dynamo.core.datatypes.content import Children, ContentNode, Kind
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, is_outline
-from dynamo.core.datatypes.members.rewriting import (
+from dynamo.core.datatypes.members.rewrite import (
     BATCH_MEMBERS,
     Rewrite,
     as_inputs,

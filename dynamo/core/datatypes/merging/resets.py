@@ -35,7 +35,7 @@ from dynamo.core.datatypes.content import (
     exact_parts,
 )
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, is_chunked, is_outline
-from dynamo.core.datatypes.members.rewriting import keys_that_differ
+from dynamo.core.datatypes.members.rewrite import keys_that_differ
 from dynamo.core.datatypes.merging.trees import has_removed
 from dynamo.core.datatypes.moment import Moment
 from dynamo.core.datatypes.versions import Reset, Version, copy_of

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator
 from dynamo.core.regions.region_config import RegionId, Share
 from dynamo.errors import NotReady
 from dynamo.node.part import Handlers, Part, answered_by
-from dynamo.node.regions.sending.comparing import RegionAntiEntropy
+from dynamo.node.regions.sending.anti_entropy import RegionAntiEntropy
 from dynamo.node.regions.sending.outbox import Outbox
 from dynamo.node.regions.sending.sync_barriers import SyncBarriers
 from dynamo.node.regions.surroundings import Surroundings

@@ -1,7 +1,7 @@
 """Shows that another region has all of a share that was acknowledged here before some time.
 
 1. Every node is seen without hints. So each such write is on one of its primaries.
-2. After that, every node begins and ends a pass over all that it holds (`comparing.py`). So a
+2. After that, every node begins and ends a pass over all that it holds (`anti_entropy.py`). So a
    write quorum there has each of these keys.
 3. The placement is the same as before, so no write has moved from a late node to an early one.
 

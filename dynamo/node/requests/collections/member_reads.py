@@ -22,7 +22,7 @@ from dynamo.core.datatypes.members.queries import (
     MemberQuery,
     Selected,
 )
-from dynamo.core.datatypes.members.selecting import Selector
+from dynamo.core.datatypes.members.selector import Selector
 from dynamo.core.datatypes.operations import Seen
 from dynamo.core.datatypes.versions import pack, pack_content, unpack_content, unpacker
 from dynamo.core.ids import check_encoded_key

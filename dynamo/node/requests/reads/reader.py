@@ -8,7 +8,7 @@ from dynamo.errors import DeadlineExceeded, PlacementPassed
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.key_request import AnyKeyRequest
 from dynamo.node.requests.reads.read import CopyRemoved, Read
-from dynamo.node.requests.reads.searching import SessionSearch
+from dynamo.node.requests.reads.session_search import SessionSearch
 
 
 class Reader:

@@ -1,4 +1,4 @@
-"""Takes the writes that peers forward to this node (`forwarding.py` sends them) as key requests."""
+"""Takes the writes that peers forward to this node (`forwarder.py` sends them) as key requests."""
 
 from collections.abc import Callable
 from functools import lru_cache, partial

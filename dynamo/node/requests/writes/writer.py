@@ -28,10 +28,10 @@ from dynamo.errors import (
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.key_request import AnyKeyRequest
 from dynamo.node.requests.reads.reader import Reader
-from dynamo.node.requests.reads.searching import home_of
+from dynamo.node.requests.reads.session_search import home_of
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.updates import ordered, updater
-from dynamo.node.requests.writes.forwarding import WriteForwarder, coordinators_before, relayed_for
+from dynamo.node.requests.writes.forwarder import WriteForwarder, coordinators_before, relayed_for
 from dynamo.node.requests.writes.version_generator import Store
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
 from dynamo.node.requests.writes.write import tally_of

@@ -15,9 +15,9 @@ from dynamo.core.codec import encode_siblings
 from dynamo.core.datatypes import editor, join, updates
 from dynamo.core.datatypes import operations as op
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.members import rewriting
+from dynamo.core.datatypes.members import rewrite
 from dynamo.core.datatypes.members.queries import InRange
-from dynamo.core.datatypes.members.selecting import select
+from dynamo.core.datatypes.members.selector import select
 from dynamo.core.deaths import is_dead
 from dynamo.core.siblings import EMPTY
 from tests.unit.core.datatypes.model import Broken
@@ -150,7 +150,7 @@ class Twins:
 def run(rng):
     with ExitStack() as patches:
         patches.enter_context(patch.object(forests, "SLICE_STEPS", rng.choice((100, 4000))))
-        for module in rewriting, editor:
+        for module in rewrite, editor:
             patches.enter_context(patch.object(module, "BATCH_MEMBERS", 2))
         world = Twins(rng)
         for _ in range(40):

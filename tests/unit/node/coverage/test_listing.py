@@ -12,8 +12,8 @@ from dynamo.core.quorum import Conflicts, ReadQuorum
 from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError, Overloaded
-from dynamo.node.coverage import listing as listings
-from dynamo.node.coverage.listing import LOOK_AHEAD, KeyLister
+from dynamo.node.coverage import key_lister as listings
+from dynamo.node.coverage.key_lister import LOOK_AHEAD, KeyLister
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters

@@ -11,7 +11,7 @@ from dynamo.errors import OutcomeUnknown
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.gossip import Gossip
-from dynamo.node.membership.publishing import Publisher
+from dynamo.node.membership.publisher import Publisher
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 
 N1 = NodeId("n1")

@@ -14,8 +14,8 @@ from dynamo.core.codec import clock_of
 from dynamo.core.ids import Bucket
 from dynamo.core.merkle import HashTree, digest_of, leaves_of, position_of
 from dynamo.node.pacing import Pacer
-from dynamo.node.repair import scrubbing
-from dynamo.node.repair.scrubbing import Scrubber
+from dynamo.node.repair import scrubber
+from dynamo.node.repair.scrubber import Scrubber
 from dynamo.storage.engine import DeleteRow, PutRow, Table
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
@@ -363,7 +363,7 @@ def test_the_scan_reads_everything_by_itself() -> None:
 
 @pytest.mark.parametrize(("round_s", "rate"), [(400, 100), (8, 500)])
 def test_the_scan_is_only_as_fast_as_its_round_needs(monkeypatch, round_s, rate):
-    monkeypatch.setattr(scrubbing, "ROUND_S_MIN", round_s)
+    monkeypatch.setattr(scrubber, "ROUND_S_MIN", round_s)
 
     async def most_rows_per_s(_loop):
         kept = Kept()
@@ -377,7 +377,7 @@ def test_the_scan_is_only_as_fast_as_its_round_needs(monkeypatch, round_s, rate)
         kept.task.cancel()
         return most
 
-    assert simulate(most_rows_per_s) == pytest.approx(rate, abs=2 * scrubbing.OBJECTS_AT_ONCE)
+    assert simulate(most_rows_per_s) == pytest.approx(rate, abs=2 * scrubber.OBJECTS_AT_ONCE)
 
 
 def test_a_scrub_ends_although_a_damaged_place_leads_backwards() -> None:

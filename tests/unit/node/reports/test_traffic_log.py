@@ -6,7 +6,7 @@ from dynamo.core.ids import Key
 from dynamo.core.receipts import Receipt
 from dynamo.errors import DeadlineExceeded
 from dynamo.node.reports.traffic_log import TrafficLog
-from dynamo.node.requests.observing import Notable
+from dynamo.node.requests.observers import Notable
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,7 @@
 """Few slow and failed requests are told, however many there are."""
 
 from dynamo.errors import DeadlineExceeded
-from dynamo.node.requests.observing import NOTABLE_PER_S_MAX, Observers
+from dynamo.node.requests.observers import NOTABLE_PER_S_MAX, Observers
 
 
 def test_a_flood_of_slow_requests_hides_neither_a_failure_nor_the_next_second():

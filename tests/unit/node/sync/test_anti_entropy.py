@@ -23,7 +23,7 @@ from dynamo.node.sync.anti_entropy import AntiEntropy
 from dynamo.node.sync.comparison import TreeAnswers
 from dynamo.node.sync.divergence import DivergenceChecker
 from dynamo.node.sync.inflow import Inflow
-from dynamo.node.sync.pulling import StatePuller
+from dynamo.node.sync.state_puller import StatePuller
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.frames import FRAME_BYTES_MAX, Encoder

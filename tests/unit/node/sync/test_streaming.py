@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.node.sync.streaming import range_to_stream
+from dynamo.node.sync.range_streamer import range_to_stream
 from dynamo.storage.records import partition_prefix, storage_key_of
 from tests.unit.storage.samples import key
 

@@ -22,7 +22,7 @@ from dynamo.errors import DynamoError
 from dynamo.node.host import Host
 from dynamo.node.part import Job, Part
 from dynamo.node.repair.hint_expiry import FULLNESS_MAX, HintExpiry
-from dynamo.node.space.replacing import Evictor
+from dynamo.node.space.evictor import Evictor
 from dynamo.node.space.victims import SMALL_BYTES, Victim, Victims
 from dynamo.node.stores import Stores
 from dynamo.node.tasks import woken

@@ -4,7 +4,7 @@ That takes a fraction of the work of listing keys and fetching them by name. A s
 nothing: it may leave out any key, because a comparison follows (`partition_copier.py`).
 
 Unless the node is idle and its data in memory, a thread reads each page from the disk first. The
-event loop then reads it from the system's cache and sends it in the same turn, as `pulling.py`
+event loop then reads it from the system's cache and sends it in the same turn, as `state_puller.py`
 requires. A record that fails its checksum is left out.
 """
 
@@ -22,7 +22,7 @@ from dynamo.node.sync.copy_budget import (
     CopyBudget,
 )
 from dynamo.node.sync.primaries import are_held_here
-from dynamo.node.sync.pulling import StatePuller, state_units
+from dynamo.node.sync.state_puller import StatePuller, state_units
 from dynamo.rpc.messages.replicas import MISSING
 from dynamo.rpc.messages.sync import RangePage, ReadRange
 from dynamo.storage.engine import KEY_BYTES_MAX

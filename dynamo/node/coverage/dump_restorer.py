@@ -19,7 +19,7 @@ from dynamo.core.quorum import Conflicts, WriteQuorum
 from dynamo.core.tally import QuorumVerdict, Tally
 from dynamo.errors import DeadlineExceeded, DynamoError, QuorumError, UnknownBucketType
 from dynamo.node.coverage import scans
-from dynamo.node.coverage.gathering import BulkReplicaClient
+from dynamo.node.coverage.bulk_replica_client import BulkReplicaClient
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, each_reply
 from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaPut, ReplicaPuts

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from dynamo.core.ids import is_node_id
 from dynamo.core.regions.region_config import RegionId, Share, decode_as
 from dynamo.errors import DynamoError, Overloaded
-from dynamo.node.regions.marks import RollbackGuard
+from dynamo.node.regions.rollback_guard import RollbackGuard
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.rpc.messages.regions import Pong, RegionShares
 from dynamo.rpc.regions.wire import RegionWire

@@ -2,10 +2,10 @@
 
 from dynamo.core.cluster.facts import Fact
 from dynamo.errors import OutcomeUnknown, Overloaded, StorageError
+from dynamo.node.membership.cluster_joiner import PUSH_PEERS_MAX
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.gossip import Gossip
-from dynamo.node.membership.joining import PUSH_PEERS_MAX
 
 
 class Publisher:

@@ -31,7 +31,7 @@ from dynamo.core.reports.wording import many, subject
 from dynamo.errors import NotReady, QuorumTooLarge, RequestError
 from dynamo.node.chunks.dumps import DumpedChunks, fill_a_page
 from dynamo.node.coverage import scans
-from dynamo.node.coverage.gathering import PAGE_BYTES, BulkReplicaClient
+from dynamo.node.coverage.bulk_replica_client import PAGE_BYTES, BulkReplicaClient
 from dynamo.node.coverage.replica_scans import ReplicaScan, order
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys

@@ -11,7 +11,7 @@ from dynamo.core.regions.changes import fixed_in
 from dynamo.core.regions.region_config import RegionId, Share
 from dynamo.core.reports.regions import Regions, RegionStatus, ShareStatus, slowest, worst
 from dynamo.node.part import Part
-from dynamo.node.regions.pinging import Heard
+from dynamo.node.regions.pinger import Heard
 from dynamo.node.regions.sending.channels import Channels
 from dynamo.node.regions.sending.large_keys import SLOW_S
 from dynamo.node.regions.surroundings import Surroundings

@@ -26,7 +26,7 @@ from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, NotReady
 from dynamo.node.calls import call_all
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.regions.admin import channel_shares
-from dynamo.node.regions.admin.reporting import RegionReporter
+from dynamo.node.regions.admin.reporter import RegionReporter
 from dynamo.node.regions.admin.share_changes import POLL_S, ShareChanges
 from dynamo.node.regions.sending.channels import Channels
 from dynamo.node.regions.surroundings import Surroundings

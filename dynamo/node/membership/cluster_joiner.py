@@ -3,7 +3,7 @@
 A node that has its member record on disk publishes it again with a higher incarnation. A new node
 asks its seeds, and announces that it is joining. It serves as soon as it knows the cluster, as a
 coordinator for keys that others hold. The others then let partitions move to it
-(`placement/steering.py`).
+(`placement/move_driver.py`).
 
 A node serves only after another node has told it all its facts, if any can be reached. With some of
 the facts missing it would use wrong bucket properties. It keeps asking as long as any node answers.

@@ -1,7 +1,7 @@
 """Counts the keys of a bucket exactly, without sending their names.
 
 R primaries count each partition side by side, and answer with a checksum of the live keys. If they
-agree, a listing would find just these keys. Otherwise the partition is listed (`listing.py`).
+agree, a listing would find just these keys. Otherwise the partition is listed (`key_lister.py`).
 """
 
 import asyncio
@@ -19,7 +19,7 @@ from dynamo.core.ids import TAG_START, Bucket, NodeId, encode_bucket, has_bucket
 from dynamo.core.quorum import Conflicts
 from dynamo.errors import BadRequest, DynamoError, NotReady
 from dynamo.node.calls import call
-from dynamo.node.coverage.listing import KeyLister
+from dynamo.node.coverage.key_lister import KeyLister
 from dynamo.node.host import Host
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.refill import Refill
