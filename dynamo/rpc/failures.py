@@ -51,7 +51,7 @@ class FailureCode(enum.IntEnum):
     HINTS_FULL = 13
     OUT_OF_SPACE = 14
     CHUNKS_MISSING = 15
-    OUTRANKED = 20
+    OUTRANKED = 16
 
 
 # Other classes are sent as their nearest base class in this table, or as OTHER.

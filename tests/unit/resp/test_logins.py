@@ -54,7 +54,9 @@ async def test_each_command_takes_exactly_the_grants_that_it_names(in_multi):
             if not in_multi:
                 return code(await at.talk.ask(*example(command)))
             _, queued, done = await at.talk.pipeline(("MULTI",), example(command), ("EXEC",))
-            assert code(done) == ("EXECABORT" if code(queued) else None)
+            # As in Redis, a misplaced WATCH is an error that leaves the transaction alone.
+            is_misplaced = command.name == "watch" and code(queued) == "ERR"
+            assert code(done) == ("EXECABORT" if code(queued) and not is_misplaced else None)
             return code(queued)
 
         for command in (command for command in COMMANDS if command.needs):

@@ -114,4 +114,5 @@ def test_the_wire_numbers_never_change() -> None:
         ("HINTS_FULL", 13),
         ("OUT_OF_SPACE", 14),
         ("CHUNKS_MISSING", 15),
+        ("OUTRANKED", 16),
     ]

@@ -271,7 +271,7 @@ async def test_a_reply_that_cannot_be_sent_is_a_failure_at_the_caller() -> None:
         await tick()
         [(_, first), (_, second)] = replies(line)
         assert isinstance(first, Failed)
-        assert first.text.startswith("the reply of n2 cannot be sent: Held takes")
+        assert first.text.startswith("the reply of n2 cannot be sent: CopyHeld takes")
         assert isinstance(second, Failed)
         assert not first.definite
         assert not second.definite
@@ -290,7 +290,7 @@ async def test_a_reply_that_is_too_large_is_logged_once_a_minute(
         assert len(replies(line)) == 3
     [record] = caplog.records
     assert (record.levelno, record.getMessage()) == (logging.WARNING, "a reply cannot be sent")
-    assert record.__dict__["reason"].startswith("Held takes")
+    assert record.__dict__["reason"].startswith("CopyHeld takes")
     assert record.exc_info is None
 
 
