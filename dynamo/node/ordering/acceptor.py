@@ -39,7 +39,7 @@ class Acceptor(Part):
         self._refill = refill
         self._lock = lock
         self._send = send
-        self._fetched: set[tuple[int, NodeId]] = set()  # since the disk was lost
+        self._fetched: set[tuple[int, NodeId]] = set()  # whose promises were fetched in a refill
 
     def handlers(self) -> Handlers:
         return {ReadPromises: answered_by(lambda request: self.promised(request.partitions))}
@@ -106,7 +106,7 @@ class Acceptor(Part):
         return Promised([terms[partition] for partition in partitions], self.promises.floor_us)
 
     async def fetch(self, source: NodeId, partitions: Sequence[int]) -> None:
-        """Take over another node's promises, as a replica must that takes over its keys.
+        """Adopt another node's promises. A replica must do so when it copies that node's keys.
 
         Raises:
             DynamoError: that node or the disk failed.
@@ -124,7 +124,10 @@ class Acceptor(Part):
             self._fetched.update((partition, source) for partition in partitions)
 
     async def _fetch_lost(self) -> None:
-        """A refill can take an hour. With its promises, this node counts for writes meanwhile."""
+        """Fetch the promises that were lost with the disk.
+
+        This node can then acknowledge stamped writes during its refill, which can take an hour.
+        """
         for source in await self._refill.sources():
             shared = self._refill.partitions_of(source)
             if left := [one for one in shared if (one, source) not in self._fetched]:

@@ -1,4 +1,4 @@
-"""Decides how an update relates to the concurrent ones of its key."""
+"""Decides whether an update is ordered, or merged with concurrent updates of its key."""
 
 import enum
 from collections.abc import Callable
@@ -22,11 +22,12 @@ class UpdateMode(enum.Enum):
     """Each mode says whether its updates get a stamp, and whether they need a term.
 
     Attributes:
-        MERGE: it is joined with concurrent updates.
-        CLAIM: likewise, but it has one winner. The term keeps it from winning beside an ordered
-            update while the nodes learn of a new level or of new properties.
+        MERGE: the update is joined with concurrent updates.
+        CLAIM: like MERGE, for a conditional write with one winner, such as SET NX. The term keeps
+            it from winning beside an ordered update while the nodes learn of a new level or of new
+            properties.
         OVERWRITE: a plain SET in a strict database.
-        ORDERED: any other update there.
+        ORDERED: any other update in a strict database.
     """
 
     MERGE = False, False
@@ -40,11 +41,11 @@ class UpdateMode(enum.Enum):
 
 
 class UpdateModes:
-    """Follows the level, the properties and the shares of the Redis databases.
+    """Tracks which Redis databases are strict, by level, properties and sharing with regions.
 
     Attributes:
         strict: the databases whose updates are ordered, by type and name.
-        linearizable: those that have the property `linearizable_reads`.
+        linearizable: the databases that have the property `linearizable_reads`.
     """
 
     def __init__(self, view: ClusterView, lock: LevelLock, renew_actor: Callable[[], None]) -> None:
@@ -66,7 +67,11 @@ class UpdateModes:
         return UpdateMode.MERGE
 
     def claims_need_terms(self, key: Key) -> bool:
-        """All nodes are prepared for a level before the first of them orders an update."""
+        """Whether conditional writes of this key need a term.
+
+        They do once this node is prepared for the level of ordering. All nodes are prepared before
+        the first of them orders an update.
+        """
         return key[:2] in _DATABASES and self._lock.level >= Feature.ORDERING.level
 
     def _on_fact(self, fact: Fact) -> None:
@@ -83,7 +88,8 @@ class UpdateModes:
             and view.regions.region_config.share_of(encode_bucket(database)) is None
         }
         if before.keys() - self.strict.keys():
-            # Otherwise an increment could continue the run of an ordered update that then loses.
+            # A database is no longer strict. Under the old actor, an increment could continue the
+            # run of increments of an ordered update that then loses.
             self._renew_actor()
 
 

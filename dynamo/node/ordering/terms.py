@@ -1,10 +1,10 @@
 """A coordinator's side of the ordering: the terms that it holds, and the ballots of its updates.
 
-A term is no lease. Each update reads a majority under it, and so finds out if it is over.
+A term is not a lease. Each update reads a majority, and so finds out if its term is over.
 
 A new term makes replicas refuse the writes of the old one, whose outcome is then unknown. So a node
-first asks the others to end their terms, and waits for their updates. That is only a courtesy: no
-promise depends on it.
+first asks the others to end their terms, and waits for their updates. This only avoids errors;
+correctness does not depend on it.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from dynamo.node.part import Asked, Handlers, Part
 from dynamo.rpc.messages.ordering import EndTerm, Promised
 
 FLOOR_LAG_US: Final = 10_000_000
-"""The floor rises in such steps, and stays one or two of them behind the cluster's time."""
+"""The floor rises in steps of this size, and lags the cluster's time by one or two steps."""
 
 HANDOVER_S_MAX: Final = 0.5
 
@@ -31,8 +31,9 @@ class Term:
     """A term in which this node coordinates a partition.
 
     Attributes:
-        name: as in stamps.
-        last_stamps: of each key that an update of this term has written, while others are at work.
+        name: the term's encoding in stamps.
+        last_stamps: by key, the last stamp written in this term. Kept while the key has updates in
+            flight.
         is_over: no further update may be stamped in it.
     """
 
@@ -81,7 +82,7 @@ class Terms(Part):
         cluster_name: str,
         drawn: bytes,
     ) -> None:
-        """Hold no term yet. `drawn` are random bytes that no other process has."""
+        """`drawn` are random bytes that distinguish this process from all others."""
         self.acceptor = acceptor
         self._view = view
         self._promises = acceptor.promises
@@ -128,7 +129,7 @@ class Terms(Part):
         return term if term is not None and self.is_current(term) else None
 
     def number_held(self, key: bytes) -> int:
-        """The number of that term; 0 if there is none."""
+        """The number of the term in which this node coordinates a key; 0 if there is none."""
         return stamps.term_number(term.name) if (term := self.held(key)) else 0
 
     def is_current(self, term: Term) -> bool:
@@ -136,16 +137,17 @@ class Terms(Part):
         return not term.is_over and self._promises.terms[term.partition] == term.name
 
     def ballot_in(self, term: Term) -> bytes:
-        """That of an ordered update; b"" if `prepare` has to come first."""
+        """The ballot of an ordered update; b"" if `prepare` has to come first."""
         floor_us = self._floor_us()
         if not self._promises.has_promised(term.partition, term.name, floor_us):
             return b""
         return stamps.term_ballot(self._cluster, floor_us, term.name)
 
     def set_ballot(self) -> bytes:
-        """That of a plain SET.
+        """The ballot of a plain SET.
 
-        If the floor is ahead of the time, as after clocks were set back, instants go on from there.
+        If the floor is ahead of the time, as after clocks were set back, ballots continue above the
+        floor.
         """
         clock_us = int(self._clock_s() * 1e6)
         instant_us = max(1000 * self._passed_ms(), clock_us + self._offset_us)
@@ -155,7 +157,7 @@ class Terms(Part):
         return stamps.set_ballot(self._cluster, instant_us)
 
     def stamp(self, base: bytes, ballot: bytes) -> bytes:
-        """A new stamp."""
+        """A new stamp above `base`, for an update that has read with `ballot`."""
         self._serial += 1
         return stamps.stamp_after(base, ballot, self._serial)
 
@@ -166,7 +168,7 @@ class Terms(Part):
     # -- a change of coordinator -----------------------------------------------------------------
 
     async def prepare(self, key: bytes) -> None:
-        """Begin a term for a key unless this node holds one, and store the own promise.
+        """Begin a term for a key unless this node holds one, and store this node's promise.
 
         Raises:
             DynamoError: the disk failed.
@@ -184,7 +186,7 @@ class Terms(Part):
                 await committed(partial(self._promises.promise, {partition: term.name}, floor_us))
 
     async def _end_others(self, key: bytes, partition: int) -> tuple[bytes, int]:
-        """Returns the highest term and floor that the nodes in reach have promised."""
+        """Ask reachable nodes to end their terms. Returns the highest promised term and floor."""
         view = self._view
         nodes = {view.me, *view.primaries(key), self.acceptor.coordinators.get(partition, view.me)}
         requests = dict.fromkeys(sorted(nodes & view.reachable), EndTerm(partition))
@@ -203,6 +205,6 @@ class Terms(Part):
             term.end(asked.node, answer)
 
     def refused(self, key: bytes, stamp: bytes) -> None:
-        """A replica has refused a write. If it was of the present term, that is over."""
+        """A replica has refused a write. End the current term if the write belongs to it."""
         if (term := self.held(key)) is not None and term.name == stamps.term_of(stamp):
             term.is_over = True

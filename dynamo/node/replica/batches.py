@@ -17,7 +17,7 @@ from dynamo.rpc.server import Respond
 from dynamo.storage.objects import ObjectStore
 
 _BACKLOG_KEYS_MIN = 16
-"""Only hints come in batches without an epoch. So many at once are probably followed by more."""
+"""A batch of this many hints suggests that more follow. Only batches of hints have no epoch."""
 
 
 class BatchAnswers(Part):
@@ -32,7 +32,7 @@ class BatchAnswers(Part):
         state_bytes_max: int,
         on_backlog: Callable[[], None] = lambda: None,
     ) -> None:
-        """`state_bytes_max` is what fits into a message. `on_backlog`: many hints are stored."""
+        """`state_bytes_max` fits into a message. `on_backlog` is called when many hints arrive."""
         self._on_backlog = on_backlog
         self._replica = replica
         self._outcome = replica.outcome
@@ -95,7 +95,7 @@ class BatchAnswers(Part):
         self._put_each(request, respond)
 
     def _put_each(self, request: ReplicaPuts, respond: Respond) -> None:
-        """Most keys of a refused batch may be sound, and a full disk still takes deletes."""
+        """Store the keys singly: most may be valid, and a full disk still takes deletes."""
         awaited, failed = len(request.keys), PutsFailed([], [], [], [])
 
         def ended(position: int, error: DynamoError | None) -> None:

@@ -105,7 +105,7 @@ class Replica(Part):
             BadRequest: the hint is for an invalid node id.
             CodecError: the state does not decode.
             HintsFull: there is no free space for the hint.
-            NoRoom: there is none for the copy.
+            NoRoom: there is no free space for the copy.
             NotReady: this node is leaving.
             Outranked: the stamp is below a promise.
             Overloaded: too many writes wait for the disk.
@@ -201,7 +201,7 @@ class Replica(Part):
             return None
 
     def own_copies(self, keys: Sequence[bytes], version_only: Sequence[bool]) -> list[bytes | None]:
-        """`own_copy` for each key. What holds for all of them is checked once."""
+        """`own_copy` for each key. The conditions that all keys share are checked once."""
         is_plain = not self.fetcher.is_needed and (self._refill is None or self._refill.is_over)
         if not is_plain or (states := self._objects.get_page(keys)) is None:
             return [*map(self.own_copy, keys, version_only)]

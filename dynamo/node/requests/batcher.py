@@ -1,11 +1,16 @@
-"""The two ways of a key request. All key requests of one turn of the loop are a *batch*, which
-needs no task.
+"""Runs each key request on the fast path, in a batch, or else on the slow path, in a task.
 
-A batch sends one message to each peer, and counts the answers in integers. It can only accept a key
-or let it fall back. A key request that falls back takes the slow path in a task (`reads/reader.py`,
-`writes/writer.py`), which has a tally, stand-ins and hints, and makes every refusal. The key
-request takes over what the batch has sent and heard, so nothing is waited for twice, and no write
-is repeated.
+All key requests of one turn of the event loop form a *batch*, which needs no task. A batch sends
+one message to each peer, and counts the answers in integers. It can only accept a key or let it
+fall back. A key request that falls back takes the slow path in a task (`reads/reader.py`,
+`writes/writer.py`), which has a tally, stand-ins and hints, and raises every error. The slow path
+continues with the batch's messages and answers, so nothing is waited for twice, and no write is
+repeated.
+
+Example: GETs of the keys a, b and c arrive in one turn, with R = 2. This node reads its three
+copies, and asks one peer for the three clocks in one message. The clocks of a and b match, so both
+are answered. The clock of c differs, so c falls back: the third replica is asked too, and the
+client gets the merged state.
 """
 
 import asyncio
@@ -45,13 +50,13 @@ from dynamo.node.requests.writes.writer import Writer
 log = logging.getLogger(__name__)
 
 BATCH_KEYS_MAX: Final = 256
-"""So many writes take the event loop for about 10 ms."""
+"""A batch of this many writes occupies the event loop for about 10 ms."""
 
 BATCHED_BYTES_MAX: Final = 16 * 2**10
 """A larger change gains nothing from a batch."""
 
 COLD_S_MAX: Final = 0.25
-"""How long a batch waits for a cold disk. On the slow path, a read can do without the own copy."""
+"""How long a batch waits for a cold disk. The slow path can read without the local copy."""
 
 LARGE_UPDATES_MAX: Final = 6
 
@@ -101,7 +106,7 @@ class Batcher(Part):
         self._open.append(request)
 
     async def close(self) -> None:
-        """End the key requests that take the slow path. Those that fall back later end at once."""
+        """Cancel the key requests on the slow path, and any that fall back later."""
         self._is_closed = True
         for task in self._tasks:
             task.cancel()
@@ -142,7 +147,7 @@ class Batcher(Part):
             self._writes.begin(writes)
 
     def _is_for_here(self, request: AnyKeyRequest, change: Store | Update) -> bool:
-        """Whether this batch goes on with a write. If not, it is forwarded or falls back."""
+        """Whether a write stays in this batch. Otherwise it is forwarded or falls back."""
         env, quorum = self._env, request.write
         route = env.view.route(request.encoded, quorum.n, sloppy=quorum.sloppy)
         is_coordinator, why = route.is_coordinator(env.me), None
@@ -191,7 +196,7 @@ class Batcher(Part):
             self._begin_updates(updates)
 
     def _begin_updates(self, requests: list[AnyKeyRequest]) -> None:
-        """Those of large collections take about a millisecond each, so a turn has only a few."""
+        """Begin updates, but only a few of large collections per turn: each takes about 1 ms."""
         if len(requests) > LARGE_UPDATES_MAX:
             large = (at for at, request in enumerate(requests) if roots_in(request.state))
             if stop := next(islice(large, LARGE_UPDATES_MAX, None), None):
@@ -202,7 +207,7 @@ class Batcher(Part):
     def _may_settle(self, request: AnyKeyRequest) -> bool:
         try:
             return updater.may_settle(self._env, request)
-        except CodecError:  # the key request finds that too
+        except CodecError:  # the slow path raises this error again
             return True
 
     def _accept(self, requests: list[AnyKeyRequest]) -> None:
@@ -226,8 +231,8 @@ class Batcher(Part):
             )
             await self.members.answer(request)
         except DynamoError as error:
-            request.error = error.with_traceback(None)  # whose frames hold the value
-        except Exception as error:  # whatever it is, the request must hear of it
+            request.error = error.with_traceback(None)  # the traceback keeps the value alive
+        except Exception as error:  # the caller must get an answer, even after a bug
             request.error = error
 
     def _ended_slow_path(self, request: AnyKeyRequest, task: asyncio.Task[None]) -> None:
@@ -283,5 +288,5 @@ def _obstacle(route: Route, quorum: WriteQuorum, change: Store | Update) -> Reas
 def _size_bytes(change: Store | Update) -> float:
     try:
         return len(change.value if isinstance(change, Store) else pack(change))
-    except OverflowError:  # of a number; it must not fail the other key requests
+    except OverflowError:  # a number is too large; that must not fail the whole batch
         return math.inf

@@ -1,12 +1,11 @@
-"""Makes the key requests for the reads and writes of clients. Every node can do this (Dynamo 4.5,
-6.4).
+"""Turns the reads and writes of clients into key requests, on any node (Dynamo 4.5, 6.4).
 
 A read is coordinated by the node that receives it, a write by a primary of its key. `batcher.py`
 says how. Arguments that all key requests have:
 
     timeout_s    for the whole key request
     trace        the record for the receipt, if the client wants one
-    session      a read finds all that it knows of the key; what is read or written is added to it
+    session      reads return at least what the session has seen; reads and writes advance it
 """
 
 import asyncio
@@ -48,8 +47,11 @@ from dynamo.node.requests.writes.version_generator import Store, VersionGenerato
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
 
 TOUCH_PAUSES_S: Final = (0.005, 0.03, 0.2)
-"""Before further tries. A coordinator that lacks the value gets it from the write that is on its
-way, or from the repair that follows the touch's read."""
+"""The pauses between the attempts of a touch.
+
+A coordinator that lacks the value gets it from the write that is on its way, or from the repair
+that follows the touch's read.
+"""
 
 _STATE: Final = attrgetter("state")
 
@@ -78,7 +80,7 @@ class Deleted(NamedTuple):
 
     Attributes:
         was_there: False if no context was given and no value found.
-        is_from_stand_ins: no primary has answered that read.
+        is_from_stand_ins: no primary has answered the read before the delete.
     """
 
     was_there: bool
@@ -86,7 +88,7 @@ class Deleted(NamedTuple):
 
 
 class Coordinator:
-    """Coordinates the requests of this node's clients. All raise `BadRequest` for an invalid key.
+    """Coordinates the requests of this node's clients. An invalid key raises `BadRequest`.
 
     Attributes:
         on_notable: see `Observers`.
@@ -115,9 +117,7 @@ class Coordinator:
         self.forwarded = ForwardedWrites(env, self._begin, is_serving)
 
     def _encoded(self, key: Key) -> bytes:
-        """The key of a key request. Raises `NotReady` while this region is being filled with its
-        bucket.
-        """
+        """Encode a key. Raises `NotReady` while its bucket is being copied to this region."""
         encoded = self._env.view.generations.encode(key)
         if self._regions.region_config.closed:
             self._regions.check_serves(encoded)
@@ -159,8 +159,9 @@ class Coordinator:
         """Store `value`, which replaces the values that `context` covers.
 
         A forwarded write with a trace returns when its receipt is complete. This can be long after
-        its quorum was met. A write with a session returns the state. Where reads show the newest
-        value, it replaces what the session knows, whose earlier write could win by a faster clock.
+        its quorum was met. A write with a session returns the state. In a bucket without siblings
+        it also replaces what the session has seen, because an earlier write from a faster clock
+        could otherwise win.
 
         Raises:
             BadRequest: the key has too many siblings, or the value is too large to be sent between
@@ -237,7 +238,7 @@ class Coordinator:
         trace: Trace | None = None,
         session: SessionState | None = None,
     ) -> bool:
-        """Let the values of a key expire at another instant; None: never. False if it has none.
+        """Set the expiry of a key's values; None for never. Returns False if the key is missing.
 
         The key is read, and a primary writes the touch (`core/touches.py`).
 
@@ -286,13 +287,13 @@ class Coordinator:
     ) -> Deleted:
         """Store a tombstone that replaces what `context` covers, or without it what a read finds.
 
-        Nothing is stored if that finds no value, unless the value has expired: by another clock, or
-        after a touch that is on its way, it may be alive. Nothing is read if too few replicas can
-        be reached for the tombstone.
+        Nothing is stored if the read finds no value, unless the value has expired: by another
+        clock, or after a touch that is on its way, it may be alive. Nothing is read if too few
+        replicas can be reached for the tombstone.
 
-        A data type is deleted by an update where that records more than a tombstone can: what it
-        has seen of counters, that it wins, and its stamp. `is_typed` says that the bucket is for
-        data types.
+        A data type is deleted by an update where that records more than a tombstone can: the counts
+        that the delete has seen, that it wins over concurrent updates, or its stamp. `is_typed`
+        says that the bucket is for data types.
 
         Raises:
             RequestError: as for `get` and `put`.
@@ -343,7 +344,8 @@ class Coordinator:
                 if result.refusal is None:
                     return deleted
             except DynamoError as error:
-                if not error.definite:  # otherwise the tombstone may do, since it needs no read
+                # After a definite error, try a plain tombstone, which needs no read.
+                if not error.definite:
                     raise
         tombstone = Value(body=b"", content_type="", modified_at_ms=self._wall_ms(), deleted=True)
         if seen:

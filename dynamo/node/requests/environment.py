@@ -22,8 +22,11 @@ from dynamo.node.requests.collections.forests import KeyForests
 from dynamo.node.stats import Counters
 
 CATCH_UP_S = 0.5
-"""How long a refused request waits for the newer placement. Then it is made anew with the one it
-has: the refusal starts another attempt to read the placement, or else its sender is gone."""
+"""How long a refused request waits for the newer placement.
+
+It is then retried with the old placement. Either it is refused again, which fetches the placement
+again, or the node that refused it is gone.
+"""
 
 
 class TimedRequest(Protocol):
@@ -36,8 +39,8 @@ class TimedRequest(Protocol):
 class Deadlines:
     """Tells requests that their time is up.
 
-    Nearly all end long before. So there is one timer, for the earliest deadline, and only requests
-    that are at work when it rings get their own.
+    Nearly all requests end long before their deadlines. So there is one timer, for the earliest
+    deadline, and only requests that are still in flight when it fires get timers of their own.
     """
 
     def __init__(self) -> None:
@@ -70,7 +73,7 @@ class Deadlines:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Environment:
-    """The node around a read or write.
+    """The parts and settings of the node that a read or write uses.
 
     Attributes:
         me: the coordinator.
@@ -79,7 +82,7 @@ class Environment:
         cluster_ms: the time by which values expire.
         replica_timeout_s: a node that does not answer in this time has failed.
         stragglers_s_max: how long after its start a request may send a state. Later, its values may
-            have been deleted and forgotten.
+            have been deleted, and their tombstones collected.
         read_repair: whether reads repair primaries that are behind.
         state_bytes_max: limits a value, and each message about it.
     """
@@ -106,7 +109,7 @@ class Environment:
     deadlines: Deadlines = field(default_factory=Deadlines)
 
     async def catch_up(self, refused: Route, until_s: float) -> None:
-        """Wait until a request that was refused because of its epoch can be made anew.
+        """Wait until a request that was refused because of its epoch can be retried.
 
         Raises:
             DeadlineExceeded: `until_s` came first; definite.

@@ -1,7 +1,8 @@
-"""Makes a request again if its bucket was flushed meanwhile (`core/generations.py`).
+"""Retries a request if its bucket was flushed meanwhile (`core/generations.py`).
 
 What the first attempt has written is flushed, so a write does not count twice. The second attempt
-is a key request of its own, because late replies to the first still use that one's key and state.
+is a key request of its own, because late replies to the first still use the first request's key and
+state.
 """
 
 from collections.abc import Callable, Iterable
@@ -24,9 +25,9 @@ _OnDone = Callable[[AnyKeyRequest], None]
 
 
 def retry_flushed(generations: Generations, ending: Iterable[AnyKeyRequest]) -> None:
-    """Let those of these key requests whose generation has passed go on in the current one.
+    """Retry in the current generation each key request whose bucket was flushed meanwhile.
 
-    A forwarded key request is made again by its sender.
+    A forwarded key request is retried by its sender.
     """
     for request in ending:
         if (

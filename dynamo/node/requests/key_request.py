@@ -1,7 +1,7 @@
 """A key request: what a client asks of one key, from its front end to the replicas and back.
 
-It is the same for a read, a put, a touch and an update. A batch serves it if it is a usual one.
-Otherwise it falls back, and takes the slow path from where the batch has left it
+Reads, puts, touches and updates all use this struct. A batch serves the usual cases. In any other
+case the request falls back to the slow path, which continues where the batch stopped
 (`batcher.py`).
 """
 
@@ -55,49 +55,49 @@ class Reason(enum.Enum):
 
 
 class KeyRequest(Struct, Generic[_T], eq=False):
-    """Nothing happens until it is awaited or begun, which is done once.
+    """One operation on one key. It starts when it is awaited or begun, and runs only once.
 
     Attributes:
         begins: `Batcher.begin`.
         shown: makes the result of a key request that has succeeded.
-        encoded: the key.
+        encoded: the encoded key.
         deadline_s: by the loop's clock.
-        change: None reads. An update reads first.
-        is_ordered: the first primary coordinates it, and not just any.
-        mode: of an update.
+        change: what to write; None for a read. An update reads first.
+        is_ordered: the first reachable primary must coordinate the request.
+        mode: whether an update is ordered or merged.
         return_state: `state` is wanted after a `Store`.
         known: what the client's session has seen of the key before an update.
         forwarded: the peer that sent it, and its message.
-        is_counted: it is a request of a client of this node.
-        is_timed: it is a sample of the latency. Few keys of a request for many are.
+        is_counted: the request comes from a client of this node, and counts in the metrics.
+        is_timed: its latency is recorded. A bulk request times only a few of its keys.
         turns: limits how many key requests of one request read on the slow path, as their values
             may be large.
-        shown_in_steps: takes the place of `shown` for one who awaits it.
-        queries: of a read, in case it finds a large collection; None if its heads are enough.
+        shown_in_steps: an asynchronous `shown`, used instead if the request is awaited.
+        queries: the members that a read wants of a large collection; None if the heads are enough.
 
-        on_done: None once it has ended or was cancelled.
+        on_done: the callback; None once the request has ended or was cancelled.
         owner: the task that awaits it.
         task: runs it after it has fallen back to the slow path.
-        route: by which it was forwarded or is coordinated here.
-        answer: of the primary to which a batch has forwarded it.
+        route: the replicas that were chosen when the request was forwarded or coordinated here.
+        answer: the reply of the primary to which a batch has forwarded the request.
         reading: the read that has taken over from a batch.
         has_read: `state` is what R replicas hold.
         sends_until_s: loop time after which its state must not be sent any more.
         settled_ms: see `Moment`.
-        term: in which it reads with its `ballot`, and writes with its `stamp`.
+        term: the term in which an update reads with its `ballot`, and writes with its `stamp`.
         replicated: a stamp under which a majority has stored the state with this clock.
-        is_final: it has changed nothing, and a majority holds what it has found.
+        is_final: the update has changed nothing, and a majority holds what it has found.
         updated: what an update made of the key; `minted_by` is None if it changed nothing.
         written: the encoded state with its dot; empty if an update left a missing key missing.
-        writing: its last attempt. It has begun then, and must never be made again.
+        writing: the last attempt to send the write. Once set, the change must not be applied again.
         account: tells what the replicas have answered so far.
 
-        size_bytes: of the values in `state`, if a client reads it.
-        primaries: that have answered the read from a complete copy.
-        holders: those of them that surely hold all of `state`.
+        size_bytes: the size of the values in `state`, if a client reads it.
+        primaries: how many primaries have answered the read from a complete copy.
+        holders: how many of these primaries certainly hold all of `state`.
         acks: nodes that had stored the write when its quorum was met.
         seen: the join of a large collection, with the answers to `queries`.
-        clock: encoded; that of the key after an update.
+        clock: the encoded clock of the key after an update.
     """
 
     begins: Callable[["KeyRequest[Any]"], None]
@@ -155,18 +155,18 @@ class KeyRequest(Struct, Generic[_T], eq=False):
     clock: bytes = b""
 
     def showing(self, shown: Callable[["KeyRequest[Any]"], _U]) -> "KeyRequest[_U]":
-        """The same key request with another result."""
+        """Set the function that makes the result, and return this key request."""
         request: KeyRequest[Any] = self
         request.shown, request.shown_in_steps = shown, None
         return request
 
     def begin(self, on_done: Callable[["KeyRequest[Any]"], None]) -> None:
-        """Begin without a task. `on_done` is called once, never at once; it asks for `result`."""
+        """Begin without a task. `on_done` is called once, later, and should call `result`."""
         self.on_done = on_done
         self.begins(self)
 
     def cancel(self) -> None:
-        """Nobody waits any more. A write that has not begun is not made."""
+        """Stop waiting for the result. A write that has not begun is dropped."""
         self.on_done = None
         if self.task is not None:
             self.task.cancel()
@@ -197,7 +197,7 @@ class KeyRequest(Struct, Generic[_T], eq=False):
 AnyKeyRequest = KeyRequest[Any]
 
 Accept = Callable[[list[AnyKeyRequest]], None]
-"""Takes the key requests that a batch has done."""
+"""The callback for the key requests that a batch has completed."""
 
 FallBack = Callable[[AnyKeyRequest, Reason], None]
-"""Takes a key request that has to take the slow path."""
+"""The callback for a key request that needs the slow path."""

@@ -1,6 +1,4 @@
-"""Counts and times key requests, and tells observers of a sample, and of those that failed or were
-slow.
-"""
+"""Counts and times key requests, and reports failed, slow and sampled ones to observers."""
 
 import random
 from collections.abc import Callable, Sequence
@@ -21,16 +19,20 @@ from dynamo.node.stats import Distribution, Stats
 SLOW_S = 0.05
 
 NOTABLE_PER_S_MAX = 20
-"""Of slow requests and of failed ones. Under overload all are slow, and receipts add to it."""
+"""How many slow requests, and how many failed ones, are reported per second.
+
+Under overload all requests are slow, and making their receipts adds to the load.
+"""
 
 SAMPLE_EVERY = 16
-"""One in so many requests is sampled, on average."""
+"""One in this many requests is sampled, on average."""
 
 Kind = Literal["get", "put", "delete"]
 
 _STATE = attrgetter("state")
 
-# With equal gaps, a client that goes round its keys would seem to use only a few of them.
+# The gaps between samples vary. Otherwise a client that cycles through its keys would seem to use
+# only a few of them.
 _GAPS = [*range(1, 2 * SAMPLE_EVERY)] * 32 + [SAMPLE_EVERY - 1]
 random.Random(0).shuffle(_GAPS)
 
@@ -40,8 +42,8 @@ class Notable(NamedTuple):
 
     Attributes:
         kind: the read before a delete or a conditional write is a request of its own.
-        receipt: as far as known at the answer. A forwarded write is told by both nodes, and only
-            its coordinator knows the replicas.
+        receipt: as far as known at the answer. A forwarded write is reported by both nodes, and
+            only its coordinator knows the replicas.
         owner: the task that awaits it, if any.
     """
 
@@ -54,11 +56,11 @@ class Notable(NamedTuple):
 
 
 class Observers:
-    """What a node notes of its key requests, whichever way they take.
+    """Records the statistics of key requests, on the fast and the slow path.
 
     Attributes:
         on_notable: called with the first `NOTABLE_PER_S_MAX` slow and failed ones of each second.
-        on_sample: called with a sample of all requests. Neither may raise.
+        on_sample: called with a sample of all requests. Neither callback may raise.
     """
 
     def __init__(
@@ -80,7 +82,7 @@ class Observers:
         self.on_sample: list[Callable[[Key, Kind], None]] = []
 
     def began(self, key_requests: Sequence[AnyKeyRequest]) -> None:
-        """Count the requests among these key requests."""
+        """Count and sample the key requests that come from this node's clients."""
         stats, key_requests = (
             self._stats,
             [key_request for key_request in key_requests if key_request.is_counted],
@@ -101,7 +103,7 @@ class Observers:
         self._until_sample = at - len(key_requests)
 
     def ended(self, key_requests: Sequence[AnyKeyRequest]) -> None:
-        """Note what became of key requests that have begun."""
+        """Record the latencies, sizes and errors of key requests that have ended."""
         stats, now_s = self._stats, self._stopwatch_s()
         gets: list[AnyKeyRequest] = []
         puts: list[AnyKeyRequest] = []
@@ -172,14 +174,14 @@ class Observers:
         )
 
     def allows(self, error: DynamoError | None) -> bool:
-        """Count a request that ended so. Returns whether it may be told."""
+        """Count a slow or failed request. Returns whether the rate limit allows reporting it."""
         if (second := int(self._clock_s())) != self._second:
             self._second, self._told = second, [0, 0]
         self._told[error is None] += 1
         return self._told[error is None] <= NOTABLE_PER_S_MAX
 
     def report(self, request: Notable) -> None:
-        """Tell of a request that `allows` has let through."""
+        """Report a request that `allows` has let through."""
         for noted in self.on_notable:
             noted(request)
 

@@ -2,7 +2,7 @@
 
 Only requests that ask for a receipt are traced, and a traced read asks all replicas. After the
 answer is known, `whole` waits for the remaining replicas, so that the receipt includes slow ones.
-Other requests keep only their replies, from which `untraced_account` tells less.
+Other requests keep only their replies, from which `untraced_account` makes a less detailed account.
 """
 
 import asyncio

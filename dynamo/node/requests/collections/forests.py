@@ -21,15 +21,18 @@ from dynamo.node.part import Part
 from dynamo.node.tasks import Tasks, woken
 
 MADE_MAX: Final = 1000
-"""New chunks of long work in memory."""
+"""How many new chunks long work may keep in memory before they are written to disk."""
 
 _RETRY_S: Final = 0.005
-_KEPT_FACTOR: Final = 10  # a result is kept so many times as long as it took
+_KEPT_FACTOR: Final = 10  # a result is kept for this multiple of the time that it took
 
 
 @dataclass(slots=True)
 class _LongWork:
-    """`roots` are pinned for `kept_s` after each use. `timer` forgets it a second sooner."""
+    """Work on one key that takes many turns of the loop, and its result.
+
+    `roots` are pinned for `kept_s` after each use. `timer` drops the result a second sooner.
+    """
 
     forest: Forest
     kept_s: float = PIN_S_MIN
@@ -40,7 +43,10 @@ class _LongWork:
 
 
 class KeyForests(Part):
-    """The forests of encoded keys. Each attempt of a request gets its own."""
+    """Makes a `Forest`, the view of a key's chunks, for each attempt of a request.
+
+    Keys are encoded.
+    """
 
     def __init__(self, copier: ChunkCopier, tasks: Tasks) -> None:
         self._copier = copier
@@ -56,7 +62,7 @@ class KeyForests(Part):
         return [Count("collection_slices", meaning, lambda: self._slices)]
 
     def for_read(self, key: bytes, refusal: str = "") -> Forest:
-        """One that knows the results of long work on the key."""
+        """A forest for a read, with the results of finished long work on the key."""
         chunks = self._store.of(key)
         forest = Forest(chunks, refusal=refusal)
         if (
@@ -76,7 +82,7 @@ class KeyForests(Part):
         return forest
 
     def succeeded(self, key: bytes, forest: Forest, roots: Sequence[ChunkId] = ()) -> None:
-        """End an attempt. `roots` are those of the head that it is about to store."""
+        """End an attempt. `roots` are the roots of the head that the attempt is about to store."""
         if roots:
             self._hand_over(key, forest, roots)
         if forest.has_resumed and (work := self._work.get(key)) and work.ended.is_set():
@@ -96,7 +102,7 @@ class KeyForests(Part):
             work.kept_s, work.roots = earlier.kept_s, earlier.roots
 
     async def finish(self, key: bytes, unfinished: Unfinished, until_s: float) -> None:
-        """Wait until a request is worth repeating.
+        """Begin long work if necessary, and wait for its end, so that the request can be retried.
 
         Raises:
             NotReady: the time is up; the work goes on.
@@ -130,7 +136,7 @@ class KeyForests(Part):
         """
         copier, chunks, has_tries = self._copier, self._store.of(key), True
         if (pin := chunks.pins.get(tuple(roots))) is not None and pin.is_complete:
-            await asyncio.sleep(_RETRY_S)  # they are damaged, or were fetched for another update
+            await asyncio.sleep(_RETRY_S)  # damaged, or already fetched for another update
         elif can_spare:
             has_tries = await copier.fetch_if_quick(key, roots, until_s)
         else:
@@ -166,7 +172,7 @@ class KeyForests(Part):
             work.ended.set()
 
     async def _spill(self, key: bytes, work: _LongWork, forest: Forest) -> None:
-        """Have on this disk all that the work needs and has made."""
+        """Store on this node's disk all chunks that the work needs or has made."""
         chunks, before, roots = self._store.of(key), work.roots, forest.roots_in_progress()
         self._hand_over(key, forest, roots)
         forest.made.clear()

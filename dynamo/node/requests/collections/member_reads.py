@@ -1,8 +1,8 @@
-"""The second half of a read of a large collection. The first has found its heads, as for any key.
+"""Reads the members of a large collection, after the usual quorum read has found its heads.
 
-Heads name their chunks by hashes, so any node that has those gives the same answer, and all slices
-of a long answer show one moment. A primary answers from its own disk, and fetches what it lacks.
-Another node sends the heads and its queries to a primary.
+Heads name their chunks by hashes, so any node that has the chunks gives the same answer, and all
+slices of a long answer show one moment. A primary answers from its own disk, and fetches what it
+lacks. Another node sends the heads and its queries to a primary.
 """
 
 import asyncio
@@ -37,9 +37,9 @@ from dynamo.rpc.messages.members import MembersSelected, SelectMembers
 
 LARGE_BYTES: Final = 2**20
 LARGE_AT_ONCE_MAX: Final = 2
-"""So many answers grow beyond `LARGE_BYTES` side by side, which bounds their memory."""
+"""At most this many answers exceed `LARGE_BYTES` at a time, which bounds their memory."""
 
-_MEMBER_BYTES: Final = 256  # of a decoded member, besides its name and text
+_MEMBER_BYTES: Final = 256  # memory per decoded member, besides its name and text
 _HELD_BYTES_MAX: Final = 2 * SELECTED_BYTES_MAX
 _BUSY_S: Final = 0.05
 
@@ -68,7 +68,7 @@ class _QueryRun:
 
     @property
     def size_bytes(self) -> int:
-        """Of the members so far, encoded."""
+        """The encoded size of the members selected so far."""
         return self._size_bytes + (self._selector.size_bytes if self._selector else 0)
 
     def advance(self) -> Seen | None:
@@ -92,7 +92,7 @@ class _QueryRun:
 
 
 class MemberReads(Part):
-    """Gives the key requests that have `queries` and find a head what they have `seen`."""
+    """Answers the `queries` of key requests that find a large collection, and sets their `seen`."""
 
     def __init__(self, env: Environment) -> None:
         self._env = env
@@ -104,9 +104,9 @@ class MemberReads(Part):
         return {SelectMembers: self._select}
 
     def answer_now(self, key_request: AnyKeyRequest) -> bool:
-        """Returns False if `answer` has to follow."""
+        """Try to answer the queries without waiting. Returns False if `answer` has to follow."""
         if key_request.queries is not None and roots_in(key_request.state):
-            with suppress(DynamoError):  # `answer` meets it again
+            with suppress(DynamoError):  # `answer` raises the error again
                 key_request.seen = self._at_once(
                     key_request.encoded,
                     key_request.state,
@@ -117,7 +117,7 @@ class MemberReads(Part):
         return True
 
     async def answer(self, key_request: AnyKeyRequest) -> None:
-        """Raises a `DynamoError` if the chunks cannot be read in time."""
+        """Answer the queries. Raises a `DynamoError` if the chunks cannot be read in time."""
         env = self._env
         if key_request.queries is None or not roots_in(key_request.state):
             return
@@ -133,7 +133,7 @@ class MemberReads(Part):
     def _at_once(
         self, key: bytes, state: Siblings, queries: Sequence[MemberQuery], now_ms: Callable[[], int]
     ) -> Seen | None:
-        """All reads of a turn share one slice."""
+        """Answer within the one slice that all reads of a turn share; None if it is used up."""
         forest = self._forests.for_read(key)
         forest.steps = self._turn_steps
         if forest.is_slice_over:
@@ -185,7 +185,7 @@ class MemberReads(Part):
     async def _at_a_primary(
         self, key_request: AnyKeyRequest, queries: Sequence[MemberQuery], now_ms: int
     ) -> Seen | None:
-        """None if no primary has the answer at once. This node then fetches the chunks."""
+        """Let a primary answer. None if none can at once; this node then fetches the chunks."""
         env = self._env
         request = SelectMembers(
             key_request.encoded, encode_siblings(key_request.state), pack(queries), now_ms

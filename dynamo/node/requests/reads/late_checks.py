@@ -1,9 +1,9 @@
 """Read repair for the primaries that a read did not ask.
 
-Each is asked for its clock of the key soon after the answer, together with the keys of other reads.
-If it differs from what the read returned, all primaries are read anew and repaired. So every read
-compares every primary that can be reached. Only the checks of the last `DELAY_S` are lost when the
-coordinator ends.
+Each such primary is asked for its clock of the key soon after the answer, together with the keys of
+other reads. If it differs from what the read returned, all primaries are read anew and repaired. So
+every read compares every primary that can be reached. Only the checks of the last `DELAY_S` are
+lost when the coordinator's process exits.
 
 The checks also measure the peers that reads avoid, so that one which has recovered is asked again.
 Without read repair they are sent for that alone, without keys.
@@ -24,14 +24,14 @@ from dynamo.rpc.messages.base import ANY_EPOCH, Reply
 from dynamo.rpc.messages.replicas import KEYS_MAX, CopiesHeld, ReplicaGets
 
 DELAY_S = 0.02
-"""How long a check waits for others at most."""
+"""The longest time that a check waits to be batched with other checks."""
 
 _Expected = dict[bytes, tuple[bytes, int]]
 """By encoded key, the clock that a read returned, and its N."""
 
 
 def is_answer(reply: Reply | DynamoError, keys: int) -> TypeGuard[CopiesHeld]:
-    """Whether this answers a batch of so many keys."""
+    """Whether `reply` is a valid answer to a batch of `keys` reads."""
     return type(reply) is CopiesHeld and len(reply.data) == keys >= len(reply.skipped)
 
 

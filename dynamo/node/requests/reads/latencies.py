@@ -13,16 +13,16 @@ from dynamo.core.cluster.ring import Slot
 from dynamo.core.ids import NodeId
 
 SAMPLES = 64
-"""The window. Four slow answers change a peer's rank, and 61 quick ones restore it."""
+"""Samples kept per peer. Four slow answers change its rank, and 61 quick ones restore it."""
 
 UNKNOWN_S = 0.001
-"""Assumed of a peer that has not answered yet: it is tried soon, and not waited for."""
+"""The assumed latency of a new peer. It is low, so the peer is tried soon and hedged early."""
 
 OTHER_ZONE_FACTOR = 2
-"""A peer in another zone must be so many times as quick to be preferred."""
+"""A peer in another zone must be this many times as quick to be preferred."""
 
 SLOW_FACTOR = 2
-"""A read that cannot choose does not rely on a peer that takes so many times as long as another."""
+"""`choose_among` rejects a peer that takes over this many times as long as the quickest one."""
 
 
 class ReplicaChoice(NamedTuple):
@@ -95,7 +95,7 @@ class PeerLatencies:
     def choose_among(
         self, slots: tuple[Slot, ...], needed: int, counting: Set[NodeId]
     ) -> ReplicaChoice | None:
-        """As `choose`, if only some answers count; also None if a slow peer's is needed."""
+        """As `choose`, when only the nodes in `counting` count. None if a slow peer is needed."""
         if (free := self.choose(slots, needed)) is None:
             return None
         ranked = [free.source, *free.witnesses, *free.spares]

@@ -9,8 +9,8 @@ fetched (`replies.py`).
 A read continues after its answer: when the last reply is in, primaries that are behind are sent the
 merged state (`read_repair.py`).
 
-New replicas that are still copying the partition are asked too. That they hold nothing yet is no
-difference to repair.
+New replicas that are still copying the partition are asked too. A key that they do not hold yet
+causes no read repair.
 """
 
 import asyncio
@@ -49,9 +49,10 @@ OBJECT_WAIT_S = 0.02
 
 
 class CopyRemoved(Exception):
-    """A node has shown a clock and then held nothing: it collected a tombstone or delivered a hint.
+    """A node reported a clock, but held nothing when it was asked for the object.
 
-    It has not failed, but its copy may have moved to a node that had answered before.
+    The node has collected a tombstone or delivered a hint. It has not failed, but its copy may have
+    moved to a node that had answered before.
     """
 
 
@@ -60,7 +61,7 @@ class Read:
 
     Attributes:
         done: gets the merged state of all nodes that answered, or the error. After
-            `PlacementPassed`, `Outranked` or `CopyRemoved` the read has to be made anew.
+            `PlacementPassed`, `Outranked` or `CopyRemoved` the read has to be retried.
     """
 
     def __init__(
@@ -72,7 +73,7 @@ class Read:
         notes: Notes | None = None,
         ballot: bytes = b"",
     ) -> None:
-        """Send nothing yet.
+        """Prepare the read; `start` sends it.
 
         Args:
             env: the node that coordinates.
@@ -80,7 +81,7 @@ class Read:
             route: the nodes to ask.
             quorum: the answers that are needed.
             notes: the record for the receipt, if the client wants one.
-            ballot: of the update that reads, if it has one.
+            ballot: set if this is the read of an update that has a ballot.
 
         Raises:
             QuorumError: too few nodes can be asked; definite.
@@ -244,7 +245,7 @@ class Read:
         if isinstance(merged, Siblings):
             return merged
         if self._awaits_object and self._object_from == {self._env.me}:
-            return None  # from the own disk, which no peer would be quicker than
+            return None  # the object is coming from the local disk; no peer would be quicker
         if self._object_timer is None:
             self._object_timer = self._env.loop.call_later(OBJECT_WAIT_S, self._stop_waiting)
         if not self._awaits_object:
@@ -258,7 +259,7 @@ class Read:
         self._advance()
 
     def _fetch(self, nodes: list[NodeId]) -> None:
-        self._fetching.update(nodes)  # all first, as this node may answer immediately
+        self._fetching.update(nodes)  # before sending, as this node may answer immediately
         for node in nodes:
             self._env.counters.objects_fetched += 1
             if self._notes is not None:

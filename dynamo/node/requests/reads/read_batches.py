@@ -1,13 +1,13 @@
 """The reads of a batch ask only as many primaries as their quorums need, the quickest ones.
 
-A batch decides one case: enough of them answer from complete copies, with the same clock, and this
-counts as an answer (`notfound_ok`). If a peer takes longer than its 95th percentile, the next
+A batch decides one case: enough of them answer from complete copies, with the same clock, and the
+key exists or `notfound_ok` is set. If a peer takes longer than its 95th percentile, the next
 primary is asked as well. In any other case the key's answers go to a `Read`, which asks the
 remaining primaries at once and decides by its tally.
 
-So it behaves like a read of all primaries whose other requests are slow, and has the same
-guarantees. The primaries that had no part in a client's read are checked later (`late_checks.py`).
-An update needs no such check, as its write goes to all of them.
+So a batched read behaves like a read of all primaries whose other requests are slow, and has the
+same guarantees. The primaries that had no part in a client's read are checked later
+(`late_checks.py`). An update needs no such check, as its write goes to all of them.
 """
 
 from typing import Final
@@ -30,18 +30,18 @@ from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.replicas import KEYS_MAX, CopyHeld, ReplicaGets, if_any
 
 TIMER_S_MIN: Final = 0.001
-"""The resolution of uvloop's timers. They can ring early by as much."""
+"""The resolution of uvloop's timers. They can fire early by as much."""
 
 
 class _Key(Struct, eq=False):
     """One read in a batch.
 
     Attributes:
-        sources: are asked for the object, and the other nodes for its clock.
+        sources: the nodes that are asked for the object. The others are asked for its clock.
         answers: those objects and clocks, and when they came.
         hedges: how many spares were asked.
         is_open: the batch may still decide it.
-        of_all: has taken over, and gets the further answers.
+        of_all: the read of all primaries that has taken over, and gets the further answers.
     """
 
     key_request: AnyKeyRequest
@@ -57,7 +57,7 @@ class _Key(Struct, eq=False):
     of_all: Read | None = None
 
     def account(self) -> Account:
-        """Of a read whose answers agree."""
+        """The answers so far, for a receipt. All of them have the same clock."""
         source, witnesses, spares = self.choice
         slots = [(node, None) for node in (source, *witnesses, *spares[: self.hedges])]
         replies: Replies = {node: (self.clock or b"", at) for node, (_, at) in self.answers.items()}
@@ -65,7 +65,7 @@ class _Key(Struct, eq=False):
 
 
 class ReadBatches:
-    """Begins the reads of batches, and has what they share."""
+    """Begins the reads of batches. Owns the peers' latencies and the late checks."""
 
     def __init__(self, env: Environment, were_read: Accept, fall_back: FallBack) -> None:
         self.env = env
@@ -79,7 +79,7 @@ class ReadBatches:
         env, me, route_of = self.env, self.env.me, self.env.view.route
         questions, keys, last = _Questions(self), [], None
         for key_request in key_requests:
-            quorum, route = key_request.read, key_request.route  # an update has that of its write
+            quorum, route = key_request.read, key_request.route  # an update has its write's route
             if (
                 route is None
                 or quorum.n != key_request.write.n
@@ -87,7 +87,7 @@ class ReadBatches:
             ):
                 route = route_of(key_request.encoded, quorum.n, sloppy=quorum.sloppy)
             preference = route.preference
-            if quorum is not last or preference.sets:  # most key requests of a batch need the same
+            if quorum is not last or preference.sets:  # a batch mostly has one quorum
                 enough = fewest(needs_of(quorum, route.slots, preference.sets, preference.machines))
                 last = None if preference.sets else quorum
             choice = None
@@ -130,7 +130,7 @@ class ReadBatches:
         return "" if seat is None else seat.zone
 
     def decided(self, keys: list[_Key]) -> None:
-        """Enough primaries agree about these keys."""
+        """Finish the reads of keys on which enough primaries agree."""
         key_requests, expect = [], self._checks.expect
         for key in keys:
             key_request, answers = key.key_request, key.answers
@@ -152,7 +152,10 @@ class ReadBatches:
             self._were_read(key_requests)
 
     def hedge(self, key: _Key, late: NodeId, questions: "_Questions") -> None:
-        """A node takes longer than usual. While a partition moves, a spare may not count."""
+        """Ask a spare primary, because the node `late` takes longer than usual.
+
+        While the partition moves, a spare's answer may not count, so the slow path takes over.
+        """
         spares = key.choice.spares[key.hedges :]
         self.env.counters.reads_hedged += bool(spares) and not key.hedges
         if not spares and (key.state is not None or not key.hedges):
@@ -177,7 +180,7 @@ class ReadBatches:
         self.leave(key, why)
 
     def leave(self, key: _Key, why: Reason) -> None:
-        """Decline a key. Unless it was handed over, it is read anew."""
+        """Let a key fall back to the slow path. Unless it was handed over, it is read again."""
         key.is_open = False
         self._fall_back(key.key_request, why)
 
@@ -239,7 +242,7 @@ class _Question:
         questions.send()
 
     def expire(self) -> None:
-        """The time of a key request is up. Alone, each has its own deadline."""
+        """The earliest deadline has passed. Fall back: the slow path has a deadline per key."""
         for key in self.keys:
             if key.is_open:
                 self._batches.hand_over(key, Reason.LATE, needs_object=False)
@@ -249,7 +252,7 @@ class _Question:
         self._timer.cancel()
         env.deadlines.remove(self)
         if not is_answer(reply, len(self.keys)):
-            # A peer that refuses quickly is not a quick one.
+            # A failure counts as a timeout, so that a peer that refuses quickly is not preferred.
             batches.latencies.answered(node, env.replica_timeout_s, was_overdue=self._is_overdue)
             self._failed(
                 reply if isinstance(reply, DynamoError) else PeerLost("a senseless answer")

@@ -1,6 +1,4 @@
-"""The read of a key request that takes the slow path: it asks all replicas, and again if they have
-changed.
-"""
+"""The slow path of a read: asks all replicas, and retries if the placement has changed."""
 
 import asyncio
 
@@ -12,7 +10,7 @@ from dynamo.node.requests.reads.session_search import SessionSearch
 
 
 class Reader:
-    """Reads for key requests. Raises `QuorumError` and `DeadlineExceeded`, both definite."""
+    """Runs reads on the slow path. Raises `QuorumError` and `DeadlineExceeded`, both definite."""
 
     def __init__(self, env: Environment, searching: SessionSearch) -> None:
         self._env = env
@@ -34,9 +32,7 @@ class Reader:
             )
 
     async def read(self, request: AnyKeyRequest, until_s: float) -> None:
-        """Give a key request the merged state of the replicas that answer, unless a batch has
-        done so.
-        """
+        """Set `request.state` to the merge of the replicas' answers, unless a batch has done so."""
         env = self._env
         while not request.has_read:
             read = request.reading = request.reading or self._read_all(request)

@@ -1,7 +1,7 @@
-"""Searches the cluster for what a session knows of a key, if its read did not find that.
+"""Searches the cluster for writes that a session has seen, but that its read did not find.
 
-The primaries are asked first, then all nodes, for the clocks of their copies and hints. Those with
-something new are fetched. The search ends when the merge has seen the session's dots.
+The primaries are asked first, then all nodes, for the clocks of their copies and hints. Copies with
+unseen writes are fetched. The search ends when the merge has seen the session's dots.
 
 A key that was collected never shows its dots again. So the search also ends when they cannot be
 anywhere: if k of N primaries have stored them, any N - k + 1 primaries include one of those.
@@ -50,7 +50,7 @@ class SessionSearch(Part):
     """Searches for the writes of sessions, and answers the searches of other nodes.
 
     Attributes:
-        abroad: returns the other regions that may have the dots of an entry of an encoded key.
+        abroad: given an encoded key and its session entry, returns the other regions to search.
     """
 
     def __init__(
@@ -101,13 +101,13 @@ class SessionSearch(Part):
     async def complete(
         self, key: bytes, session: SessionState, state: Siblings, holders: int, until_s: float
     ) -> Siblings:
-        """Add to the result of a read what its session knows, and note it in the session.
+        """Add the writes that the session has seen to a read's result, and update the session.
 
         Args:
             key: encoded.
-            session: of the client.
+            session: the client's session.
             state: what the read has found.
-            holders: how many primaries surely hold all of that.
+            holders: how many primaries surely hold all of `state`.
             until_s: the deadline of the read.
 
         Raises:
@@ -121,7 +121,7 @@ class SessionSearch(Part):
         return state
 
     async def here(self, key: bytes, entry: SessionEntry, until_s: float) -> Siblings:
-        """Search this cluster for another region. Raises as `complete`."""
+        """Search this cluster on behalf of another region. Raises as `complete`."""
         return await self._search(key, entry, EMPTY, until_s, {})
 
     async def _search(
@@ -152,13 +152,13 @@ class _Search:
     def __init__(self, send: Send, key: bytes, entry: SessionEntry, known: Siblings) -> None:
         self.known = known
         self.silent: set[NodeId] = set()
-        self.regions: set[str] = set()  # those that have not answered
+        self.regions: set[str] = set()  # the regions that have not answered
         self._send = send
         self._key = key
         self._entry = entry
 
     async def run(self, view: ClusterView, timeout_s: float) -> None:
-        """Ask until everything of the entry is found, or is surely nowhere."""
+        """Ask until all dots of the session entry are found, or certainly exist nowhere."""
         key, all_answered = self._key, False
         while True:
             ring, primaries = view.ring, set(view.primaries(key))
@@ -203,7 +203,7 @@ class _Search:
         return self.known.clock().has_seen(self._entry.context)
 
     async def _ask(self, nodes: set[NodeId], epoch: int, timeout_s: float) -> set[NodeId]:
-        """Merge what some nodes hold. Returns those that surely have shown everything."""
+        """Merge what some nodes hold. Returns the nodes whose answers are certainly complete."""
         requests = dict.fromkeys(sorted(nodes), FindCopies(self._key, epoch))
         complete = set()
         for node, reply in (await call_all(self._send, requests, timeout_s)).items():
@@ -218,7 +218,7 @@ class _Search:
                     continue
                 request = ReplicaGet(self._key, target, version_only=False)
                 state = (await call(self._send, node, request, timeout_s)).data
-                if state == MISSING:  # it has moved on meanwhile
+                if state == MISSING:  # the copy was handed off or removed meanwhile
                     return False
                 self.known = self.known.merge(decode_siblings(state))
         except DynamoError:

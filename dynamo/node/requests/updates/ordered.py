@@ -1,7 +1,7 @@
 """The steps that ordering adds to an update. The numbers are the rules in `node/ordering/`.
 
-Until it has its stamp, an update has had no effect. So whatever stands in its way until then raises
-`Outranked`, and the writer begins it again, perhaps at another coordinator.
+Until it has its stamp, an update has had no effect. So any obstacle before that raises `Outranked`,
+and the writer retries the update, perhaps at another coordinator.
 """
 
 import asyncio
@@ -30,9 +30,7 @@ class Unreplicated(Outranked):
 
 
 def take_ballot(env: Environment, request: AnyKeyRequest) -> bool:
-    """Give a key request the ballot for its read, if it needs one. False if `await_ballot`
-    has to.
-    """
+    """Give a key request its ballot, if it needs one. False if `await_ballot` is needed."""
     if request.mode.needs_term:
         if (term := env.terms.held(request.encoded)) is None:
             return False
@@ -47,7 +45,7 @@ def take_ballot(env: Environment, request: AnyKeyRequest) -> bool:
 
 
 async def await_ballot(env: Environment, request: AnyKeyRequest) -> None:
-    """As `take_ballot`, and become the coordinator of the key for it."""
+    """As `take_ballot`, but first begin a term or store a promise if necessary."""
     if take_ballot(env, request):
         return
     try:
@@ -62,7 +60,7 @@ async def await_ballot(env: Environment, request: AnyKeyRequest) -> None:
 def stamping(env: Environment, request: AnyKeyRequest, found: Siblings) -> OrderPosition | None:
     """Give a key request its stamp. `found` is what it has read, merged with the own copy.
 
-    A claim only shows the stamp to the replicas, and its value gets none.
+    In `UpdateMode.CLAIM` the replicas check the stamp, but it is not stored with the value.
     """
     base, unstamped = _base_of(found, cluster_of(request.ballot))
     request.stamp = env.terms.stamp(base, request.ballot)
@@ -93,16 +91,19 @@ def _base_of(state: Siblings, cluster: bytes) -> tuple[bytes, Context]:
 
 
 def _check_term(env: Environment, request: AnyKeyRequest, term: Term, base: bytes) -> None:
-    if term_of(base) > term.name:  # repair has brought it before any replica has refused
+    if term_of(base) > term.name:  # repair has brought a write of a higher term
         env.terms.acceptor.promises.promise({term.partition: term_of(base)}, 0, _ignore)
     if request.mode.is_stamped and base < term.last_stamps.get(request.encoded, b""):
-        term.is_over = True  # the own disk has failed, so rule 2 has to do the work of rule 3
+        term.is_over = True  # the local copy lost a write (rule 3); a new term finds it (rule 2)
     if not env.terms.is_current(term):
         raise Outranked
 
 
 def _is_agreed(request: AnyKeyRequest, found: Siblings) -> bool:
-    """While a partition moves, a read overlooks that a new replica holds nothing."""
+    """Whether all replicas that answered the read hold exactly `found`.
+
+    This is unknown while a partition moves, because a read ignores a new replica that is empty.
+    """
     if found.is_empty:
         return True
     is_moving = request.route is None or bool(request.route.preference.sets)
@@ -120,7 +121,7 @@ def _is_replicated(request: AnyKeyRequest, dots: Context) -> bool:
 
 
 def note_written(request: AnyKeyRequest) -> None:
-    """The update's state is in the own copy, or on its way there."""
+    """Record the stamp of an update whose state is stored, or queued, in the local copy."""
     if request.term is not None and request.updated is not None and request.updated.is_stamped:
         request.term.last_stamps[request.encoded] = request.stamp
 
@@ -156,4 +157,4 @@ async def begin_again(
 
 
 def _ignore(_error: object) -> None:
-    """The promise binds this node at once, and nobody relies on its disk for it."""
+    """The promise takes effect at once, and nothing depends on its being durable."""

@@ -1,4 +1,4 @@
-"""Runs scripts on this node, but only so many in one turn of the loop that the node stays alive."""
+"""Runs scripts, with a limit on their steps per turn of the loop, so the node stays responsive."""
 
 import asyncio
 from collections.abc import Callable
@@ -13,7 +13,7 @@ from dynamo.errors import Overloaded
 from dynamo.lua.sandbox import Sandbox
 
 TURN_STEPS_MAX: Final = STEPS_MAX
-"""One script that loops forever, or about 2,000 usual ones."""
+"""Steps per turn: as many as one endless script takes, or about 2,000 usual ones."""
 
 
 class ScriptRunner:
@@ -33,7 +33,7 @@ class ScriptRunner:
             self._count(work.steps)
 
     def run(self, script: Script, draft: Draft, work: Steps) -> Result:
-        """Apply a script. `work` is that of all scripts of its update."""
+        """Apply a script. `work` counts the steps of all scripts of its update."""
         self._require_time(work)
         before = work.steps
         result = run_script(self._sandbox, script, draft, work, self._audience)

@@ -1,4 +1,4 @@
-"""The steps of an update of a data type. A batch takes 1 to 4, if they need nothing more.
+"""The steps of an update of a data type. In the usual case, a batch does steps 1 to 4.
 
 In a strict Redis database `ordered.py` adds a ballot to step 2 and a stamp to step 3, and steps 5
 and 6 are not needed.
@@ -8,17 +8,17 @@ and 6 are not needed.
    other.
 2. It reads R replicas. This takes the place of a client's context: without it, an assignment would
    lose to an earlier one from a faster clock, and an increment to a delete that came before it.
-3. In one step it merges what it read into its own copy, joins, applies, and writes one
-   value. That state is sent as any write is. The collector's proof allows S from reading a state to
-   sending it (`node/tombstones/collector.py`), so S counts from step 2.
+3. In one step it merges what it read into its own copy, joins, applies, and writes one value. That
+   state is sent as any write is. The collector's proof allows S (`stragglers_s_max`) from reading a
+   state to sending it (`node/tombstones/collector.py`), so S counts from step 2.
 4. The state is sent even if nothing changed. Otherwise the retry of a failed delete would answer
    "missing" while only one replica has the tombstone.
 5. An operation with one winner needs a majority of the primaries in steps 2 and 3, and reads a
    majority again afterwards. Of two such writes, the one whose majority was complete later finds
    the other there, and is not acknowledged. Both may fail. Writes of other regions do not count:
    they arrive at any time, so to miss them proves nothing.
-6. The other write may still arrive after that read. So the winner of a claim confirms it by a
-   second write, which makes it outrank all others in the join.
+6. The other write may still arrive after that read. So the winner of a conditional write confirms
+   it by a second write, which makes it outrank all others in the join.
 
 An update is never repeated, because an increment would count twice.
 """
@@ -55,16 +55,16 @@ from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest
 from dynamo.node.requests.updates import ordered
 
 SETTLING_S_MAX: Final = 0.25
-"""For a read of all primaries that an update can do without."""
+"""The timeout of the optional read of all primaries in `settle`."""
 
 
 def quorums_for(
     update: Update, read: ReadQuorum, write: WriteQuorum
 ) -> tuple[ReadQuorum, WriteQuorum]:
-    """What an update needs, if its client has asked for these quorums."""
+    """The quorums that an update needs, given those that its client has asked for."""
     if any(map(has_one_winner, update.operations)):
         read, write = _with_majorities(read, write)
-    if not read.notfound_ok:  # a key that is nowhere is made
+    if not read.notfound_ok:  # an update creates a missing key
         read = replace(read, notfound_ok=True)
     return read, write
 
@@ -76,7 +76,10 @@ def _with_majorities(read: ReadQuorum, write: WriteQuorum) -> tuple[ReadQuorum, 
 
 
 def keeps_resets(env: Environment, key: bytes, read: ReadQuorum, write: WriteQuorum) -> bool:
-    """Whether updates of an encoded key use level 4, because they can miss acknowledged ones."""
+    """Whether updates of an encoded key record exact resets (level 4).
+
+    They do if their reads can miss acknowledged updates: in a shared bucket, or without majorities.
+    """
     region_config = env.view.regions.region_config
     is_shared = bool(region_config.prefixes) and region_config.share_of(key) is not None
     return env.view.level >= Feature.EXACT_RESETS.level and (
@@ -93,9 +96,10 @@ def begin_read(env: Environment, request: AnyKeyRequest) -> None:
 
 
 def may_settle(env: Environment, request: AnyKeyRequest) -> bool:
-    """Unless the quorums are strict majorities, only a read of all primaries settles a life.
+    """Whether `settle` has to follow the read.
 
-    Returns whether `settle` has to follow the read.
+    Unless the quorums are strict majorities, only a read of all primaries proves that an expired
+    incarnation was not extended.
     """
     if are_majorities(request.read, request.write) or env.view.level < Feature.MERGED_EXPIRY.level:
         return False
@@ -109,7 +113,7 @@ def may_settle(env: Environment, request: AnyKeyRequest) -> bool:
 
 
 async def settle(env: Environment, request: AnyKeyRequest, until_s: float) -> None:
-    """Add what all primaries hold, or else settle nothing."""
+    """Merge the states of all primaries into the request's. If that fails, settle no expiry."""
     n = min(
         request.read.n, len(env.view.preference_list(request.encoded, request.write.n).primaries)
     )
@@ -123,9 +127,10 @@ async def settle(env: Environment, request: AnyKeyRequest, until_s: float) -> No
 
 
 async def read_before(env: Environment, request: AnyKeyRequest, until_s: float) -> None:
-    """Add what all replicas hold that can be reached, if the client has seen more than R of them.
+    """Read all reachable replicas, if the client has seen writes that the read of R has missed.
 
-    Only a removal needs its context to be seen. All else is concurrent with what is missed.
+    Only a removal fails if its context is still not found. Any other operation counts as concurrent
+    with the missed writes.
     """
     update = request.change
     assert isinstance(update, Update)
@@ -200,7 +205,7 @@ def apply(
 def _forest_for(
     env: Environment, request: AnyKeyRequest, update: Update, before: Siblings
 ) -> Forest | None:
-    """None for the usual updates of strings, which need none."""
+    """The forest for an update's chunks; None for the usual updates of strings, which need none."""
     if all(map(makes_no_members, update.operations)) and not roots_in(before):
         return None
     refusal = ""
@@ -216,7 +221,7 @@ def _forest_for(
 async def confirm(
     env: Environment, request: AnyKeyRequest, write: Callable[[AnyKeyRequest], Awaitable[None]]
 ) -> None:
-    """Check that nobody else in this region has written the key, and mark the claim as won."""
+    """Check that no other node of this region has written the key, and mark this write as won."""
     won, sends_until_s = request.updated, env.loop.time() + env.stragglers_s_max
     assert won is not None, "it has won"
 
@@ -228,7 +233,7 @@ async def confirm(
 
     try:
         check_alone(await (second := read_again(request, request.read, request.deadline_s)))
-        # the level is being raised
+        # The level was raised, or prepared, during this write. Check again under a term.
         if not request.ballot and env.modes.claims_need_terms(request.key):
             fenced = read_again(request, request.read, request.deadline_s)
             fenced.change, fenced.write, fenced.mode = Update(()), request.write, UpdateMode.CLAIM
@@ -237,14 +242,14 @@ async def confirm(
             second.change, second.write = Update((won.confirm,)), request.write
             second.sends_until_s = sends_until_s
             await write(second)
-            if second.minted_by is None and second.updated is not None:  # the claim is gone
+            if second.minted_by is None and second.updated is not None:  # nothing left to confirm
                 check_alone(second.updated.state)
     except DynamoError as error:
         raise OutcomeUnknown(f"the update was stored, but not confirmed: {error}") from error
 
 
 def read_again(request: AnyKeyRequest, quorum: ReadQuorum, until_s: float) -> KeyRequest[Siblings]:
-    """A further read for a write. It is no request of a client."""
+    """An extra read on behalf of a write. It is not counted as a client's request."""
     state = attrgetter("state")
     return KeyRequest(
         request.begins, state, request.key, request.encoded, until_s, read=quorum, is_counted=False

@@ -1,4 +1,4 @@
-"""Takes the writes that peers forward to this node (`forwarder.py` sends them) as key requests."""
+"""Turns the writes that peers forward to this node (`forwarder.py`) into key requests."""
 
 from collections.abc import Callable
 from functools import lru_cache, partial
@@ -95,7 +95,7 @@ class ForwardedWrites(Part):
         except DynamoError as error:
             if key_request.trace is not None:
                 key_request.trace.attach_to(error)
-            asked.respond(error.with_traceback(None))  # its frames hold the value, in a cycle
+            asked.respond(error.with_traceback(None))  # breaks a cycle that holds the value
         except Exception:
             asked.respond(OutcomeUnknown(f"{self._env.me} failed to coordinate the write"))
             raise

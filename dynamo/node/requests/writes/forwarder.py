@@ -1,8 +1,8 @@
 """Forwards writes to a primary of their key, which coordinates them.
 
 The new version then continues from the primary's copy. Any other coordinator would add an actor to
-the key's clock. A batch makes the first attempt; whatever else than success comes of it, the key
-request takes as the answer to its own first attempt.
+the key's clock. A batch makes the first attempt. If that fails, the slow path continues with the
+reply, and does not send the write again.
 
 An update that needs a term goes to the first primary that any path reaches, so that no two nodes
 outbid each other. With the primaries A, B, C and the link from B to A cut, B sends through C. It
@@ -75,7 +75,8 @@ class WriteForwarder:
                 if key_request.written or not key_request.return_state:
                     self._accept([key_request])
                     return
-        # the key request waits for a dial
+        # A write that was certainly not sent is sent by the slow path, which waits for a
+        # connection.
         if not (isinstance(reply, PeerError) and reply.definite):
             key_request.route, key_request.answer = route, reply
         self._fall_back(key_request, Reason.FAILED)
@@ -83,7 +84,8 @@ class WriteForwarder:
     async def forward(self, key_request: AnyKeyRequest, route: Route) -> bool:
         """Offer a write to the primaries that come before this node, in their order.
 
-        Returns False if certainly none has tried, so that this node has to coordinate it.
+        Returns False if certainly no primary has tried the write, so that this node has to
+        coordinate it.
         """
         env = self._env
         while True:
@@ -93,7 +95,7 @@ class WriteForwarder:
             except PlacementPassed:  # nothing was stored
                 await env.catch_up(route, key_request.deadline_s)
             except QuorumError as error:
-                if error.definite and route.is_coordinator(env.me):  # it may reach more replicas
+                if error.definite and route.is_coordinator(env.me):  # this node may reach more
                     return False
                 raise
             else:
@@ -108,7 +110,7 @@ class WriteForwarder:
     async def detour(self, key_request: AnyKeyRequest, route: Route) -> bool:
         """Offer an update to the earlier primaries that are out of reach, through the later ones.
 
-        Returns False if certainly none has tried.
+        Returns False if certainly no primary has tried the update.
         """
         env, primaries = self._env, route.preference.primaries
         earlier = [*takewhile(env.me.__ne__, primaries)]
@@ -126,7 +128,7 @@ class WriteForwarder:
         return False
 
     async def relay(self, key_request: AnyKeyRequest, route: Route, sender: NodeId) -> None:
-        """The other end of `detour`.
+        """Pass on an update that `sender` has sent by `detour`.
 
         Raises:
             NotReady: no primary before the sender has tried the update.
@@ -142,7 +144,9 @@ class WriteForwarder:
         raise NotReady(f"{self._env.me} reaches no coordinator that comes before {sender}")
 
     async def _to_one_of(self, key_request: AnyKeyRequest, nodes: list[NodeId], epoch: int) -> bool:
-        """If a primary reaches too few replicas, the next one is asked, because it may reach more.
+        """Offer the write to each node in turn. Returns whether one has coordinated it.
+
+        If a primary reaches too few replicas, the next one is asked, because it may reach more.
 
         Raises:
             PlacementPassed: the key has other primaries by now; nothing was stored.
@@ -199,13 +203,13 @@ class WriteForwarder:
             raise DeadlineExceeded
         if is_lost:
             raise OutcomeUnknown(f"the connection to {node}, which coordinated the write, was lost")
-        reply.receipt = ""  # the trace has it, checked; this one must not reach the client
+        reply.receipt = ""  # the client gets only the validated receipt in the trace
         raise reply
 
     def _message(
         self, key_request: AnyKeyRequest, node: NodeId, epoch: int, is_relay: bool = False
     ) -> ForwardPut | ForwardUpdate:
-        """Note an attempt, and make its message; `forwarded.py` has the inverse."""
+        """Count an attempt, and make its message, which `forwarded.py` decodes."""
         me, change, w = self._env.me, key_request.change, key_request.write
         self._env.counters.coord_redirs += 1
         key_request.account = partial(Account, coordinator=node, forwarded_by=me)
@@ -224,7 +228,7 @@ class WriteForwarder:
 
 
 def relayed_for(key_request: AnyKeyRequest) -> NodeId | None:
-    """The node that has sent an update only to have it passed on."""
+    """The sender of an update that this node is only to relay; otherwise None."""
     if key_request.forwarded is None:
         return None
     sender, request = key_request.forwarded
@@ -232,7 +236,7 @@ def relayed_for(key_request: AnyKeyRequest) -> NodeId | None:
 
 
 def coordinators_before(me: NodeId, route: Route) -> list[NodeId]:
-    """The nodes that can coordinate a write from their own copies, up to this one."""
+    """The primaries before `me` in the route that can coordinate from their own copies."""
     newcomers = route.preference.newcomers
     nodes = [node for node, primary in route.slots if primary is None and node not in newcomers]
     return [*takewhile(me.__ne__, nodes)]
@@ -242,7 +246,7 @@ def _take(key_request: AnyKeyRequest, node: NodeId, reply: PutDone | UpdateDone)
     """Give a key request the answer of the node that has coordinated it.
 
     Raises:
-        OutcomeUnknown: it makes no sense. A `CodecError` would mean that nothing was stored.
+        OutcomeUnknown: the answer is invalid. A `CodecError` would mean that nothing was stored.
     """
     key_request.acks = min(max(reply.acks, 0), N_MAX)
     if isinstance(reply, PutDone):

@@ -38,7 +38,7 @@ SIBLINGS_MANY = 25
 and each replica sends all of it."""
 
 EXPIRED_KEPT_MAX = 8
-"""With fewer siblings, a write leaves expired ones that a node out of reach may have touched."""
+"""Below this many siblings, a write keeps expired ones that an absent node may have touched."""
 
 PAUSE_S_MIN = 1.0
 PAUSE_S_MAX = 300.0
@@ -75,7 +75,7 @@ class VersionGenerator:
         is_hinted: Callable[[bytes], bool] = lambda _key: False,
         settled_ms: Callable[[bytes], int] = lambda _key: 0,
     ) -> None:
-        """Write nothing yet.
+        """Create the generator.
 
         Args:
             objects: the own copies.
@@ -104,7 +104,7 @@ class VersionGenerator:
         self._is_paused_for_space = False
 
     def state_after(self, put: Store, state: Siblings, actor: Actor, floor: int) -> Siblings:
-        """The `Update` of the own copy by a write.
+        """The state of the local copy after a write.
 
         Raises:
             BadRequest: the key would have too many siblings, or too large ones.
@@ -114,14 +114,15 @@ class VersionGenerator:
         if is_touch(value):
             now_ms = self._cluster_ms()
             return state_after_touch(state, actor, floor, value, context, put.conflicts, now_ms)
-        if put.conflicts is Conflicts.SIBLINGS:  # expired ones would pile up
+        if put.conflicts is Conflicts.SIBLINGS:  # drop expired siblings, which would pile up
             is_crowded = len(state) >= min(EXPIRED_KEPT_MAX, self._siblings_max) or (
                 state.size_bytes + len(value) > self._siblings_bytes_max
             )
             until_ms = self._cluster_ms if is_crowded else partial(self._settled_ms, put.key)
             context = join_contexts(context, expired_dots(state, until_ms))
         elif self._is_hinted(put.key):
-            # A hint may have more than the own copy: that was damaged, or this node stood in.
+            # A hint may be ahead of the local copy, if the copy was damaged or this node was a
+            # stand-in.
             value, context = apply_policy(self._known(put.key), value, context, put.conflicts)
         after = state_after_write(state, actor, floor, value, context, put.conflicts)
         self._check_size(put, state, after)
@@ -132,12 +133,12 @@ class VersionGenerator:
     ) -> list[bytes]:
         """Change a batch of encoded keys. Returns the encoded states to send to the other replicas.
 
-        There are fewer if the keys are large. There are none if the own copies cannot be written
-        now; `on_stored` is not called then.
+        Fewer states are returned if the keys are large. There are none if the own copies cannot be
+        written now; `on_stored` is not called then.
 
         Raises:
-            Overloaded: too many writes wait for the disk. No key has changed, nor if an update
-                raises.
+            Overloaded: too many writes wait for the disk. No key has changed then. The same holds
+                if an update raises.
         """
         if self._is_paused_for_space and not self._objects.space.is_low:
             self._is_paused_for_space, self._paused_until_s = False, -math.inf

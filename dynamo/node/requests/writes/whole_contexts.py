@@ -7,6 +7,9 @@ by the tips of its branches. Before the write is stored, the dots that the heads
 here. They come from a clock that has seen the heads: usually that of the coordinator's own copy,
 otherwise those of other replicas.
 
+Example: actor a writes x, and actor b replaces x by y. A client that reads y gets the heads {b: 1}.
+Its write is stored with the context {a: 1, b: 1}, so it also replaces x on a replica that missed y.
+
 The write then replaces everything that its client was shown as live or gone, and no other value:
 
 1. A node that has seen a write also knows that the values replaced by it are gone. Both facts were
@@ -22,7 +25,7 @@ The write then replaces everything that its client was shown as live or gone, an
    nothing about it.
 
 If no replica that answers has seen all heads, there are two cases. Either the key was deleted and
-forgotten since, and nothing older exists anywhere (`node/tombstones/collector.py`). Or the replicas
+collected since, and nothing older exists anywhere (`node/tombstones/collector.py`). Or the replicas
 that have seen the heads cannot be reached. Then the write is accepted and replaces what the heads
 cover. An older value on the other replicas, which readers see anyway, can remain beside it until
 one of the missing replicas returns.
@@ -45,7 +48,7 @@ class WholeContexts:
     """Adds the dots that heads replaced."""
 
     def __init__(self, me: NodeId, known: Callable[[bytes], Siblings], send: Send) -> None:
-        """Ask no node yet.
+        """Keep the means to look up clocks.
 
         Args:
             me: this node.

@@ -7,6 +7,9 @@ count, and a primary that fails late is still replaced by a stand-in. If there i
 or none is allowed, the coordinator keeps the hint, beside its own copy if it has one. Such a hint
 never counts towards W.
 
+Example: the primaries are A, B and C, and W = 2. A and B store the write, and the client gets its
+answer. Then C times out. The stand-in D is sent the write, and keeps it as a hint for C.
+
 An overloaded primary is not replaced. A stand-in would have to store the write and later hand it
 over, which is additional work while there is too much already. The coordinator keeps the hint, as
 its disk has the state anyway. The price is that this replica is missing from W, so clients get an
@@ -73,7 +76,7 @@ class Write:
     Attributes:
         acks: number of nodes that have stored it.
         done: resolved when the quorum is met, or failed with the reason why it cannot be met. After
-            `PlacementPassed` the same state has to be sent anew.
+            `PlacementPassed` the same state has to be sent again.
     """
 
     def __init__(
@@ -87,7 +90,7 @@ class Write:
         replaces_until_s: float,
         notes: Notes | None = None,
     ) -> None:
-        """Send nothing yet.
+        """Prepare the write; `start` sends it.
 
         Args:
             env: the node that coordinates; it keeps the hints that no other node takes.
@@ -97,7 +100,7 @@ class Write:
             stand_ins: returns the stand-ins that can be asked now, in order of preference.
             check_free_space: checks whether this node can keep a hint.
             replaces_until_s: loop time after which no node is replaced, because the write may have
-                been deleted and forgotten since.
+                been deleted and collected since.
             notes: the record for the receipt, if the client wants one.
 
         Raises:
@@ -116,7 +119,7 @@ class Write:
         self._replies: Replies = {}
         self._notes = notes
         self._state = self._stamp = b""
-        # Whether certainly no node that failed has stored the write, and no hint was kept.
+        # True while every failure was definite and no hint was kept.
         self._is_definite = True
         self._bad_request: BadRequest | None = None
         self._is_passed = False
@@ -218,7 +221,7 @@ class Write:
         else:
             self._is_definite &= reply.definite
             if isinstance(reply, BadRequest):  # a stand-in would refuse it too
-                self._bad_request = copy(reply)  # other writes of a batch may share it
+                self._bad_request = copy(reply)  # a batch's writes may share one error
             else:
                 if type(reply) is Outranked:
                     self._env.terms.refused(self._key, self._stamp)
@@ -228,13 +231,16 @@ class Write:
             verdict = tally.verdict
             if verdict is QuorumVerdict.MET:
                 self.done.set_result(None)
-            # The other nodes will probably refuse it too. Only when all have answered, it is
-            # certain that none has stored it.
+            # After a `BadRequest`, wait for all answers. The other nodes will probably refuse the
+            # write too, and only then is it certain that none has stored it.
             elif verdict is QuorumVerdict.LOST and (tally.settled or self._bad_request is None):
                 self.done.set_exception(self._lost())
 
     def _waits_for_chunks(self, node: NodeId, refusal: ChunksMissing) -> bool:
-        """A write of many members has more chunks than the time of one message allows."""
+        """Whether to ask a primary again once it has received the chunks that are on their way.
+
+        The chunks of a write of many members can take longer than one message's timeout.
+        """
         env = self._env
 
         def is_wanted() -> bool:
@@ -261,7 +267,8 @@ class Write:
     def _begin_anew(self, node: NodeId) -> None:
         """The replicas of the key have changed, so no answer to this write counts any more."""
         if self.done.done():
-            # Enough old replicas have it, and the new ones copy it from them. This one may be both.
+            # Enough old replicas have the write, and the new ones copy it from them. `node` may be
+            # in both sets and copy nothing, so it is sent the write again.
             if self._env.loop.time() <= self._replaces_until_s:
                 request = ReplicaPut(self._key, self._state, "")
                 self._env.send(node, request, self._env.replica_timeout_s, _ignore)
@@ -310,7 +317,7 @@ class Write:
             if machines := self._preference.machines:  # a later placement may have more members
                 reachable = [node for node in reachable if node in machines]
             self._stand_ins_left = [node for node in reachable if node not in self._waiting]
-        # The node that was asked last for a place fills it.
+        # Each replica slot is filled by the node that was asked last for it.
         places = {stands_in_for or node: node for node, stands_in_for in self._waiting.items()}
         busy = [node for node in places.values() if node != failed]
         stand_in = self._preference.best_stand_in(self._stand_ins_left, busy)
@@ -359,7 +366,10 @@ def _too_few_nodes(tally: Tally) -> QuorumError:
 
 
 def _with_cause(error: QuorumError, replies: Mapping[NodeId, object]) -> QuorumError:
-    """`OutOfSpace` if a node had no space. A write is lost at the first failure too many."""
+    """Turn the error into `OutOfSpace` if any node had no free space.
+
+    One such node is enough, because a write fails as soon as its quorum cannot be met.
+    """
     causes = [
         said.format(", ".join(nodes))
         for kind, said in _NO_SPACE.items()
@@ -369,4 +379,4 @@ def _with_cause(error: QuorumError, replies: Mapping[NodeId, object]) -> QuorumE
 
 
 def _ignore(_node: NodeId, _reply: Done | DynamoError) -> None:
-    """What was sent counts towards no quorum."""
+    """Drop the reply to a message that counts towards no quorum."""

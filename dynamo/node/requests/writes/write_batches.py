@@ -1,10 +1,10 @@
 """Gives writes their dots, stores them and sends them. Those of a batch share one commit.
 
 If all primaries can be reached and any W of them will do, a batch sends one message to each and
-counts their answers. At the first failure or deadline it makes a `Write` for each key, tells it
-the answers so far, and leaves stand-ins, hints and errors to that. So a write that has begun is
-never made again. If a batch cannot begin, nothing was stored, and each key request finds its own
-error.
+counts their answers. At the first failure or deadline it makes a `Write` for each key, tells it the
+answers so far, and leaves stand-ins, hints and errors to the `Write`. So a write that has begun is
+never made again. If a batch cannot begin, nothing was stored, and each key request gets its own
+error on the slow path.
 """
 
 import logging
@@ -91,7 +91,7 @@ class WriteBatches:
             else:
                 preference = route.preference
                 is_whole = route.slots is preference.slots and not preference.sets
-                if is_whole and quorum is not last:  # most key requests of a batch need the same
+                if is_whole and quorum is not last:  # a batch mostly has one quorum
                     last, enough = quorum, fewest(needs_of(quorum, (), (), preference.machines))
                 if is_whole and enough and enough[1] is None and enough[0] <= len(route.slots):
                     batch.append((key_request, route, enough[0]))
@@ -104,8 +104,10 @@ class WriteBatches:
             self._commit(batch)
 
     def _commit(self, batch: list[tuple[AnyKeyRequest, Route, int | Write]]) -> None:
-        """Each key request comes with the answers that it needs, or with a `Write` that counts
-        them.
+        """Store and send a batch.
+
+        Each key request comes with the number of acknowledgements that it needs, or with a `Write`
+        that counts them.
         """
         sent, unwritten = [_Sent(self)], []
         started: list[Write | _Sent] = []
@@ -114,7 +116,7 @@ class WriteBatches:
             states = self._versions.change_own_copies(changes, partial(self._stored, started))
         except Exception as error:
             states = []
-            if len(batch) == 1:  # to try again would load a node that has too much to do
+            if len(batch) == 1:  # keep the error: a retry would add to an overload
                 batch[0][0].error = error
         for key_request, _, _ in batch[len(states) :]:
             self.fall_back(key_request, Reason.FAILED)
@@ -142,7 +144,10 @@ class WriteBatches:
             self.accept(unwritten)
 
     def _own_copy_counts(self, key_request: AnyKeyRequest) -> bool:
-        """If not, this node is sent the write as other replicas are, and may refuse it."""
+        """Whether the local commit counts as an acknowledgement.
+
+        If not, this node is sent the write as other replicas are, and may refuse it.
+        """
         return not key_request.ballot or self.env.terms.acceptor.knows_promises(key_request.encoded)
 
     def _change_of(self, key_request: AnyKeyRequest) -> tuple[bytes, Update]:
@@ -234,7 +239,7 @@ class WriteBatches:
             key_request.trace.write_is_met()
 
     def attempt(self, key_request: AnyKeyRequest, route: Route) -> Write:
-        """The write with one placement, not started yet.
+        """A `Write` for one route, not started yet.
 
         Raises:
             QuorumError: too few nodes can be asked; definite.
@@ -259,7 +264,7 @@ class WriteBatches:
         key_request.writing = write
         try:
             write.start(key_request.written, stored_by=stored_by, stamp=key_request.stamp)
-        except Exception:  # the other writes of a batch must still be sent; this has its deadline
+        except Exception:  # the rest of the batch must still be sent; this write times out
             log.exception("a write could not be sent")
         return write
 
@@ -277,9 +282,9 @@ class _Sent:
         self.key_requests: list[tuple[AnyKeyRequest, Route]] = []
         self.size_bytes = 0
         self._left: list[int] = []  # the answers that each key request still needs
-        self._asked: dict[NodeId, list[int]] = {}  # the places of a node's key requests
+        self._asked: dict[NodeId, list[int]] = {}  # by node, indexes into `key_requests`
         self._replies: Replies = {}
-        self._writes: list[Write] = []  # once they have taken over
+        self._writes: list[Write] = []  # set once the slow path has taken over
 
     def add(self, key_request: AnyKeyRequest, route: Route, needed: int, size_bytes: int) -> None:
         asked, at = self._asked, len(self.key_requests)
@@ -347,11 +352,11 @@ class _Sent:
             self._batches.accept(met)
 
     def expire(self) -> None:
-        """The time of a key request is up. Alone, each has its own deadline."""
+        """The earliest deadline has passed. Fall back: the slow path has a deadline per key."""
         self._hand_over(Reason.LATE)
 
     def _hand_over(self, why: Reason) -> None:
-        """Also writes that have met their quorums go on, so that they reach N nodes."""
+        """Continue each write as a `Write`, even if its quorum is met, so it reaches N nodes."""
         if self._writes:
             return
         self._batches.env.deadlines.remove(self)

@@ -1,4 +1,4 @@
-"""The write of a key request that takes the slow path, be it a put, a touch or an update.
+"""The slow path of a put, a touch or an update.
 
 A write is coordinated by a primary of its key, because its new version continues from the primary's
 copy; other nodes forward it to one. If no primary can be reached, the node that received the write
@@ -60,7 +60,7 @@ class Writer:
         if request.forwarded is None:
             await self._forward_or_coordinate(request)
             return
-        if request.route is None:  # again, as the key request began after the request had arrived
+        if request.route is None:  # the epoch may have changed since the message arrived
             self._env.epochs.check(request.forwarded[1])
         try:
             if (sender := relayed_for(request)) is not None:
@@ -73,7 +73,8 @@ class Writer:
                 and request.task is not None
                 and not request.task.cancelling()
             ):
-                # If the answer came too late for the peer, a stored write would seem unknown.
+                # Wait for the receipt only half of the remaining time. If the peer timed out, it
+                # would report an unknown outcome for a stored write.
                 await request.trace.whole((self._env.loop.time() + request.deadline_s) / 2)
 
     async def _forward_or_coordinate(self, request: AnyKeyRequest) -> None:
@@ -111,7 +112,7 @@ class Writer:
             return would_outbid and await self._forwarding.detour(
                 request, self._batches.route_of(request)
             )
-        if request.return_state and not request.written:  # it was too large for the answer
+        if request.return_state and not request.written:  # the reply could not hold the state
             n, sloppy = request.write.n, request.write.sloppy
             read = ReadQuorum(n=n, r=n - request.write.needed + 1, sloppy=sloppy)
             try:
@@ -131,9 +132,9 @@ class Writer:
 
     async def _read_and_store(self, request: AnyKeyRequest) -> None:
         try:
-            if isinstance(request.error, ChunksMissing | Unfinished):  # `_store` meets it again
+            if isinstance(request.error, ChunksMissing | Unfinished):  # `_store` handles these
                 request.error = None
-            if request.error is not None:  # of a batch that had only this key request
+            if request.error is not None:  # set by a batch that had only this key request
                 request.result()
             if request.writing is None:
                 await self._prepare(request)
@@ -143,7 +144,7 @@ class Writer:
             raise
 
     async def _prepare(self, request: AnyKeyRequest) -> None:
-        """Get what the new state is made of, besides the own copy."""
+        """Complete the context of a put, or do the read of an update."""
         env, change = self._env, request.change
         if isinstance(change, Store):
             change.context = await self.whole(
@@ -195,12 +196,12 @@ class Writer:
         can_spare = self._batches.can_spare_own_copy(request)
         try:
             return not await forests.catch_up(key, roots, obstacle, until_s, can_spare=can_spare)
-        except ChunksMissing:  # perhaps those of a detached write that no node has stored
+        except ChunksMissing:  # the chunks may belong to a detached write that no node has stored
             self._batches.forget_detached(request)
             raise
 
     def conclude(self, request: AnyKeyRequest) -> None:
-        """The last step of a write that has met its quorum, on either way."""
+        """The last step of a write that has met its quorum, on the fast or the slow path."""
         if (updated := request.updated) is not None:
             request.results, request.clock = updated.results, clock_of(request.written)
             if updated.due_ms is not None and self._env.time.now_ms() > updated.due_ms:
@@ -214,7 +215,7 @@ class Writer:
                 request.state = decode_siblings(request.written)
                 for _, value in request.state.dots():
                     decode_value(value)
-            except CodecError:  # which would mean that nothing was stored
+            except CodecError:  # raising it would tell the client that nothing was stored
                 request.error = _doubt(
                     request, "the write is stored, but the state after it makes no sense"
                 )
@@ -231,7 +232,7 @@ class Writer:
         """How many primaries surely have a write that met its quorum."""
         view, quorum = self._env.view, request.write
         preference = view.preference_list(request.encoded, quorum.n)
-        if preference.sets:  # the partition moves, and the quorum may be met in the set that goes
+        if preference.sets:  # the partition moves, and the quorum may be met by the old replicas
             return 0
         others = len({view.me, *view.peers()}.difference(preference.primaries))
         return max(quorum.needed - others if quorum.sloppy else quorum.needed, quorum.pw, 0)
