@@ -61,7 +61,7 @@ class BucketTypes(Part):
         *,
         type_defaults: Mapping[str, object],
     ) -> None:
-        """Ask no node yet.
+        """Start with no activation in progress.
 
         Args:
             view: the cluster.

@@ -35,7 +35,7 @@ DIALLED_S_MAX = 1.25 * REDIAL_S_MAX
 """How long a founder that is the only seed waits for nodes that know it."""
 
 QUIET_S = 0.25
-"""The founder takes in all nodes that are there once no other came for this long."""
+"""The founder makes the first placement once no new node has appeared for this long."""
 
 CONTACT_S = 2.0
 """How long a node waits for others that do not answer, before it serves."""
@@ -43,7 +43,7 @@ CONTACT_S = 2.0
 CHECK_S = 0.05
 
 NO_PEER_S = 2.0
-"""After this long without any connected peer, none is there: a lost one is dialled again sooner."""
+"""After this long without a connection, no peer is up: a lost one is dialled again sooner."""
 
 LOG_PAUSE_S = 10.0
 
@@ -65,7 +65,7 @@ class ClusterJoiner:
         callers: Callable[[], Set[NodeId]],
         found: Callable[[], Awaitable[None]],
     ) -> None:
-        """Ask no node yet.
+        """Prepare to join.
 
         `callers` returns the nodes that are connected either way, and `found` tries to make the
         first placement of a cluster.
@@ -125,7 +125,7 @@ class ClusterJoiner:
         """Stop if all nodes that answer refuse this one: it would be a cluster of its own.
 
         Raises:
-            StartupError: they do.
+            StartupError: all of them refuse it.
         """
         self._check_name()
         if not self._peers.connected and (refusals := self._peers.incompatible()):
@@ -156,7 +156,7 @@ class ClusterJoiner:
             return False
         if self._view.me != min(self._seeds, default=self._view.me):
             return False
-        # If this node has lost its disk, the members of its cluster dial it, and tell it so.
+        # If this node has lost its disk, the members of its cluster will dial it. Wait for them.
         if self._seeds == {self._view.me} and waited_s < DIALLED_S_MAX:
             return False
         if not self._callers() <= self._view.peers():

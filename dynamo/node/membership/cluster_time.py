@@ -1,9 +1,9 @@
 """Compares wall clocks with the other machines, for the time by which values expire.
 
-`core/cluster/clocks.py` has the rule. The time is right or it is not used: it is *not synchronised*
-while the votes are tied, while a node that could be asked may still outvote this one, and after the
-own wall clock has jumped. A jump may be a wrong clock, or a suspend during which the monotonic
-clock stood still, so that all offsets are wrong. One answer of a peer tells which.
+`core/cluster/clocks.py` computes the cluster time. It is *not synchronised*, and keys with a TTL
+are refused, while the votes are tied, while a node that could be asked may still outvote this one,
+and after the own wall clock has jumped. A jump may be a wrong clock, or a suspend during which the
+monotonic clock stood still, so that all offsets are wrong. One answer of a peer tells which.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from dynamo.node.tasks import woken
 from dynamo.rpc.messages.membership import AskTime, WallClock
 
 CHECK_S: Final = 1.0
-"""Also the time limit for an answer."""
+"""The pause between checks, and the time limit for an answer."""
 
 INTERVAL_S: Final = 5.0
 PEERS_AT_ONCE: Final = 8
@@ -62,7 +62,7 @@ class ClusterTime(Part):
         self._wall_ms = wall_ms
         self._heard: dict[NodeId, _Heard] = {}
         self._ask_again: set[NodeId] = set()
-        self._own_ms = self._own_offset_ms()  # that which goes with `_heard`
+        self._own_ms = self._own_offset_ms()  # this node's offset when `_heard` was measured
         self._agreed = Agreement()
         self._is_alone = True
         self._why_unsynchronised = ""
@@ -118,10 +118,10 @@ class ClusterTime(Part):
         return self._why_unsynchronised
 
     def sure_ms(self) -> int:
-        """The time by which to set an instant for a client, or to judge one.
+        """The time for setting a client's expiry, or for checking whether a value has expired.
 
         Raises:
-            NotReady: it is not synchronised.
+            NotReady: the time is not synchronised.
         """
         if why_unsynchronised := self.why_unsynchronised:
             raise NotReady(
@@ -131,7 +131,7 @@ class ClusterTime(Part):
         return self.now_ms()
 
     async def step(self) -> None:
-        """Compare clocks, and pause until there is news."""
+        """Compare clocks, then wait for `CHECK_S`, a returning node, a new placement or a jump."""
         await self.compare()
         self._wake.clear()
         await woken(self._wake, CHECK_S)
@@ -187,7 +187,7 @@ class ClusterTime(Part):
         elif before is not None:
             offset = offset.narrowed(before.offset, _DRIFT_MS_PER_S * (came_s - before.at_s))
         self._own_ms, self._heard[node] = own_ms, _Heard(offset, came_s)
-        # or else once, in `compare`
+        # Recount now if something has changed. Otherwise `compare` does it after all answers.
         if before is None or has_moved or has_jumped or self._why_unsynchronised:
             self._count_votes()
 

@@ -74,7 +74,8 @@ class ClusterView:
         users: the users among them.
         regions: the other regions among them, and what is shared with those.
         generations: the flushes of buckets among them.
-        level: limits what this node makes, never what it takes (`core/cluster/levels.py`).
+        level: limits the features that this node uses, but not what it accepts from others
+            (`core/cluster/levels.py`).
         ring: the placement of partitions, as it is on disk.
         reachable: the nodes that can be reached, including this one.
         on_change: called after a new fact was learnt, with the merged fact.
@@ -266,7 +267,7 @@ class ClusterView:
 
     @property
     def overrides(self) -> Overrides:
-        """The buckets that are placed with other numbers."""
+        """The buckets that are placed with another number of replicas than their `n_val`."""
         if self._overrides is None:
             placement = self.ring.placement
             if placement is None or not placement.counts:
@@ -341,7 +342,7 @@ class ClusterView:
         return self.preference_list(key, properties.n_val).primaries
 
     def still_goes_by(self, route: Route) -> bool:
-        """Whether a route of all primaries is what `route` would return now."""
+        """Whether a route consists of all primaries, and is still current."""
         preference = route.preference
         is_whole = route.slots is preference.slots and route.epoch == self.ring.epoch
         return is_whole and self.reachable.issuperset(preference.primaries)

@@ -24,9 +24,10 @@ CHECK_S = 0.5
 
 
 async def forget_originals(marks: LineageTracker, memory: FactStore) -> None:
-    """Remove the start numbers of the original's nodes from the disk of a detached copy.
+    """Remove the original cluster's start numbers from the disk of a detached clone.
 
-    The copy is no region. What its original shared is fenced (`core/regions/fences.py`).
+    The clone is linked to no region. The buckets that its original shared are fenced
+    (`core/regions/fences.py`).
 
     Raises:
         StorageError: the disk failed.
@@ -34,7 +35,7 @@ async def forget_originals(marks: LineageTracker, memory: FactStore) -> None:
     """
     if marks.lineage.knows_originals:
         facts = [*memory.load()]
-        # the region config goes after the fences
+        # Store the fences before the region config is cleared.
         for changed in (_fences(facts), _without_starts(facts)):
             await asyncio.gather(*map(memory.write, changed))
         marks.rewrite(replace(marks.lineage, knows_originals=False))
@@ -54,7 +55,7 @@ def _without_starts(facts: Iterable[Fact]) -> Iterable[Fact]:
             if fact.name[:1] == MEMBER:
                 record = decode_member(fact)
                 yield replace(record, start=forget_start(record.start)).to_fact()
-            elif fact.name == REGION_CONFIG:  # or it would speak for its original in other regions
+            elif fact.name == REGION_CONFIG:  # otherwise other regions take it for its original
                 yield RegionConfig().to_fact()
 
 
@@ -95,7 +96,7 @@ async def _refusal_at(address: Address, view: ClusterView, peers: Peers) -> Hand
 
 
 def explain_copy(refusal: str, data_dir: Path) -> str:
-    """Add to the reason why a data directory is refused what helps."""
+    """Add the remedies to the reason why a data directory is refused."""
     command = f"dynamo detach --data-dir {shlex.quote(str(data_dir))}"
     return (
         f"{refusal}. This directory cannot serve in its cluster: to rejoin, start the node with its"

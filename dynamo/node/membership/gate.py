@@ -1,12 +1,13 @@
-"""Refuses strangers, disks from the past and removed nodes, and stops this node if it is one.
+"""Refuses nodes of other clusters (*strangers*), rolled-back disks and removed nodes.
 
 `core/cluster/standing.py` and `core/cluster/lineage.py` have the rules. Both ends of a handshake
-apply them. A node stops only for an *answer*: that comes from an address which it knows for a
-member, and from a node that has found its own disk in order. Anybody may send a hello, such as a
-clone of the cluster with a history of its own.
+apply them. A node that finds its own disk rolled back, or itself removed, stops. For that it trusts
+only the *answer* to its own hello, which comes from a member's known address, and from a node that
+has found its own disk in order. Anybody may send a hello, such as a clone of the cluster with a
+history of its own.
 
 A node that is shut out notes that in its directory. So it does not serve after its next start
-either, when the nodes that know better may be out of reach.
+either, when the nodes that refused it may be out of reach.
 """
 
 import logging
@@ -39,11 +40,17 @@ from dynamo.storage.level_lock import LevelLock
 log = logging.getLogger(__name__)
 
 YIELD_S: Final = 10.0
-"""The smaller of two rival sides stops after this long. A side that restarts is small at first."""
+"""When two sides have removed each other (*rivals*), the smaller one stops after this long.
+
+It waits because a side that restarts is small at first.
+"""
 
 STRANGER_SHOWN_S: Final = 10.0
 RIVAL_SHOWN_S: Final = 3600.0
-"""How long each is reported after the last handshake. Rivals stop, but their data is still due."""
+"""How long strangers and rivals are reported after their last handshake.
+
+Rivals stop, but their data still has to be recovered.
+"""
 
 _MADE_BY_FOUNDING: Final = (MEMBER, PLACEMENT, LEVEL)
 
@@ -57,7 +64,7 @@ class MembershipGate(Part):
     """Judges the other end of each handshake.
 
     Attributes:
-        answers: the standing of each peer when it last accepted a connection of this node.
+        answers: the statement of each peer when it last accepted a connection of this node.
         on_change: called after a new placement, a removal, or when this node is shut out.
             `is_refused` says which connections must end then.
     """
@@ -73,7 +80,7 @@ class MembershipGate(Part):
         *,
         disk: Callable[[], bytes],
     ) -> None:
-        """Judge nobody yet. `disk` returns the id by which placements list this node's disk."""
+        """`disk` returns the id by which placements list this node's disk."""
         self.answers: dict[NodeId, MembershipStatement] = {}
         self.on_change: list[Callable[[], None]] = []
         self._view = view
@@ -124,7 +131,7 @@ class MembershipGate(Part):
     # -- this node -------------------------------------------------------------------------------
 
     def standing(self, peer: NodeId) -> MembershipStatement:
-        """What this node says to a peer."""
+        """What this node states about itself and a peer in their handshake."""
         view, placement = self._view, self._placement()
         removed = [one.node_id for one in view.membership.all() if view.is_removed(one.node_id)]
         seat = placement.members.get(peer) if placement else None
@@ -145,12 +152,15 @@ class MembershipGate(Part):
         )
 
     def _placement(self) -> Placement | None:
-        """The newest one, which need not be on disk yet."""
+        """The newest placement, which need not be on disk yet."""
         fact = self._view.facts.get(NAME)
         return decode_placement(fact) if fact else self._view.ring.placement
 
     def _born_ms(self) -> int | None:
-        """A founder that is alone and holds nothing has no identity: it may have lost its disk."""
+        """The founding time that identifies this node's cluster.
+
+        None for a founder that is alone and holds nothing, because it may have lost its disk.
+        """
         placement = self._placement()
         has_identity = placement is not None and (
             placement.has_grown
@@ -195,9 +205,10 @@ class MembershipGate(Part):
     # -- others ----------------------------------------------------------------------------------
 
     def is_refused(self, peer: NodeId, theirs: MembershipStatement | None) -> bool:
-        """Whether a connection must end that was accepted with this standing.
+        """Whether to close a connection that was accepted with this statement.
 
-        A removed node of release 0.1.0 has none, and stays: only gossip can tell it that it is.
+        A node of release 0.1.0 sends no statement. It stays connected, because only gossip can tell
+        it of its removal.
         """
         if self.shut_out or theirs is None:
             return bool(self.shut_out)
@@ -237,7 +248,10 @@ class MembershipGate(Part):
         return ""
 
     def _is_behind(self, theirs: MembershipStatement) -> bool:
-        """Also a detached copy that comes alone, into a cluster that has run on other copies."""
+        """Whether the peer knows a newer state of this node's directory.
+
+        Also true of a detached clone whose new cluster has already run with another clone.
+        """
         lineage = self._marks.lineage
         has_met_nobody = bool(lineage.originals) and not self._marks.seen
         if has_met_nobody and any(map(lineage.is_other, theirs.your_marks[1:])):
@@ -245,7 +259,10 @@ class MembershipGate(Part):
         return any(map(lineage.is_behind, theirs.your_marks))
 
     def _has_run_elsewhere(self, theirs: MembershipStatement) -> bool:
-        """On a disk that was never listed: it may have taken writes, but nothing was collected."""
+        """Whether this node has run on another disk, which no placement has listed.
+
+        That disk may have taken writes, but no tombstone was collected meanwhile.
+        """
         return any(map(self._marks.lineage.is_other, theirs.your_marks[:1]))
 
     def _refuse_stranger(self, peer: NodeId, *, is_believed: bool) -> str:

@@ -29,7 +29,7 @@ CHECKS_PER_INTERVAL = 5
 
 PEERS_PER_INTERVAL = 16
 TURN_INTERVALS_MAX = 8
-"""With more peers than the product of these, more get a heartbeat in each interval."""
+"""The most intervals between two heartbeats to a peer. It overrides `PEERS_PER_INTERVAL`."""
 
 
 class Heartbeats(Part):
@@ -57,7 +57,7 @@ class Heartbeats(Part):
         self._clock_s = clock_s
         self._interval_s = interval_s
         self._opinions: dict[NodeId, Opinion] = {}
-        self._resting: set[NodeId] = set()  # they have answered, and it is not their turn
+        self._resting: set[NodeId] = set()  # peers that have answered and await their turn
         self._intervals = 0
 
     def jobs(self) -> Mapping[str, Job]:

@@ -1,6 +1,8 @@
-"""Raises the mark of this node's directory, shows it to the others, and remembers theirs.
+"""Advances the mark of this node's directory, sends it to the peers, and remembers theirs.
 
-`core/cluster/lineage.py` has the rule. No request waits for a mark, and an idle node makes none.
+A mark is a start of the node and a count of ticks. It lets peers detect a directory that was rolled
+back or cloned (`core/cluster/lineage.py`). No request waits for a mark, and an idle node makes
+none.
 """
 
 import asyncio
@@ -24,7 +26,7 @@ from dynamo.storage.engine import Engine
 TICK_S: Final = 1.0
 
 PEERS_PER_TICK: Final = 32
-"""With more peers, ticks are as much further apart, so that they cost no more messages."""
+"""With more peers, the interval grows in proportion, so the rate of messages stays bounded."""
 
 
 class LineageTracker(Part):
@@ -45,7 +47,7 @@ class LineageTracker(Part):
         *,
         is_accepted: Callable[[], bool],
     ) -> None:
-        """No mark is shown of a backup that is not accepted, so that the right one can follow."""
+        """No mark is sent until a backup `is_accepted`, so a wrong backup can still be replaced."""
         self.lineage = lineage
         self.seen = dict(lineage.seen)
         self._view = view
@@ -55,7 +57,7 @@ class LineageTracker(Part):
         self._is_accepted = is_accepted
         self._batches = 0
         self._shown: dict[NodeId, LineagePoint] = {}
-        view.on_return.append(self._shown.clear)  # it may have restarted before it stored the mark
+        view.on_return.append(self._shown.clear)  # the peer may have restarted and lost the mark
 
     def handlers(self) -> Handlers:
         return {ShowMark: self._remember}

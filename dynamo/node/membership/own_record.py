@@ -73,7 +73,7 @@ class OwnRecord(Part):
         data_dir: Path,
         refused_s_max: float,
     ) -> None:
-        """Publish nothing yet.
+        """Prepare the record; `announce` publishes it.
 
         Args:
             view: the cluster.
@@ -121,7 +121,7 @@ class OwnRecord(Part):
 
     @property
     def displaced(self) -> str:
-        """Why this process must stop, for its name or its data; "" if it may continue."""
+        """Why this process must stop: its name is taken or its data refused. "" if neither."""
         shut_out = self._gate.shut_out
         return explain_copy(shut_out, self._data_dir) if shut_out else self._displaced
 
@@ -194,7 +194,7 @@ class OwnRecord(Part):
             self._publish(self.now)
 
     def _seat(self) -> Seat:
-        """This node's seat. Without one, that of its settings, with a state that tells nothing."""
+        """This node's seat in the placement, or else one from its settings, with state `GONE`."""
         placement = self._view.ring.placement
         of_settings = Seat(self._weight, self._zone, state=SeatState.GONE)
         return placement.members.get(self._view.me, of_settings) if placement else of_settings

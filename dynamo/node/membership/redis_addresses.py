@@ -1,7 +1,7 @@
 """Asks the peers where they take Redis clients now, so that this node can send clients there.
 
 The answer changes whenever a peer loses or regains its quorums, and counts only while that peer can
-be reached. So it is asked for, and is no fact. Below level 3 no peer is asked.
+be reached. So it is polled, and not spread by gossip. Below level 3 no peer is asked.
 """
 
 import asyncio
@@ -19,14 +19,17 @@ from dynamo.node.part import Handlers, Job, Part, answered_by
 from dynamo.rpc.messages.membership import AskRedisAddress, RedisAddress
 
 INTERVAL_S: Final = 1.0
-"""Also the time limit for an answer."""
+"""The pause between polls, and the time limit for an answer."""
 
 PEERS_AT_ONCE: Final = 16
 """In a larger cluster the peers take turns."""
 
 STEADY_AT_ONCE: Final = 2
-"""Of the peers in such a cluster that take clients and are not leaving. One that fails or stops is
-left out as soon as it cannot be reached, so its answer hardly ever changes."""
+"""How many steady peers are asked per round in a larger cluster.
+
+A steady peer takes clients and is not leaving. One that fails or stops is left out as soon as it
+cannot be reached, so its answer hardly ever changes.
+"""
 
 
 class RedisAddresses(Part):

@@ -3,7 +3,7 @@
 Such a node does not know what it held. If it and one other node acknowledged a write, a read that
 asks it and a third node could miss the write, although R + W > N. So its answers do not count until
 it has copied what it lacks from every node that it may share keys with (`sync/refiller.py`). The
-disk remembers that some are left, because a restart does not bring data back.
+disk remembers which nodes are left, because a restart does not bring data back.
 
 A node notices the loss when gossip brings a newer record of itself than its disk has, or when the
 placement says that it held something with another disk.
@@ -29,7 +29,7 @@ _ALL_OTHERS: Final = "?"
 """Stands for all other nodes, until this node has joined and knows them."""
 
 _ANYWHERE: Final = "*"
-"""Stored with the nodes: what this one lacks may be on nodes that are no replicas of it."""
+"""An entry in the stored list of nodes: the missing data may also be on former replicas."""
 
 
 class Refill:
@@ -63,7 +63,7 @@ class Refill:
         view.on_placement.append(self._on_placement)
 
     def _on_placement(self) -> None:
-        """Other nodes may hold what was lost by now."""
+        """List the sources again, because the lost data may have moved to other nodes."""
         if self._uncompared and self._has_joined:
             self._list_others()
             with contextlib.suppress(Overloaded):  # the list is made anew at a restart too
@@ -93,7 +93,7 @@ class Refill:
             self._save()
 
     def move_was_missed(self) -> None:
-        """This node serves partitions that it did not copy, and that any other may still hold."""
+        """Refill from all nodes, because this node serves partitions that it never copied."""
         self._asks_all = True
         self.disk_was_lost()
 

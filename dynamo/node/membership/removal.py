@@ -34,7 +34,7 @@ PROBE_S: Final = YIELD_S / 3
 
 
 class Removal(Part):
-    """Removes other nodes, and looks whether they go on as a cluster."""
+    """Removes other nodes, and checks whether removed nodes keep running as a separate cluster."""
 
     def __init__(
         self, view: ClusterView, publisher: Publisher, peers: Peers, gate: MembershipGate

@@ -1,8 +1,8 @@
-"""What a node does about the backup that it was started on (`core/backups.py`).
+"""Checks the backup that a node was started on against the others' (`core/backups.py`).
 
-It stops if that is too old for the backups of the others. If it is only a little older, a move may
-have ended in between: the node then finds that it serves partitions which it has not copied. Their
-former replicas still have them, so it is refilled from all nodes.
+The node stops if its backup is much older than those of the others. If it is only a little older, a
+move may have ended in between: the node then finds that it serves partitions which it has not
+copied. Their former replicas still have them, so it is refilled from all nodes.
 """
 
 from collections.abc import Callable, Collection
@@ -57,7 +57,9 @@ class BackupCheck:
         self._check_age(backup)
 
     async def compare(self) -> None:
-        """This node has heard all facts. Let older backups hear of it before data is exchanged.
+        """Announce this node's backup, so that nodes with older ones stop before data is exchanged.
+
+        Called once this node has heard all facts.
 
         Raises:
             StartupError: its own backup is too old.

@@ -93,7 +93,7 @@ class Upgrade(Part):
         ]
 
     def program(self) -> Program:
-        """What this node says of itself."""
+        """This node's version and levels, as it states them in handshakes."""
         return Program(VERSION, self.level_max, self._lock.level)
 
     def programs(self) -> dict[NodeId, Program | None]:

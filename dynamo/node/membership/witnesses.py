@@ -1,8 +1,8 @@
 """Makes a node that has started wait for witnesses, before it does what cannot be undone.
 
-A node cannot see by itself that its disk is from the past, and neither can a peer that was away
-since then (`core/cluster/lineage.py`). A node with an empty disk cannot see it of anybody, nor that
-they were removed. Both are found out by *witnesses*: voters that have accepted this node's
+A node cannot see by itself that its disk was rolled back, and neither can a peer that was away
+since then (`core/cluster/lineage.py`). A node with an empty disk cannot tell that any peer was
+rolled back or removed. Both are found out by *witnesses*: voters that have accepted this node's
 handshake since it started, and whose placement and removals it has learnt.
 
 A node has enough witnesses when it could not form a majority with the remaining voters. Then every
@@ -10,8 +10,8 @@ majority that it has ever been part of has a witness in it, and so has every maj
 without it. Until then it serves, but
 
 * its vote does not count towards a majority, as it may have forgotten one (`placement/voter.py`);
-* if it is being refilled, it takes only the writes of clients, and no repair: what a node from the
-  past holds may have been deleted since.
+* if it is being refilled, it takes only the writes of clients, and no repair: what a rolled-back
+  node holds may have been deleted since.
 
 In a cluster of three this takes both others. A node that will not return must be declared dead.
 """
@@ -33,7 +33,8 @@ class Witnesses:
     """Counts the witnesses of this process.
 
     Attributes:
-        are_enough: it has enough. That stays so, unless it joins another cluster.
+        are_enough: this node has enough witnesses. It stays true unless the node joins another
+            cluster.
     """
 
     def __init__(self, view: ClusterView, gate: MembershipGate, refill: Refill) -> None:
@@ -49,7 +50,7 @@ class Witnesses:
 
     @property
     def awaited(self) -> Set[NodeId]:
-        """The voters that are no witnesses yet; none once there are enough."""
+        """The voters that are not witnesses yet; none once there are enough."""
         view = self._view
         if self.are_enough or view.ring.placement is None:
             return frozenset()
@@ -62,7 +63,8 @@ class Witnesses:
         self._born_ms, self.are_enough = placement.born_ms, False
         mine, answers = self._gate.standing(view.me), self._gate.answers
         if mine.epoch == placement.epoch:  # the newest placement is on disk
-            # Release 0.1.0 has no standing, but refuses a start that it does not know.
+            # Release 0.1.0 sends no membership statement, but refuses a start that it does not
+            # know.
             met = (view.reachable | answers.keys()) - self._witnesses
             self._witnesses |= {n for n in met if has_caught_up(mine, answers.get(n, mine))}
         awaited = self.awaited
@@ -73,7 +75,7 @@ class Witnesses:
 
         Args:
             request: from this node or to it.
-            is_taken: it is this node that answers.
+            is_taken: this node is the receiver.
         """
         # Only repair writes to a replica without an epoch.
         is_repair = (

@@ -49,7 +49,7 @@ def holds_back(
     if not awaited:
         return False
     if type(request) is ReplicaGet and (size_bytes := fetcher.size_bytes(request.key)):
-        # Large states get more time. A peer allows it when it asks for their parts.
+        # Large states get more time. A peer grants that time when it asks for their parts.
         if is_own:
             asked = asked._replace(deadline_s=asked.deadline_s + size_bytes / BYTES_PER_S_MIN)
         elif size_bytes > LARGE_BYTES and not request.version_only:

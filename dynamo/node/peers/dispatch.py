@@ -1,6 +1,6 @@
 """Hands each request to the part that answers it, whether a peer or this node itself asks.
 
-A request to a peer passes these layers; each forwards what is not its business:
+A request to a peer passes these layers; each passes on what it does not handle:
 
     put_batches.py      joins the small writes of one turn of the loop (of clients, and hints)
     chunked_puts.py     supplies the chunks of a large collection (in `node/chunks/`)
@@ -71,7 +71,7 @@ class Dispatch:
         self._handlers_for_peers: Handlers = {}
 
     def serve(self, parts: Iterable[Part]) -> None:
-        """Let these parts answer. Only peers get large states in parts."""
+        """Register the handlers of these parts. Large states are split only for peers."""
         self._handlers = merged(parts)
         self._handlers_for_peers = {**self._handlers, **self._transfer.handlers()}
 

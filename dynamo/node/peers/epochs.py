@@ -5,7 +5,7 @@ The asked node compares it with its own:
 
     the same, or the partition has not changed since    it answers
     the sender is behind                                it refuses; the sender reads the newer
-                                                        placement and makes the request anew
+                                                        placement and retries the request
     the asked node is behind                            it refuses; the sender tells it the
                                                         placement and sends the same again
 
@@ -42,11 +42,13 @@ LEARN_S_MAX = 2.0
 """Time limit for telling or reading a placement, which includes a commit."""
 
 PLACEMENT_SENDS_MAX = 3
-"""How often a node is told the placement for one request. Once is too few if the request joins
-others that wait for an older placement to be told."""
+"""How often a node is sent the placement for one request.
+
+Once is too few, because the request may first wait for the transfer of an older placement.
+"""
 
 BEHIND_REQUESTS_MAX = 8192
-"""Requests that wait for one node to learn. Further ones fail at once."""
+"""Requests that may wait for one node to learn the placement. Further ones fail at once."""
 
 READINGS_MAX = 3
 """Nodes whose placement is read at the same time, so that a silent one delays nothing."""
@@ -61,13 +63,13 @@ class Epochs(Part):
     """Sends requests that name an epoch, and checks those of others."""
 
     def __init__(self, view: ClusterView, memory: FactStore, peers: Peers) -> None:
-        """Send nothing yet. `memory` tells which placement is on disk."""
+        """`memory` reports which placement is on disk."""
         self._view = view
         self._peers = peers
         self._clock_s = asyncio.get_running_loop().time
         self._reading: set[NodeId] = set()
         self._behind: dict[NodeId, list[Callable[[DynamoError | None], object]]] = {}
-        # Who waits for which epoch to be on disk: peers that told it, and requests of this node.
+        # The waiters for an epoch to reach the disk: peers that sent it, and requests of this node.
         self._waiting_senders: dict[NodeId, tuple[int, Respond]] = {}
         self._waiting: dict[asyncio.Future[None], int] = {}
         memory.on_stored.append(self.stored)
@@ -82,15 +84,15 @@ class Epochs(Part):
         """Check that this node may answer a request of a peer.
 
         Raises:
-            PlacementAhead: it must learn a newer placement first.
-            PlacementPassed: the sender must.
+            PlacementAhead: this node must learn a newer placement first.
+            PlacementPassed: the sender must learn a newer placement first.
         """
         fence = request.fence
         if fence is EpochCheck.NONE:
             return
-        fields: Any = request  # the fence says which it has
+        fields: Any = request  # `fence` says which fields the request has
         epoch, ring = fields.epoch, self._view.ring
-        # Hints belong to no replica set, so stand-ins take and show them at any time.
+        # Hints belong to no replica set, so stand-ins store and return them in any epoch.
         if epoch in (ring.epoch, ANY_EPOCH) or getattr(request, "stands_in_for", None):
             return
         if epoch > ring.epoch:
@@ -111,7 +113,7 @@ class Epochs(Part):
         if fact.name[:1] != PLACEMENT:
             raise CodecError("not a placement")
         self._view.learn(fact)
-        if asked.node in self._waiting_senders:  # it sends one at a time, so it gave that one up
+        if asked.node in self._waiting_senders:  # the peer has given up its earlier message
             epoch, respond = self._waiting_senders.pop(asked.node)
             respond(PlacementAhead(f"epoch {epoch} is not on the disk yet"))
         self._waiting_senders[asked.node] = decode_placement(fact).epoch, asked.respond
@@ -183,7 +185,7 @@ class Epochs(Part):
 
             def told(error: DynamoError | None) -> None:
                 timer.cancel()
-                if waiting:  # by the answer or by the timer, whichever is first
+                if waiting:  # runs once: on the answer or the timer, whichever is first
                     waiting.pop()(error)
 
             late = PlacementAhead(f"{node} did not learn the placement in time")
@@ -232,7 +234,7 @@ class Epochs(Part):
         raise PlacementAhead(f"{node} did not learn the placement")
 
     def _send_placement(self, node: NodeId, told: Callable[[DynamoError | None], object]) -> None:
-        """Tell a node this one's placement, once for all requests that wait for it."""
+        """Send a peer this node's placement, once for all requests that wait for it."""
         placement = self._view.ring.placement
         assert placement is not None, "requests name the epoch of a placement"
         if len(self._behind.get(node, ())) >= BEHIND_REQUESTS_MAX:

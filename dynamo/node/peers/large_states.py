@@ -6,9 +6,9 @@ writes, each small enough, can exceed the limit together, and acknowledged write
     put    the parts are sent in `ReplicaPutPart`; the receiver stores the state when it is complete
     get    the answer has the size of the state, and `ReplicaGetPart` fetches it, part by part
 
-The parts are cut from the encoded state and mean nothing alone. Smaller states would not do: a
-replica that has the one in which a value is replaced, and not yet the one with its successor, would
-show neither.
+The parts are cut from the encoded state and mean nothing alone. Splitting it into smaller valid
+states would be wrong: a replica that has the one in which a value is replaced, and not yet the one
+with its successor, would show neither.
 
 Even the largest state is sent within the time limit for messages, `timeout_s_max`
 (`tombstones/collector.py` relies on this).
@@ -69,7 +69,7 @@ class LargeStateTransfer(Part):
         part_bytes_max: int,
         timeout_s_max: float,
     ) -> None:
-        """Send nothing yet.
+        """Wrap `send`.
 
         Args:
             send: sends a request to a peer.
@@ -263,7 +263,7 @@ class _PartialStates:
     def _begin(self, name: tuple[NodeId, int], size_bytes: int, deadline_s: float) -> None:
         if size_bytes > STATE_BYTES_MAX:
             raise BadRequest(f"a state of {size_bytes} bytes, the most is {STATE_BYTES_MAX}")
-        self._drop(name)  # a peer that has started anew counts from 1 again
+        self._drop(name)  # a restarted peer numbers its transfers from 1 again
         taken_bytes = sum(state.size_bytes for state in self._states.values())
         if taken_bytes and taken_bytes + size_bytes > INCOMING_BYTES_MAX:
             raise Overloaded(

@@ -33,7 +33,7 @@ PAUSE_S = 1.0
 """A shorter silence can come from a busy machine or a pause of the interpreter."""
 
 TLS_S_MAX = 3.0
-"""What a dial with TLS may take longer."""
+"""The extra time that a dial with TLS may take."""
 
 HEARTBEATS_MISSED_MAX = 4
 """A process that missed more heartbeats loses its name to the next process that claims it."""
@@ -67,7 +67,7 @@ class Links(Part):
         program: Callable[[], Program],
         frame_bytes_max: int,
     ) -> None:
-        """Dial no node yet. `handle` answers the requests of others."""
+        """`handle` answers the requests of other nodes."""
         self._view = view
         self._clock_s = clock_s
         self._config = config

@@ -1,7 +1,7 @@
 """Sends the small writes to a primary that arise in one turn of the loop as one message.
 
-They would share a TCP segment and a commit anyway, so none waits longer. What they save is to be
-framed, checked, timed and answered one by one.
+They would share a TCP segment and a commit anyway, so none waits longer. Batching saves framing,
+checking, timing and answering each write separately.
 """
 
 import asyncio
@@ -86,7 +86,7 @@ class PutBatches:
             self._send_batch(node, batch)
 
     def _send_batch(self, node: NodeId, batch: _PutBatch) -> None:
-        # A pause of this process counts, as for a message on its way.
+        # A pause of this process counts against the timeout, as time on the network does.
         remaining_s, puts = batch.until_s - self._loop.time(), batch.puts
         if remaining_s <= 0:
             late = PeerUnreachable(f"no time was left to ask {node}")

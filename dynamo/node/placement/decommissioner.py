@@ -1,10 +1,10 @@
-"""The end of a node that an operator let leave.
+"""Decommissions this node, after an operator has told it to leave the cluster.
 
 1. It stays a replica until its partitions have moved. From then on it stores nothing new.
 2. It drops its copies once their replicas confirm them (`sync/orphans.py`), and gives its hints
    for nodes that are away to others.
 3. It refuses clients, finishes their requests, and says that it is empty.
-4. The next placement lists it as gone, and the process ends. Its name stays removed.
+4. The next placement lists it as gone, and the process exits. Its name stays removed.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ CHECK_S: Final = 0.25
 HINTS_AT_ONCE: Final = 16
 
 KEEPERS: Final = 2
-"""A hint goes to so many nodes, because one of them may have the only other copy of its write."""
+"""A hint goes to this many nodes, because one of them may have the only other copy of its write."""
 
 
 class Decommissioner(Part):
@@ -41,8 +41,8 @@ class Decommissioner(Part):
 
     Attributes:
         is_dismissed: this node leaves and is no replica any more, so it must store nothing new.
-        is_closed: it holds nothing, and takes no requests of clients.
-        is_empty: it has finished their requests too.
+        is_closed: this node holds nothing, and takes no requests of clients.
+        is_empty: it is closed, and has finished the requests that were in flight.
         obstacle: why a hint could not be handed over; "" if none is left for that reason.
     """
 
@@ -135,7 +135,7 @@ class Decommissioner(Part):
                 await call(self._send, node, request, self._call_timeout_s)
                 missing = 0 if node == target else missing - 1
             if not missing:
-                self._hints.drop(target, key, state, lambda _error: None)  # or it is found again
+                self._hints.drop(target, key, state, lambda _error: None)  # retried if it fails
                 return
         self._is_hint_refused = True
 

@@ -1,8 +1,8 @@
-"""Has the placements decided that are due: new nodes come in, moves end (`core/moves/due.py`).
+"""Proposes the placements that are due: admits new nodes and ends moves (`core/moves/due.py`).
 
-The reachable voter with the lowest id steers. It is no master: whoever takes over goes on from the
-placement, and two at once do no harm. The next ones look now and then as well, since the first may
-have a full disk or reach too few.
+The reachable voter with the lowest id does this. It is not a leader: any node can continue from the
+placement, and two at once do no harm. The next voters (*deputies*) check now and then as well,
+since the first may have a full disk or reach too few nodes.
 """
 
 import asyncio
@@ -32,7 +32,7 @@ BUSY_S_PER_NODE: Final = 0.01
 """Pause between two surveys while something is under way: at most 100 answers a second."""
 
 IDLE_S: Final = 10.0
-"""The same while nothing is. The first deputy waits twice as long, the second four times."""
+"""Pause between surveys when idle. The first deputy waits twice as long, the second 4 times."""
 
 DEPUTIES: Final = 2
 
@@ -88,7 +88,7 @@ class MoveDriver(Part):
         self._news.set()
 
     async def step(self) -> None:
-        """Have decided what is due, and wait until something else may be."""
+        """Propose the placement that is due, if any, and wait until another may be."""
         await asyncio.sleep(max(BUSY_S, BUSY_S_PER_NODE * len(self._view.reachable)))
         self._news.clear()
         placement = self._view.ring.placement
@@ -107,7 +107,7 @@ class MoveDriver(Part):
         return self._is_steering or idle_s >= first.index(self._view.me) * 2 * IDLE_S
 
     async def _steer(self, survey: Survey) -> bool:
-        """Returns whether more will be due soon."""
+        """Propose what is due by this survey. Returns whether more will be due soon."""
         if not survey.can_decide:
             return False
         now_s = self._clock_s()

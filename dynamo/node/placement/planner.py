@@ -1,4 +1,4 @@
-"""Where placements are computed: beside the event loop, since a large deal takes seconds.
+"""Computes placements off the event loop, since rebalancing a large cluster takes seconds.
 
 The functions of `core/moves/` read only their arguments, so a thread can run them. The cluster may
 change meanwhile; `Proposer.decide` then refuses the result.

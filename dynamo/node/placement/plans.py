@@ -1,8 +1,8 @@
-"""Changes of the members by operators: shown first, then begun as they were shown.
+"""Membership changes by operators: a plan is previewed first, and then committed.
 
-A plan is made again when it is committed, with all its checks. It is refused if the members are
-others than it was made for, or would become others. Partitions that have finished moving in between
-do not spoil it.
+A plan is made again when it is committed, with all its checks. It is refused if the members before
+or after the change differ from those in the preview. Partitions that have finished moving in
+between do not invalidate it.
 """
 
 import contextlib
@@ -28,17 +28,17 @@ from dynamo.node.placement.surveys import Surveys
 from dynamo.rpc.messages.placement import PlanHeld, ReadPlan
 
 PLANS_MAX: Final = 64
-"""The plans that a node remembers; the oldest are forgotten."""
+"""How many plans a node remembers; the oldest are dropped."""
 
 CHANGES_BYTES_MAX: Final = 2**20
-"""Of the changes that a peer tells; enough to name each of a thousand members in every list."""
+"""The size limit for a peer's plan; enough to name each of a thousand members in every list."""
 
 PLANNING_MAX: Final = 8
-"""The plans that may be computed or wait for that; further ones are refused."""
+"""How many plans may be queued or being computed; further ones are refused."""
 
 
 class Plans(Part):
-    """Plans changes, begins them, gives them up, and tells how far they are.
+    """Plans, commits and aborts membership changes, and reports their progress.
 
     All methods raise `NotReady` while the cluster has no placement.
     """

@@ -1,4 +1,4 @@
-"""Has the next placement decided by the voters (`core/moves/agreement.py`), and publishes it."""
+"""Runs the vote on the next placement (`core/moves/agreement.py`), and publishes the result."""
 
 import asyncio
 import logging
@@ -44,7 +44,7 @@ class Proposer:
         self._rng = rng
 
     async def decide(self, now: Placement, wanted: Placement) -> None:
-        """Have `wanted` decided as the placement after `now`, and tell all nodes.
+        """Run the vote on `wanted` as the placement after `now`, and tell all nodes.
 
         Raises:
             PlacementPassed: another one was decided.

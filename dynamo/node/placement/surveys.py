@@ -1,4 +1,4 @@
-"""Asks all nodes how far they are. Progress is asked for, not gossiped, so it makes no news."""
+"""Polls all nodes for the progress of their moves, which therefore causes no gossip."""
 
 import logging
 from collections.abc import Callable, Mapping, Set
@@ -35,7 +35,7 @@ class Surveys(Part):
         return {ReadProgress: answered_by(lambda _: ProgressMade(encode_progress(self._own())))}
 
     async def take(self) -> Survey:
-        """The cluster now.
+        """The current placement, with the progress of each node that answers.
 
         Raises:
             NotReady: it has no placement yet.
@@ -59,7 +59,7 @@ class Surveys(Part):
         return bool(self._other_seeds) and self._other_seeds.isdisjoint(told)
 
     async def ask_all(self) -> dict[NodeId, MoveProgress]:
-        """What the nodes tell that answer in time."""
+        """The progress of each node that answers in time."""
         told = {}
         for node, reply in (await self.call_all(ReadProgress())).items():
             try:

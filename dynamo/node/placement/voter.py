@@ -2,7 +2,7 @@
 
 The disk has a random id, which the placement lists for each member. A node that lost its disk draws
 another one. So the others know that it has forgotten its votes, and it knows that it has lost data.
-A node that has started may have forgotten votes without knowing it, with a disk from the past. So
+A node that has started may have forgotten votes without knowing it, if its disk was rolled back. So
 it votes like one that lost its disk until it has enough witnesses (`membership/witnesses.py`).
 """
 
@@ -29,7 +29,7 @@ from dynamo.rpc.messages.placement import AskVote, VoteGiven
 from dynamo.storage.engine import Engine, OnCommit, PutRow, Table
 
 _KEY: Final = b"votes"
-"""In `META`: the id, the `born_ms` of the cluster in which the promises were made, and these."""
+"""The row in `META` with the disk's id, the `born_ms` of the cluster, and the promises."""
 
 _ID_BYTES: Final = 8
 _HEAD_BYTES: Final = _ID_BYTES + 8
@@ -40,7 +40,7 @@ class Voter(Part):
 
     Attributes:
         id: identifies this node's disk; b"" until it is stored there.
-        promises: the newest ones, on disk or on their way there.
+        promises: the newest promises, on disk or on their way there.
     """
 
     def __init__(
@@ -86,7 +86,7 @@ class Voter(Part):
         return self._drawn if self._has_witnesses() else b""
 
     def store_id(self) -> None:
-        """Begin to store the id, unless it is on disk. The next call makes up for a failure."""
+        """Begin to store the id, unless it is on disk. The next call retries after a failure."""
         if not self.id:
             with contextlib.suppress(Overloaded, StorageError):
                 self.store(lambda _error: None)
