@@ -49,7 +49,7 @@ BATCH_BYTES = 2**20
 """Maximum size of the hints that are being sent to one target, unless a single one is larger."""
 
 UNIT_HINTS = 8
-"""So many small hints are one unit of the pacer, since they share a message and a commit."""
+"""This many small hints are one unit of the pacer, since they share a message and a commit."""
 
 WAITERS_MAX = 100
 """Maximum number of callers that wait for hints to be delivered."""
@@ -85,7 +85,7 @@ class Handoff(Part):
         interval_s: float,
         replica_timeout_s: float,
     ) -> None:
-        """Deliver nothing yet.
+        """Prepare the deliveries; `step` starts them.
 
         Args:
             view: the cluster.
@@ -246,9 +246,9 @@ class Handoff(Part):
             self._hints.drop(target, key, state, _dropped)
 
     def _receivers(self, target: NodeId, key: bytes) -> tuple[NodeId, ...]:
-        """The nodes that must get a hint: its target, or all primaries if it is none of them.
+        """The nodes that must get a hint: its target, or all primaries if the target is not one.
 
-        None while one of these primaries cannot be reached.
+        Empty while one of these primaries cannot be reached.
         """
         primaries = self._view.primaries(key)
         if (target in primaries or not primaries) and not self._view.is_removed(target):

@@ -39,8 +39,10 @@ from dynamo.storage.large_objects import LARGE_BYTES_MIN
 log = logging.getLogger(__name__)
 
 FULLNESS_MAX: Final = 0.75
-"""When the hints fill this share of their space, the oldest are dropped if possible. When the space
-is full, new hints are refused."""
+"""When the hints fill this fraction of their space, the oldest are dropped if possible.
+
+When the space is full, new hints are refused.
+"""
 
 HINTS_AT_ONCE: Final = 16
 
@@ -109,7 +111,7 @@ class HintExpiry(Part):
         replica_timeout_s: float,
         hint_age_s_max: float,
     ) -> None:
-        """Check no hint yet.
+        """Prepare the checks; `step` starts them.
 
         Args:
             view: the cluster.
@@ -174,17 +176,18 @@ class HintExpiry(Part):
     async def drop_while(self, is_needed: Callable[[], bool]) -> None:
         """Drop hints of any age while the disk needs their space.
 
-        Writes may wait for that, here and on other nodes. So this is not paced, and sends none.
+        Writes may wait for that space, here and on other nodes. So this is not paced, and sends no
+        hint to a primary that lacks it.
         """
         oldest = self._hints.oldest()
         while is_needed() and (rows := list(itertools.islice(oldest, 4 * HINTS_AT_ONCE))):
-            # Also those for a target that can be reached: it may be too full to take them.
+            # Includes hints for a reachable target, which may be too full to take them.
             await self._expire_some(rows, is_urgent=True)
 
     def _is_due(self, row: HintRow, before_ms: int, *, is_full: bool) -> bool:
         if row.hinted_at_ms < before_ms:
             return True
-        # A hint that is being delivered makes room anyway.
+        # A hint that is being delivered frees its space anyway.
         return is_full and not (self._delivers and row.target in self._view.reachable)
 
     async def _expire_some(self, rows: Sequence[HintRow], *, is_urgent: bool = False) -> None:
@@ -228,8 +231,8 @@ class HintExpiry(Part):
         clock, is_small = clock_of(state), len(state) < LARGE_BYTES_MIN
         del state  # it may be large, and usually only the clock is needed
         for node in others:
-            # The clock of a large copy is told without reading its record, which may be damaged.
-            # A copy with the very clock of a small hint is small too.
+            # The clock of a large copy is reported without reading its record, which may be
+            # damaged. A copy with the same clock as a small hint is small too.
             if is_small and await self._held(node, key, version_only=True) == clock:
                 continue
             async with self._sending:
@@ -245,7 +248,10 @@ class HintExpiry(Part):
         await gone
 
     async def _confirms(self, node: NodeId, row: HintRow, clock: bytes, *, sends: bool) -> bool:
-        """Whether a node has a hint's write in a sound record: it merges it, or sends its copy."""
+        """Whether a node has a hint's write in an undamaged record.
+
+        With `sends` the node is sent the hint to merge. Otherwise its whole copy is read.
+        """
         if not sends:
             held = await self._held(node, row.key, version_only=False)
             return held != MISSING and decode_clock(clock_of(held)).covers(decode_clock(clock))

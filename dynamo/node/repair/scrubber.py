@@ -6,8 +6,8 @@ object. Wrong entries are corrected, and the trees of the partition are loaded a
 then show as differences to other replicas, and anti-entropy brings them back.
 
 Keys and partitions that are in doubt, after a failed commit or a damaged record, are checked
-without waiting for the scan. So is everything on a disk from before the trees existed. Both happens
-before the trees are loaded.
+without waiting for the scan. So is everything on a disk from before the trees existed. Both checks
+happen before the trees are loaded.
 """
 
 import asyncio
@@ -47,7 +47,7 @@ RATE_MAX = 500.0
 """Rows per second of the scan. The maximum takes over 1 % of a core, and reads 40 million a day."""
 
 COALESCE_S = 0.05
-"""Time to collect doubts, to check them together: a full disk fails a thousand commits at once."""
+"""Keys in doubt are gathered for this long, as a full disk fails a thousand commits at once."""
 
 FETCH_S_MAX = 60.0
 
@@ -158,7 +158,7 @@ class Scrubber(Part):
                     "a partition was not scrubbed",
                     extra={"partition": partition, "reason": str(error)},
                 )
-            # Partitions are of one size, so the next is read in half of its time.
+            # Partitions are about equally large. Aim to read the next in half of its time slot.
             rate = min(max(rate, 2 * (self.rows - rows_before) / partition_s), RATE_MAX)
             await asyncio.sleep(max(due_s - loop.time(), RETRY_S))
 

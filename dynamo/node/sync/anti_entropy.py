@@ -114,7 +114,7 @@ class AntiEntropy(Part):
 
     def _on_placement(self) -> None:
         if self._view.placement.targets and self._reachable:
-            return  # a move has many epochs, and compares what moves by itself
+            return  # a move has many epochs, and compares the moving partitions itself
         self._reachable.clear()
         self._wake.set()
 
@@ -210,7 +210,8 @@ class AntiEntropy(Part):
             PeerError: the peer is lost.
             Overloaded: the peer or this node is overloaded.
         """
-        # What a node lost with its disk comes in pages. If a key fails, each is tried by itself.
+        # Keys that are missing here are fetched in pages. If a page fails, each key is tried
+        # singly.
         with contextlib.suppress(ChunksMissing, CodecError, Overloaded, StorageError):
             lacking = [difference.key for difference in differences if not difference.ours]
             await self._pull(peer, lacking)

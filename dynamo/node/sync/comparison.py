@@ -38,7 +38,7 @@ BREADTH_MAX = 4096
 _TRIES = 3
 
 ANY_N = 3
-"""Asked about by a node without keys. Each answer lists all n for which the other side has keys."""
+"""The n that a node without keys asks about. The answer lists every n that the peer has."""
 
 
 class TreeAnswers(Part):
@@ -112,7 +112,10 @@ class TreeAnswers(Part):
         return page.reply(more=page.is_full)
 
     def _is_deferred(self, request: ReadTrees | ListTreeKeys) -> bool:
-        """Reports name no epoch, and are always answered (`divergence.py`)."""
+        """Whether to put off a comparison during an inflow.
+
+        Those of reports (no epoch) never wait.
+        """
         return request.epoch != ANY_EPOCH and self.inflow.is_active
 
     def shared_with(self, peer: NodeId, n: int) -> list[int]:
@@ -209,7 +212,7 @@ class TreeComparison:
         admit: Callable[[int], Awaitable[None]],
         epoch: int = ANY_EPOCH,
     ) -> None:
-        """Ask no side yet.
+        """Prepare the comparison; `differences` runs it.
 
         Args:
             ours: sends requests to the first side.
@@ -221,7 +224,7 @@ class TreeComparison:
             turn: any number. It decides which differences come first, and which are omitted if
                 there are very many.
             admit: waited for before messages, with their cost in keys.
-            epoch: of the placement that both sides have to know.
+            epoch: the epoch of the placement that both sides have to know.
         """
         self.partitions = list(partitions)
         self.ns: set[int] = set()
@@ -325,7 +328,7 @@ def bits_of(partitions: Sequence[int], partitions_in_all: int) -> bytes:
     return bytes(bits)
 
 
-@lru_cache(maxsize=8)  # all requests of one comparison name the same
+@lru_cache(maxsize=8)  # all requests of one comparison name the same partitions
 def partitions_of(bits: bytes) -> tuple[int, ...]:
     """The partitions whose bits are set, in order."""
     return tuple(

@@ -1,8 +1,8 @@
-"""Says how fast, and in how large pages, a partition is copied. Source and receiver both ask it.
+"""Sets the rate and page size of partition copies, on both the source and the receiver.
 
-A copy that restores a lost replica has a least rate, because a further failure would cost more than
-slow requests do. Both sides can tell such a copy by the placement: its partition does not move, so
-a node is being refilled, or it has too few live replicas.
+A copy that restores a lost replica has a minimum rate, because a further failure would cost more
+than slow requests do. Both sides can tell such a copy by the placement: its partition does not
+move, so a node is being refilled, or it has too few live replicas.
 """
 
 import asyncio
@@ -13,13 +13,13 @@ from dynamo.node.pacing import Pacer
 from dynamo.node.sync.state_puller import PAUSE_S_MAX, UNIT_BYTES
 
 PAGE_BYTES_MAX: Final = 2**20
-"""Without clients. To merge such a page takes the event loop up to 5 ms."""
+"""The page size on an idle node. Merging such a page takes the event loop up to 5 ms."""
 
 BUSY_PAGE_BYTES_MAX: Final = 256 * 1024
-"""Beside clients: about 1 ms."""
+"""The page size while the node serves clients. Merging such a page takes about 1 ms."""
 
 PAGE_BYTES_MIN: Final = 64 * 1024
-"""At the pacer's lowest rates, and on a link that is too slow for large pages."""
+"""The page size at the pacer's lowest rates, and on a link that is too slow for large pages."""
 
 
 class CopyBudget:

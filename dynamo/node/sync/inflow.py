@@ -1,6 +1,6 @@
 """Knows whether this node is getting missing data in bulk: by a refill, or as a backlog of hints.
 
-Anti-entropy leaves it alone meanwhile, since it would send the same keys again, at several times
+Anti-entropy skips this node meanwhile, since it would send the same keys again, at several times
 the cost. Only data that arrives counts, so a refill or a delivery that is stuck holds up no repair.
 """
 
@@ -9,10 +9,13 @@ from collections.abc import Callable
 from typing import Final
 
 QUIET_S: Final = 2.0
-"""The inflow has ended after so long without a page."""
+"""The inflow has ended after this long without a page."""
 
 HINTS_S_MAX: Final = 60.0
-"""Hints count for so long, and then not for as long. While a link is cut, they may never end."""
+"""Arriving hints suspend anti-entropy for at most this long, and then let it run as long.
+
+While a link is cut, hints may never stop arriving.
+"""
 
 
 class Inflow:

@@ -1,12 +1,13 @@
 """Makes this node a complete replica of the partitions that move to it.
 
-This is rule 3 of `core/cluster/placement.py`: each new replica, also one that is an old one too,
+This is rule 3 of `core/cluster/placement.py`: each new replica, even if it is in the old set too,
 compares with each old one and fetches what it lacks. One pass is enough although writes go on,
 since these need a quorum of the new set by then.
 
-A node that keeps its place may leave that out, and does if its disk is full. Each old replica that
-goes is replaced by one that has everything, so no write ends on fewer replicas than it had. Without
-this, full nodes that missed some writes would hold up the move that makes room on them.
+A node that keeps its replica slot may skip the comparison, and does so if its disk is full. Each
+old replica that goes is replaced by one that has everything, so no write ends on fewer replicas
+than it had. Without this, full nodes that missed some writes would hold up the move that frees
+space on them.
 
 Nothing but the data is kept on disk. After a restart the node compares again, and fetches what is
 still missing.
@@ -39,9 +40,9 @@ class _IncomingPartition:
     """A moving partition of which this node is a new replica.
 
     Attributes:
-        stage: the epoch in which it got its sets.
+        stage: the epoch in which its old and new replica sets were decided.
         is_new: whether this node is not among its old replicas.
-        keeps_place: whether it is to hold no keys that it was not to hold before.
+        keeps_place: whether this node was already a replica of all keys that it is to hold.
         all_sources: the nodes to compare with.
         sources: those that are left, and how far the copy from each is.
     """
@@ -135,8 +136,8 @@ class IncomingMoves(Part):
     def _sources(self, placement: Placement, partition: int) -> list[NodeId]:
         """The nodes to compare with. Nearly all data comes from the first one.
 
-        That is the one which drops its copy afterwards, and then finds it in the system's cache.
-        A node that leaves is not preferred: it would be the only source of the whole move.
+        The first is the node that drops its copy afterwards, while it is still in the page cache. A
+        node that leaves is not preferred: it would be the only source of the whole move.
         """
         dropping = placement.staying.difference(placement.targets[partition])
         others = [node for node in sources_of(placement, partition) if node != self._view.me]
@@ -176,7 +177,7 @@ class IncomingMoves(Part):
                 self._pace.copied()
 
     async def _compare(self, partition: int, copy: _IncomingPartition, source: NodeId) -> None:
-        """Fetch what a source has and this node lacks, unless the partition gets other sets.
+        """Fetch what a source has and this node lacks, unless the partition changes replicas.
 
         Raises:
             DynamoError: the source or the disk failed; the next call goes on with the same page.

@@ -1,7 +1,7 @@
 """Drops orphans: keys that a node holds without being their replica, mostly after they have moved.
 
 An orphan is dropped only after every primary has confirmed it. Nearly always they have it already,
-and one question settles a page of keys. But a hint or a repair may arrive after its key has moved
+and one message confirms a page of keys. But a hint or a repair may arrive after its key has moved
 on, and be the only copy of a write.
 
 Both sides read only the index of their hash trees, in which a page is one range. An entry is stored
@@ -43,17 +43,17 @@ log = logging.getLogger(__name__)
 CHECK_S = 2.0
 
 PAGE_KEYS_MAX = 1024
-"""To read the digests of a page takes the event loop 2 ms."""
+"""Reading the digests of a page takes the event loop 2 ms."""
 
 UNIT_KEYS = 64
-"""To drop so many is one unit of the pacer."""
+"""Dropping this many keys costs one unit of the pacer."""
 
 
 class Orphans(Part):
     """Drops the orphans of this node.
 
     Attributes:
-        obstacle: why some were left in the last round; "" if none that was due was.
+        obstacle: why orphans that were due were kept in the last round; "" if none were.
     """
 
     def __init__(
@@ -78,10 +78,10 @@ class Orphans(Part):
         self._call_timeout_s = call_timeout_s
         self._bytes_max = page_bytes_max // 2
         self._clock_s = host.clock_s
-        self._dropping: set[int] = set()  # its trees are ahead of the disk until the commit
+        self._dropping: set[int] = set()  # partitions whose drop is not committed yet
         self._refusal = ""
         self._aged_epoch = 1
-        self._ageing: deque[tuple[float, int]] = deque()  # until when, and which epoch
+        self._ageing: deque[tuple[float, int]] = deque()  # (orphans kept until, epoch)
         view.on_placement.append(
             lambda: self._ageing.append((host.clock_s() + keep_s, view.ring.epoch))
         )
@@ -90,7 +90,10 @@ class Orphans(Part):
         return {ReadDigests: answered_by(self._digests), ReadRoot: self._on_root}
 
     def _on_root(self, request: ReadRoot, asked: Asked) -> None:
-        """A root counts changes that are not durable yet. If one fails, the trees are unloaded."""
+        """Answer with a partition's root once it is durable.
+
+        A root includes uncommitted changes. If their commit fails, the trees are unloaded.
+        """
         trees, partition = self._trees, request.partition
         loaded = trees.trees_of(partition)
         roots = [] if loaded is None else [root_of(trees, partition)]
@@ -149,7 +152,7 @@ class Orphans(Part):
         ]
 
     def _ns_in(self, partition: int) -> list[int]:
-        """The numbers of replicas of the keys here. Those of an unknown type have the highest."""
+        """The values of n among a partition's keys, and the highest n, for unknown bucket types."""
         ns = {n for n, tree in (self._trees.trees_of(partition) or {}).items() if tree.root}
         placement = self._view.ring.placement
         return sorted({*ns, placement.n_max}) if ns and placement else []
@@ -159,7 +162,7 @@ class Orphans(Part):
         return is_aged and bool(self._others(partition, n))
 
     def _others(self, partition: int, n: int) -> tuple[NodeId, ...]:
-        """The primaries of some keys, if these are settled on other nodes."""
+        """The primaries of a partition for n; none if this node is one, or if they are changing."""
         view = self._view
         if view.ring.is_moving(partition) or view.overrides.is_changing:
             return ()
@@ -227,7 +230,7 @@ class Orphans(Part):
                 await self._drop(partition, some, confirmed)
 
     async def _drop(self, partition: int, keys: list[bytes], confirmed: dict[bytes, int]) -> None:
-        """Drop those that are still as confirmed. If a commit fails, its keys are found again."""
+        """Drop the keys that still have their confirmed digests. Failed drops are retried later."""
         rows = zip(keys, self._trees.index.digests(keys), strict=True)
         same = {key: digest for key, digest in rows if digest == confirmed[key]}
         # A removal needs free space too, and on a full disk only a small one may find it.
@@ -259,7 +262,7 @@ class Orphans(Part):
         return digests, entries[-1].storage_key if more else b""
 
     async def _confirmed_by(self, node: NodeId, digests: dict[bytes, int]) -> dict[bytes, int]:
-        """Those of some keys that a primary has, after it was sent the ones that differ."""
+        """Send a primary the keys whose digests differ there. Returns the keys that it now has."""
         keys = [*digests]
         held: list[int] = []
         count = len(keys)

@@ -11,10 +11,10 @@ from dynamo.storage.engine import Engine, PutRow, Table
 from dynamo.storage.records import seal, unseal
 
 BYTES_MIN: Final = 16 * 2**20
-"""The time of a smaller move goes to votes and round trips, and says nothing about a large one."""
+"""A smaller move is not measured, because votes and round trips take most of its time."""
 
 RATE_WINDOW_S: Final = 20
-"""The rate of a refill is that of so many seconds."""
+"""The rate of a refill is averaged over this many seconds."""
 
 _META_KEY: Final = b"move_pace"
 
@@ -23,8 +23,8 @@ class MoveMeter:
     """The pace of the current or the last move, with the waits between its waves.
 
     Attributes:
-        bytes_per_s: by which the store grew in the last move that was large enough, also before a
-            restart; 0 if there was none.
+        bytes_per_s: how fast the store grew in the last move that was large enough; 0 if there was
+            none. It is kept across restarts.
     """
 
     def __init__(self, engine: Engine, clock_s: Callable[[], float]) -> None:
@@ -86,7 +86,7 @@ class RefillMeter:
             self._samples.append((now_s, self._last_bytes))
 
     def bytes_per_s(self) -> int:
-        """Of keys and states; 0 if none has arrived lately."""
+        """The rate at which keys and states arrive; 0 if none has arrived lately."""
         now_s = self._clock_s()
         for at_s, size_bytes in self._samples:
             if 0 < now_s - at_s <= RATE_WINDOW_S:

@@ -1,8 +1,8 @@
 """Fetches what another node holds of a partition and this one lacks, for all moves and refills.
 
-Equal roots of the hash trees settle that with one message. Otherwise the other node lists its keys
-with their digests (`partition_pages.py`), and those that differ are fetched. It lists the keys of
-all buckets, so the result does not depend on which `n_val` it has heard of.
+If the roots of the hash trees are equal, one message is enough. Otherwise the other node lists its
+keys with their digests (`partition_pages.py`), and those that differ are fetched. It lists the keys
+of all buckets, so the result does not depend on which `n_val` it has heard of.
 
 The list is in the order of hashes, so its first page is a random sample. If this node lacks most of
 the sample's keys in some range of the disk, it streams that range (`range_streamer.py`) and then
@@ -31,7 +31,7 @@ from dynamo.storage.records import partition_prefix
 from dynamo.storage.trees import MerkleTrees
 
 PARTITIONS_AT_ONCE: Final = 3
-"""Each has one page in memory."""
+"""How many partitions are copied concurrently. Each has one page in memory."""
 
 
 @dataclass(slots=True)
@@ -40,8 +40,8 @@ class CopyCursor:
 
     Attributes:
         is_sampled: it has been decided what to stream.
-        to_stream: what is left of that.
-        after: the place in the list after which the comparison goes on; b"" before the first.
+        to_stream: the range that is still to be streamed.
+        after: the storage key after which the comparison goes on; b"" before the first.
         is_compared: the list has ended.
     """
 
@@ -88,10 +88,10 @@ class PartitionCopier:
         """Copy a partition from one source. Returns whether this node has all that it held.
 
         Args:
-            partition: which.
-            source: from where.
+            partition: the partition to copy.
+            source: the node to copy from.
             cursor: how far earlier calls came.
-            is_wanted: asked before each page; the copy stops if it is not.
+            is_wanted: asked before each page; the copy stops if it returns False.
             on_keys: told how many keys each page has fetched.
 
         Raises:
@@ -101,7 +101,8 @@ class PartitionCopier:
             if not is_wanted():
                 return False
             on_keys(await self._copy_page(partition, source, cursor))
-        await self._acceptor.fetch(source, [partition])  # its floor covers what it has collected
+        # The source's floor covers the stamps of the keys that it has collected.
+        await self._acceptor.fetch(source, [partition])
         return True
 
     async def _copy_page(self, partition: int, source: NodeId, cursor: CopyCursor) -> int:
@@ -128,7 +129,7 @@ class PartitionCopier:
 
     async def _listed(self, partition: int, source: NodeId, after: bytes) -> PartitionPage:
         trees = self._trees.trees_of(partition)
-        root = root_of(self._trees, partition) if trees else 0  # as if empty: all is listed
+        root = root_of(self._trees, partition) if trees else 0  # 0 has the source list all its keys
         request = ListPartition(partition, root, after, self._view.ring.epoch)
         page = await call(self._send, source, request, self._call_timeout_s)
         if len(page.keys) != len(page.digests):

@@ -13,7 +13,7 @@ from dynamo.storage.objects import ObjectStore
 from dynamo.storage.trees import MerkleTrees
 
 PAGE_KEYS_MAX: Final = 256
-"""To list or compare so many takes the event loop about 1 ms, one unit of the pacer."""
+"""Listing or comparing this many keys takes the event loop about 1 ms, one unit of the pacer."""
 
 
 class Inventory(Part):
@@ -31,7 +31,7 @@ class Inventory(Part):
         return {ListPartition: self._on_list}
 
     def _on_list(self, request: ListPartition, asked: Asked) -> None:
-        """`Epochs.check` has seen to it that this node refuses writes from before the move."""
+        """List a page. After `Epochs.check`, this node refuses writes from before the move."""
         if not 0 <= request.partition < self._partitions:
             raise BadRequest(f"there is no partition {request.partition}")
 

@@ -1,4 +1,4 @@
-"""The primaries of a page of keys. Those of one partition and one bucket have the same."""
+"""Finds the primaries of a page of keys from one partition, with one lookup per bucket."""
 
 from collections.abc import Iterable, Iterator, Sequence
 

@@ -37,19 +37,22 @@ from dynamo.storage.records import (
 )
 
 _KEY_BYTES: Final = 2048
-"""To merge a small key takes about as long as so many bytes do: a page has 128 to 512 keys."""
+"""Merging a small key costs about as much as this many bytes, so a page has 128 to 512 keys."""
 
 _GAIN_MIN: Final = 1 / 16
-"""Of a sample. A range that gains less on it is probably chance."""
+"""A range is streamed if its missing keys outnumber the others by this fraction of the sample.
+
+A smaller lead is probably chance.
+"""
 
 
 def range_to_stream(partition: int, sample: Iterable[tuple[bytes, bool]]) -> Range | None:
-    """The range in which the lacking keys outnumber the others by the most; None if by few.
+    """The range where missing keys outnumber the others the most; None if their lead is small.
 
     It is all of a new partition, and the rest of one whose stream was interrupted.
 
     Args:
-        partition: which.
+        partition: the partition to copy.
         sample: some of its encoded keys, drawn at random, each with whether it is lacking.
     """
     prefix = partition_prefix(partition)
@@ -67,7 +70,7 @@ def range_to_stream(partition: int, sample: Iterable[tuple[bytes, bool]]) -> Ran
 
 
 class RangeStreamer(Part):
-    """Fetches ranges from peers, and sends them theirs."""
+    """Fetches ranges from peers, and answers their requests for ranges."""
 
     def __init__(
         self,
@@ -144,7 +147,7 @@ class RangeStreamer(Part):
         self._asked_bytes = min(2 * self._asked_bytes, PAGE_BYTES_MAX)
         states, rest = [state for _, state in self._own_states(page)], page.rest
         if last := page.keys[-1:]:
-            if not all(are_held_here(self._view, last)):  # nor is the rest of its bucket
+            if not all(are_held_here(self._view, last)):  # skip the rest of a bucket not held here
                 bucket = wanted.start[:PARTITION_BYTES] + prefixes_of(last[0])[0]
                 rest = rest and max(rest, after_prefix(bucket) or b"")
             elif page.states[-1] == MISSING:

@@ -25,12 +25,12 @@ RETRY_S: Final = 0.5
 
 @dataclass(slots=True)
 class _PartitionRefill:
-    """How far one partition is.
+    """The progress of one partition's refill.
 
     Attributes:
-        stage: its replicas. An epoch that leaves them alone does not begin it anew.
-        cursors: of the sources that are begun.
-        copied: the sources of which this node has all.
+        stage: identifies its replica set. The refill starts over only if that set changes.
+        cursors: the progress with each source that was begun.
+        copied: the sources that were copied completely.
         keys: how many were fetched.
     """
 
@@ -41,7 +41,7 @@ class _PartitionRefill:
 
 
 class Refiller(Part):
-    """Copies from the nodes that a refill has left, and tells it which are done."""
+    """Copies from the remaining sources of a `Refill`, and reports each finished one to it."""
 
     def __init__(
         self,
@@ -78,7 +78,7 @@ class Refiller(Part):
         ]
 
     def _left_s(self) -> int:
-        """The partitions that are left are taken to be as large as those that were filled."""
+        """Estimate the time left, assuming that the other partitions are like the finished ones."""
         left = [one.keys for one in self._partitions.values() if not one.copied]
         filled = [one.keys for one in self._partitions.values() if one.copied and one.keys]
         if not filled:

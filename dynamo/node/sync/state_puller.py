@@ -27,11 +27,14 @@ from dynamo.storage.objects import ObjectStore
 
 PAGE_KEYS_MAX: Final = 32
 PAGE_BYTES_MAX: Final = 64 * 1024
-"""To merge a page takes the event loop about 1 ms."""
+"""Merging a page takes the event loop about 1 ms."""
 
 UNIT_BYTES: Final = 16 * 1024
-"""So much is one unit of the pacer, whose lowest rate must not show in the latency of requests:
-it takes the latency in its lulls as normal, and permits more on top."""
+"""The bytes in one unit of the pacer.
+
+The pacer's lowest rate must not show in the latency of requests, because the pacer takes the
+latency in its lulls as the baseline.
+"""
 
 PAUSE_S_MAX: Final = 10.0
 """The longest pause that a peer can ask for."""
@@ -41,11 +44,11 @@ _States = list[tuple[bytes, bytes]]
 
 
 class StatePuller(Part):
-    """Fetches states from peers, and answers theirs.
+    """Fetches states from peers, and answers their requests for states.
 
     Attributes:
-        page_bytes_max: of the keys or states in one message.
-        pulled_bytes: of all keys and states that have arrived.
+        page_bytes_max: the size limit for the keys or states in one message.
+        pulled_bytes: the size of all keys and states that have arrived.
     """
 
     def __init__(
@@ -91,7 +94,7 @@ class StatePuller(Part):
         return StatesHeld(states, self._pacer.charge_ms(state_units(states)))
 
     async def pull(self, peer: NodeId, keys: Sequence[bytes]) -> int:
-        """Merge what a peer holds of these keys, durably. Returns of how many it held something.
+        """Merge what a peer holds of these keys, durably. Returns how many of them it held.
 
         Raises:
             DynamoError: the peer did not answer, a state does not decode, or the disk refused.

@@ -136,7 +136,7 @@ class TombstoneAnswers(Part):
         self._trees.barrier(on_commit)
 
     def _held_of(self, request: TombstonePartitions) -> list[int]:
-        """The partitions in which this node may hold something, or may have since."""
+        """The partitions in which this node may have held something since the given round."""
         if self._has_detached():
             return request.partitions
         since = Since(request.process, request.since_ms)
@@ -174,7 +174,7 @@ class TombstoneAnswers(Part):
         self._forget_detached(key)
         state = self._objects.newest(key)
         digest = digest_of(state)
-        # Freeing space must not need space, so a node that is short confirms without a copy.
+        # Freeing space must not need space, so a nearly full node confirms without a tombstone.
         if digest != wanted and (digest or not self._objects.space.is_short):
             return (
                 TombstoneState.SURPLUS

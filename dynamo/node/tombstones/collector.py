@@ -4,6 +4,10 @@ Riak and Cassandra collect by time (`delete_mode`, `gc_grace_seconds`). A node t
 longer brings the value back. Here every node must have shown that it has nothing older left,
 however long this takes. So a node that is down delays collecting.
 
+Example: A and B store a delete while C is down and still has the value. The tombstone stays. C
+returns, and repair replaces its value by the tombstone. Then all nodes wait until no message with
+the value can be in flight, and only then do A, B and C remove the key.
+
     rounds     every few seconds, all nodes are asked for their clocks, once for all keys
                (`rounds.py`)
     check      the owner of a partition goes through its tombstones; those that it has stored since
@@ -44,8 +48,8 @@ are two *waits*, in each of which the clock of every node advances by 3 S + H.
    are counted from there on.
 5. Suspended machines. The clock of a suspended machine stops too, so what it holds does not become
    older. For this reason, the waits of a node are measured only by its own clock.
-6. Restarts. A process that ends loses its records of removed values. Each process has a number, and
-   everything starts again when one of the numbers changes. This includes nodes whose disk was
+6. Restarts. A process that exits loses its records of removed values. Each process has a number,
+   and everything starts again when one of the numbers changes. This includes nodes whose disk was
    wiped.
 7. Detached writes (`detached_actors.py`) are kept in memory, and sent again with the next write of
    their key. So each of them is recorded like a removed value, and a node that is asked about a key
@@ -111,7 +115,7 @@ CHECKS_PER_S = 25_000
 CHECKED_AT_ONCE = 500
 
 SKIPPED_PER_CHECK = 4
-"""So many entries of keys that have not expired yet cost as much as one check."""
+"""Skipping this many entries of keys that have not expired costs as much as one check."""
 
 COUNTED_MAX = 5000
 """Up to this number, tombstones are counted again for each report (5 ms). With more, the report
@@ -130,7 +134,7 @@ class TombstoneInquiry(Protocol):
 
 
 class Proof(Protocol):
-    """Rounds that reach other nodes than those of this cluster, and their questions."""
+    """The rounds and questions for keys that are shared with other regions."""
 
     settled: Round | None
     obstacle: str
@@ -169,7 +173,7 @@ class TombstoneCollector(Part):
         *,
         collects: bool,
     ) -> None:
-        """Check nothing yet.
+        """Prepare the collector; `step` runs it.
 
         Args:
             view: the cluster.
@@ -265,7 +269,7 @@ class TombstoneCollector(Part):
     async def _check(
         self, partitions: Sequence[int], found: TombstoneTally, left: Counter[Proof | None]
     ) -> None:
-        """Do the same for some partitions."""
+        """Check and collect the tombstones of some partitions."""
         checks: dict[Proof | None, _Checked | None] = {}
         async for partition, page in self._paced(partitions):
             tombstones = self._store.decoded(page)
@@ -292,7 +296,7 @@ class TombstoneCollector(Part):
                 left[proof] -= await self._collect_all(check.questions, check.collectable, found)
 
     def _begin(self, proof: Proof | None, partitions: Sequence[int]) -> _Checked | None:
-        """None if no round is settled."""
+        """Begin the check for one proof; None if it has no settled round."""
         if (settled := (proof or self._rounds).settled) is None:
             return None
         questions = (proof.questions if proof else self._questions)(partitions, settled)
@@ -313,7 +317,7 @@ class TombstoneCollector(Part):
                     checked = 0
 
     def _due_ms(self) -> int:
-        """Entries with a later instant are left out."""
+        """Keys that expire after this instant are skipped."""
         return NEVER_MS
 
     def _collectable(
@@ -334,7 +338,7 @@ class TombstoneCollector(Part):
         found.wait(settling, SETTLING)
 
     def _deleted(self, key: bytes, now_ms: int) -> bytes | None:
-        """The state of a dead key. If the key certainly is not of this list, its entry goes."""
+        """The state of a deleted or expired key. A key that is wrongly listed loses its entry."""
         newest = self._objects.newest(key)
         at_ms = death_ms(newest) if newest else None
         if at_ms is not None and self._store.is_for(at_ms):
@@ -346,7 +350,7 @@ class TombstoneCollector(Part):
     async def _collect_all(
         self, questions: TombstoneInquiry, collectable: Sequence[Collectable], found: TombstoneTally
     ) -> int:
-        """Collect those of these keys that all nodes confirm, at the permitted rate; how many."""
+        """Collect the keys that all nodes confirm, at the permitted rate. Returns their number."""
         await self._pacer.admit(len(collectable), rate_min=self._allowance.rate)
         waits = await questions.collect(collectable)
         for key, reason in waits.items():

@@ -15,8 +15,10 @@ ENTRIES_PER_PAUSE_S: Final = 10_000
 """A pass reads the entries of live keys too, so a longer list gets longer pauses."""
 
 SKIPS_MAX: Final = 12
-"""Passes are skipped while no key is due, but not for ever: one misses entries that are still being
-committed."""
+"""How many passes in a row may be skipped while no key is due.
+
+The limit exists because a pass misses entries that are still being committed.
+"""
 
 
 class Expired(TombstoneCollector):

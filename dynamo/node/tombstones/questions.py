@@ -72,7 +72,7 @@ class Questions:
         *,
         call_timeout_s: float,
     ) -> None:
-        """Ask no node yet.
+        """Prepare the questions; `collect` asks them.
 
         Args:
             view: the cluster.
@@ -89,7 +89,10 @@ class Questions:
         self._holders: dict[int, list[NodeId]] | None = None
 
     def obstacle(self, state: bytes) -> str:
-        """Why a dead state cannot be collected, whatever the nodes hold: never within a cluster."""
+        """Why a dead state cannot be collected, whatever the nodes hold.
+
+        Always "" in one region.
+        """
         return ""
 
     async def collect(self, collectable: Sequence[Collectable]) -> dict[bytes, str]:

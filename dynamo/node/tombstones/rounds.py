@@ -25,7 +25,7 @@ ROUNDS_MAX: Final = 100
 """Number of rounds that are kept: more than there are in both waits."""
 
 PEERS_PER_ROUND: Final = 32
-"""With more peers, rounds are as much further apart, so that they cost no more messages."""
+"""With more peers, the interval grows in proportion, so the rate of messages stays bounded."""
 
 TURNS: Final = 2
 """A wait begins with the second round after the one that it follows (step 4 of the proof)."""
@@ -61,7 +61,7 @@ class ClockRounds(Part):
         settle_s: float,
         call_timeout_s: float,
     ) -> None:
-        """Ask no node yet.
+        """Start without a settled round.
 
         Args:
             view: the cluster.

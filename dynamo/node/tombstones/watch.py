@@ -37,8 +37,7 @@ class Since(NamedTuple):
 
 
 class Watch:
-    """Records when values were removed. Storage keys are those of objects: partition and
-    encoded key.
+    """Records when values were removed. A storage key is the partition and the encoded key.
 
     Attributes:
         process: the number of this process.
