@@ -125,17 +125,17 @@ class Assembly(ABC):
         key_counter: counts keys.
         flusher: flushes buckets.
         dumping: reads the pages of dumps.
-        restoring: restores them.
+        restoring: restores the pages of dumps.
         bucket_properties: changes the properties of buckets.
         bucket_types: creates and activates bucket types.
-        metrics: what the parts count and measure, and the front ends.
+        metrics: the metrics of all parts and front ends.
         statistics: takes the metrics of the front ends, and reports all.
         reports: about this node and about the cluster, for operators.
         request_log: logs single requests.
         user_publisher: publishes changes of users.
         removal: removes other nodes.
-        gate: refuses strangers, disks from the past and removed nodes.
-        witnesses: the nodes that have found this one's disk in order.
+        gate: refuses nodes of other clusters, rolled-back disks and removed nodes.
+        witnesses: the nodes that have confirmed that this node's disk was not rolled back.
         upgrade: raises the level of the cluster.
         plans: changes the members.
         elasticity: this node's part in moves of partitions.
@@ -143,11 +143,11 @@ class Assembly(ABC):
         regions: the link to other regions.
         stores: the data on the node's disk.
         links: the connections to other nodes.
-        stats: the counts.
+        stats: counters and latencies.
         view: the cluster as this node sees it.
         replica: answers requests about the node's data.
         chunks: brings the chunks of large collections to where they are needed.
-        dispatch: the way of messages to and from the parts.
+        dispatch: routes messages to and from the parts.
         forwarded: coordinates the writes that peers forward.
     """
 
@@ -625,7 +625,7 @@ class Assembly(ABC):
         self, wire: RegionWire, publisher: Publisher, frame_bytes_max: int
     ) -> RegionReplication:
         def unfit() -> str:
-            # Without witnesses, this node's disk may be from the past.
+            # Without witnesses, this node's disk may have been rolled back.
             is_fit = self.serving and self.witnesses.are_enough
             return "" if is_fit else f"{self.view.me} is starting or stopping"
 

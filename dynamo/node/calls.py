@@ -1,4 +1,4 @@
-"""Sends requests to nodes and waits for the answers, for jobs without a hurry."""
+"""Sends requests to nodes and waits for the answers, for code outside the hot path."""
 
 import asyncio
 from collections.abc import Callable, Mapping

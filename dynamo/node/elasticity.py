@@ -1,8 +1,8 @@
 """Puts together the parts with which a cluster is founded, grows and shrinks (`placement/`).
 
-plans, steering      what the next placement should be: by an operator's word, or because it is due
+plans, steering      choose the next placement: on an operator's command, or because it is due
     |
-surveys, proposer    how far everybody is; the vote
+surveys, proposer    ask all nodes for their progress; run the vote
     |
 copying, leaving     this node's own part in a move
 """
@@ -51,11 +51,11 @@ class Elasticity:
     """This node's part in changes of the placement.
 
     Attributes:
-        parts: all of them.
+        parts: all parts that are built here.
         voter: votes on placements.
         copying: copies partitions to this node.
         leaving: empties this node.
-        surveys: asks all nodes how far they are.
+        surveys: asks all nodes for their progress.
         plans: changes the members.
     """
 
@@ -149,7 +149,7 @@ class Elasticity:
 
     @property
     def _awaits_level(self) -> bool:
-        """Whether the settings ask for a seat that older programs could not read."""
+        """Whether this node's machine or weight of 0 needs a higher level than the cluster has."""
         return self._view.level < self._seat.level
 
     def _progress(self) -> MoveProgress:
@@ -176,7 +176,7 @@ class Elasticity:
         )
 
     def _obstacle(self) -> str:
-        """Why this node's part in a change does not get on; "" if nothing has failed."""
+        """Why this node's part in a change is stuck; "" if nothing has failed."""
         if self.leaving.is_dismissed:
             return self._orphans.obstacle or self.leaving.obstacle
         if self._awaits_level and self._view.me not in self._view.ring.nodes:
@@ -185,10 +185,10 @@ class Elasticity:
         return self.copying.obstacle or self._steering.obstacle
 
     async def found(self) -> None:
-        """Try to make the first placement, of the nodes that are there
-        (`membership/cluster_joiner.py`).
+        """Try to make the first placement, of the nodes that are present.
 
-        It is in use once it is on disk. If the disk refuses it now, it is stored later.
+        `membership/cluster_joiner.py` calls this. The placement is in use once it is on disk. If
+        the disk refuses it now, it is stored later.
         """
         view, told = self._view, await self.surveys.ask_all()
         if view.ring.placement or view.facts.get(NAME) or any(said.epoch for said in told.values()):
@@ -209,7 +209,7 @@ class Elasticity:
             for node, said in ready.items()
             if node not in awaiting
         }
-        # Once they know of the level, the nodes that await it tell their whole seats.
+        # Nodes that await the level report their machine and weight only after it is raised.
         if awaiting and not is_late:
             return
         if view.me in awaiting or not any(seat.has_share for seat in members.values()):

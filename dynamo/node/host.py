@@ -1,4 +1,4 @@
-"""What the parts of a node take from the world around it, as one value."""
+"""The clocks, randomness, network and counters that the parts of a node share, as one value."""
 
 import random
 from collections.abc import Callable

@@ -71,7 +71,7 @@ class Maintenance:
         keep_moved_s: float,
         settle_s: float,
     ) -> None:
-        """Start nothing yet.
+        """Create the jobs without starting them.
 
         Args:
             view: the cluster.
@@ -82,7 +82,7 @@ class Maintenance:
             config: switches and intervals.
             is_serving: whether the node has joined and can serve.
             versions: has the detached writes.
-            chunks: copies those of large collections.
+            chunks: copies the chunks of large collections.
             keep_moved_s: how long copies are kept after they have moved to other nodes.
             settle_s: time after which nothing that was begun or sent can have an effect any more.
         """

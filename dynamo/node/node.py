@@ -78,7 +78,7 @@ class Node(Assembly):
             frame_bytes_max: maximum size of a message between nodes, the same on all nodes.
                 Simulations use a small one, so that small values count as large.
             level_max: the highest level that it knows. Simulations lower it for an older program.
-            backup: the one that the disk began as, if any.
+            backup: the backup from which the disk was restored, if any.
             planner: computes placements; None to do that on the event loop.
             region_wire: the network to other regions; None for `wire`, without TLS.
 
@@ -141,7 +141,7 @@ class Node(Assembly):
         await self.regions.start()
         self._own.announce()
         self.links.keep()
-        if self.config.redis_port:  # any other node begins when it first meets a channel
+        if self.config.redis_port:  # other nodes start polling when they first use a channel
             self.broker.polls.start()
         for part in self._parts:
             for name, job in part.jobs().items():
@@ -185,7 +185,7 @@ class Node(Assembly):
             StartupError: it cannot join.
         """
         while not self._joined.is_set():
-            if self._engine.failure is not None:  # it would wait for ever to store the placement
+            if self._engine.failure is not None:  # the placement could never be stored
                 raise StartupError(f"{self.view.me} stops: {self._engine.failure}")
             await woken(self._joined, CHECK_S)
         if self._join_failure is not None:

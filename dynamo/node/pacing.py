@@ -14,14 +14,15 @@ second is adapted after every window, so that 1 % of the requests take longer th
 Light traffic has too few requests for a percentile. It ends at once, with the initial rate, when a
 window has enough of them, or when one takes longer than the highest target.
 
-The target is 1.5 times the 99th percentile without background work, within limits. That differs by
-a factor of 100 between machines and loads, so it is measured, in a *lull*: one second in 5.5, in
-which the rate is the lowest. All nodes with requests have it at the same time of the wall clock. A
-node that measured alone would take what the work of others costs as normal, and add its own on top.
-TCP BBR has this problem with its round trip time, and the same solution (ProbeRTT).
+The target is 1.5 times the 99th percentile without background work, within limits. That percentile
+differs by a factor of 100 between machines and loads, so it is measured, in a *lull*: one second in
+5.5, in which the rate is the lowest. All nodes with requests have their lull at the same time of
+the wall clock. A node that measured alone would take what the work of others costs as normal, and
+add its own on top. TCP BBR has this problem with its round trip time, and the same solution
+(ProbeRTT).
 
-While partitions move, the factor is 2.5. Copies that restore a lost replica also have a least rate,
-whatever the latencies are (`sync/copy_budget.py`).
+While partitions move, the factor is 2.5. Copies that restore a lost replica also have a minimum
+rate, whatever the latencies are (`sync/copy_budget.py`).
 """
 
 import asyncio
@@ -42,8 +43,10 @@ SAMPLES_MIN = 20
 
 LIGHT_WINDOWS = 6
 LIGHT_REQUESTS_MAX = 45
-"""Traffic is light below so many requests in so many windows: 15 a second. That is far below the
-rate which ends it, so that chance seldom does."""
+"""Traffic is light below this many requests in `LIGHT_WINDOWS` windows: 15 a second.
+
+Light traffic ends at a much higher rate, so that a random burst seldom ends it.
+"""
 
 RATE_MIN = 20.0
 RATE_START = 50.0
@@ -55,21 +58,27 @@ high after about eight seconds."""
 GROWTH = 1.2
 
 TARGET_FACTOR = 1.5
-"""Much less would be within the noise of a percentile, and keep the rate near its minimum."""
+"""A much lower factor would be within a percentile's noise, and keep the rate near its minimum."""
 
 MOVING_TARGET_FACTOR = 2.5
-"""A request that meets a page of a copy waits about as long as a slow request takes. With less,
-only one request in a hundred could meet a page, however idle the node is."""
+"""The factor while partitions move.
 
-_MOVING_S = 2.0  # so long after the last page
+A request that waits behind a page of a partition copy is delayed by about the 99th percentile. With
+a lower factor, only one request in a hundred could meet a page, however idle the node is.
+"""
+
+_MOVING_S = 2.0  # how long that factor applies after the last page
 
 TARGET_S_MIN = 0.003
 """Shorter latencies only show how the machine schedules processes."""
 
 CYCLE_WINDOWS = 11
 LULL_WINDOWS = 2
-"""The first windows of each cycle are a lull. It is long compared with the errors of clocks. The
-cycle is a prime number, so that a load with a round period does not always fall into the lull."""
+"""The first windows of each cycle are a lull.
+
+A lull is long compared with the errors of clocks. The cycle is a prime number, so that a load with
+a round period does not always fall into the lull.
+"""
 
 LULL_SAMPLES_MIN = 100
 """Lulls with fewer requests are added up, because fewer samples underestimate the percentile."""
@@ -119,7 +128,7 @@ class Pacer(Part):
         self._window_s = self._window_units = 0.0
         self._units_before = 0.0
         self._is_light = False
-        self._requests = 0  # in this window; one above the highest target counts as many
+        self._requests = 0  # in this window; a very slow one counts as `LIGHT_REQUESTS_MAX`
         self._recent_requests: deque[int] = deque(maxlen=LIGHT_WINDOWS)
         self._lull_latencies_s: list[float] = []
         self._lull_until_s = 0.0
@@ -180,7 +189,7 @@ class Pacer(Part):
             latencies_s.append(latency_s)
 
     def observe_all(self, latencies_s: list[float]) -> None:
-        """`observe` for each; there is at least one."""
+        """`observe` for each latency. The list must not be empty."""
         if self._is_light or max(latencies_s) > self._p99_s_max:
             for latency_s in latencies_s:
                 self.observe(latency_s)
@@ -190,7 +199,7 @@ class Pacer(Part):
         kept_s += latencies_s[: _SAMPLES_MAX - len(kept_s)]
 
     async def admit(self, units: float = 1, *, rate_min: float = 0.0) -> None:
-        """Wait until so much background work may be done, on average `units / rate` seconds.
+        """Wait until this much background work may be done, on average `units / rate` seconds.
 
         Args:
             units: the amount of work.
@@ -206,7 +215,7 @@ class Pacer(Part):
         return max(int(1000 * self._charge_s(units, 0.0)), 0) if units else 0
 
     def charge_copy_ms(self, units: float, rate_min: float) -> int:
-        """`charge_ms` for a page of a partition. Other work takes nothing of its `rate_min`."""
+        """`charge_ms` for a page of a partition. Copies have their own guaranteed `rate_min`."""
         if not units:
             return 0
         if not rate_min:
@@ -228,7 +237,7 @@ class Pacer(Part):
         return next_s - now_s
 
     def _end_s(self, begin_s: float, units: float) -> float:
-        """When some work is paid for: at the lowest rate during a lull, and the rest after it."""
+        """When `units` of work are paid for: at `RATE_MIN` during a lull, then at `rate`."""
         if self._is_light or not self._is_lull:
             return begin_s + units / self.rate
         lull_units = min(units, max(self._lull_until_s - begin_s, 0.0) * RATE_MIN)
@@ -275,7 +284,8 @@ class Pacer(Part):
         if not units:
             self.rate = min(self.rate, max(self.rate / GROWTH, RATE_START))
             return
-        # The percentile of one window is noisy. The share of slow requests averages out over many.
+        # The percentile of one window is noisy. The fraction of slow requests averages out over
+        # many.
         slow_fraction = 1 - bisect_right(latencies_s, self.target_s) / len(latencies_s)
         factor = max(GROWTH ** (1 - slow_fraction / _SLOW_FRACTION), 1 / _SLOWDOWN_MAX)
         # With less work than permitted, low latencies do not show that the rate could be higher.

@@ -211,9 +211,9 @@ class RecentLatency(Distribution):
 
 
 def _bucket_of(value: int) -> tuple[int, int]:
-    """A value rounded down to its 8 highest bits, about two decimal digits, and the next such one.
+    """The bounds of a value's histogram bucket, which keeps its 8 highest bits (about 2 digits).
 
-    There are few such values, so counting them takes little memory.
+    There are few such buckets, so they take little memory.
     """
     dropped = max(value.bit_length() - 8, 0)
     low = value >> dropped << dropped
@@ -265,7 +265,7 @@ class Stats:
         ]
 
     def answered(self, states: Iterable[Siblings]) -> list[int]:
-        """Count the siblings of reads, and their sizes, which it returns."""
+        """Record the sibling counts and sizes of states that were read. Returns the sizes."""
         counts, sizes_bytes = [], []
         for state in states:
             count = size_bytes = 0

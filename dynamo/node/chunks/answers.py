@@ -48,7 +48,8 @@ class ChunkAnswers(Part):
     def _fill(self, request: FillTries, asked: Asked) -> None:
         self._replica.check_takes_writes()
         chunks = self._chunks_of(request.key, request.roots)
-        # A restore over the same data stores no head, which would end the pin.
+        # A restore over the same data stores no head, so only the timeout ends the pin. Keep it
+        # short.
         pin_s = PIN_S_MIN if request.roots == chunks.newest_roots() else request.pin_s
         pin = chunks.pin(request.roots, min(pin_s, PIN_S_MAX), awaits_head=True)
         for data in request.chunks:
@@ -59,7 +60,8 @@ class ChunkAnswers(Part):
             if error is not None:
                 asked.respond(self._replica.outcome(error))
                 return
-            # What is at hand comes first, or it would leave the cache before it is stored.
+            # Ask for no more chunks until the cached ones are stored, which would otherwise be
+            # evicted.
             most = 0 if pin.walk.waiting else key_chunks.SLICE_CHUNKS
             ids = [*islice(reversed(pin.walk.lacking), most)][::-1]
             has_nothing = len(chunks.pins) == 1 and not chunks.newest_roots()
@@ -98,7 +100,7 @@ class ChunkAnswers(Part):
 
 
 def keep(chunks: KeyChunks, roots: Roots, pin_s: int) -> None:
-    """Keep what this node has of some tries from being freed, if it holds their key."""
+    """Pin the chunks that this node has of some tries, if it holds their key."""
     if pin_s > 0 and (chunks.pins or chunks.newest_roots()):
         pin = chunks.pin(roots, min(pin_s, PIN_S_MAX), awaits_head=False)
         if pin.walk.waiting:

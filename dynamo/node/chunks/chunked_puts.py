@@ -29,7 +29,7 @@ from dynamo.rpc.messages.replicas import PutsFailed, ReplicaPut, ReplicaPuts
 from dynamo.storage.objects import ObjectStore
 
 WAITING_MAX: Final = 1024
-"""Requests that wait for chunks. For further ones the refusal stands."""
+"""How many requests may wait for chunks. Further ones fail with the replica's refusal."""
 
 SENDS_MAX: Final = 4
 
@@ -117,12 +117,12 @@ class ChunkedPuts:
     async def _supply(
         self, node: NodeId, until_s: float, timeout_s: float, key: bytes, state: bytes
     ) -> DynamoError | None:
-        """Returns why it is of no use to send the head again."""
+        """Send a node the chunks of a head. Returns an error if resending the head is pointless."""
         copier = self._copier
         try:
             if not (copying_s := copier.copying_s(node, key)):
                 await copier.supply(node, key, roots_of(state), until_s)
-            # The running copy and the offers since will probably do.
+            # A copy is running. With the chunks offered since, it is probably enough for this head.
             elif copying_s > timeout_s / 2 or (
                 not await copier.finished(node, key, until_s) and self._clock_s() >= until_s
             ):
@@ -163,4 +163,4 @@ def _as_one_reply(outcomes: _Outcomes) -> Done | PutsFailed:
 
 
 def _ignore(_node: NodeId, _reply: object) -> None:
-    """A replica that has missed this says so when the next head comes."""
+    """Drop the reply. A replica that has missed this message reports it with the next head."""

@@ -1,4 +1,4 @@
-"""Copies tries in pages: the receiver says what it lacks, and any node that has that provides it.
+"""Copies tries in pages: the receiver names the chunks it lacks, and any holder provides them.
 
 Both ends pin the tries, so a copy ends however often the key is written meanwhile. A copy carries
 no head. So clients see nothing of it, and no time limit of `node/tombstones/collector.py` applies.
@@ -37,7 +37,7 @@ SHORT_PAGES: Final = 8
 QUICK_S: Final = 0.25
 PAUSE_S_MAX: Final = 0.01
 UNPAUSED_S: Final = 4.0
-"""A client's write may be waiting for a copy so long."""
+"""A copy does not pause during this initial time, because a client's write may wait for it."""
 
 
 @dataclass(slots=True)
@@ -81,10 +81,12 @@ class ChunkCopier(Part):
         return [*dict.fromkeys((*first, view.me, *primaries))]
 
     async def read_page(self, sources: list[NodeId], request: ReadChunks) -> list[bytes]:
-        """The answer of the first source that has any of the chunks. It moves to the front.
+        """The answer of the first source that has any of the chunks.
+
+        That source moves to the front of `sources`.
 
         Raises:
-            ChunksMissing: none has.
+            ChunksMissing: no source has any of the chunks.
         """
         for node in sources[:]:
             try:
@@ -99,7 +101,7 @@ class ChunkCopier(Part):
     # -- whole tries -----------------------------------------------------------------------------
 
     async def fill_at(self, node: NodeId, request: FillTries) -> ChunksWanted:
-        """Hand a page to a node, and wait until it has stored all that it has at hand."""
+        """Hand a page to a node, and wait until it has stored all chunks that it has received."""
         wanted = await call(self._send, node, request, self._call_timeout_s)
         while not (wanted.is_complete or wanted.ids):
             request = FillTries(request.key, request.roots, [], request.pin_s)
@@ -113,7 +115,7 @@ class ChunkCopier(Part):
         read: Callable[[ReadChunks], Awaitable[list[bytes]]],
         fill: Callable[[FillTries], Awaitable[ChunksWanted]],
     ) -> None:
-        """Hand pages from `read` to `fill` until that has the tries. Raises what they raise."""
+        """Pass pages from `read` to `fill` until the tries are complete. Errors propagate."""
         chunks: list[bytes] = []
         unpaused_until_s = self._clock_s() + UNPAUSED_S
         for pages in count():
@@ -145,7 +147,7 @@ class ChunkCopier(Part):
         until_s: float = math.inf,
         first: Sequence[NodeId] = (),
     ) -> None:
-        """Have tries stored and pinned at a node, so that it takes a head with these roots.
+        """Store and pin tries at a node, so that it takes a head with these roots.
 
         One copy of a key to a node runs at a time, so the next sends only what differs from it.
 
@@ -202,7 +204,7 @@ class ChunkCopier(Part):
     # -- single chunks ---------------------------------------------------------------------------
 
     async def fetch_one(self, key: bytes, roots: Roots, chunk_id: ChunkId) -> None:
-        """Have a chunk of some tries in the cache. Raises as `read_page`."""
+        """Make one chunk of some tries available on this node. Raises as `read_page`."""
         if self.store.of(key).find(chunk_id) is None:
             await self._read_ahead(key, roots, [chunk_id], self.sources(key), 0)
         else:

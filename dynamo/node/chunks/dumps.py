@@ -29,7 +29,7 @@ KEYS_AT_ONCE: Final = 8
 
 
 class DumpedChunks:
-    """The chunks in dumps. Like the pages, it keeps nothing between requests."""
+    """Dumps and restores chunks. It keeps no state between requests."""
 
     def __init__(self, view: ClusterView, copier: ChunkCopier) -> None:
         self._view = view
@@ -94,7 +94,7 @@ class DumpedChunks:
     # -- restoring -------------------------------------------------------------------------------
 
     async def restore(self, pieces: Sequence[TriePiece]) -> None:
-        """Pin the pieces at the primaries. One that misses some gets them with the head.
+        """Store and pin pieces at the primaries. Any that they miss come later with the head.
 
         Raises:
             BadRequest: a piece is malformed.
@@ -134,7 +134,7 @@ def fill_a_page(pieces: Sequence[TriePiece]) -> bool:
 
 
 def _pages(chunks: Sequence[bytes], bytes_max: int) -> Iterator[list[bytes]]:
-    """The messages of this cluster may be smaller than those of the one that was dumped."""
+    """Split chunks into messages, whose limit may be lower here than in the dumped cluster."""
     page: list[bytes] = []
     size_bytes = 0
     for data in chunks:

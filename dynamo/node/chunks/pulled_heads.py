@@ -20,7 +20,7 @@ from dynamo.storage.objects import ObjectStore
 
 KEYS_AT_ONCE: Final = 8
 FETCHES_MAX: Final = 8
-"""Of a key that changes faster than it is fetched. A later call goes on from there."""
+"""Attempts for a key that changes faster than it is fetched. A later call continues the copy."""
 
 
 class PulledHeads:

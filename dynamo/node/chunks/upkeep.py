@@ -38,13 +38,13 @@ RETRY_S: Final = 5.0
 SWEPT_ROWS: Final = 64
 SWEPT_BYTES: Final = 2**18
 SWEEP_PAUSE_S: Final = 0.01
-"""After a full page without garbage, so that a check takes a small share of an idle node."""
+"""The pause after a full page without garbage, so that a sweep uses little of an idle node."""
 
 SLICES_AT_ONCE: Final = 16
-"""Of garbage, that wait for the disk."""
+"""How many slices of garbage may wait for their commits at a time."""
 
 MISSING_MAX: Final = 4096
-"""Chunks that wait for their repair. Each repair asks for a sweep, which finds the others."""
+"""How many chunks may wait for repair. Each repair asks for a sweep, which finds the others."""
 
 
 class ChunkUpkeep(Part):
@@ -66,7 +66,7 @@ class ChunkUpkeep(Part):
         self._pacer = pacer
         self._clock_s = asyncio.get_running_loop().time
         self._checks_at_s = 0.0
-        self._cursors: dict[bytes, bytes] = {}  # of the running sweeps, by prefix
+        self._cursors: dict[bytes, bytes] = {}  # by prefix, the position of each running sweep
         self._missing: dict[MissingChunk, None] = {}
         self._has_sweeps, self._has_missing = asyncio.Event(), asyncio.Event()
         self._repaired = 0
@@ -81,7 +81,7 @@ class ChunkUpkeep(Part):
         ]
 
     async def check(self, key: bytes, state: bytes | None) -> None:
-        """Scrubbing has come to a key."""
+        """Check the root chunks of a key that the scrubber has reached, and schedule its sweep."""
         if state and roots_of(state):
             self._note(missing_roots(chunks := self._store.of(key)))
             chunks.sweep_later()
@@ -112,7 +112,7 @@ class ChunkUpkeep(Part):
     # -- sweeping --------------------------------------------------------------------------------
 
     async def _sweep(self) -> None:
-        """Sweep a page of each range. One that is asked for while it runs is swept again."""
+        """Sweep a page of each range. A range requested during its sweep is swept again."""
         store, cursors = self._store, self._cursors
         if not cursors:
             if not store.sweeps:

@@ -51,7 +51,8 @@ class Flusher(Part):
             LevelTooLow: the cluster knows no generations yet.
             BadRequest: too many buckets were flushed.
             NotReady: too few nodes answer, or a region does not; nothing was removed.
-            OutcomeUnknown: that happened later, and the flush may still take effect.
+            OutcomeUnknown: a failure came after the flush had begun, and the flush may still take
+                effect.
         """
         self._check(buckets)
         generations, encoded = self._generations, [*map(encode_bucket, buckets)]
@@ -127,12 +128,13 @@ class Flusher(Part):
             self._delivered[share.origin, region, bucket] = number
 
     async def deliver(self, origin: bytes, region: RegionId, *, is_pass: bool) -> None:
-        """Tell a region the generations of a share: it may be new, or a flush may have failed.
+        """Send a region the generations of a share. The region may be new, or have missed a flush.
 
-        A pass repeats those that it has confirmed, since a region that joins again forgets them.
+        With `is_pass`, confirmed generations are sent too, since a region that joins again forgets
+        them.
 
         Raises:
-            NotReady: it has not confirmed them.
+            NotReady: the region has not confirmed them.
         """
         for bucket in [*self._generations.known]:
             share, known = (

@@ -1,6 +1,6 @@
 """Holds a reply back until both nodes know the same generations (`core/generations.py`).
 
-The request itself is served as usual. To refuse it would also fail the keys of other buckets in its
+The request itself is served as usual. Refusing it would also fail the keys of other buckets in its
 batch, and every sender would need a rule for the refusal.
 """
 
@@ -23,7 +23,7 @@ from dynamo.rpc.messages.generations import GenerationsStored, StoreGenerations
 from dynamo.rpc.server import Respond
 
 HELD_REPLIES_MAX: Final = 4096
-"""For one peer."""
+"""How many replies may be held back for one peer."""
 
 EXCHANGE_S_MAX: Final = 2.0
 
@@ -68,7 +68,7 @@ class GenerationGuard(Part):
                 await self._memory.save_durably(GENERATION + bucket)
 
     def guarded(self, request: Request[Any], asked: Asked) -> Asked:
-        """How to answer a request of a peer."""
+        """Wrap `asked` so that the reply is held back if the generations may differ."""
         if getattr(request, "epoch", ANY_EPOCH) == ANY_EPOCH:  # it counts towards no quorum
             return asked
         # A forwarded write may hear of a flush while it is coordinated here.
@@ -104,7 +104,7 @@ class GenerationGuard(Part):
             asked.respond(self._failure(asked.node, error))
 
     async def _release(self, peer: NodeId) -> None:
-        """Send the held replies, each after an exchange that began later than it."""
+        """Send the held replies, each after a gossip exchange that began after it was held."""
         while held := self._held.pop(peer):
             self._held[peer], failure = [], None
             try:

@@ -19,7 +19,7 @@ ROUND_S_MAX: Final = 3.0
 RETRY_S: Final = 0.1
 
 GRACE_S: Final = 0.25
-"""How long the other nodes that are up are awaited, for requests that lower their R or W."""
+"""The extra wait for nodes beyond the quorum, which helps requests with a lower R or W."""
 
 
 def can_spare(view: ClusterView, bucket: bytes, missing: Set[NodeId]) -> bool:
@@ -45,7 +45,7 @@ def can_spare(view: ClusterView, bucket: bytes, missing: Set[NodeId]) -> bool:
 
 
 class FlushQuorum:
-    """Tells the nodes of this cluster generations, and learns theirs."""
+    """Sends generations to the nodes of this cluster, and learns theirs."""
 
     def __init__(self, view: ClusterView, send: Send, gossip: Gossip) -> None:
         self._view = view
@@ -54,7 +54,7 @@ class FlushQuorum:
         self._clock_s = asyncio.get_running_loop().time
 
     async def store(self, generations: Sequence[Generation]) -> None:
-        """Wait until a flush quorum has these on disk, and this node knows all that it knows.
+        """Wait until a flush quorum has stored these generations, and this node knows theirs.
 
         Raises:
             NotReady: too few nodes have confirmed them. Some may have stored them.

@@ -33,11 +33,11 @@ PAUSE_S: Final = 1.0
 
 KEYS_PER_UNIT: Final = 8
 KEYS_PER_S_MIN: Final = 4000
-"""However slow requests are. It takes a few per cent of a core."""
+"""The minimum rate of a sweep, however slow requests are. It takes a few per cent of a core."""
 
 
 class GenerationSweeper(Part):
-    """Sweeps a bucket after its flush. At rest it checks one a second, for late writes."""
+    """Sweeps a bucket after its flush. Also rechecks one bucket per second, for late writes."""
 
     def __init__(
         self,

@@ -1,1 +1,1 @@
-"""Publish and subscribe: who has subscribed on which node, and the way of a message there."""
+"""Publish and subscribe: tracks the subscribers of each node, and routes messages to them."""

@@ -19,9 +19,9 @@ class MessageBatch:
     """Messages that were published together at one node.
 
     Attributes:
-        source: see `Deliver`; also `sequence`.
-        messages: all of them, each with its channel before it.
-        by_node: those that each peer gets.
+        source: identifies the publishing process, whose batches `sequence` numbers (`Deliver`).
+        messages: pairs of channel and message.
+        by_node: the messages that each peer gets.
         steps: the work of matching them, which each of these peers has too.
         ended: set once each of these peers has confirmed or failed.
     """
@@ -40,8 +40,8 @@ class BatchSender:
 
     Attributes:
         forwarded: messages that a peer has confirmed.
-        dropped: the others. Some may have arrived.
-        unconfirmed_bytes: of the batches that have not ended.
+        dropped: messages that a peer has not confirmed. Some may have arrived.
+        unconfirmed_bytes: the size of the batches that have not ended.
     """
 
     def __init__(self, send: Send) -> None:

@@ -34,7 +34,7 @@ from dynamo.rpc.messages.pubsub import Deliver
 BATCH_MESSAGES_MAX: Final = 256
 BATCH_BYTES_MAX: Final = 64 * 2**10
 BATCH_STEPS_MAX: Final = 2**14
-"""A batch is sent as soon as it reaches one of these."""
+"""A batch is sent as soon as it reaches one of these limits."""
 
 UNCONFIRMED_BYTES_MAX = 32 * 2**20
 """Half of what may wait on the connection to a peer, so that reads and writes still pass."""
@@ -48,7 +48,7 @@ class Delivery:
     """A message for the subscribers of one topic.
 
     Attributes:
-        encoded: its bytes by protocol, which the first subscriber leaves for the others.
+        encoded: its bytes by protocol version. The first subscriber caches them for the others.
     """
 
     topic: Topic
@@ -62,18 +62,18 @@ Subscriber: TypeAlias = Callable[[Delivery], None]
 
 
 class Published(NamedTuple):
-    """How many subscriptions a message goes to; `ended` is that of its `MessageBatch`."""
+    """How many subscriptions a message goes to, and the `ended` event of its `MessageBatch`."""
 
     receivers: int
     ended: asyncio.Event
 
 
 class Broker(Part):
-    """This node's subscribers, and the way to those of the others.
+    """Delivers messages to this node's subscribers, and forwards them to other nodes.
 
     Attributes:
         on_batch: called with what was published at this node.
-        parts: all that answer peers or have jobs.
+        parts: the broker, its feed and its polls, for the node's list of parts.
     """
 
     def __init__(

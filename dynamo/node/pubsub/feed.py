@@ -2,7 +2,7 @@
 
 A poll stays open until there is a change, and the next poll confirms its answer. A peer that does
 not poll again in time is dropped, and gets all subscriptions anew when it returns. So nothing piles
-up for a node that is down, and it delays only the changes of one `CONFIRM_S_MAX`.
+up for a node that is down, and that node delays subscriptions only once, by `CONFIRM_S_MAX`.
 """
 
 import asyncio
@@ -22,21 +22,21 @@ from dynamo.rpc.server import Respond
 CONFIRM_S_MAX: Final = 3.0
 
 IDLE_S: Final = 300.0
-"""A poll is answered after so long without a change, since every call has a deadline."""
+"""A poll is answered after this long without a change, since every call has a deadline."""
 
 CHANGES_MAX = 512
-"""In one answer."""
+"""The most changed topics in one answer."""
 
 
 class _Follower:
     """A peer that polls.
 
     Attributes:
-        changed: the topics that it has not been told of, oldest first.
-        sent: how many it was told of; `confirmed` of them are known to have arrived.
+        changed: the topics that the peer has not been told of, oldest first.
+        sent: how many changes were sent; `confirmed` of them are known to have arrived.
         respond: answers its open poll.
-        timer: answers that poll; without one, it drops the peer.
-        progress: is set and replaced when it confirms or is dropped.
+        timer: answers the open poll, or drops the peer if no poll is open.
+        progress: is set and replaced when the peer confirms or is dropped.
     """
 
     def __init__(self, node: NodeId, topics: Iterable[Topic]) -> None:
@@ -95,7 +95,7 @@ class SubscriptionFeed(Part):
                 await woken(follower.progress, left_s)
 
     def close(self) -> None:
-        """End all polls. A node that stops waits for the calls that it has not answered."""
+        """End all polls, because a stopping node would otherwise wait for them."""
         self._is_closed = True
         for follower in [*self._followers.values()]:
             self._drop(follower)

@@ -16,7 +16,7 @@ from dynamo.node.pubsub.table import SubscriptionTable
 from dynamo.rpc.messages.pubsub import PollSubscriptions, SubscriptionChanges
 
 PAUSE_S: Final = 0.25
-"""Before a poll that has failed is sent again."""
+"""The pause before a failed poll is sent again."""
 
 
 class SubscriptionPolls(Part):

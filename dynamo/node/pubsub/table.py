@@ -12,27 +12,27 @@ from dynamo.errors import BadRequest
 
 SIZE_BYTES_MAX = 256 * 2**20
 SUBSCRIPTION_BYTES: Final = 512
-"""What a subscription counts besides its name. So a cluster has about 500,000."""
+"""The bytes counted per subscription besides its name. A cluster can have about 500,000."""
 
 PATTERN_STEPS_MAX = 2**15
-"""For matching the worst channel against all patterns: about 5,000 usual ones."""
+"""The most steps to match any channel against all patterns. Allows about 5,000 usual patterns."""
 
 _PARSED_BYTES_PER_STEP: Final = 4  # bounds the length of all patterns, which each node parses
 _INDEXED_BYTES_MAX: Final = 64
 
 
 class SubscriptionTable:
-    """The subscriptions of all nodes. Those of a node that cannot be reached are in no count.
+    """The subscriptions of all nodes. Totals leave out the nodes that cannot be reached.
 
     Patterns are indexed by their literal beginnings, so a channel is compared only with those that
     can match.
 
     Attributes:
-        work: all that was spent on matching and listing.
+        work: the steps spent on matching and listing.
     """
 
     def __init__(self, reachable: Set[NodeId]) -> None:
-        """`reachable` is a live view."""
+        """The caller keeps the set `reachable` up to date."""
         self.work = Steps()
         self._reachable = reachable
         self._counts: dict[Topic, dict[NodeId, int]] = {}
@@ -110,7 +110,7 @@ class SubscriptionTable:
         return self._counts.get(topic, {})
 
     def topics_of(self, node: NodeId) -> Collection[Topic]:
-        """All that has a subscriber at a node."""
+        """The topics that have a subscriber at a node."""
         return self._topics.get(node, ())
 
     def subscribers(self, topic: Topic) -> int:

@@ -1,17 +1,18 @@
 """Replaces the values of a key by a tombstone, with the replicas that can be reached.
 
-A value is never dropped under its clock, so equal clocks still mean equal states. The tombstone is
-an ordinary delete with a dot of its own, which every release can merge, repair and collect.
+A value is never dropped without a change of the clock, so equal clocks still mean equal states. The
+tombstone is an ordinary delete with a dot of its own, which every release can merge, repair and
+collect.
 
-1. The other primaries that answer tell their clocks, and what this node lacks is fetched. The key
-   is judged by the merge, so an extension that any of them has keeps it. A slow primary is left
-   out only if the rest are a majority.
+1. The other primaries that answer report their clocks, and what this node lacks is fetched. The key
+   is judged by the merge, so the key stays if any of them has extended its TTL. A slow primary is
+   left out only if the rest are a majority.
 2. The tombstone covers exactly that merge, and hides what its values hid (`core/deaths.py`). A
    write that it has not seen survives it, except to a data type in a bucket with eviction.
 3. It goes into the own copy and hints, which shrink, so a full disk takes it. Then the other
    primaries are sent it, without a quorum and without hints: repair brings it to the rest.
 
-An absent replica may have an extension of these values. It then loses them whole, as by a delete.
+An absent replica may have extended the TTL of these values. It loses them anyway, as by a delete.
 What is fetched is never stored or sent, so no old value gets past the proof for tombstones.
 """
 
@@ -40,7 +41,7 @@ from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet, ReplicaPut
 
 ASK_S_MAX: Final = 0.5
 SILENT_S: Final = 5.0
-"""A node that does not tell a clock in time is asked last for so long. Writes may be waiting."""
+"""A node that does not report a clock in time is asked last for this long, as writes may wait."""
 
 _T = TypeVar("_T")
 
@@ -62,7 +63,7 @@ class _Commits:
 
 
 class Evictor:
-    """Replaces values on one node."""
+    """Replaces expired and evicted values by tombstones."""
 
     def __init__(
         self, view: ClusterView, stores: Stores, host: Host, victims: Victims, timeout_s: float
@@ -75,13 +76,13 @@ class Evictor:
         self._silent_until_s: dict[NodeId, float] = {}
 
     async def replace(self, victims: Sequence[Victim], *, evicts_small: bool) -> bool:
-        """Replace the values of the victims that still may go. Returns whether any is stored."""
+        """Replace the victims that are still eligible. Returns whether any tombstone was stored."""
         by_ms, commits = self._victims.expired_by_ms(), _Commits()  # before the others are asked
         clocks = await asyncio.gather(*(self._clocks_of(victim.key) for victim in victims))
         for victim, theirs in zip(victims, clocks, strict=True):
             if theirs is None:
                 continue
-            with suppress(DynamoError):  # a disk or a peer; the next pass finds the key again
+            with suppress(DynamoError):  # a disk or peer failed; the next pass retries the key
                 merged = await self._merged(victim.key, theirs)
                 state = encode_siblings(merged)
                 if self._may_go(victim, state, by_ms, evicts_small=evicts_small):
@@ -93,7 +94,7 @@ class Evictor:
         return [node for node in view.primaries(key) if node != view.me and node in view.reachable]
 
     async def _clocks_of(self, key: bytes) -> dict[NodeId, bytes] | None:
-        """Those of the other primaries; None if too few of the reachable ones have told theirs."""
+        """The other primaries' clocks of a key; None if too few of the reachable ones answer."""
         now_s, others = self._host.clock_s(), self._others(key)
         quick = [node for node in others if self._silent_until_s.get(node, 0) <= now_s]
         clocks = await self._ask(quick, key, min(self._timeout_s, ASK_S_MAX))
@@ -121,7 +122,7 @@ class Evictor:
         return {node: reply.data for node, reply in replies.items() if isinstance(reply, CopyHeld)}
 
     async def _merged(self, key: bytes, clocks: Mapping[NodeId, bytes]) -> Siblings:
-        """All that this node and those others hold of a key."""
+        """The merge of what this node and the nodes in `clocks` hold of a key."""
         fetcher, theirs = self._stores.objects.fetcher, EMPTY
         if fetcher.would_wait(key):
             await fetcher.fetched([key], self._host.clock_s() + self._timeout_s)
@@ -146,7 +147,10 @@ class Evictor:
         )
 
     def _store(self, key: bytes, merged: Siblings, state: bytes, commits: _Commits) -> None:
-        """Begin to store the tombstone for `merged`, which is `state`, unless a write is ahead."""
+        """Begin to store the tombstone for `merged`, unless the local copy has a newer write.
+
+        `state` is the encoding of `merged`.
+        """
         objects, hints = self._stores.objects, self._stores.hints
         own = decode_siblings(objects.newest(key) or b"")
         if not merged.clock().covers(own.clock()):
@@ -158,7 +162,7 @@ class Evictor:
             counters.expired_keys_replaced += not is_evicted
             for node in self._others(key):
                 self._host.send(node, ReplicaPut(key, state, ""), self._timeout_s, _ignore)
-        elif is_live(own):  # another node has written it
+        elif is_live(own):  # another node has written the tombstone
             commits.begin(partial(objects.merge, key, state))
         for target in sorted(hints.targets()):
             if is_live(decode_siblings(hints.get(target, key) or b"")):

@@ -1,4 +1,4 @@
-"""Frees space while a store is short of it (`storage/free_space.py`), in the order of the loss:
+"""Frees space on a nearly full store (`storage/free_space.py`), least valuable data first:
 
 1. Hints whose writes all other primaries have (`node/repair/hint_expiry.py`).
 2. The values of expired keys, in copies and hints. Their tombstones wait for the collector.
@@ -7,7 +7,7 @@
 None of this needs free space or an absent node. It is not paced, because writes may wait for it.
 
 The tombstone of a small key is about as large as the key, which is gone only once it is collected.
-So small keys are evicted only as far as the tombstones that wait would not free enough.
+So small keys are evicted only if collecting the existing tombstones would not free enough.
 """
 
 import asyncio
@@ -33,11 +33,13 @@ CHECK_S: Final = 1.0
 
 PAUSE_FACTOR: Final = 10
 PAUSE_S_MAX: Final = 60.0
-"""A choice of victims is used for so many times its own duration. So is the pause after a choice
-that has freed nothing."""
+"""A list of victims is used for `PAUSE_FACTOR` times as long as it took to choose.
+
+The pause after a list that has freed nothing is equally long. `PAUSE_S_MAX` limits both.
+"""
 
 MARGIN: Final = 1 / 8
-"""Of the wanted space. So much more is freed, so that one choice serves many writes."""
+"""This fraction of the wanted space is freed in addition, so that one pass serves many writes."""
 
 FREED_S_MAX: Final = 5.0
 """The wait for the chunks of large collections to be freed, before more keys are evicted."""
@@ -96,7 +98,7 @@ class SpaceReclaimer(Part):
         return self._space.missing_bytes(MARGIN) > 0
 
     async def _free(self) -> bool:
-        """Returns whether enough is free now. If not, a fresh choice has freed nothing."""
+        """Free space until there is enough. Returns False if new victims have freed nothing."""
         if self._clock_s() >= self._chosen_until_s:
             self._chosen.clear()
         while self._is_needed() or self._has_many_hints:
@@ -140,7 +142,10 @@ class SpaceReclaimer(Part):
         return is_freed
 
     def _next_batch(self) -> list[Victim]:
-        """Not much more than is needed. A live key goes only for the disk, not for hints."""
+        """The next victims, about as many as are needed.
+
+        Live keys are evicted only for disk space, and never because hints exceed their quota.
+        """
         missing_bytes, by_ms = self._space.missing_bytes(MARGIN), self._victims.expired_by_ms()
         left_bytes = min(missing_bytes or BYTES_AT_ONCE, BYTES_AT_ONCE)
         batch: list[Victim] = []

@@ -1,10 +1,10 @@
-"""Chooses the keys whose values make way when space is short. It reads lists, and no objects.
+"""Chooses the keys whose values are dropped when space is short. It reads lists, not objects.
 
     expired    of any bucket, the largest first; last those that another region may have extended
     evicted    of buckets that ask for it: the nearest expiries, or keys at random
 
-One pass over the lists chooses an eighth of the keys that may be evicted, so a key's share of the
-work does not depend on the size of the store. Buckets of both policies give the same share.
+One pass over the lists chooses an eighth of the keys that may be evicted, so the work per key does
+not depend on the size of the store. Buckets of both policies lose the same fraction of their keys.
 """
 
 import asyncio
@@ -37,8 +37,8 @@ class Victim(NamedTuple):
 
     Attributes:
         key: encoded.
-        until_ms: it stays if it turns out to live longer than this; infinite if it never stays.
-        size_bytes: of its state; 0 if unknown.
+        until_ms: the key is spared if it turns out to expire later; infinite if it is never spared.
+        size_bytes: the size of its state; 0 if unknown.
     """
 
     key: bytes
@@ -47,7 +47,7 @@ class Victim(NamedTuple):
 
 
 class _Lowest:
-    """Of any number of victims, those of the lowest ranks."""
+    """Keeps the lowest-ranked of the victims that it is offered, in bounded memory."""
 
     def __init__(self) -> None:
         self.offered = 0
@@ -60,7 +60,7 @@ class _Lowest:
             self._kept = sorted(self._kept)[:CHOSEN_MAX]
 
     def share(self, share: int) -> list[tuple[float, Victim]]:
-        """The lowest of them, each with its place among all that were offered, from 0 to 1."""
+        """The lowest 1/`share` of the victims, each with its quantile from 0 to 1."""
         lowest = sorted(self._kept)[: min(self.offered // share + 1, CHOSEN_MAX)]
         return [(at / self.offered, victim) for at, (_, victim) in enumerate(lowest)]
 
@@ -77,11 +77,11 @@ class Victims:
         self._rng = rng
 
     def expired_by_ms(self) -> int:
-        """No extension of what has expired by this instant can be acknowledged any more."""
+        """An instant whose expiries are final: no extension of them can still be acknowledged."""
         return self._passed_ms() - SETTLED_MS
 
     def policy_of(self, key: bytes) -> Eviction:
-        """That of an encoded key's bucket."""
+        """The eviction policy of an encoded key's bucket."""
         properties = self._view.properties.of(decode_key(key)[:2])
         return Eviction.NONE if properties is None else properties.eviction
 
@@ -118,7 +118,10 @@ class Victims:
         return self._own_first(expired.share(1)) + self._own_first(evicted)
 
     def _own_first(self, ranked: list[tuple[float, Victim]]) -> list[Victim]:
-        """The replicas of a key are often short together. Each begins with other keys."""
+        """Move forward the keys of which this node is the first reachable primary.
+
+        Replicas often run out of space together, and so each begins with different keys.
+        """
         view = self._view
 
         def is_of_another(victim: Victim) -> bool:
@@ -131,7 +134,7 @@ class Victims:
         return self._stores.trees.remembers(key)
 
     async def _listed(self, *, only_hints: bool) -> AsyncIterator[tuple[bytes, float, int]]:
-        """Key, instant of death and size of hints with values, and of copies that expire."""
+        """Key, expiry and size of hints with values, and of copies that expire."""
         hints, expiring = self._stores.hints, self._stores.deleted.expiring
         for row in hints.oldest():
             state = hints.get(row.target, row.key) if row.size_bytes > SMALL_BYTES else None
@@ -170,7 +173,7 @@ class Victims:
                 await asyncio.sleep(0)
 
     def _key_at(self, place: bytes) -> bytes | None:
-        """None if the record is gone or damaged."""
+        """The encoded key at a storage key; None if the record is gone or damaged."""
         try:
             key = self._stores.objects.key_of(place)
             return key if key and decode_key(key) else None

@@ -1,8 +1,9 @@
-"""The tickets of all nodes for the keys of which this node is a primary (`waiters.py`).
+"""Queues the waiting clients of all nodes, for the keys of which this node is a primary.
 
-There is one rule. If the own copy of a key has n elements, its n oldest tickets are woken, each
-once for each state of that copy. So one push wakes one waiter, a waiter that leaves passes its turn
-on, and a copy that is out of date keeps nobody busy.
+A *ticket* stands for one client that waits for one key (`waiters.py`). If the local copy of a key
+has n elements, its n oldest tickets are woken, each once for each state of that copy. So one push
+wakes one waiter, a waiter that leaves passes its turn on, and a copy that is out of date wakes
+nobody repeatedly.
 """
 
 import asyncio
@@ -33,11 +34,14 @@ RENEWAL_S: Final = 1.0
 LEASE_S: Final = 3 * RENEWAL_S
 
 TICKETS_BYTES_MAX: Final = 64 * 2**20
-"""For the tickets of one node. It issues half as many, since removals may arrive after them."""
+"""The memory for the tickets of one node.
+
+A node issues only half as much, since withdrawals may arrive after new tickets.
+"""
 
 _TICKET_BYTES: Final = 512  # in memory, besides its key
 _KEYS_AT_ONCE: Final = 64
-_WOKEN_MAX: Final = 256  # for one key. Their pops change it, which wakes the next ones
+_WOKEN_MAX: Final = 256  # per key at a time; their pops change the key, which wakes the next
 
 
 def ticket_bytes(key: bytes) -> int:
@@ -98,7 +102,10 @@ class WaitQueues(Part):
     # -- the own copies --------------------------------------------------------------------------
 
     def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
-        """Wake while the commit is under way. A pop builds on it, and waits for the disk."""
+        """Wake waiters before the commit ends.
+
+        A pop builds on it, and itself waits for the disk.
+        """
         for change in changes if self._queues else ():
             if change.key in self._queues:
                 self._look_soon(change.key)
@@ -109,7 +116,7 @@ class WaitQueues(Part):
         return False
 
     def in_doubt(self, storage_key: bytes) -> None:
-        """An older state may be back, with elements that a failed pop had taken."""
+        """Recheck all queues: after a failed commit, elements that a pop had taken may be back."""
         for key in () if self._due else self._queues:
             self._look_soon(key)
 
@@ -202,7 +209,10 @@ class WaitQueues(Part):
         return turns
 
     def _on_reply(self, node: NodeId, reply: Done | DynamoError) -> None:
-        """The waiters of a silent node must not hold up the others. It sends its tickets again."""
+        """Drop the tickets of a node that does not answer, so that they hold up no other waiters.
+
+        That node sends its tickets again.
+        """
         if isinstance(reply, DynamoError):
             self._end_lease(node)
 

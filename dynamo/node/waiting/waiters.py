@@ -1,7 +1,7 @@
 """The clients of this node that wait for an element, and their tickets at the primaries.
 
-A waiter is only woken, and then pops as any client does. So no element depends on what is here:
-a wrong wake-up costs one empty pop. None is missed, for these reasons:
+A waiter is only woken, and then pops as any client does. So this code cannot lose an element, and a
+wrong wake-up costs one empty pop. No wake-up is missed, for these reasons:
 
 1. A waiter has a ticket at a majority of its key's primaries, so every acknowledged push reaches a
    node that has the ticket. Tickets follow when primaries fail, return or move.
@@ -44,7 +44,7 @@ class Waiter:
     Attributes:
         ready: the keys for which it was woken.
         is_ended: its client has gone, or is being sent away.
-        event: set when either changes.
+        event: set when `ready` or `is_ended` changes.
     """
 
     def __init__(self) -> None:
@@ -53,7 +53,7 @@ class Waiter:
         self.event = asyncio.Event()
 
     def end(self) -> None:
-        """Let it begin no further pop."""
+        """End the wait. The waiter begins no further pop."""
         self.is_ended = True
         self.event.set()
 
@@ -70,7 +70,7 @@ class _TicketFeed:
     """The tickets for one primary. One message is under way at a time.
 
     Attributes:
-        unsent: the numbers of those that were added or removed since.
+        unsent: the numbers of the tickets added or removed since the last message.
         is_first: see `ChangeTickets`.
         has_failed: nothing is sent before the next renewal.
     """
