@@ -115,3 +115,15 @@ def test_a_new_cluster_and_a_node_that_was_merely_restarted_know_what_they_hold(
         assert all(node.stores.refill.is_over for node in world.running())
 
     in_world(1, Options(nodes=3), scenario)
+
+
+def test_a_node_that_starts_empty_uses_its_seeds_as_soon_as_it_has_joined():
+    async def scenario(world):
+        await world.start_all()
+        world.crash("n3")
+        world.wipe("n3")
+        await world.start_all()
+        assert world.node("n3").view.reachable == set(world.names)
+
+    settings = replace(Options().settings, heartbeat_interval_s=5.0)
+    in_world(1, Options(settings=settings), scenario)

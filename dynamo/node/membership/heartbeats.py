@@ -14,6 +14,7 @@ import math
 from collections.abc import Callable, Mapping
 
 from dynamo.core.cluster.detector import Detector, Opinion
+from dynamo.core.cluster.facts import Fact
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
 from dynamo.node.membership.cluster_view import ClusterView
@@ -59,6 +60,7 @@ class Heartbeats(Part):
         self._opinions: dict[NodeId, Opinion] = {}
         self._resting: set[NodeId] = set()  # peers that have answered and await their turn
         self._intervals = 0
+        view.on_change.append(self._on_fact)
 
     def jobs(self) -> Mapping[str, Job]:
         return {"heartbeats": self.step}
@@ -107,6 +109,12 @@ class Heartbeats(Part):
         """The handshake with `node` succeeded, so it is up."""
         self._detector.heard(node, self._clock_s())
         self._update(node)
+
+    def _on_fact(self, _fact: Fact) -> None:
+        """A seed is connected before it is known as a member."""
+        for node in sorted(self._view.peers() - self._view.reachable):
+            if node in self._peers.connected:
+                self._update(node)
 
     def on_lost(self, node: NodeId) -> None:
         """The connection to `node` broke."""
