@@ -33,12 +33,12 @@ class LeafChunk(Struct, frozen=True, array_like=True, tag=0, gc=False):
 
     @property
     def path(self) -> str:
-        """Leads from a root to this chunk."""
+        """A path that leads from the root to this chunk."""
         return path_of(next(iter(self.items)))
 
 
 class InnerChunk(Struct, frozen=True, array_like=True, tag=1, gc=False):
-    """The digits that all paths below it begin with, and a child for each next digit, in order."""
+    """A branch: the common prefix of the paths below it, and a child for each next digit."""
 
     path: str
     slots: Annotated[dict[str, Ref], Meta(min_length=2, max_length=17)]

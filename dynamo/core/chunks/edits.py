@@ -1,6 +1,6 @@
 """Changes a trie by making new chunks on the paths to the changed keys.
 
-The shape of a trie follows from its items alone: those that fit a leaf together are one, and all
+The shape of a trie follows from its items alone: items that fit in one leaf form a leaf, and all
 others branch at the first digit in which they differ. So replicas with equal members have equal
 chunks, in whichever order they were written.
 """
@@ -12,7 +12,7 @@ from dynamo.core.chunks.chunk import InnerChunk, LeafChunk, Ref, path_of
 from dynamo.core.chunks.forest import Forest
 from dynamo.core.chunks.trie import Trie, items_from
 
-_ITEM_BYTES: Final = 4  # of the encoding, beside key and value
+_ITEM_BYTES: Final = 4  # encoding overhead per item
 
 _Edit: TypeAlias = tuple[str, bytes, bytes | None]  # path, key, value
 _Slots: TypeAlias = dict[str, Trie]

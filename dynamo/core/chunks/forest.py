@@ -23,7 +23,7 @@ from dynamo.core.chunks.heads import Tries
 from dynamo.errors import ChunksMissing, NotReady
 
 LEAF_BYTES: Final = 2048
-"""Items that are no larger together are one leaf. A key of twice that size is chunked."""
+"""The size limit of a leaf with several items. A key of twice this size is chunked."""
 
 SLICE_STEPS: Final = 4000
 """The work between two pauses (`core/steps.py`)."""
@@ -68,13 +68,13 @@ class Unfinished(NotReady):
 
 @dataclass(slots=True)
 class RewriteProgress:
-    """How far a collection has been made from others.
+    """The progress of a `Rewrite`, kept between the attempts of a request.
 
     Attributes:
-        inputs: those others.
-        result: so far.
-        earlier: the inputs of the attempt before, if it goes on from that one's result.
-        pauses: attempts in which it was unfinished.
+        inputs: the source collections.
+        result: the result so far.
+        earlier: the previous attempt's inputs, if this attempt continues from its result.
+        pauses: how many attempts have raised `Unfinished`.
     """
 
     inputs: Sequence[Tries]
@@ -88,16 +88,16 @@ class Forest:
     """Reads and makes the chunks of one key.
 
     Attributes:
-        source: finds the stored ones.
+        source: loads the stored chunks.
         leaf_bytes: see `LEAF_BYTES`. Tries of different leaf sizes work together.
         refusal: why the key may not become a large collection; "" if it may.
         made: the new chunks, also those that a later change has replaced. A caller may remove
             those that `source` finds.
         steps: the work since the last pause.
-        progress: of long work, for the next attempt of a request.
-        searched: for a text, whether each chunk that was searched has it below it.
-        has_paused: whether any of that work has raised `Unfinished`.
-        has_resumed: whether this attempt has used any of it.
+        progress: the state of long work, kept for the request's next attempt.
+        searched: for each text searched for, whether each visited subtree contains it.
+        has_paused: whether any work has raised `Unfinished`.
+        has_resumed: whether this attempt has reused earlier progress.
     """
 
     def __init__(
@@ -121,7 +121,7 @@ class Forest:
         return self.source.load(chunk_id)
 
     def make(self, chunk: TrieChunk, count: int, size_bytes: int) -> Ref:
-        """Add a chunk, which has so many items of this size below it."""
+        """Add a chunk. `count` and `size_bytes` are the totals of the items below it."""
         chunk_id = id_of(data := encode_chunk(chunk))
         self.made[chunk_id] = data, chunk
         self.steps += _MAKE_STEPS + len(data) // _BYTES_PER_STEP
@@ -143,7 +143,7 @@ class Forest:
         self._calls, self._long_steps = None, 0
 
     def progress_key(self, work: Hashable) -> Hashable:
-        """A key of `progress` that each attempt gets again for its nth call with this argument."""
+        """A key into `progress`. The nth call for this work gets the same key in every attempt."""
         self._calls = self._calls or Counter()
         self._calls[work] += 1
         self.has_resumed |= (work, self._calls[work]) in self.progress
@@ -161,7 +161,7 @@ class Forest:
 
     def run(self, work: Iterator[None], progress: RewriteProgress) -> None:
         """Exhaust `work`, which yields wherever it can pause, or else raise `Unfinished`."""
-        # Inputs that change by more than a slice in every attempt must not keep it from ending.
+        # The budget doubles every second pause, so the work ends even if its inputs keep changing.
         start = self.steps - self._long_steps
         steps_max = start + (SLICE_STEPS << progress.pauses // 2)
         for _ in work:

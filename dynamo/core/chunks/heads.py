@@ -1,7 +1,8 @@
 """The head of a large collection: a value that has the roots of tries in place of its members.
 
 Such a value has the content type `CHUNKED` and the state of a data type. Its body is an array of
-two: the `Tries` or nil for each life, and the usual body without the members of those lives.
+two: the `Tries` or nil for each incarnation, and the usual body without the members of the chunked
+ones.
 """
 
 import struct
@@ -76,7 +77,7 @@ def roots_of(encoded: bytes) -> list[ChunkId]:
 
 
 def roots_in(state: Siblings) -> list[ChunkId]:
-    """The roots of all lives of all siblings, each once. A malformed value has none."""
+    """The distinct trie roots in all siblings. A malformed value has none."""
     roots: list[ChunkId] = []
     for _, live in state.entries.values():
         for value in live:
@@ -86,7 +87,7 @@ def roots_in(state: Siblings) -> list[ChunkId]:
 
 
 def chunked_bytes(state: Siblings) -> int:
-    """About the size of a state's chunks. Siblings share most of theirs, so the largest counts."""
+    """Estimates the size of a state's chunks by its largest sibling, since siblings share most."""
     values = (value for _, live in state.entries.values() for value in live)
     heads = (value for value in values if value[_MARK_AT] == _MARK)
     return max((sum(ref.size_bytes for ref in _refs_of(head)) for head in heads), default=0)

@@ -69,7 +69,7 @@ def items_from(forest: Forest, trie: Trie, rank: int = 0) -> Iterator[_Pair]:
 
 
 def differing_keys(forest: Forest, one: Trie, other: Trie) -> Iterator[bytes]:
-    """The keys that two tries do not have alike, in order. It skips the subtrees that both have."""
+    """The keys in which two tries differ, in order. Shared subtrees are skipped."""
     ours: list[Ref | _Pair] = [one] if one else []
     theirs: list[Ref | _Pair] = [other] if other else []
     while ours or theirs:

@@ -24,11 +24,11 @@ _encode = json.JSONEncoder(separators=(",", ":")).encode
 def joined_values(
     state: Siblings, now_ms: int, seen: Seen | None = None
 ) -> tuple[list[tuple[Dot, Value]], Content | None]:
-    """The siblings of a key, with those of a data type as one; and the content of that one.
+    """A key's siblings with all data type siblings joined into one, and the joined content.
 
-    That value is the newest of them, with the expiry of the join; its body means nothing until it
-    is `rendered`. If nothing is left of the data type, it is expired or a tombstone.
-    `seen` has the join of a large collection.
+    The joined value is the newest of those siblings, with the expiry of the join; its body means
+    nothing until it is `rendered`. If nothing is left of the data type, it is expired or a
+    tombstone. `seen` has the join of a large collection.
 
     Raises:
         CodecError: a value is malformed.
@@ -57,7 +57,7 @@ def joined_values(
 def rendered(value: Value, content: Content) -> Value:
     """A value of a data type with a body for clients: a string as it is, any other as JSON.
 
-    Of a large collection whose members were not read, it has the kind and their number.
+    For a large collection whose members were not read, the body has the kind and member count.
     """
     if is_chunked(content.root):
         body = to_json({"type": content.kind, "count": len(content.root.children)})
@@ -74,7 +74,7 @@ def to_json(document: object) -> bytes:
 
 
 def as_texts(value: Shown) -> object:
-    """A value for `to_json`. Bytes that are no UTF-8 are shown as escapes."""
+    """A value for `to_json`. Bytes that are not UTF-8 are shown as escapes."""
     if isinstance(value, bytes):
         return value.decode("utf-8", "backslashreplace")
     if isinstance(value, float):

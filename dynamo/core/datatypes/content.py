@@ -28,10 +28,10 @@ from dynamo.core.datatypes import hyperloglog
 from dynamo.core.ids import Actor
 
 NUMBERS = range(-(2**63), 2**63)
-"""The values of a counter."""
+"""The range of a counter: signed 64-bit integers."""
 
 POSITION_BYTES = 8
-"""Of the name of an element of a list."""
+"""The length of a list element's position, which is its name."""
 
 ENABLED = b""
 """The member of an enabled flag."""
@@ -66,7 +66,7 @@ FIELD_KINDS = {
 
 
 class _Entry(Struct, frozen=True, array_like=True, gc=False):
-    """Has the dot of the update that made it."""
+    """The base of all entries: the dot of the update that created the entry."""
 
     actor: Actor
     counter: int
@@ -84,7 +84,7 @@ class Text(_Entry, frozen=True, tag=1):
 
 
 class Claim(Text, frozen=True, tag=4):
-    """An assignment that was made only because nothing was there. It needs level 3.
+    """A conditional assignment, such as SET NX, that found no value. It needs level 3.
 
     Several coordinators can make one at the same time, and at most one of them confirms it.
     """
@@ -93,7 +93,7 @@ class Claim(Text, frozen=True, tag=4):
 
 
 class Run(_Entry, frozen=True, tag=2):
-    """The increments of one actor, which alone changes it.
+    """The increments of one actor. No other actor changes this entry.
 
     It keeps the dot of its first increment. With a new dot for each, an increment would bring back
     the earlier ones that a concurrent delete had removed. `merging/resets.py` subtracts only those.
@@ -110,7 +110,7 @@ class Sketch(_Entry, frozen=True, tag=3):
 
 
 class Score(_Entry, frozen=True, tag=5):
-    """An assigned score. Of concurrent ones the highest counts, or the lowest if all prefer it."""
+    """An assigned score. The highest concurrent score wins, or the lowest if all used LT."""
 
     score: float
     prefers_lower: bool = False
@@ -121,7 +121,7 @@ class Score(_Entry, frozen=True, tag=5):
 
 
 class FloatRun(_Entry, frozen=True, tag=6):
-    """As a `Run`, for a score. Its total is the exact sum of `parts`."""
+    """A `Run` of increments to a score. Its total is the exact sum of `parts`."""
 
     changes: int
     parts: Annotated[tuple[_Finite, ...], Meta(max_length=64)]  # 40 cover all exponents
@@ -132,12 +132,12 @@ Entry: TypeAlias = Presence | Text | Claim | Run | Sketch | Score | FloatRun
 Dots: TypeAlias = Container[tuple[Actor, int]]
 
 Ending: TypeAlias = Callable[[tuple[bytes, ...]], Dots]
-"""The dots of those entries at a path that end before their key does (`merging/overlay.py`)."""
+"""Returns the dots of a path's entries that expire before the key (`merging/overlay.py`)."""
 
 Shown: TypeAlias = "bytes | int | float | bool | list[bytes] | dict[bytes, Shown]"
 
 Children: TypeAlias = MutableMapping[bytes, "ContentNode"]
-"""A `dict`, or for the root of a large collection `members/chunked.py`."""
+"""A `dict`, or `ChunkedMembers` for the root of a large collection."""
 
 
 class ContentNode(Struct, array_like=True, omit_defaults=True, gc=False):
@@ -148,7 +148,7 @@ class ContentNode(Struct, array_like=True, omit_defaults=True, gc=False):
 
     @property
     def exists(self) -> bool:
-        """Whether anything is left of it."""
+        """Whether the node has an entry or a child."""
         return bool(self.entries or self.children)
 
     @property
@@ -169,7 +169,7 @@ class ContentNode(Struct, array_like=True, omit_defaults=True, gc=False):
 
     @property
     def score(self) -> float:
-        """That of a member of a sorted set."""
+        """The score of a member of a sorted set."""
         if len(self.entries) == 1 and type(only := self.entries[0]) is Score:
             return only.score
         try:
@@ -192,16 +192,16 @@ class ContentNode(Struct, array_like=True, omit_defaults=True, gc=False):
 
     @property
     def elements(self) -> list[bytes]:
-        """Those of a list, in order."""
+        """The elements of a list, in order."""
         return [self.children[name].text for name in sorted(self.children)]
 
     def _assigned(self, otherwise: bytes) -> bytes:
-        """Of several texts, the join puts first the one that is shown."""
+        """The winning text, which the join puts first; `otherwise` if there is none."""
         return next((entry.text for entry in self.entries if isinstance(entry, Text)), otherwise)
 
     @property
     def dots(self) -> set[tuple[Actor, int]]:
-        """Those of all entries, at any depth."""
+        """The dots of all entries, at any depth."""
         return {(one.actor, one.counter) for node in (self, *self.below()) for one in node.entries}
 
     def below(self) -> Iterator["ContentNode"]:
@@ -236,7 +236,7 @@ class ContentNode(Struct, array_like=True, omit_defaults=True, gc=False):
 
 
 class ExpiryDot(Struct, frozen=True, array_like=True, gc=False):
-    """The dot and the time of an update that named an expiry."""
+    """The dot and the time of an update that set or cleared an expiry."""
 
     actor: Actor
     counter: int
@@ -247,10 +247,10 @@ class Content(Struct, array_like=True, gc=False):
     """All that a key holds in one incarnation: from when it is created until it expires.
 
     Attributes:
-        created_at_ms: of two kinds that were created concurrently, the later one is shown.
+        created_at_ms: if two kinds were created concurrently, the later one wins.
         expires_at_ms: by the cluster's time; None if never.
-        named_by: the update that named this expiry, which may be "never". None if no update has,
-            and below level 3. Release 0.2.0 ignores this field.
+        named_by: the update that set this expiry, which may be "never". None if no update has, and
+            below level 3. Release 0.2.0 ignores this field.
     """
 
     kind: Kind
@@ -266,7 +266,7 @@ class Content(Struct, array_like=True, gc=False):
 
     @property
     def began_ms(self) -> float:
-        """An incarnation begins before it ends, whatever the clock of its creator said."""
+        """The creation time, capped to before the expiry in case the creator's clock was ahead."""
         return min(self.created_at_ms, self.end_ms - 1)
 
     @property
@@ -276,13 +276,13 @@ class Content(Struct, array_like=True, gc=False):
 
 
 def field_kind(name: bytes, parent: Kind = Kind.MAP) -> Kind | None:
-    """The kind in which the name of a map's field ends; None if it has none."""
+    """The kind given by the suffix of a map field's name; None if there is no such suffix."""
     stem, _, suffix = name.rpartition(b"_")
     return FIELD_KINDS.get(suffix) if stem and parent is Kind.MAP else None
 
 
 def exact_parts(terms: list[float]) -> tuple[float, ...] | None:
-    """Floats with exactly the same sum: its rounded value, that of the remainder, and so on.
+    """The exact sum as several floats: the rounded sum, the rounded remainder, and so on.
 
     None if a term or the sum is not finite.
     """
@@ -298,5 +298,5 @@ def exact_parts(terms: list[float]) -> tuple[float, ...] | None:
 
 
 def parse_number(text: bytes) -> int | None:
-    """The number of 64 bits that is written exactly so; None if there is none."""
+    """Parse a 64-bit integer in canonical decimal form; None for any other text."""
     return int(text) if _NUMBER.fullmatch(text) and int(text) in NUMBERS else None

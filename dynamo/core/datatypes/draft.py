@@ -63,7 +63,7 @@ class Draft(ListEditor):
     """An `Editor` that takes operations.
 
     Attributes:
-        version: gives that of the key before the update, for `CheckVersion`.
+        version: returns the key's version before the update, for `CheckVersion`.
     """
 
     version: Callable[[], int] = int
@@ -84,7 +84,7 @@ class Draft(ListEditor):
         def undo() -> None:
             self.content, self.expired = before
             self.is_changed, self.has_deleted, self.has_claims = flags
-            # in place, since an incarnation is told by its identity
+            # Restore in place, since incarnations are compared by identity.
             for incarnation, saved in incarnations:
                 old = unpack_content(saved) if isinstance(saved, bytes) else saved
                 for name, value in asdict(old).items():
@@ -93,7 +93,7 @@ class Draft(ListEditor):
         return undo
 
     def apply(self, operation: Operation) -> Result:
-        """Apply one operation. Raises `BadRequest` if it needs an order that its update lacks."""
+        """Apply one operation. Raises `BadRequest` if it is valid only in an ordered update."""
         if not self.moment.is_ordered and (feature := ordered_feature(operation)):
             raise BadRequest(
                 f"{feature} {NEEDS_ORDER}, since replicas cannot merge it; use another database"
@@ -175,7 +175,8 @@ class Draft(ListEditor):
     def _delete(self) -> int:
         existed = self.content is not None
         if self._context is not None and self.content and self.content.kind is Kind.OBJECT:
-            raise OperationRefused(Refusal.WRONG_KIND, PLAIN_OBJECT)  # it has no entries to spare
+            # A context selects entries, and a plain object has none.
+            raise OperationRefused(Refusal.WRONG_KIND, PLAIN_OBJECT)
         self.is_changed |= existed or bool(self.expired) or self.moment.deletes_win
         self.expired = [
             incarnation for incarnation in self.expired if self._spares(incarnation.root)
@@ -223,7 +224,7 @@ class Draft(ListEditor):
         self._replace(content.kind, self._copy(content.root), content.expires_at_ms)
 
     def _copy(self, node: ContentNode) -> ContentNode:
-        """A node of another key, whose dots mean nothing here, under the dot of this update."""
+        """Copy a node from another key, replacing its dots by the dot of this update."""
         entries: tuple[Entry, ...] = ()
         if sketches := [entry.registers for entry in node.entries if type(entry) is Sketch]:
             entries = (Sketch(*self.dot, hyperloglog.union(sketches)),)
@@ -273,7 +274,10 @@ class Draft(ListEditor):
             self._delete()
 
     def _confirm(self, won: Confirm) -> None:
-        """Only now does a claim replace what has expired, which a late extension could revive."""
+        """Mark a claim as won, and drop its rivals and the expired incarnations before it.
+
+        Expired incarnations are kept until now because a late extension could revive them.
+        """
         incarnations, dot = [*filter(None, (*self.expired, self.content))], (won.actor, won.counter)
         for incarnation in incarnations:
             for name, node in [
@@ -287,7 +291,7 @@ class Draft(ListEditor):
                 node.entries, self.is_changed = (replace(claim, is_confirmed=True), *others), True
                 naming = incarnation.named_by
                 if name is None and naming and (naming.actor, naming.counter) in claims:
-                    # a rival's may have taken its place
+                    # A rival's expiry may have replaced the winner's.
                     incarnation.expires_at_ms = won.expires_at_ms
                     if (naming.actor, naming.counter) != dot:
                         incarnation.named_by = ExpiryDot(*self.dot, incarnation.created_at_ms)
@@ -300,7 +304,10 @@ class Draft(ListEditor):
             self.content = None
 
     def _drop_rivals(self, incarnation: Content, name: bytes | None, winner: Content) -> None:
-        """Remove from a key or field this region's pending claims; all, if it ended before."""
+        """Remove this region's pending claims from a key or field.
+
+        If the incarnation expired before the winner began, remove all of that key or field.
+        """
         node = (
             incarnation.root if name is None else incarnation.root.children.get(name, ContentNode())
         )
@@ -309,7 +316,8 @@ class Draft(ListEditor):
         if incarnation.end_ms <= winner.began_ms:
             node.entries, node.children = (), {}
         elif rivals and name is None and winner.end_ms < incarnation.end_ms:
-            incarnation.expires_at_ms = winner.expires_at_ms  # for the increments on top of them
+            # Increments on top of the losing claims expire with the winner.
+            incarnation.expires_at_ms = winner.expires_at_ms
         if name is not None and not node.exists:
             incarnation.root.children.pop(name, None)
 

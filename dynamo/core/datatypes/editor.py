@@ -44,7 +44,7 @@ PLAIN_OBJECT = "the key holds a plain object; delete it first, or use another ke
 
 
 class OperationRefused(Exception):
-    """Has the `Refusal` and the reason as its arguments."""
+    """An operation cannot be applied. The arguments are the `Refusal` and the reason."""
 
 
 class Editor:
@@ -53,8 +53,8 @@ class Editor:
     Attributes:
         content: None while the key is missing.
         expired: the other incarnations of the key. Only what a client removes is removed from them.
-        dot: of the update, for all entries that it makes.
-        moment: of the update.
+        dot: the update's dot, which every new entry gets.
+        moment: the update's time and rules.
         is_changed: whether there is anything to store.
         has_deleted: whether it has deleted the key.
         has_claims: whether it has made a `Claim`.
@@ -73,7 +73,7 @@ class Editor:
     ) -> None:
         """Begin with `content` and `expired`, which are changed in place.
 
-        `context` is that of the `Update`, and `ending` that of the `ContentOverlay`.
+        `context` comes from the `Update`, and `ending` from the `ContentOverlay`.
         """
         self.content = content
         self.expired = expired
@@ -122,7 +122,7 @@ class Editor:
         return self._put(assign.kind, assign.path, fields)
 
     def _text(self, text: bytes, old: ContentNode, *, is_claim: bool = False) -> Text:
-        """A text that is later than the one it replaces, and so than those which that one hid."""
+        """A new text, timestamped after the old one so that it outranks all that the old did."""
         times_ms = [entry.time_ms + 1 for entry in old.entries if isinstance(entry, Text)]
         is_claim = (is_claim or self.claims_texts) and not self.moment.is_ordered
         made = Claim if is_claim and self.moment.level >= 3 else Text
@@ -167,16 +167,14 @@ class Editor:
         return sum(name not in children for name in present)
 
     def _remove_expired(self, kind: Kind, path: Path, names: Collection[bytes]) -> None:
-        """Remove children from the expired incarnations, so that no late extension brings them
-        back.
-        """
+        """Remove children from expired incarnations, so that no late extension revives them."""
         for incarnation in self.expired:
             if incarnation.kind is kind:
                 self._remove_from(incarnation.root, path, names)
         self.expired = [incarnation for incarnation in self.expired if incarnation.root.exists]
 
     def _remove_from(self, node: ContentNode, path: Path, names: Iterable[bytes]) -> None:
-        """Remove children of the node at a path, and the nodes on it of which nothing is left."""
+        """Remove children of the node at a path, and prune the nodes that become empty."""
         if path:
             if (child := node.children.get(path[0])) is not None:
                 self._remove_from(child, path[1:], names)
@@ -244,7 +242,7 @@ class Editor:
         return len(ranks)
 
     def _cut(self, root: ContentNode, order: MemberOrder, ranks: range) -> bool:
-        """Remove a span if that is long work. Returns whether it was."""
+        """Remove a long span of a large collection in bulk. Returns False if it is not one."""
         if (
             len(ranks) <= BATCH_MEMBERS
             or type(order) is not ChunkedOrder
@@ -272,9 +270,7 @@ class Editor:
         return node
 
     def _begin(self, kind: Kind, root: ContentNode) -> Content:
-        """A new incarnation, later than the one that it replaces and than the end of the expired
-        ones.
-        """
+        """Begin an incarnation, dated after the current one began and the expired ones ended."""
         after_ms = [incarnation.expires_at_ms or 0 for incarnation in self.expired]
         if self.content is not None:
             after_ms.append(self.content.created_at_ms + 1)
@@ -282,7 +278,7 @@ class Editor:
         return self.content
 
     def _make(self, kind: Kind, path: Path = ()) -> ContentNode:
-        """The node at a path, for the caller to put something into."""
+        """The node at a path, created if missing. Marks the key as changed."""
         if self.content is None:
             self._begin(kind, ContentNode())
         node = self._find(kind)

@@ -39,7 +39,7 @@ def added(one: bytes, other: bytes) -> bytes | None:
 
 
 def _rounded(number: Fraction) -> Fraction:
-    """The nearest number with `_BITS` significant bits; the even one of two."""
+    """Round to `_BITS` significant bits, with ties to even."""
     exponent = number.numerator.bit_length() - number.denominator.bit_length()
     exponent += abs(number) >= Fraction(2) ** exponent
     unit = Fraction(2) ** (exponent - _BITS)

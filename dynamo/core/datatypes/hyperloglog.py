@@ -47,7 +47,7 @@ def estimate(registers: bytes) -> int:
 
 
 def _sigma(share: float) -> float:
-    """What stands in the harmonic sum for this share of empty registers."""
+    """Ertl's sigma: the term of the harmonic sum for this fraction of empty registers."""
     total, weight = share, 1
     while share:
         share *= share

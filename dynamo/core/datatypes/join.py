@@ -1,4 +1,16 @@
-"""What the siblings of a data type add up to.
+"""Joins the concurrent siblings of a data type into the one value that clients see.
+
+Each entry carries the dot of the update that added it, and each sibling records the dots that its
+writer had seen. Here nodes a and b change a set while they cannot reach each other:
+
+            update     entries            seen
+    a       SADD s x   x (a:1)            a:1        replicated to b before the split
+    a       SADD s y   x (a:1), y (a:2)   a:2        the first sibling
+    b       SREM s x   none               a:1, b:1   the second sibling
+
+    joined             y (a:2)
+
+b has seen a:1 and lacks x, so it has removed x. It has not seen a:2, so y survives.
 
 Replicas merge `Siblings` as for any key, and the join is a function of the merged state. So it is
 commutative, associative and idempotent because that merge is. Its steps are in `merging/`:
@@ -9,12 +21,14 @@ commutative, associative and idempotent because that merge is. Its steps are in 
     trees.py          joins the entries of each incarnation
     overlay.py        shows the incarnations that have not ended, as one
 
-Only the last step knows the time, so time only hides. An update that finds its key expired begins a
-new incarnation, and keeps the old one beside it (`updates.py`), since another replica may extend
-that.
+An *incarnation* is a key's content from its creation to its expiry. Only the last step uses the
+current time, so the join hides expired data without dropping it. An update that finds its key
+expired begins a new incarnation, and keeps the old one (`updates.py`), whose TTL another replica
+may have extended.
 
-With its forest, the join of a large collection may raise `Unfinished` or `ChunksMissing`.
-Without it, the result is an outline (`merging/large.py`).
+The join of a large collection reads chunks from a `Forest`, and may raise `Unfinished` or
+`ChunksMissing`. Without a forest, the result is an outline with no readable members
+(`merging/large.py`).
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -35,7 +49,7 @@ def values_of(state: Siblings) -> list[Value]:
     """The siblings of a key.
 
     Raises:
-        CodecError: one is malformed.
+        CodecError: a sibling is malformed.
     """
     if len(state.entries) == 1:
         [(_, live)] = state.entries.values()
@@ -45,19 +59,19 @@ def values_of(state: Siblings) -> list[Value]:
 
 
 def holds_datatype(state: Siblings) -> bool:
-    """Whether a sibling of a key belongs to a data type and is no tombstone.
+    """Whether a sibling of a key belongs to a data type and is not a tombstone.
 
     Raises:
-        CodecError: one is malformed.
+        CodecError: a sibling is malformed.
     """
     return any(value.datatype_state and not value.deleted for value in values_of(state))
 
 
 def versions_of(values: Sequence[Value], forest: Forest | None = None) -> list[Version]:
-    """Those of these siblings that belong to a data type.
+    """Decode the siblings that belong to a data type, and skip plain objects.
 
     Raises:
-        CodecError: one is malformed.
+        CodecError: a sibling is malformed.
     """
     return [to_version(value, forest) for value in values if value.datatype_state]
 
@@ -78,7 +92,7 @@ def content_of(
 def content_now(
     values: Sequence[Value], cluster_ms: Callable[[], int], forest: Forest | None = None
 ) -> Content | None:
-    """`content_of` at the time of `time_for`. Most keys have one value with one incarnation."""
+    """`content_of` at the current time, with a fast path for one value with one incarnation."""
     if len(values) == 1 and values[0].datatype_state:
         incarnations, at_ms = to_version(values[0], forest).incarnations, values[0].expires_at_ms
         if len(incarnations) == 1 and (at_ms is None or cluster_ms() < at_ms):
@@ -87,12 +101,12 @@ def content_now(
 
 
 def time_for(values: Iterable[Value], cluster_ms: Callable[[], int]) -> int:
-    """The time by which to judge these siblings. It is 0, and not asked for, if none expires."""
+    """The cluster's time if a sibling has an expiry; otherwise 0, without reading the clock."""
     return cluster_ms() if any(first_expiry_ms(one) is not None for one in values) else 0
 
 
 def object_in(values: Sequence[Value], now_ms: int) -> Content | None:
-    """What stands for the plain objects among these siblings; None if none is alive."""
+    """A placeholder content for the plain objects among the siblings; None if none is alive."""
     ends = [one.expires_at_ms for one in values if not one.datatype_state and one.is_alive(now_ms)]
     if not ends:
         return None
@@ -105,9 +119,7 @@ def join(versions: Sequence[Version], now_ms: int) -> Content | None:
 
 
 def incarnations_of(versions: Sequence[Version], now_ms: int) -> list[Content]:
-    """The incarnations of concurrent versions, expired or not, by their ends. Level 2 needs the
-    time.
-    """
+    """The joined incarnations, expired or not, sorted by expiry. Only level 2 uses `now_ms`."""
     if not versions or (len(versions) == 1 and len(versions[0].incarnations) < 2):
         return [*versions[0].incarnations] if versions else []
     if all(version.level < 3 for version in versions):

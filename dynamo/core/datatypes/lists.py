@@ -41,7 +41,7 @@ _CROWDED: Final = "the list has no position left at this place; push its element
 
 
 class ListEditor(Editor):
-    """An `Editor` that knows lists."""
+    """An `Editor` with the list operations."""
 
     def _change_list(self, operation: ListOperation | Pop) -> Result:
         root = self._find(Kind.LIST)

@@ -9,21 +9,22 @@ from dynamo.core.stamps import OrderPosition
 
 
 class Moment(NamedTuple):
-    """All that an update knows beside its key. Instants are of the cluster's time.
+    """The inputs of an update other than the key's state. All times are cluster time.
 
     Attributes:
         now_ms: TTLs count from here. It stands still during the update.
         read_at_ms: when the read before the update began. A key that has expired since then counts
             as alive, because that read may have missed an extension.
         settled_ms: incarnations that expired by then are settled (`updates.py`).
-        level: whose rules apply. That is the cluster's level, but at most 3 where each update reads
-            all acknowledged ones, since the records of level 4 would tell it nothing.
+        level: the level whose rules apply. It is the cluster's level, but at most 3 where each
+            update reads all acknowledged updates, since the records of level 4 are not needed
+            there.
         deletes_win: a delete also ends concurrent updates of its key (`merging/deletes.py`).
-        is_remote: whether an actor is of another region, whose claims are no rivals.
+        is_remote: whether an actor is in another region, whose claims do not compete with ours.
         is_space_short: a delete must free space, so it records no reset (`merging/resets.py`).
         is_ordered: the update is linearizable for its key, so no concurrent one is merged with it.
         forest: the chunks of the key; None where it can have none.
-        stamping: its place in that order.
+        stamping: the position of an ordered update in its key's order.
     """
 
     now_ms: int

@@ -30,11 +30,11 @@ _unpack_selected = unpacker(tuple[tuple[bytes, Selected]], "members of a collect
 
 
 class _Operation(Struct, frozen=True, array_like=True, tag=True):
-    """Is sent with the name of its class."""
+    """The base of all operations. On the wire, each is tagged with its class name."""
 
 
 class Look(_Operation, frozen=True):
-    """Changes nothing. Result: `found` as the operations before have left it, and the time.
+    """Reads the key. Result: its content after the earlier operations, and the time.
 
     Of a large collection, `found` is only the outline, and the result has the answer to `query`.
     Nodes below level 4 have no such keys, and ignore that field.
@@ -50,7 +50,7 @@ class SetText(_Operation, frozen=True):
     """Replaces the key, of any kind, by a string. Result: 1 if it did.
 
     Attributes:
-        only_if: the key must be missing, or present. Of clients that find it missing, one wins.
+        only_if: the key must be missing, or present. If several clients find it missing, one wins.
         expires_at_ms: by the cluster's time; None if never.
         keeps_expiry: the expiry of the replaced key counts instead.
         returns_old: the key must be a string or missing, and the result has it in `found`.
@@ -66,7 +66,7 @@ class SetText(_Operation, frozen=True):
 
 
 class SetIfEqual(_Operation, frozen=True):
-    """Does a `SetText` if the key is this string, and has its result."""
+    """Applies `setting` if the key holds the string `expected`. Result: as for `SetText`."""
 
     expected: bytes
     setting: SetText
@@ -96,7 +96,7 @@ class Append(_Operation, frozen=True):
 
 
 class Take(_Operation, frozen=True):
-    """Deletes a string. Result: `found`. Of the clients that take it, one wins."""
+    """Reads and deletes a string (GETDEL). Result: `found`. Only one concurrent client gets it."""
 
 
 class Delete(_Operation, frozen=True):
@@ -138,7 +138,7 @@ class Assign(_Operation, frozen=True):
     """Sets fields of a hash, or registers of a map. Result: how many are new.
 
     Attributes:
-        only_if_missing: existing ones stay. Of clients that find one missing, one wins.
+        only_if_missing: existing fields are kept. If several clients find one missing, one wins.
     """
 
     kind: Kind
@@ -194,7 +194,7 @@ class Trim(_Operation, frozen=True):
 class Pop(_Operation, frozen=True):
     """Removes any members of a set, or the first of a sorted set or list.
 
-    Result: how many, and `found`. Of the clients that pop a member, one wins.
+    Result: the count, and the members in `found`. Each member goes to only one client.
     """
 
     kind: Kind
@@ -223,7 +223,7 @@ class InsertElement(ListOperation, frozen=True):
 
 
 class SetElement(ListOperation, frozen=True):
-    """Replaces an element. Result: 1; 0 if the key is missing, and -1 if the index is."""
+    """Replaces an element. Result: 1; 0 if the key is missing; -1 if the index is out of range."""
 
     index: int
     text: bytes
@@ -267,7 +267,7 @@ class Confirm(_Operation, frozen=True):
     """Marks the claims of the update with this dot as won, and drops their rivals.
 
     Attributes:
-        expires_at_ms: as that update left it. It takes the place of a rival's.
+        expires_at_ms: the expiry that the winning update set, which replaces a rival's.
     """
 
     actor: Actor
@@ -282,10 +282,10 @@ class Script(_Operation, frozen=True):
 
     Attributes:
         keys: the name of the key, any number of times.
-        granted: those permissions of its user that commands need; and its `ChannelGrants`.
+        granted: the user's permissions that commands need, and the user's `ChannelGrants`.
         protocol: the version of RESP for its reply.
-        is_early: earlier commands of its client are under way or have failed. If it announces or
-            publishes, its whole update is refused with `TOO_EARLY`.
+        is_early: earlier commands of its client are under way or have failed. If it pushes to a
+            list or publishes, its whole update is refused with `TOO_EARLY`.
     """
 
     source: bytes
@@ -376,13 +376,13 @@ class Result(Struct, frozen=True, array_like=True):
 
     @property
     def found(self) -> Content | None:
-        """What the key held, for operations that tell it; None if it was missing."""
+        """What the key held, for operations that return it; None if it was missing."""
         if self.packed[:1] == _SELECTED_START:
             return unpack_content(_unpack_selected(self.packed)[0][0])
         return unpack_content(self.packed) if self.packed else None
 
     def answer_to(self, _query: MemberQuery) -> Selected | None:
-        """What a large collection has answered to its `Look`; None if `found` has to tell."""
+        """A large collection's answer to the `Look`; None if the caller must query `found`."""
         return _unpack_selected(self.packed)[0][1] if self.packed[:1] == _SELECTED_START else None
 
 
@@ -396,7 +396,7 @@ class Seen(Struct, frozen=True):
     size_bytes: int = 0  # of the answers, encoded
 
     def answer_to(self, query: MemberQuery) -> Selected | None:
-        """What a large collection has answered; None if `found` has to tell."""
+        """A large collection's answer to the query; None if the caller must query `found`."""
         return None if self.answers is None else self.answers.get(query)
 
 
@@ -409,13 +409,13 @@ def pack_selected(outline: Content, selected: Selected) -> bytes:
 
 
 def touch_from_now(expires_at_ms: int | None, now_ms: int) -> Touch:
-    """The touch that gives a key as long to live as this instant is away now."""
+    """A `Touch` with the TTL that remains from `now_ms` until `expires_at_ms`."""
     ttl_ms = None if expires_at_ms is None else max(expires_at_ms - now_ms, 1)
     return Touch(expires_at_ms, ttl_ms=ttl_ms)
 
 
 def names_an_instant(operation: Operation) -> bool:
-    """Whether this needs the right time, whatever the key holds."""
+    """Whether the operation needs a correct clock, whatever the key holds."""
     if type(operation) is SetIfEqual:
         operation = operation.setting
     if isinstance(operation, SetText | Touch):
@@ -451,7 +451,7 @@ def announces(operation: Operation) -> bool:
 
 
 def is_claim(operation: Operation, level: int) -> bool:
-    """Whether only the region that decides claims may try this.
+    """Whether this is a conditional write, which only the region that decides claims may run.
 
     From level 4, a script's coordinator judges it by what it has done.
     """

@@ -34,7 +34,7 @@ from dynamo.core.ids import Dot
 def with_scores(
     members: Mapping[bytes, ContentNode], adding: AddScores, dot: Dot, ending: Ending
 ) -> tuple[dict[bytes, ContentNode], Result]:
-    """The members that an operation adds or changes, and its result. No `ending` run goes on."""
+    """The members that ZADD adds or changes, and its result. Runs in `ending` are not continued."""
     new: dict[bytes, ContentNode] = {}
     count = 0
     for name, given in adding.scores:
@@ -83,7 +83,7 @@ def _may_move(before: float, score: float, adding: AddScores) -> bool:
 
 
 def _incremented(member: ContentNode, score: float, dot: Dot, ending: Dots) -> ContentNode | None:
-    """The member with this score by the actor's run; None if the distance is not finite."""
+    """The member with the actor's run adjusted to give `score`; None if that is not finite."""
     runs = (one for one in member.entries if type(one) is FloatRun and one.actor == dot.actor)
     run = next((one for one in runs if (one.actor, one.counter) not in ending), None)
     run = run or FloatRun(*dot, 0, ())

@@ -6,7 +6,7 @@ entries to remove: given to `Siblings.write`, it would drop siblings whose entri
 The value keeps an expired incarnation until it is *settled*: no update that extends it can be
 acknowledged any more. To drop it sooner would let one node's view of the time delete it for all.
 
-1. An update that extends an incarnation is acknowledged only until `LATE_MS` after its old instant.
+1. An update that extends an incarnation is acknowledged only until `LATE_MS` after its old expiry.
 2. An incarnation is settled by a read that began `SETTLED_MS` after that instant, by a majority of
    all clocks, and that finds every acknowledged update (`node/requests/` chooses the replicas).
 """
@@ -63,22 +63,26 @@ from dynamo.core.values import Value
 from dynamo.errors import BadRequest, NotReady
 
 MEMBERS_MAX = 10_000
-"""Members and fields, at all depths together, of what each update sends whole: a key that is not
-chunked, or one field of a map. Also the most that one update adds to a large collection."""
+"""The most members and fields, at all depths, in an unchunked key or in one field of a map.
+
+Each update sends these whole. It is also the most that one update adds to a large collection.
+"""
 
 APPENDED_BYTES_MAX = 2**30
-"""The lengths after each `Append` of an update, together: each copies the whole string."""
+"""Limits the bytes that one update's `Append`s copy, since each copies the whole string."""
 
 RANKED_MAX = 2**19
-"""The members before each `Trim` and `Pop` of an update, together: each looks at all of them."""
+"""Limits the members that one update's `Trim`s and `Pop`s examine in total."""
 
 LATE_MS: Final = 500
 SETTLED_MS: Final = 1000
-"""The difference to `LATE_MS` allows for that between the times of two nodes."""
+"""Exceeds `LATE_MS` by the clock skew that is tolerated between two nodes."""
 
 CLAIMED_MS: Final = 3000
-"""A claim is acknowledged only so long after its read began. So one that a read finds pending
-`SETTLED_MS` later has lost."""
+"""The deadline for acknowledging a claim, counted from the start of its read.
+
+A claim that a read still finds pending `SETTLED_MS` after the deadline has lost.
+"""
 
 _FEW_MEMBERS_BYTES: Final = 4 * MEMBERS_MAX  # no member is encoded in less than 4
 
@@ -94,9 +98,8 @@ class Updated(NamedTuple):
         results: one for each operation.
         has_won: an operation with one winner succeeded, as far as this state can tell.
         confirm: what to write if it has really won; None if it has made no claim.
-        due_ms: it extends an incarnation or makes a claim, and must not be acknowledged after this
-            instant.
-        is_changed: False also if the same content has only got a new stamp.
+        due_ms: the deadline for acknowledging an update that extends a TTL or makes a claim.
+        is_changed: whether the content changed; a new stamp alone does not count.
         is_stamped: the state has the stamp of this update.
     """
 
@@ -126,7 +129,7 @@ def state_after_update(
         floor: see `Siblings.write`.
         update: the operations.
         moment: the time and the level.
-        bytes_max: limit for the value, and for what all results tell together.
+        bytes_max: the size limit for the value, and for all results together.
         run_script: applies a `Script`, which is refused without it.
 
     Raises:
@@ -137,7 +140,7 @@ def state_after_update(
     replaced, context = state.seen(), update.context
     found = _Found(values, update, moment)
     if context and moment.deletes_win and update.operations == (Delete(),):
-        # It spares nothing, and also replaces what the context names and has yet to arrive.
+        # A winning delete removes everything, even writes in its context that have yet to arrive.
         found.named, replaced, context = context, join_contexts(replaced, context), None
     dot = Dot(actor, max(replaced.get(actor, 0), floor) + 1)
     old, moment = found.content, found.moment
@@ -187,7 +190,7 @@ class _Found:
     """What an update finds in its key.
 
     Attributes:
-        moment: with the level whose rules the key follows.
+        moment: the update's `Moment`, raised to the level whose rules the key follows.
         content: what is shown; the update changes it in place.
         ending: see `ContentOverlay`.
         expired: all other incarnations.
@@ -203,9 +206,10 @@ class _Found:
     def __init__(self, values: Sequence[Value], update: Update, moment: Moment) -> None:
         self._values = values
         self._versions = versions = versions_of(values, moment.forest)
-        level = max([moment.level, *[one.level for one in versions]])  # others may know it first
+        # Another writer may have learned of a higher cluster level before this node.
+        level = max([moment.level, *[one.level for one in versions]])
         if level < 3 and any(map(feature_of_level_3, update.operations)):
-            level = 3  # the node that was asked knows it
+            level = 3  # the node that accepted the request has seen level 3
         self.moment = moment if level == moment.level else moment._replace(level=level)
         incarnations = incarnations_of(versions, moment.now_ms)
         if level >= 4:
@@ -213,9 +217,9 @@ class _Found:
             self._resetting = resets.ResetFinder(versions, incarnations)
         shown = shown_of(incarnations, moment.read_at_ms, moment.now_ms)
         if len(shown) > 1 and Confirm in map(type, update.operations):
-            del shown[:-1]  # it changes each incarnation by itself
+            del shown[:-1]  # `Confirm` changes each incarnation separately
         self.expired = []
-        # no update that extends an expired incarnation can come after this one
+        # No late extension can follow an ordered update, so it drops expired incarnations.
         if moment.is_ordered:
             self._has_expired = len(incarnations) > len(shown)
         elif len(incarnations) > len(shown):
@@ -224,7 +228,7 @@ class _Found:
                 for incarnation in incarnations
                 if not any(incarnation is one for one in shown)
             ]
-        # No operation has joined a plain object, so only those that replace any kind may drop it.
+        # The join ignores plain objects, so only an operation that replaces any kind may drop one.
         if len(versions) < len(values) and (plain := object_in(values, moment.now_ms)):
             shown = [plain]
         self.content = shown[0] if shown else None
@@ -347,7 +351,7 @@ def _unsettled(expired: list[Content], settled_ms: int) -> list[Content]:
 
 
 def _size_bytes(value: Value) -> int:
-    """Without the clock, for which messages have room of their own."""
+    """The size of the body and the resets. Messages have a separate allowance for the clock."""
     return len(value.body) + (len(pack(kept)) if (kept := resets_of(value)) else 0)
 
 
@@ -367,7 +371,7 @@ def _check_size(
 
 
 def _check_growth(before: int, after: int, moment: Moment) -> None:
-    """For a key that grows, and has more than `MEMBERS_MAX` children."""
+    """Check the limits of a key that grows and has more than `MEMBERS_MAX` children."""
     if (forest := moment.forest) is None or forest.refusal:
         raise _too_many(after, MEMBERS_MAX, forest.refusal if forest else "")
     if after > forms.CHUNKED_MEMBERS_MAX:

@@ -33,7 +33,7 @@ from dynamo.core.values import Value, make_value
 from dynamo.errors import CodecError
 
 INCARNATIONS_MAX: Final = 9
-"""Of one version: those that are shown, and the expired ones that may still be extended."""
+"""The most incarnations in one version, including expired ones that may still be extended."""
 
 DEPTH_MAX: Final = 32
 """The deepest nesting of maps."""
@@ -67,9 +67,9 @@ class Reset(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Origins(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The updates that made a key from nothing, and the earliest time (`merging/deletes.py`).
+    """The updates that created a key, and the earliest of their times (`merging/deletes.py`).
 
-    Of origins that were ended, it has the last dot of each actor, and the latest time or -1.
+    As `Version.ended`, it holds each actor's last ended dot, and the latest ended time or -1.
     """
 
     dots: list[tuple[Actor, int]]
@@ -93,15 +93,15 @@ class Version(NamedTuple):
     """One sibling.
 
     Attributes:
-        seen: the key's clock when it was written. It has removed each entry that this covers and
-            that it lacks.
-        incarnations: the one that ends last comes last; none in a tombstone, and one at level 2.
-        level: whose rules its writer followed.
-        written_at_ms: when; `to_value` takes it as an argument.
-        origins: of its key; None below level 4, and in a tombstone.
+        seen: the key's clock at the write. An entry that the clock covers and the version lacks has
+            been removed.
+        incarnations: sorted by expiry; none in a tombstone, and one at level 2.
+        level: the level whose rules the writer followed.
+        written_at_ms: the time of the write; `to_value` takes it as an argument.
+        origins: the updates that created the key; None below level 4, and in a tombstone.
         ended: the origins that deletes have ended.
-        resets: of runs that another replica may have continued (`merging/resets.py`).
-        stamp: its place in the order of its key; if it merges, the stamps that it has inherited.
+        resets: the resets of runs that another replica may have continued (`merging/resets.py`).
+        stamp: its position in the key's order; for an unordered write, the inherited stamps.
     """
 
     seen: Context
@@ -142,7 +142,7 @@ def to_version(value: Value, forest: Forest | None = None) -> Version:
     """The inverse of `to_value`. Without the forest of its key, a large collection is an outline.
 
     Raises:
-        CodecError: the value is none of a data type.
+        CodecError: the value is not a valid data type.
     """
     (stamp, level, state), at_ms = _parts_of(value), value.modified_at_ms
     incarnations: list[Content] = []
@@ -172,7 +172,7 @@ def _parts_of(value: Value) -> tuple[bytes, int, bytes]:
 
 
 def without_stamp(value: Value) -> Value:
-    """The same value as one that merges."""
+    """The value without its ordering stamp, so that it merges like an unordered write."""
     return replace(value, datatype_state=_parts_of(value)[2])
 
 
@@ -205,7 +205,7 @@ def ended_by(value: Value) -> Origins | None:
 
 
 def resets_of(value: Value) -> Sequence[Reset]:
-    """Those of a value. Decodes no body.
+    """The counter resets that a value records. Decodes no body.
 
     Raises:
         CodecError: the value is malformed.
@@ -215,7 +215,7 @@ def resets_of(value: Value) -> Sequence[Reset]:
 
 
 def pack_content(content: Content) -> bytes:
-    """What a key holds, for a result. Of a large collection that is its outline."""
+    """Encode a key's content for a result; for a large collection, only its outline."""
     return _pack_head([content]) if type(content.root.children) is ChunkedMembers else pack(content)
 
 
@@ -225,7 +225,7 @@ def unpack_content(data: bytes) -> Content:
 
 
 def copy_of(incarnation: Content) -> Content:
-    """One that no change of the original reaches."""
+    """A copy that is unaffected by changes to the original."""
     if type(children := incarnation.root.children) is not ChunkedMembers:
         return _unpack_content(pack(incarnation))
     return msgspec.structs.replace(

@@ -31,7 +31,7 @@ from dynamo.errors import BadRequest, ChunksMissing, CodecError
 
 HASHED_KINDS: Final = frozenset({Kind.HASH, Kind.SET, Kind.GSET, Kind.MAP, Kind.ZSET})
 HASH_BYTES: Final = 6
-"""A cursor is then exact as a double, which is all that Lua and JavaScript have."""
+"""Short enough that a scan cursor is exact as a double, the number type of Lua and JavaScript."""
 
 SCORE_BYTES: Final = 8
 NAMED_MAX: Final = 30_000
@@ -44,11 +44,11 @@ _decode = msgspec.msgpack.Decoder(ContentNode).decode
 
 
 class ChunkedMembers(MutableMapping[bytes, ContentNode]):
-    """Stands where a small collection has a `dict`. All but iteration takes logarithmic time.
+    """The mapping of a large collection's members. All but iteration takes logarithmic time.
 
     A node that was looked up may be changed in place, until `tries` is used.
 
-    Without a forest it is an *outline*, which knows its length. Its members raise `ChunksMissing`.
+    Without a forest it is an *outline*: it has a length, but lookups raise `ChunksMissing`.
 
     Attributes:
         grown: the largest member that has grown, encoded.
@@ -67,12 +67,12 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
 
     @property
     def is_outline(self) -> bool:
-        """Whether its chunks are out of reach."""
+        """Whether there is no forest to read the chunks from."""
         return self._forest is None
 
     @property
     def forest(self) -> Forest:
-        """Has its chunks."""
+        """The source of the chunks. Raises `ChunksMissing` for an outline."""
         if self._forest is None:
             raise ChunksMissing
         return self._forest
@@ -85,7 +85,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         return self._tries
 
     def copy(self) -> "ChunkedMembers":
-        """One that changes by itself. They share all chunks."""
+        """An independent copy, which shares the immutable chunks."""
         return ChunkedMembers(self.kind, self.tries, self._forest)
 
     def fill(self, children: Children) -> None:
@@ -153,7 +153,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         return self._open.get(name)
 
     def _open_all(self) -> None:
-        """Make further names as cheap as in a small key, unless there are too many members."""
+        """Decode all members, so that further lookups are cheap. Refused if there are too many."""
         if self._is_all_open or trie.count_of(self._tries.members) > SELECTED_MAX:
             raise BadRequest(
                 f"one request names at most {NAMED_MAX} members of a large key; send several"
@@ -195,7 +195,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
 
 
 def in_chunks(children: Children, kind: Kind, forest: Forest) -> ChunkedMembers:
-    """A copy of any children."""
+    """A chunked copy of the children, whether or not they are chunked already."""
     if type(children) is ChunkedMembers:
         return children.copy()
     members = ChunkedMembers(kind, Tries(origin=first_dot(ContentNode((), children))), forest)
@@ -209,12 +209,12 @@ def is_chunked(root: ContentNode) -> bool:
 
 
 def is_outline(root: ContentNode) -> bool:
-    """Whether the children of a node are in chunks that are out of reach."""
+    """Whether a node's children are chunked, with no forest to read the chunks from."""
     return type(root.children) is ChunkedMembers and root.children.is_outline
 
 
 def first_dot(root: ContentNode) -> tuple[Actor, int] | None:
-    """That of the first entry. A large collection keeps the one that it had when it was chunked."""
+    """The dot of the first entry; for a large collection, as recorded when it was chunked."""
     if type(root.children) is ChunkedMembers:
         return root.children.tries.origin
     return min(root.dots, key=lambda dot: dot[::-1], default=None)
@@ -223,7 +223,7 @@ def first_dot(root: ContentNode) -> tuple[Actor, int] | None:
 def maybe_claimed(
     root: ContentNode, dot: tuple[Actor, int] | None = None
 ) -> Mapping[bytes, ContentNode]:
-    """At least the children with a pending claim of this dot; without one, those with several."""
+    """A superset of the children with this dot's pending claim, or with several if it is None."""
     if type(members := root.children) is not ChunkedMembers:
         return members
     prefix = _claim_prefix(*dot) if dot else _CONTESTED

@@ -27,13 +27,13 @@ from dynamo.core.ids import Actor
 
 PAGE_MEMBERS_MAX: Final = 1000
 PAGE_BYTES: Final = 2**20
-"""Of a scan's page, by the average size of a member."""
+"""The target size of a scan's page, estimated from the average size of a member."""
 
 _NOBODY: Final = Actor(b"")
 
 
 class MemberOrder(ABC):
-    """Is valid until the members change."""
+    """Access to members by rank. It is valid until the members change."""
 
     def __init__(self, count: int) -> None:
         self._count = count
@@ -47,7 +47,7 @@ class MemberOrder(ABC):
 
     @abstractmethod
     def rank(self, name: bytes) -> int:
-        """That of a member which exists."""
+        """The rank of a member, which must exist."""
 
     @abstractmethod
     def below_score(self, score: float) -> int:
@@ -58,17 +58,17 @@ class MemberOrder(ABC):
         """The next cursor and the members of a scan's page."""
 
     def names(self, first: int, stop: int) -> list[bytes]:
-        """Those from one rank to before another."""
+        """The names of the members from rank `first` up to, but excluding, `stop`."""
         return [name for name, _ in islice(self.members_from(first), max(stop - first, 0))]
 
     def below_name(self, name: bytes | None) -> int:
-        """How many members have a lower name, if that is their order. None is above all."""
+        """How many members sort before `name` (all, if None). They must be in order of name."""
         if name is None:
             return len(self)
         return bisect_left(range(len(self)), [name], key=lambda at: self.names(at, at + 1))
 
     def ranks(self, span: MemberSpan) -> range:
-        """Those of the members in a span."""
+        """The ranks of the members in a span."""
         if isinstance(span, Ranks):
             return span.among(len(self))
         if isinstance(span, Scores):
@@ -82,7 +82,7 @@ class MemberOrder(ABC):
 
 
 class PlainOrder(MemberOrder):
-    """Sorts all members."""
+    """The order of a small collection, found by sorting all its members."""
 
     def __init__(self, root: ContentNode, kind: Kind) -> None:
         super().__init__(len(root.children))
@@ -111,7 +111,7 @@ class PlainOrder(MemberOrder):
 
 
 class ChunkedOrder(MemberOrder):
-    """Finds a rank by the counts in the references."""
+    """The order of a large collection, found from the item counts in its chunk references."""
 
     def __init__(self, members: ChunkedMembers) -> None:
         super().__init__(len(members))
@@ -134,7 +134,7 @@ class ChunkedOrder(MemberOrder):
         return trie.count_below(self._forest, self._trie, sortable(score))
 
     def page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, ContentNode]]]:
-        """A cursor is how the next key begins: the hash of a name, or a position in a list."""
+        """One page. A cursor is the next key's prefix: a name's hash, or a position in a list."""
         members, root = self._members, self._members.tries.members
         width = HASH_BYTES if members.kind in HASHED_KINDS else POSITION_BYTES
         if root is None or cursor >= 256**width:
@@ -149,9 +149,9 @@ class ChunkedOrder(MemberOrder):
         return following if stop < len(self) else 0, found
 
     def without(self, ranks: range) -> Children:
-        """The members beside some that exist. Raises `Unfinished`."""
-        # A sliding window is a little longer when its request is repeated. That finds the work on
-        # a round number of members done, and has at most a quarter left.
+        """The members without those at `ranks`, which must exist. Raises `Unfinished`."""
+        # The span of a sliding window grows a little between attempts. Removing a rounded count
+        # first lets the next attempt reuse that work, and leaves at most a quarter to do.
         rest = len(ranks) % (1 << max(len(ranks).bit_length() - 3, 0))
         if not rest or 2 * len(ranks) > len(self):
             return self._without(ranks)

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from dynamo.core.datatypes.content import Content, ContentNode, Kind
 
 SELECTED_MAX: Final = 10_000
-"""The members of a large collection in one answer."""
+"""The most members of a large collection in one answer."""
 
 SELECTED_BYTES_MAX: Final = 64 * 2**20
 
@@ -23,13 +23,13 @@ _Count: TypeAlias = Annotated[int, Meta(ge=0)]
 
 
 class Ranks(Struct, frozen=True, array_like=True, tag=True):
-    """The places from `first` to `last`, with both. The lowest is 0, and the highest also -1."""
+    """The ranks from `first` to `last`, inclusive. 0 is the lowest, and -1 the highest."""
 
     first: int
     last: int
 
     def among(self, count: int) -> range:
-        """Those that exist among so many members."""
+        """The ranks of this span that exist in a collection of `count` members."""
         return range(count)[self.first : self.last + 1 or None]
 
 
@@ -59,18 +59,18 @@ class _MemberQuery(Struct, frozen=True, array_like=True, tag=True, gc=False):
 
 
 class ByName(_MemberQuery, frozen=True):
-    """Those of these members that exist."""
+    """Selects the named members that exist."""
 
     names: tuple[bytes, ...]
 
 
 class InRange(_MemberQuery, frozen=True):
-    """The members in a span, in order. Number: how many the span has.
+    """Selects the members in a span, in order. `Selected.number` is the size of the span.
 
     Attributes:
         is_reversed: the highest comes first, and has the rank 0.
-        offset: so many are left out.
-        count: at most so many are selected; None for all.
+        offset: how many members to skip.
+        count: the most members to select; None for all.
     """
 
     span: MemberSpan = Ranks(0, -1)
@@ -80,7 +80,7 @@ class InRange(_MemberQuery, frozen=True):
 
 
 class RankOf(_MemberQuery, frozen=True):
-    """Number: the rank of a member; -1 if it is missing."""
+    """Asks for a member's rank, in `Selected.number`; -1 if the member is missing."""
 
     name: bytes
 
@@ -96,7 +96,7 @@ class FromCursor(_MemberQuery, frozen=True):
 
 
 class AtRandom(_MemberQuery, frozen=True):
-    """So many members, as drawn by a seed. They are distinct unless it `repeats`."""
+    """Selects `count` random members by a seed. They are distinct unless `repeats` is set."""
 
     count: _Count
     repeats: bool
@@ -108,7 +108,7 @@ class EqualTo(_MemberQuery, frozen=True):
 
     Attributes:
         is_reversed: it searches from the end.
-        within: it looks at so many elements; None for all.
+        within: the most elements to examine; None for all.
     """
 
     text: bytes
@@ -128,10 +128,10 @@ class Selected(Struct, array_like=True, gc=False):
     Attributes:
         size: how many members the key has.
         number: see each query.
-        members: with their names. Those of a sorted set may have nothing but their scores.
+        members: pairs of name and node. For a sorted set, a node may hold only the score.
         is_too_large: it would pass `SELECTED_MAX` or `SELECTED_BYTES_MAX`, and has no members.
         ranks: see `EqualTo`.
-        cursor: of the page after that of a `FromCursor`; 0 if there is none.
+        cursor: the next cursor after a `FromCursor`; 0 at the end of the scan.
     """
 
     size: int = 0
@@ -143,11 +143,11 @@ class Selected(Struct, array_like=True, gc=False):
 
     @property
     def names(self) -> list[bytes]:
-        """Those of the members."""
+        """The names of the selected members."""
         return [name for name, _ in self.members]
 
     def as_part_of(self, content: Content) -> Content:
-        """A small key that has only these members. If they were too many, the key as it is."""
+        """`content` with only the selected members; unchanged if the answer was too large."""
         if self.is_too_large:
             return content
         return replace(content, root=ContentNode(content.root.entries, dict(self.members)))

@@ -1,4 +1,4 @@
-"""Makes one large collection from others, member by member: all work that may be long.
+"""Builds a large collection from others, member by member, in work that can pause and resume.
 
 A rule gives each member of the result from the members of that name in the inputs. So:
 
@@ -20,23 +20,23 @@ from dynamo.core.datatypes.content import ContentNode
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, decode_member, in_chunks
 
 BATCH_MEMBERS: Final = 16
-"""So many changes share the chunks above them, and take about a slice together."""
+"""Members changed per batch. A batch rewrites each chunk once, and takes about one slice."""
 
 _SAMPLES: Final = 8
 _MEMBER_STEPS: Final = 15
 
 MemberRule: TypeAlias = Callable[[bytes, list[ContentNode | None]], ContentNode | None]
-"""From a name, and a copy of that member in each input. A node that does not exist is left out."""
+"""Computes a member from its name and its copy in each input. An empty result is left out."""
 
 
 class Rewrite(NamedTuple):
     """How to make a collection.
 
     Attributes:
-        name: equal names mean equal rules.
-        rule: for each member.
-        inputs: nobody changes them.
-        base: one of them.
+        name: identifies the rule, so that paused work can resume.
+        rule: computes each member of the result.
+        inputs: the source collections, which must not change.
+        base: the input from which the result starts.
         changed: at least the keys in which the result differs from `base`.
         kept: at least the keys of the result.
     """
@@ -50,7 +50,7 @@ class Rewrite(NamedTuple):
 
 
 def rewritten(rewrite: Rewrite) -> ChunkedMembers:
-    """The result. Raises `Unfinished`, and what `Forest.load` raises."""
+    """Run a rewrite, or resume it. Raises `Unfinished`, and what `Forest.load` raises."""
     forest, kind = rewrite.base.forest, rewrite.base.kind
     inputs, key = [one.tries for one in rewrite.inputs], forest.progress_key((rewrite.name, kind))
     earlier, member_at = forest.progress.get(key), _member_finder(rewrite)
@@ -75,19 +75,19 @@ def as_inputs(roots: Sequence[ContentNode]) -> list[ChunkedMembers]:
 
 
 def keys_that_differ(one: ChunkedMembers, others: Iterable[ChunkedMembers]) -> Iterator[bytes]:
-    """The keys in which any of the others differs from the one."""
+    """The keys in which any of `others` differs from `one`."""
     for other in others:
         yield from trie.differing_keys(one.forest, one.tries.members, other.tries.members)
 
 
 def keys_in_common(one: ChunkedMembers, others: Iterable[ChunkedMembers]) -> Iterator[bytes]:
-    """At least the keys that any of the others shares with the one."""
+    """A superset of the keys that `one` shares with any of `others`."""
     for other in others:
         yield from min(one, other, key=len).trie_keys()
 
 
 def keys_of_all(one: ChunkedMembers, others: Iterable[ChunkedMembers]) -> Iterator[bytes]:
-    """The keys of the one and of the others."""
+    """The keys of all these collections, duplicates included."""
     for members in (one, *others):
         yield from members.trie_keys()
 

@@ -26,7 +26,7 @@ class ElementAt(NamedTuple):
 
 
 def equal_elements(root: ContentNode, query: EqualTo) -> list[ElementAt]:
-    """Those that a query asks for, in the order in which it meets them.
+    """The elements that match a query, in search order.
 
     It stops at one more than `SELECTED_MAX`. Raises `Unfinished`, and what `Forest.load` raises.
     """

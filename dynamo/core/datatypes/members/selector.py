@@ -45,11 +45,11 @@ def select(root: ContentNode, kind: Kind, query: MemberQuery) -> Selected:
 
 
 class Selector:
-    """One query at work. After `ChunksMissing` it can go on where it was.
+    """A query in progress, which can resume after `ChunksMissing`.
 
     Attributes:
         selected: the answer, once `advance` has returned True.
-        size_bytes: of the members of a large collection so far.
+        size_bytes: the encoded size of the members selected so far from a large collection.
     """
 
     def __init__(self, root: ContentNode, kind: Kind, query: MemberQuery) -> None:
@@ -62,7 +62,7 @@ class Selector:
         self._drawn: list[int] = []
 
     def advance(self, *, pauses: bool = False) -> bool:
-        """Select members; if it `pauses`, for the rest of a slice. Returns whether it has all."""
+        """Select members; with `pauses`, until the slice ends. Returns whether it is done."""
         selected, children = self.selected, self._root.children
         if type(children) is not ChunkedMembers:
             rest = self._rest()
@@ -85,7 +85,7 @@ class Selector:
         return True
 
     def _rest(self) -> Iterable[tuple[bytes, ContentNode] | None]:
-        """Sets the number, and gives the members not taken yet; None for one that is missing."""
+        """The members still to select, with None for a missing one. Sets `selected.number`."""
         root, selected, query = self._root, self.selected, self._query
         match query:
             case InRange():
@@ -139,7 +139,7 @@ def _ranks_of(query: InRange, order: MemberOrder) -> tuple[int, range]:
 
 
 def _draws(query: AtRandom, size: int) -> Iterator[int]:
-    """Ranks. Distinct ones come from a Fisher-Yates shuffle that stores only what it has moved."""
+    """Random ranks. Distinct ones come from a Fisher-Yates shuffle that stores only its swaps."""
     moved: dict[int, int] = {}
     for at in range(query.count):
         drawn = mmh3.hash128(b"%d %d" % (query.seed, at)) % size

@@ -1,15 +1,14 @@
-"""Deletes that win: they also end the updates of what they delete that they have not seen.
+"""Delete-wins semantics: a delete also cancels concurrent updates of the value that it deletes.
 
     eu   SET s a (origin eu1)    DEL s (ends eu1)            SET s c (origin eu3)
     us                           SET s b (keeps origin eu1)
 
     joined: c, or nothing before c is written
 
-A version's *origin* is the update that last made its key from nothing; there are several if nodes
-did that concurrently. Every update of an existing key keeps it, also a SET. A delete that wins ends
-the origins that it has found or that its context covers, and all later versions of the key repeat
-that. So no clock decides, except for a delete that finds nothing: it ends the origins up to its own
-time.
+A version's *origin* is the update that last created its key; there are several if nodes created it
+concurrently. Every update of an existing key keeps the origin, even a SET. A winning delete *ends*
+the origins that it finds or that its context covers, and all later versions of the key carry that
+record. Clocks matter only when a delete finds nothing: it then ends all origins up to its own time.
 """
 
 from collections.abc import Iterable, Sequence
@@ -23,12 +22,12 @@ from dynamo.core.siblings import Context, join_contexts
 
 
 def with_origins(versions: Sequence[Version]) -> list[Version]:
-    """These versions with their origins, so that their incarnations may be changed."""
+    """The versions with explicit origins, which later changes to their entries cannot alter."""
     return [one._replace(origins=_origins_of(one)) if one.incarnations else one for one in versions]
 
 
 def without_ended(versions: Sequence[Version]) -> Sequence[Version]:
-    """These versions, with a tombstone for each that a delete has ended."""
+    """The versions, with a tombstone in place of each version whose origin a delete has ended."""
     if (ended := ended_in(versions)) is None:
         return versions
     counters = dict(ended.dots)
@@ -44,12 +43,12 @@ def without_ended(versions: Sequence[Version]) -> Sequence[Version]:
 
 
 def ended_in(versions: Iterable[Version]) -> Origins | None:
-    """All that the deletes of these versions have ended."""
+    """All origins that these versions record as ended by a delete."""
     return _highest([one.ended for one in versions if one.ended])
 
 
 def ending(versions: Sequence[Version], context: Context, until_ms: int) -> Origins | None:
-    """What is ended after a delete of these versions and this context, and of all until then."""
+    """The origins ended after a delete: the versions', the context's, and all up to `until_ms`."""
     found = [Origins(_origins_of(one).dots, -1) for one in versions if one.incarnations]
     before = [one.ended for one in versions if one.ended]
     return _highest([*before, *found, Origins([*context.items()], until_ms)])
@@ -58,13 +57,13 @@ def ending(versions: Sequence[Version], context: Context, until_ms: int) -> Orig
 def origins_after(
     versions: Sequence[Version], dot: Dot, moment: Moment, ended: Origins | None, *, is_new: bool
 ) -> Origins:
-    """Those of the version that replaces these. `is_new` says that it has made its key anew."""
+    """The origins of the version that replaces these. `is_new`: the update created the key."""
     found = [] if is_new else [one for one in without_ended(versions) if one.incarnations]
     if not found:
         return Origins([dot], max(moment.now_ms, ended.at_ms + 1 if ended else 0))
     alive = [one for one in found if moment.read_at_ms < one.incarnations[-1].end_ms]
     all_origins = [*map(_origins_of, alive or found)]
-    # An actor's first origin is ended before its others, and its last one ends them.
+    # Two origins per actor suffice: deletes end the first soonest, and ending the last ends all.
     dots = sorted({dot for origins in all_origins for dot in origins.dots})
     kept = {*dict(dots).items(), *dict(reversed(dots)).items()}
     return Origins(sorted(kept), min(origins.at_ms for origins in all_origins))

@@ -8,19 +8,19 @@ it expires. Here two regions count windows of 4 s while their link is down:
 
 After the heal these are five incarnations. A read at 9 adds up the last two (`overlay.py`).
 
-1. The expiry of an incarnation is a register with a dot. An update that names an expiry replaces
-   those that it has seen. An update that names none has no say.
+1. The expiry of an incarnation is a register with a dot. An update that *names* an expiry (sets or
+   clears the TTL) replaces the expiries that it has seen. Other updates do not affect the expiry.
 2. The copies of an incarnation in different versions are joined, and the longest of their expiries
    counts. So an extension that arrives late brings back an incarnation that had expired here.
 3. Incarnations that began independently stay apart, and each ends at its own instant. So an update
    extends only what it has seen.
-4. An incarnation without a say takes the expiry of one that it overlaps, as if its updates had come
-   first; a later expiry only if that incarnation has its entries, or if its text is the one that is
-   shown. But if it was updated after that incarnation had ended, it goes on with the entries that
-   the ended one lacks.
-5. Of incarnations that overlap, the newest kind and the newest text hide the others for good, so no
-   expiry uncovers them. A string whose text is hidden ends with the one that is shown, at the
-   latest.
+4. An incarnation whose expiry was never named, or has been replaced, adopts the expiry of an
+   overlapping incarnation, as if its own updates had come first. It adopts a later expiry only if
+   the two share entries, or if its own text is the visible one. If it was updated after the other
+   had expired, it lives on with the entries that the other lacks.
+5. Among overlapping incarnations, the newest kind and the newest text hide the others permanently,
+   so an expiry never uncovers an older value. A hidden string expires no later than the visible
+   one.
 
 Versions of level 2 have no register. Among themselves they keep their rule: an entry expires with
 the last version that has it.
@@ -52,10 +52,10 @@ from dynamo.core.ids import Actor
 
 
 class _Say(enum.IntEnum):
-    """How much the expiry of an incarnation counts."""
+    """The precedence of an incarnation's expiry in a join; the highest wins."""
 
-    REPLACED = 0  # another version has seen it, and lacks it
-    NONE = 1  # no update has named one
+    REPLACED = 0  # another version has overwritten this expiry
+    NONE = 1  # no update has set an expiry
     INHERITED = 2  # from level 2
     NAMED = 3
 
@@ -65,10 +65,10 @@ class _Group:
     """The incarnations of several versions that count as one.
 
     Attributes:
-        incarnation: has its kind, beginning and expiry.
-        say: of that expiry.
-        members: by their indexes.
-        lapsed: members of other groups, which had ended when one of these was updated.
+        incarnation: holds the group's kind, creation time and expiry.
+        say: the precedence of that expiry.
+        members: the indexes of the incarnations in the group.
+        lapsed: members of other groups that had expired when a member of this group was updated.
     """
 
     incarnation: Content
@@ -81,7 +81,7 @@ class Incarnations:
     """The incarnations of concurrent versions. An incarnation is named by its index."""
 
     def __init__(self, versions: Sequence[Version]) -> None:
-        # In an order of their own, which decides ties.
+        # A canonical order, so that every replica breaks ties the same way.
         versions = sorted(resets.rebased(versions), key=lambda one: sorted(one.seen.items()))
         owned = [
             (incarnation, at)
@@ -103,7 +103,7 @@ class Incarnations:
         )
 
     def joined(self) -> list[Content]:
-        """Each incarnation once, if anything is left of it. The one that ends last comes last."""
+        """The joined incarnations that are not empty, sorted by expiry."""
         found: list[tuple[Content, float]] = []
         for group in self._groups():
             root = self._trees.join(group.members).root
@@ -137,9 +137,7 @@ class Incarnations:
         )
 
     def as_at_level_2(self, now_ms: int) -> Content | None:
-        """All incarnations of the newest kind as one, without the entries that only expired ones
-        have.
-        """
+        """The join of level 2: one content of the newest kind, without its expired entries."""
         incarnations = self._incarnations
         for kind in dict.fromkeys(
             incarnation.kind for incarnation in sorted(incarnations, key=_rank, reverse=True)
@@ -159,7 +157,7 @@ class Incarnations:
         return None
 
     def _groups(self) -> list[_Group]:
-        """Rules 2 to 4. The first member of a group has the most say, and the longest expiry."""
+        """Apply rules 2 to 4. A group's first member has the highest `_Say` and longest expiry."""
         groups: list[_Group] = []
         ranked = [
             (self._say(at), _order(incarnation), at)
@@ -181,7 +179,7 @@ class Incarnations:
         return groups
 
     def _may_join(self, at: int, say: _Say, group: _Group) -> bool:
-        """Whether an incarnation with this say takes the expiry of a group."""
+        """Whether the incarnation at this index may adopt the group's expiry."""
         incarnation, first = self._incarnations[at], group.incarnation
         if incarnation.kind is not first.kind:
             return False
@@ -189,12 +187,12 @@ class Incarnations:
             return True
         if say is _Say.NAMED:
             return False
-        # A claim that may have lost passes its expiry on to no value that is shown.
+        # A visible value never adopts the expiry of a claim that may have lost.
         if hides(incarnation.root, first.root) and _is_pending_expiry(first):
             return False
         if incarnation.created_at_ms == first.created_at_ms:
             return True
-        # An update that names an expiry makes one incarnation of all that it shows.
+        # An update that sets an expiry merges all visible incarnations into one.
         return _overlap(incarnation, first) and (
             first.end_ms <= incarnation.end_ms
             or hides(incarnation.root, first.root)
@@ -217,9 +215,7 @@ class Incarnations:
         return _Say.NAMED if self._trees.survives(naming, having) else _Say.REPLACED
 
     def _updated_ms(self, at: int) -> float:
-        """Of an incarnation that had expired when its version was written, only the beginning is
-        known.
-        """
+        """When an incarnation was last written; its start, if it had already expired by then."""
         incarnation, at_ms = self._incarnations[at], self._versions[at].written_at_ms
         return (
             max(at_ms, incarnation.began_ms) if at_ms < incarnation.end_ms else incarnation.began_ms
@@ -227,9 +223,7 @@ class Incarnations:
 
 
 def _is_copy(one: Content, other: Content) -> bool:
-    """Whether two versions have the same incarnation. Two assignments are two, also if made at
-    once.
-    """
+    """Whether both are the same incarnation. Two SETs in the same millisecond are distinct."""
     if one.created_at_ms != other.created_at_ms:
         return False
     ours, theirs = _texts(one), _texts(other)
@@ -258,18 +252,14 @@ def _overlap(one: Content, other: Content) -> bool:
 
 
 def _distance(incarnation: Content, home: _Group) -> tuple[int, bool, bool, float]:
-    """Of the groups with the most say, an incarnation joins its own copy, or else the first
-    to end.
-    """
+    """Sort key of candidate groups: highest `_Say`, then a copy of itself, then earliest expiry."""
     first = home.incarnation
     is_another = incarnation.created_at_ms != first.created_at_ms
     return -home.say, not _is_copy(incarnation, first), is_another, first.end_ms
 
 
 def _hide(incarnation: Content, whole: Content, other: Content) -> None:
-    """Rule 5 for an incarnation as a whole. `whole` is the incarnation before anything was
-    hidden.
-    """
+    """Apply rule 5 to the kind and the expiry. `whole` is `incarnation` before any hiding."""
     if whole.kind is not other.kind:
         is_known = not (is_outline(whole.root) or is_outline(other.root))
         incarnation.root = (
@@ -282,7 +272,7 @@ def _hide(incarnation: Content, whole: Content, other: Content) -> None:
 def _order(
     incarnation: Content,
 ) -> tuple[float, int, tuple[Actor, int], list[tuple[Actor, int]], Kind]:
-    """By their ends, and the same for any order of the versions."""
+    """Sort key: by expiry, with ties broken independently of the order of the versions."""
     naming = incarnation.named_by
     dot = (naming.actor, naming.counter) if naming else (Actor(b""), 0)
     return (
@@ -295,9 +285,9 @@ def _order(
 
 
 def _rank(incarnation: Content) -> tuple[bool, int, Kind]:
-    """Of kinds. An incarnation that has only pending claims hides no other.
+    """Decides which kind wins: the newest, but one with only pending claims ranks lowest.
 
-    Of a large collection, the first members stand for all.
+    For a large collection, only the first members are examined.
     """
     below = itertools.islice(
         incarnation.root.below(), BATCH_MEMBERS if is_chunked(incarnation.root) else None

@@ -1,8 +1,8 @@
 """Applies the rules of `trees.py` to large collections, and visits only members that may change.
 
-Each function takes roots of which one or more are chunked, and the rule for one member. Without the
-chunks it returns an outline that has members wherever the true result may have some. So nothing is
-taken for dead that is not.
+Each function takes roots, at least one of them chunked, and the rule for one member. Without the
+chunks it returns an outline, which is non-empty whenever the true result may be. So a live key is
+never mistaken for a deleted one.
 """
 
 from collections.abc import Callable, Hashable, Sequence
@@ -31,10 +31,10 @@ def joined_children(
     *,
     is_of_all: bool,
 ) -> Children:
-    """The join of the chosen roots. `is_of_all` says that each sibling has one of them.
+    """The join of the chosen roots. `is_of_all` means that every sibling has a chosen root.
 
-    Only then does a subtree that they all share survive unread. A sibling that has none, such as a
-    tombstone, may have removed any member.
+    Only then can a subtree common to all roots be kept without reading it. A sibling without a
+    chosen root, such as a tombstone, may have removed any member.
     """
     if any(map(is_outline, roots.values())):
         return _outline([roots[tree] for tree in chosen])
@@ -55,7 +55,7 @@ def joined_children(
 def overlaid_children(
     one: ContentNode, other: ContentNode, overlay: Callable[[ContentNode, ContentNode], ContentNode]
 ) -> Children:
-    """The members of both roots. `overlay` is for those that both have."""
+    """The union of the members of both roots. `overlay` combines a member that is in both."""
     if is_outline(one) or is_outline(other):
         return _outline([one, other])
     small, base = sorted(inputs := as_inputs([one, other]), key=len)
@@ -75,9 +75,9 @@ def reduced_children(
     *,
     drops_equal: bool = False,
 ) -> Children:
-    """The members of one root. `rest` is for those that the other has too.
+    """The members of `one`. For a member that `other` has too, `rest` returns what remains.
 
-    `drops_equal` says that it leaves nothing of two equal members.
+    `drops_equal` promises that `rest` returns an empty node for two equal members.
     """
     if is_outline(one) or is_outline(other):
         return _outline([one])
@@ -95,7 +95,7 @@ def reduced_children(
 def mapped_children(
     name: Hashable, members: ChunkedMembers, change: Callable[[ContentNode], ContentNode | None]
 ) -> Children:
-    """Each member as `change` leaves it. Equal names mean equal changes."""
+    """Apply `change` to each member. `name` identifies the change, so paused work can resume."""
     base = members.copy()
 
     def rule(_: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
@@ -109,7 +109,7 @@ def share_an_entry(one: ContentNode, other: ContentNode) -> bool:
     if _shared(b"", [ContentNode(one.entries), ContentNode(other.entries)]):
         return True
     if is_outline(one) or is_outline(other):
-        return True  # which gives the later expiry
+        return True  # the safe guess: it leads to the later expiry
     small, large = sorted(as_inputs([one, other]), key=len)
     first = islice(small.members_from(0), BATCH_MEMBERS)
     if any(_shared(name, [node, large.get(name)]) for name, node in first):
@@ -124,7 +124,7 @@ def _shared(_: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
 
 
 def _outline(roots: Sequence[ContentNode]) -> Children:
-    """It raises for any member, so that no answer is made from a part of the siblings."""
+    """A placeholder with a length only. Reading a member raises, so no answer is ever partial."""
     count = max(len(root.children) for root in roots)
     return (
         ChunkedMembers(Kind.SET, Tries(Ref(bytes(CHUNK_ID_BYTES), count, count))) if count else {}

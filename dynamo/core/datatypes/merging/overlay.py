@@ -1,9 +1,9 @@
 """What a key shows at one time: all of its incarnations that have not ended, as one content.
 
-Usually that is one incarnation. There are several if they began independently (`incarnations.py`),
-or if a node with a faster clock has begun an incarnation while the one before goes on by this
-clock. An update changes them as one. Unless it names an expiry, they are taken apart again, so it
-extends none of them.
+Usually there is one incarnation. There are several if they began independently (`incarnations.py`),
+or if a node with a faster clock began a new one while the previous one is still alive by this
+node's clock. An update changes them as one content. Unless it sets an expiry, they are separated
+again afterwards, so each keeps its own expiry.
 """
 
 from collections.abc import Sequence
@@ -17,13 +17,16 @@ from dynamo.core.datatypes.merging.trees import overlaid, without
 from dynamo.core.datatypes.versions import copy_of
 
 SKEW_MS: Final = 1000
-"""An incarnation that begins up to so far ahead shows that this node is behind, so the one
-before has
-ended. If it begins later, its writer's clock was wrong, and the one before goes on."""
+"""The tolerated clock skew.
+
+If an incarnation begins at most this far in the future, this node's clock is behind, and the
+previous incarnation has expired. If it begins later, its writer's clock was wrong, and the previous
+incarnation stays alive.
+"""
 
 
 def shown_of(incarnations: Sequence[Content], at_ms: int, now_ms: int) -> list[Content]:
-    """Those incarnations that had not ended at `at_ms`, and are of the kind of the last."""
+    """The incarnations alive at `at_ms` that have the same kind as the longest-lived one."""
     if len(incarnations) == 1:
         return [incarnations[0]] if at_ms < incarnations[0].end_ms else []
     begun_ms = [
@@ -37,19 +40,17 @@ def shown_of(incarnations: Sequence[Content], at_ms: int, now_ms: int) -> list[C
 
 
 def as_one(shown: Sequence[Content]) -> Content | None:
-    """The entries of all these incarnations, with the expiry of the last. It shares nodes with
-    them.
-    """
+    """Combine incarnations into one with the last one's expiry. Their nodes are not copied."""
     if len(shown) < 2:
         return shown[0] if shown else None
     return replace(shown[-1], root=reduce(overlaid, (incarnation.root for incarnation in shown)))
 
 
 class ContentOverlay:
-    """Several incarnations that an update finds shown.
+    """Presents several visible incarnations to an update as one, and separates them afterwards.
 
     Attributes:
-        content: all of them as one; the update changes it in place.
+        content: the combined incarnations, which the update changes in place.
     """
 
     def __init__(self, shown: Sequence[Content]) -> None:
@@ -61,16 +62,16 @@ class ContentOverlay:
         self._named_by = self.content and self.content.named_by
 
     def ending(self, path: Sequence[bytes]) -> Dots:
-        """The dots of those entries at a path that end before `content` does."""
+        """The dots of the entries at a path that expire before `content` does."""
         nodes = [incarnation.root for incarnation in self._shorter]
         for name in path:
             nodes = [node.children[name] for node in nodes if name in node.children]
         return {(entry.actor, entry.counter) for node in nodes for entry in node.entries}
 
     def apart(self, content: Content | None, incarnations_max: int) -> list[Content]:
-        """The incarnations that an update has left, if it ended with this content.
+        """Split the content that an update produced back into incarnations.
 
-        Beyond `incarnations_max`, those that end last become one.
+        Beyond `incarnations_max`, the longest-lived incarnations are combined.
         """
         if content is None:
             return []

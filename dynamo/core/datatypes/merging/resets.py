@@ -6,17 +6,18 @@
 
     joined: the run has 4 changes and the total 5, beside the same `Reset`
 
-Any update that removes a run resets it: a delete, an assignment, the removal of a field. A version
-stores each run less its own reset of it. So a read of one version needs nothing from here, and a
-join first brings all versions to the latest reset of each run.
+A *run* holds one actor's increments. Any update that removes a run resets it: a delete, an
+assignment, the removal of a field. A version stores each run with its reset already subtracted. So
+a read of one version does not need this module, and a join first rebases all versions on the latest
+reset of each run.
 
-A run that is left with no changes is *spent*. A version that forgets its reset removes it whole,
-with all later increments, as it does below level 4. That loses nothing once its actor has seen the
-reset, so an actor forgets the resets of its own spent runs. Those of an actor that never writes
-again are forgotten a day after they are settled, and all of them while space is short.
+A run with no changes since its reset is *spent*. A version that drops the reset removes the whole
+run in a join, including later increments, as below level 4. That is harmless once the run's actor
+has seen the reset, so each actor drops the resets of its own spent runs. If the actor never writes
+again, others drop them a day after they are settled, or at once while space is short.
 
-Every update of a large collection sends its resets. So it keeps only the newest `LARGE_SPENT_MAX`
-spent ones, and one update records those of as many members.
+Every update of a large collection sends all its resets. So the collection keeps only the newest
+`LARGE_SPENT_MAX` spent ones, and one update records resets for at most that many members.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
@@ -43,7 +44,7 @@ from dynamo.core.ids import Actor
 from dynamo.core.siblings import Context
 
 KEPT_MS: Final = 86_400_000
-"""Allows for a link that works in only one direction."""
+"""How long the reset of a spent run is kept. It allows for a link that works only one way."""
 
 LARGE_SPENT_MAX: Final = 500
 
@@ -56,9 +57,7 @@ _WITHOUT_RUNS: Final = Kind.SET, Kind.GSET
 
 
 def runs_in(incarnations: Iterable[Content], names: Sequence[bytes] = ()) -> dict[RunId, AnyRun]:
-    """All runs of some incarnations; of a large collection, only those in the members with these
-    names.
-    """
+    """All runs in the incarnations. In a large collection, only the named members are searched."""
     roots = [
         _part(incarnation.root, names)
         for incarnation in incarnations
@@ -75,7 +74,7 @@ def latest(versions: Iterable[Version]) -> dict[RunId, Reset]:
 
 
 def rebased(versions: Sequence[Version]) -> Sequence[Version]:
-    """These versions with each run less the latest reset that any of them has."""
+    """The versions, with the latest reset in any of them subtracted from each run."""
     if len(versions) < 2 or not (newest := latest(versions)):
         return versions
     return [_rebased(version, newest) for version in versions]
@@ -117,13 +116,13 @@ class ResetFinder:
     def after(
         self, left: Sequence[Content], stored: Sequence[Content], actor: Actor, moment: Moment
     ) -> tuple[list[Reset], list[Reset]]:
-        """The resets of runs that go on, and those of spent ones.
+        """The resets to store, in two lists: for runs that continue, and for spent runs.
 
         Args:
             left: the incarnations as the update has left them.
-            stored: those of them that it keeps.
-            actor: of the update.
-            moment: of the update.
+            stored: the incarnations that the update stores; a subset of `left`.
+            actor: the actor that applies the update.
+            moment: the update's time and rules.
         """
         for incarnation in self._large:
             self._runs |= runs_in([incarnation], _changed_names(incarnation, left))
@@ -158,7 +157,7 @@ def is_old(reset: Reset, settled_ms: int) -> bool:
 
 
 def _names_of(runs: Iterable[RunId]) -> list[bytes]:
-    """Those of the members that have these runs."""
+    """The names of the members that contain these runs."""
     return sorted({path[0] for path, *_ in runs if path})
 
 
@@ -186,7 +185,7 @@ def _is_complete(
 ) -> bool:
     """Whether a reset covers all that a version knows of its run.
 
-    If the rest expires or is removed whole, to keep the reset would let that rest come back.
+    If it does not, keeping the reset would revive later increments that expired or were removed.
     """
     if (run := runs.get(name := _id(reset.path, reset.run))) is not None:
         return run.changes <= reset.run.changes
@@ -240,7 +239,7 @@ def _mapped(
     path: tuple[bytes, ...],
     new: Callable[[tuple[bytes, ...], AnyRun], AnyRun | None],
 ) -> ContentNode:
-    """A copy of a tree with other runs, and without the nodes of which nothing is left."""
+    """A copy of a tree with `new` applied to each run, and with empty nodes dropped."""
     entries = (new(path, one) if isinstance(one, Run | FloatRun) else one for one in node.entries)
     children = {name: _mapped(child, (*path, name), new) for name, child in node.children.items()}
     return ContentNode(
@@ -249,7 +248,7 @@ def _mapped(
 
 
 def _moved(run: AnyRun, old: Reset | None, new: Reset | None) -> AnyRun | None:
-    """A run less the `new` reset instead of the `old` one; None if its total would not fit."""
+    """The run with the `new` reset subtracted instead of the `old` one; None on overflow."""
     signed = [(sign, reset.run) for sign, reset in ((1, old), (-1, new)) if reset is not None]
     if isinstance(run, Run):
         total = run.total + sum(sign * one.total for sign, one in signed if isinstance(one, Run))

@@ -33,9 +33,9 @@ class Joined(NamedTuple):
     """The join of some trees.
 
     Attributes:
-        root: may share nodes with them.
-        holders: those of them that have an entry which survives. Only level 2 uses them, which
-            has no large collections.
+        root: the joined tree, which may share nodes with the inputs.
+        holders: the trees that have a surviving entry. Only level 2 uses this, so large collections
+            need not fill it.
     """
 
     root: ContentNode
@@ -43,7 +43,7 @@ class Joined(NamedTuple):
 
 
 class SiblingTrees:
-    """All trees of a key's siblings. A tree is named by its place in the lists."""
+    """All trees of a key's siblings. A tree is named by its index in the lists."""
 
     def __init__(
         self,
@@ -52,13 +52,13 @@ class SiblingTrees:
         roots: list[ContentNode],
         kinds: Sequence[Kind | None],
     ) -> None:
-        """Join nothing yet.
+        """Take the trees; `join` does the work.
 
         Args:
             seen: for each sibling, the dots that its writer had seen.
             owners: for each tree, the sibling that has it.
             roots: for each tree, its root.
-            kinds: for each tree, its kind; None for one of resets.
+            kinds: for each tree, its kind; None for a tree of resets.
         """
         self._seen = seen
         self._owners = owners
@@ -73,12 +73,12 @@ class SiblingTrees:
         )
 
     def join(self, chosen: Sequence[int], hidden: Collection[int] = ()) -> Joined:
-        """The join of the chosen trees. The others only keep their siblings from removing.
+        """Join the chosen trees. An entry in a sibling's other trees does not count as removed.
 
-        What only `hidden` trees have is left out, but only after the choice among texts. So a text
-        that is left out uncovers no older one.
+        Entries found only in `hidden` trees are left out, but after the winning text is chosen. So
+        leaving out a text never uncovers an older one.
         """
-        if len(self._seen) == len(chosen) == 1 and not hidden:  # its writer has joined it
+        if len(self._seen) == len(chosen) == 1 and not hidden:  # already joined by its writer
             return Joined(self._roots[chosen[0]], {*chosen})
         holders: set[int] = set()
         is_of_all = len({self._owners[tree] for tree in chosen}) == len(self._seen)
@@ -88,7 +88,7 @@ class SiblingTrees:
             return not hidden or any(tree not in hidden for tree in trees)
 
         def joined(nodes: dict[int, ContentNode]) -> ContentNode:
-            """`nodes` has those of the trees that have one at this path."""
+            """Join the nodes at one path. `nodes` maps each tree to its node there, if any."""
             own = [nodes[tree] for tree in chosen if tree in nodes]
             is_same = is_of_all and len(own) == len(chosen) == len(nodes)
             if is_same and own.count(own[0]) == len(own):  # most members of a large set
@@ -118,7 +118,10 @@ class SiblingTrees:
         return Joined(ContentNode(entries, children), holders)
 
     def _rule(self) -> Hashable:
-        """All that decides the join of a member. A dot that only one sibling has seen does not."""
+        """Identifies this join, so paused work can resume.
+
+        Dots seen by only one sibling do not affect the result, and are left out.
+        """
         known = []
         for at, seen in enumerate(self._seen):
             others = [*self._seen[:at], *self._seen[at + 1 :]]
@@ -130,10 +133,9 @@ class SiblingTrees:
     def _survivors(
         self, nodes: dict[int, ContentNode], chosen: Sequence[int]
     ) -> list[tuple[Entry, list[int]]]:
-        """The entries of the chosen trees that no sibling has removed, with those that have them.
+        """The surviving entries of the chosen trees, each with the trees that hold it.
 
-        An entry is the same in all incarnations, so that no actor continues an older copy of its
-        run.
+        All incarnations get an entry's latest copy, so that no actor continues a stale run.
         """
         copies: dict[tuple[bytes, int, str], dict[int, Entry]] = {}
         for tree in filter(nodes.__contains__, chosen):
@@ -209,7 +211,7 @@ def shown_texts(node: ContentNode, path: _Path = ()) -> dict[_Path, Text]:
 def without_hidden(
     root: ContentNode, own: dict[_Path, Text], others: Iterable[dict[_Path, Text]]
 ) -> ContentNode:
-    """A tree without the texts that other trees outrank for good. All come as `shown_texts`."""
+    """A tree without the texts that others outrank. `own` and `others` are from `shown_texts`."""
     best: dict[_Path, Text] = {}
     for texts in others:
         for path in own.keys() & texts.keys():
@@ -244,7 +246,7 @@ def is_pending(entry: Entry) -> TypeGuard[Claim]:
 
 
 def _name(entry: Entry) -> tuple[bytes, int, str]:
-    """What the copies of an entry have in common."""
+    """The identity of an entry, which is the same in all its copies."""
     return entry.actor, entry.counter, type(entry).__name__
 
 
@@ -264,7 +266,7 @@ def _progress(copy: Entry) -> int:
 def _without_outranked_texts(
     survivors: list[tuple[Entry, list[int]]],
 ) -> list[tuple[Entry, list[int]]]:
-    """The text that is shown comes first."""
+    """Drop the texts that can never be shown, and put the winning text first."""
     texts = [(entry, trees) for entry, trees in survivors if isinstance(entry, Text)]
     if len(texts) < 2:
         return survivors
@@ -291,5 +293,5 @@ def _shown_text(node: ContentNode) -> Text | None:
 
 
 def _rank(text: Text) -> tuple[bool, bool, int, bytes, int]:
-    """A claim found nothing, so it came before any concurrent assignment, which replaces it."""
+    """Sort key of texts. A claim found no value, so any concurrent assignment outranks it."""
     return type(text) is Text, not is_pending(text), text.time_ms, text.actor, text.counter
