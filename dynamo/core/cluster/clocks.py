@@ -24,7 +24,7 @@ class Offset(NamedTuple):
         return max(self.low_ms - other.high_ms, other.low_ms - self.high_ms, 0)
 
     def narrowed(self, earlier: "Offset", drift_ms: float) -> "Offset":
-        """This offset within an earlier one, if they agree. A slow answer says little."""
+        """Intersect with an earlier offset if they overlap. A slow reply gives wide bounds."""
         low_ms = max(self.low_ms, earlier.low_ms - drift_ms)
         high_ms = min(self.high_ms, earlier.high_ms + drift_ms)
         return Offset(low_ms, high_ms) if low_ms <= high_ms else self
@@ -34,9 +34,9 @@ class Agreement(NamedTuple):
     """What the votes say. The defaults are for a node that knows no other clock.
 
     Attributes:
-        offset: those that no majority of the votes contradicts.
+        offset: the range of offsets that no majority of the votes contradicts.
         tie_ms: half of the votes are at least so far ahead of the other half.
-        passed_ms: an offset that a majority of all machines has reached, whatever the silent say.
+        passed_ms: an offset that a majority of all machines has reached, even if some did not vote.
     """
 
     offset: Offset = Offset(-math.inf, math.inf)
@@ -45,7 +45,7 @@ class Agreement(NamedTuple):
 
 
 def agreement(votes: Collection[Offset], machines: int) -> Agreement:
-    """What the clocks of some of so many machines agree on."""
+    """What the votes agree on. `machines` is the total, including those that did not vote."""
     if not votes:
         return Agreement()
     lows = sorted((one.low_ms for one in votes), reverse=True)

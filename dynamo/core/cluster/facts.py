@@ -1,5 +1,4 @@
-"""Facts, the named and versioned records that gossip spreads, and the registry of all facts of a
-node.
+"""Facts, the named and versioned records that gossip spreads, and a node's registry of them.
 
 Two facts of one name are joined. The one with the higher version replaces the other, unless their
 kind has a join of its own. So nodes that exchange facts in any order, any number of times, end up
@@ -7,8 +6,8 @@ with equal registries (Dynamo 4.8.1: "an eventually consistent view of membershi
 does not interpret facts: member records, bucket types and bucket properties define their names,
 versions and bodies.
 
-Facts come from peers, so each is decoded by its declared shape. Without one, a decoder makes room
-for every list that the bytes announce, however deeply they are nested.
+Facts come from peers, so each is decoded by its declared shape. Without one, a decoder allocates
+memory for every list that the bytes announce, however deeply they are nested.
 """
 
 import hashlib
@@ -28,7 +27,7 @@ NAME_BYTES_MAX = 506
 FACT_BYTES_MAX = 256 * 1024
 
 PLACEMENT_BYTES_MAX = 8 * 2**20
-"""The one fact that may be larger. It takes up to 25 bytes for each partition with N=3."""
+"""The placement is the only larger fact: up to 25 bytes for each partition with N=3."""
 
 PIECE_BYTES_MAX = 512 * 1024
 PIECE_FACTS_MAX = 256
@@ -149,7 +148,7 @@ def is_piece(encoded: list[bytes]) -> bool:
 
 
 def newer(one: Fact, other: Fact) -> Fact:
-    """The join of kinds without one of their own: the newer fact."""
+    """The default join: the newer fact wins."""
     return max(one, other)
 
 

@@ -23,10 +23,10 @@ _Name = TypeVar("_Name", bound=str)
 
 
 class Program(NamedTuple):
-    """What a process says of itself in a handshake. The defaults are 0.1.0, which says nothing.
+    """The release and levels that a handshake announces. 0.1.0 sends none, and is the default.
 
     Attributes:
-        version: of its release.
+        version: the release's version.
         can: the highest level that it knows.
         at: the level that it is prepared for. It refuses programs that do not know this level.
     """

@@ -7,17 +7,17 @@ that rises about once a second while the node stores anything. Other nodes remem
 and name it in each handshake. A node that is told a mark that its directory lacks runs on an older
 state or on a clone. It notes that in the directory and stops (`node/membership/gate.py`).
 
-1. No honest node is accused. A mark is durable before anybody hears of it, in a file of its own
-   that is always flushed. A mark that cannot be stored is not shown. Release 0.1.0 keeps the starts
-   and drops the counts, and a start without a count lacks none.
+1. An up-to-date directory is never refused. A mark is durable before anybody hears of it, in a file
+   of its own that is always flushed. A mark that cannot be stored is not shown. Release 0.1.0 keeps
+   the starts and drops the counts, and a start without a count matches any count.
 2. An older state does not catch up. It goes on under a new start, so the count of the start that
    it was taken from stays as it was.
 3. Deleted values stay deleted. A tombstone is collected only after all nodes were up and had stored
    it for many seconds. By then each remembers a later mark of every node that held the value.
 
-A node that was away remembers too little to accuse; `node/membership/witnesses.py` says what waits
-for the others. An empty directory has another id and lacks nothing: the placement says which of two
-disks is the current one (`standing.py`).
+A node that was down may remember only old marks, and miss a rollback;
+`node/membership/witnesses.py` says what waits for the others. An empty directory has another id and
+passes this check: the placement says which of two disks is the current one (`standing.py`).
 
 Detached clones
 ===============
@@ -72,8 +72,7 @@ class Lineage:
         starts: numbers of all starts with this id.
         ticks: the last count of each of these, if known.
         seen: the last mark that each other node has shown.
-        knows_originals: the starts of other nodes remembered in its store are of the original's
-            cluster.
+        knows_originals: its store still records other nodes' starts from the original cluster.
         shut_out: why no node may start on it until it is detached; "" if one may.
     """
 

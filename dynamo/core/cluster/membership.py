@@ -27,15 +27,14 @@ TOKENS_MAX = 65536
 INCARNATION_MAX = 2**48 - 1
 
 INCARNATION_HEARD_MAX = 2**47
-"""Nodes accept incarnations of others only below this, so that every node can still raise its
-own."""
+"""Peers' incarnations are accepted only below this, so that each node can still raise its own."""
 
 
 class MemberState(enum.IntEnum):
     """The state of a node in its cluster. The numbers are used on the wire and on disk."""
 
     JOINING = 1
-    """Known, but without a share yet."""
+    """Known, but without partitions yet."""
 
     MEMBER = 2
     """Has a share of the partitions."""
@@ -113,7 +112,7 @@ _Token = Annotated[int, msgspec.Meta(ge=0)]
 
 
 class _PackedMember(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
-    """A member record in msgpack. Those of format 2 have no start."""
+    """A member record in msgpack. Records of format 2 have no start."""
 
     incarnation: Annotated[int, msgspec.Meta(ge=1, le=INCARNATION_MAX)]
     state: MemberState

@@ -1,5 +1,11 @@
 """The placement: which nodes hold each partition, and how that changes without a wrong answer.
 
+For example, with N=3 and R=W=2, a partition moves from node C to node D:
+
+    epoch 1   A B C             a request needs two of A B C
+    epoch 2   A B C -> A B D    two of A B C and two of A B D, while D copies
+    epoch 3   A B D             two of A B D; C drops its copy
+
 A partition has one *replica set*, or while it moves two: the old one O, which serves, and the new
 one M, which copies. Placements are numbered *epochs*. A majority of the nodes that serve in one
 epoch decides the next (`core/moves/agreement.py`), so there is one history, and no master.
@@ -67,19 +73,19 @@ Replicas = tuple[NodeId, ...]
 
 
 class SeatState(enum.IntEnum):
-    """What is to become of a member. The numbers are used on the wire and on disk."""
+    """The plan for a member. The numbers are used on the wire and on disk."""
 
     STAYS = 1
-    """It has or gets its share."""
+    """The member holds, or will get, its share of the partitions."""
 
     WAITS = 2
-    """It gets no share until an operator says so."""
+    """The member gets no partitions until an operator says so."""
 
     LEAVES = 3
-    """It hands over what it holds."""
+    """The member is handing over its partitions."""
 
     GONE = 4
-    """It is dead or has left. Nothing waits for it."""
+    """The member is dead or has left. Nothing waits for it."""
 
 
 class Seat(NamedTuple):
@@ -89,7 +95,7 @@ class Seat(NamedTuple):
         weight: its share of the load relative to others; 0 for a gateway, which holds nothing.
         zone: nodes of one zone may fail together.
         voter: identifies the disk that has its votes (`node/placement/voter.py`); b"" if unknown.
-        state: what is to become of it.
+        state: whether the member stays, waits, leaves or is gone.
         machine: nodes of one machine fail together (`zones.py`).
     """
 
@@ -101,7 +107,7 @@ class Seat(NamedTuple):
 
     @property
     def has_share(self) -> bool:
-        """Whether it is among the members that the partitions are dealt to."""
+        """Whether partitions are assigned to this member."""
         return self.state is SeatState.STAYS and self.weight > 0
 
     @property
@@ -124,11 +130,11 @@ class Placement:
         replicas: for each partition the nodes that serve it. A bucket with n replicas uses the
             first n of them.
         targets: for each partition that moves, the nodes that will serve it.
-        queued: those of them that have not begun, and have only their old set (`moves/waves.py`).
+        queued: the moving partitions that wait for a later wave (`moves/waves.py`).
         changed: the epoch in which the sets of each partition changed last: its stage.
         counts: the numbers of replicas of the buckets.
-        resizing: the moving partitions whose old sets go by the former counts.
-        copies_done: the copies of the current move that serve already.
+        resizing: the moving partitions whose old sets use the former counts.
+        copies_done: how many copies of the current move are already serving.
         born_ms: when the cluster was founded; 0 if it began with tokens (`token_ring.py`).
         has_grown: whether the cluster has ever had a second member.
     """
@@ -211,7 +217,7 @@ class Placement:
 
     @property
     def is_of_tokens(self) -> bool:
-        """Whether it follows from old member records, and was not decided."""
+        """Whether this placement was derived from old members' tokens, not agreed on."""
         return not self.born_ms and self.epoch == 1
 
     def newcomers(self, partition: int) -> list[NodeId]:
@@ -276,7 +282,7 @@ _Nodes = Annotated[list[_Number], msgspec.Meta(min_length=1, max_length=N_MAX)]
 
 
 class _PackedPlacement(msgspec.Struct, array_like=True, kw_only=True):
-    """A placement in msgpack. Nodes are numbered by their place in `members`."""
+    """A placement in msgpack. Nodes are numbered by their index in `members`."""
 
     members: Annotated[list[tuple[NodeId, Seat]], COUNTED]
     replicas: Annotated[list[_Nodes], COUNTED, msgspec.Meta(min_length=1)]
@@ -288,7 +294,7 @@ class _PackedPlacement(msgspec.Struct, array_like=True, kw_only=True):
     queued: Annotated[list[_Number], COUNTED] = []
 
 
-@lru_cache(maxsize=4)  # it is checked when it is heard, and used when it is stored
+@lru_cache(maxsize=4)  # decoded on receipt, and again once stored
 def decode_placement(fact: Fact) -> Placement:
     """The inverse of `Placement.to_fact`.
 

@@ -1,7 +1,7 @@
 """The number of replicas with which the keys of each bucket are placed.
 
 A bucket's `n_val` is a property: any node changes it, and the others hear of it sooner or later. If
-requests went by it alone, a raised `n_val` would make empty nodes replicas. So the placement has
+requests used it directly, a raised `n_val` would make empty nodes replicas. So the placement has
 its own numbers, which follow the properties by a move like any other.
 """
 
@@ -18,7 +18,7 @@ class ReplicaCount(NamedTuple):
 
     Attributes:
         n: the number from now on.
-        former: the number before the last change. Partitions go by both until they have moved.
+        former: the number before the last change. Partitions use both until they have moved.
     """
 
     n: int
@@ -26,7 +26,7 @@ class ReplicaCount(NamedTuple):
 
 
 Counts = Mapping[bytes, ReplicaCount]
-"""By the prefix of their encoded keys: all types, and the buckets that differ from their type."""
+"""Replica counts by key prefix, for all bucket types and for buckets that differ from theirs."""
 
 
 class NVals(NamedTuple):
@@ -34,7 +34,8 @@ class NVals(NamedTuple):
 
     Attributes:
         now: the `n_val` of types and buckets.
-        initial: that with which each type was created. It counts until a placement lists the type.
+        initial: the `n_val` that each type was created with. It applies until a placement lists the
+            type.
     """
 
     now: Mapping[bytes, int]
@@ -48,7 +49,7 @@ def entry_of(table: Mapping[bytes, _T], key: bytes) -> _T | None:
 
 
 def settled(ns: Mapping[bytes, int]) -> Counts:
-    """Counts that have always been these."""
+    """Replica counts with no change in progress."""
     return {prefix: ReplicaCount(n, n) for prefix, n in sorted(ns.items())}
 
 
@@ -68,14 +69,14 @@ def following(counts: Counts, n_vals: NVals) -> Counts:
 
 
 class Overrides:
-    """Finds the requests that cannot go by the N that they name.
+    """Overrides the N of a request while the placement follows a change of `n_val`.
 
     Attributes:
         is_changing: some bucket is not placed by its `n_val` yet.
     """
 
     def __init__(self, counts: Counts, n_vals: NVals, *, is_moving: bool) -> None:
-        """`is_moving`: whether some partitions still go by the former counts too."""
+        """`is_moving`: whether some partitions still use the former counts too."""
         known = {**settled(n_vals.initial), **counts}
         table: dict[bytes, tuple[ReplicaCount, bool]] = {}
         for prefix in {*known, *n_vals.now}:
@@ -87,7 +88,7 @@ class Overrides:
         self._table = table if self.is_changing or has_changed else {}
 
     def of(self, key: bytes, n: int) -> ReplicaCount | None:
-        """The count that a request for n replicas of an encoded key goes by; None if it is n."""
+        """The replica count to use instead of `n` for an encoded key; None if `n` applies."""
         if not self._table or (entry := entry_of(self._table, key)) is None:
             return None
         count, is_changing = entry

@@ -29,7 +29,7 @@ _SPREAD = 0x9E3779B1
 
 
 class Slot(NamedTuple):
-    """One place in a preference list and the node that fills it now.
+    """One position in a preference list and the node that fills it now.
 
     Attributes:
         stands_in_for: the unreachable primary that `node` replaces; None if `node` is the primary.
@@ -45,11 +45,11 @@ class PreferenceList:
 
     Attributes:
         primaries: the nodes that hold the partition, newcomers last. The first one owns it.
-        newcomers: those of them that are still copying it. They coordinate no writes.
+        newcomers: the primaries that are still copying it. They coordinate no writes.
         sets: while the partition moves, its old and its new replicas (`core/needs.py`).
         stand_ins: the other nodes, best first.
         slots: the result of `slots_among` if all primaries are reachable.
-        machines: of each node; empty if no two nodes share one.
+        machines: the machine of each node; empty if no two nodes share one.
     """
 
     primaries: tuple[NodeId, ...]
@@ -78,7 +78,7 @@ class PreferenceList:
         return tuple(slots)
 
     def best_stand_in(self, free: Iterable[NodeId], busy: Iterable[NodeId]) -> NodeId | None:
-        """The first of the `free` nodes among those whose machines have the fewest `busy` ones."""
+        """The `free` node whose machine has the fewest `busy` nodes; the first of them in a tie."""
         machines = self.machines
         if not machines:
             return next(iter(free), None)
@@ -98,7 +98,7 @@ class Route(Struct, frozen=True, gc=False):  # made for each request
     Attributes:
         slots: the nodes to ask.
         preference: the preference list that they were taken from.
-        epoch: of the placement; the request names it.
+        epoch: the placement's epoch, which the request carries.
     """
 
     slots: tuple[Slot, ...]
@@ -197,7 +197,7 @@ class Ring:
         return self._served[node, n]
 
     def _primaries(self, partition: int, replicas: Replicas, n: int) -> Sequence[NodeId]:
-        """Without the cost of a preference list, where the placement lists them."""
+        """A partition's primaries. Builds a preference list only where one is needed."""
         if n <= len(replicas) and not self.is_moving(partition):
             return replicas[:n]
         return self.preference_list(partition, n).primaries
@@ -259,7 +259,7 @@ def ring_of(placement: Placement) -> Ring:
 
 
 def hash_of(encoded_key: bytes) -> int:
-    """The 64 bits of which `Ring.partition_of` takes the first."""
+    """A key's 64-bit hash, whose top bits are its partition."""
     return hash_halves(encoded_key)[0]
 
 

@@ -1,7 +1,7 @@
 """Whether two nodes belong together, decided from what each says in the handshake.
 
 All that nodes exchange passes a handshake, so one refusal there covers data, facts and votes. Both
-ends see the same two standings and reach the same verdict.
+ends see the same two statements and reach the same verdict.
 
 Strangers
 =========
@@ -50,12 +50,12 @@ Names = Annotated[bytes, msgspec.Meta(max_length=NAMES_MAX * _HASH_BYTES)]
 
 
 class MembershipStatement(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What a node says of itself, and remembers of the other.
+    """What a node states in the handshake about itself, and about its peer.
 
     Attributes:
         born_ms: when its cluster was founded; None while it may still join any.
         level: the level that its directory is prepared for.
-        epoch: of its newest placement.
+        epoch: the epoch of its newest placement.
         disk: the id of its disk, once a placement has listed it.
         removed: the nodes that it knows to be removed.
         reached: the nodes that it reaches, itself first; empty if none is removed.
@@ -80,7 +80,7 @@ class MembershipStatement(msgspec.Struct, frozen=True, kw_only=True, omit_defaul
 
 
 class Relation(enum.Enum):
-    """What two nodes are to each other; `REMOVED` and `REMOVER` are said of the first."""
+    """How two nodes are related. `REMOVED` and `REMOVER` describe the first node."""
 
     PEERS = enum.auto()
     STRANGERS = enum.auto()
@@ -90,14 +90,14 @@ class Relation(enum.Enum):
 
 
 def relation_of(mine: MembershipStatement, theirs: MembershipStatement) -> Relation:
-    """What a node is to another."""
+    """How this node is related to its peer."""
     if _are_strangers(mine, theirs):
         return Relation.STRANGERS
     only_mine, only_theirs = _without(mine, theirs), _without(theirs, mine)
     is_running = only_mine & _members(theirs.reached) or only_theirs & _members(mine.reached)
     if only_mine and only_theirs and is_running:
         return Relation.RIVALS
-    if mine.you_are_removed:  # first, because the word of a removed node removes nobody
+    if mine.you_are_removed:  # checked first: a removed node cannot remove others
         return Relation.REMOVER
     return Relation.REMOVED if theirs.you_are_removed else Relation.PEERS
 
@@ -113,24 +113,24 @@ def _are_strangers(mine: MembershipStatement, theirs: MembershipStatement) -> bo
 
 
 def is_replaced(mine: MembershipStatement, theirs: MembershipStatement) -> bool:
-    """Whether the other node knows a later disk of this one."""
+    """Whether the peer knows that this node's disk has been replaced."""
     is_later = mine.born_ms == theirs.born_ms and theirs.epoch > mine.epoch
     return is_later and _differ(mine.disk, theirs.your_disk)
 
 
 def must_yield(mine: MembershipStatement, theirs: MembershipStatement) -> bool:
-    """Whether this one of two rivals stops: its side has fewer nodes, or else not the lowest id."""
+    """Whether this rival must stop. The smaller side stops; in a tie, the lowest id stays."""
     return (-theirs.side_size, theirs.side_lowest) < (-mine.side_size, mine.side_lowest)
 
 
 def has_caught_up(mine: MembershipStatement, theirs: MembershipStatement) -> bool:
     """Whether a node knows the placement and the removals that another one knew."""
-    is_full = len(mine.removed) == NAMES_MAX * _HASH_BYTES  # then it may know more than it says
+    is_full = len(mine.removed) == NAMES_MAX * _HASH_BYTES  # the list may be truncated
     return mine.epoch >= theirs.epoch and (is_full or not _without(theirs, mine))
 
 
 def names(nodes: Iterable[NodeId]) -> bytes:
-    """The first `NAMES_MAX` of these nodes as a set for a standing."""
+    """Encode the first `NAMES_MAX` nodes as a set for a `MembershipStatement`."""
     hashes = (zlib.crc32(node.encode()) for node in islice(nodes, NAMES_MAX))
     return b"".join(number.to_bytes(_HASH_BYTES, "big") for number in hashes)
 

@@ -24,7 +24,7 @@ def placement_of_tokens(records: Iterable[MemberRecord], partitions: int) -> Pla
     owners: dict[int, NodeId] = {}
     for member in members:
         for token in member.tokens:
-            owners.setdefault(token, member.node_id)  # of two claims, that of the lower id counts
+            owners.setdefault(token, member.node_id)  # the lower id wins a contested token
     if not owners:
         return None
     seats = {member.node_id: Seat(member.weight, member.zone) for member in members}

@@ -1,8 +1,8 @@
 """Failure domains: the nodes of a machine fail together, and the machines of a zone may.
 
-One rule spreads the replicas of a key over both. They are taken in *rounds*, and each round takes
-one of every domain that has one left. The rule is applied to machines first, and to the zones of
-each such round then. So no machine gets a second replica while another has none.
+One rule spreads the replicas of a key over both. Nodes are picked in *rounds*, and each round picks
+one from every domain that has one left. The rule is applied to machines first, and then to the
+zones within each round. So no machine gets a second replica while another has none.
 """
 
 from collections import Counter
@@ -32,7 +32,7 @@ class Located(Protocol):
 
 
 def sites_of(members: Mapping[NodeId, Located]) -> dict[NodeId, FailureDomains]:
-    """The site of each member, in the order of their ids.
+    """The zone and machine of each member, in the order of their ids.
 
     A node that names no machine is on the one with its own name. A machine is in the zone of its
     node with the lowest id.
@@ -74,7 +74,7 @@ class DomainCopies(NamedTuple):
 
     @classmethod
     def of(cls, sizes: Sequence[int], copies: int) -> "DomainCopies":
-        """The rounds for this many copies, in domains that have so many places."""
+        """Distribute `copies` over domains whose capacities are `sizes`."""
         assert 0 < copies <= sum(sizes), f"{copies} copies in {sum(sizes)} places"
         most = 1
         while copies > (domains := sum(size >= most for size in sizes)):
@@ -83,7 +83,7 @@ class DomainCopies(NamedTuple):
         return cls(most, copies)
 
     def bounds(self, size: int) -> tuple[int, int]:
-        """The fewest and the most copies in a domain with so many places."""
+        """The fewest and the most copies in a domain of this capacity."""
         return min(size, self.most - 1), min(size, self.most)
 
     def has_room(self, domain: Hashable, taken: Sequence[Hashable]) -> bool:
@@ -99,7 +99,7 @@ class DomainCopies(NamedTuple):
 
 
 class SpreadRule:
-    """The sets of nodes with which `spread` can begin.
+    """Decides which replica sets are as well spread as `spread` would make them.
 
     Attributes:
         machines: the rounds over machines.

@@ -59,7 +59,7 @@ class VoteRequest(NamedTuple):
 
     Attributes:
         epoch: the epoch to decide.
-        ballot: the proposal's.
+        ballot: the proposal's ballot.
         value: None asks for a promise, a value asks to accept it.
     """
 
@@ -164,7 +164,7 @@ def _is_ballot_or_none(ballot: Ballot) -> bool:
 
 
 def is_quorum(answered: Mapping[NodeId, bool], voters: Set[NodeId], removed: Set[NodeId]) -> bool:
-    """Whether these voters can decide; given for each is whether it remembers its votes."""
+    """Whether the voters that answered can decide. `answered` is False for one with a new disk."""
     if 2 * sum(answered.values()) > len(voters):
         return True
     return bool(answered) and answered.keys() >= voters - removed
@@ -199,7 +199,7 @@ class Proposal:
         self._voters = frozenset(voters)
         self._removed = removed
         self._remembers: dict[NodeId, bool] = {}
-        self._votes: dict[NodeId, Vote] = {}  # those that say yes to `request`
+        self._votes: dict[NodeId, Vote] = {}  # the votes in favour of `request`
 
     @property
     def votes(self) -> int:
@@ -211,7 +211,7 @@ class Proposal:
     ) -> None:
         """Count the answer to `request` of a voter, which `remembers` its votes or lost them.
 
-        Answers to an earlier request, repeated ones and those of strangers change nothing.
+        Answers to an earlier request, repeated answers and answers of non-voters are ignored.
         """
         if request != self.request or voter not in self._voters:
             return

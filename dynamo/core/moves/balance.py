@@ -20,8 +20,8 @@ class _Domain(NamedTuple):
 
     Attributes:
         parts: the domains in it; a node has none.
-        node: its number, if it is one.
-        weight: of that node.
+        node: the node's number, if the domain is a node.
+        weight: that node's weight.
     """
 
     least: int
@@ -62,7 +62,7 @@ def fair_loads(
         weights: one for each node, at least 1.
         sites: one for each node.
         partitions: Q.
-        copies: of each partition, at most one for each node.
+        copies: the replicas of each partition; at most the number of nodes.
     """
     rule = SpreadRule(sites, copies)
     nodes: dict[FailureDomains, list[_Domain]] = {}
@@ -96,15 +96,15 @@ def _solve(rising: Callable[[float], float], value: float, most: float) -> float
 
 
 class Prefix:
-    """The first k places of every row: who holds how many, and who may take them over.
+    """The first k replica slots of every row: each node's load, and who may take a slot over.
 
     Attributes:
         rows: one for each partition, changed in place.
-        k: the number of places.
-        nobody: stands in empty places; the number after the last node.
+        k: the number of slots considered in each row.
+        nobody: the marker of an empty slot; the number after the last node.
         shares: the fair load of each node.
-        loads: the number of places that each node holds, and the number of empty ones.
-        least: the bounds of `loads`: whole numbers next to the shares, 0 empty places.
+        loads: the number of slots that each node holds, and the number of empty ones.
+        least: the lower bounds of `loads`: the shares rounded down, and 0 for empty slots.
         most: the upper bounds.
     """
 
@@ -137,7 +137,7 @@ class Prefix:
         )
 
     def take(self, taker: int, partition: int, holder: int) -> None:
-        """Replace `holder` by `taker`. If the row has a place for `taker` already, they swap."""
+        """Replace `holder` by `taker`. If `taker` is in the row already, the two swap."""
         row = self.rows[partition]
         place = row.index(holder)
         if taker in row:
@@ -166,7 +166,7 @@ class Prefix:
 
         Args:
             held: the partitions of each node.
-            bounds: of the loads.
+            bounds: the load bound of each node.
 
         Returns:
             taker, partition and holder of each takeover. Two in one row do not get in each

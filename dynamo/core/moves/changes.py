@@ -155,7 +155,7 @@ def _members_after(changes: Changes, survey: Survey, dead: set[NodeId]) -> dict[
 
 
 def _only_replaces(changes: Changes, placement: Placement, members: Mapping[NodeId, Seat]) -> bool:
-    """Whether new nodes take the places of their equals, so that nothing else has to move."""
+    """Whether nodes are only replaced by new ones of equal weight and zone. Nothing else moves."""
     if changes.join or changes.leave or changes.dead or changes.weight or changes.zone:
         return False
     return bool(changes.replace) and all(

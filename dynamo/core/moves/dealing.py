@@ -4,11 +4,11 @@ Every partition has an explicit list of replicas. A change of members moves few 
 that must move. The result depends only on the arguments, so a plan is committed as it was shown.
 
 1. Each node has a fair share of the copies. Its load may be the whole number below or above.
-2. A copy on a node that left, or that breaks the rules, leaves an empty place.
-3. Nodes with too few copies take empty places first, then places of nodes with too many.
-4. Where no such step is left, a chain of them may help: A takes a place from B, which takes one
-   from C. Breadth-first search finds the shortest chain, or that there is none.
-5. The same search reorders the lists until the first k places are shared fairly too, for each k.
+2. A copy on a node that left, or that breaks the rules, leaves an empty slot.
+3. Nodes with too few copies take empty slots first, then slots of nodes with too many.
+4. Where no such step is left, a chain of them may help: A takes a slot from B, which takes one from
+   C. Breadth-first search finds the shortest chain, or that there is none.
+5. The same search reorders the lists until the first k slots are shared fairly too, for each k.
 
 Each step and each chain brings a load closer to its bounds and none further away, so they end. The
 result is stable: dealt again, all loads are within their bounds or beyond the reach of any chain.
@@ -30,12 +30,14 @@ from dynamo.core.ids import NodeId
 from dynamo.core.moves.balance import Prefix
 
 _CHOICES = 12
-"""The places among which a node chooses. More of them spread the load of a lost node better."""
+"""How many slots a node chooses among. More choices spread the load of a lost node better."""
 
 _PERIOD_MIN = 1024
 _OWNED_MIN = 32
-"""The fewest partitions that are repeated, and how many of them the lightest node must own. Its
-load is then within 1 % of its share with three replicas."""
+"""The shortest repeating period of partitions, and how many of them the lightest node must own.
+
+That node's load is then within 1 % of its share with three replicas.
+"""
 
 _Place = tuple[int, int]
 """A partition, and a position in its row."""
@@ -47,7 +49,7 @@ class MemberLoad(NamedTuple):
     Attributes:
         weight: relative to other members, at least 1.
         zone: nodes of one zone may fail together.
-        machine: nodes of one machine do.
+        machine: nodes of one machine always fail together.
     """
 
     weight: int = 1
@@ -99,7 +101,7 @@ def _period(now: Sequence[Replicas], length_min: int) -> Sequence[Replicas]:
 
 
 def _vacate(rows: list[list[int]], table: Prefix) -> None:
-    """Make all rows k places long, and empty the places of nodes that may not stay.
+    """Make all rows k slots long, and empty the slots of nodes that may not stay.
 
     Where one of several nodes has to go, it is the most loaded one.
     """
@@ -128,10 +130,10 @@ def _staying(nodes: Iterable[int], table: Prefix) -> list[int]:
 
 
 def _hand_out(table: Prefix) -> None:
-    """Let nodes with too few places take them from nobody and from nodes with too many."""
+    """Give underloaded nodes the empty slots, and then slots of overloaded nodes."""
     company = _Company(table)
     only_nobody = [len(table.rows)] * table.nobody + [0]
-    # In each round, nodes above the first bounds give places to nodes below the second.
+    # In each round, nodes above the first bounds give slots to nodes below the second.
     for above, below in (
         (only_nobody, table.least),
         (table.most, table.least),
@@ -151,7 +153,7 @@ def _hand_out(table: Prefix) -> None:
 
 
 def _takers(table: Prefix, bounds: Sequence[int]) -> list[int]:
-    """Each node once for each place that it lacks; first who has the least part of its share."""
+    """Each node once for each slot that it lacks, the most underloaded first."""
     turns = sorted(
         (load / table.shares[node], node)
         for node in range(table.nobody)
@@ -161,7 +163,7 @@ def _takers(table: Prefix, bounds: Sequence[int]) -> list[int]:
 
 
 def _offered(table: Prefix, bounds: Sequence[int]) -> deque[_Place]:
-    """The places of the nodes above their bounds, shuffled in the same way on every node."""
+    """The slots of the nodes above their bounds, shuffled in the same way on every node."""
     places = [
         (partition, place)
         for partition, row in enumerate(table.rows)
@@ -174,7 +176,7 @@ def _offered(table: Prefix, bounds: Sequence[int]) -> deque[_Place]:
 def _choices(
     table: Prefix, taker: int, offered: deque[_Place], bounds: Sequence[int]
 ) -> list[_Place]:
-    """Remove the next few places that a node may take from those on offer."""
+    """Remove from `offered`, and return, the next few slots that `taker` may take."""
     choices: list[_Place] = []
     for _ in range(len(offered)):
         partition, place = where = offered.popleft()
@@ -187,7 +189,7 @@ def _choices(
 
 
 class _Company:
-    """Who shares how many partitions with whom, and who stands where."""
+    """Counts the partitions that each pair of nodes shares, and each node's positions in rows."""
 
     def __init__(self, table: Prefix) -> None:
         size = table.nobody + 1
@@ -215,7 +217,7 @@ class _Company:
         return cost
 
     def take(self, taker: int, where: _Place) -> None:
-        """Put the taker in a place of the table."""
+        """Give the taker a slot, and update the counts."""
         partition, place = where
         row = self._table.rows[partition]
         holder = row[place]

@@ -25,10 +25,10 @@ def due(
     Args:
         survey: the cluster now.
         n_vals: the numbers of replicas that the properties ask for.
-        may_admit: whether new nodes are taken in now, or others may be about to come.
-        may_switch_some: whether an epoch is worth it for only a part of what moves.
+        may_admit: whether to admit new nodes now, rather than wait for more to arrive.
+        may_switch_some: whether to start an epoch when only some moving partitions are copied.
         overdue: joiners that have been away for too long.
-        wave_bytes_max: of the joint partitions that one node has to copy.
+        wave_bytes_max: the most data that one node has to copy in one wave.
     """
     placement = survey.placement
     after = _next(survey, n_vals, overdue, may_admit=may_admit, may_switch_some=may_switch_some)
@@ -68,7 +68,7 @@ def _next(
     if survey.is_unanimous and not placement.resizing and lacks_counts(placement, n_vals):
         return transitions.resized(placement, members, following(placement.counts, n_vals))
 
-    # A proposal that was left half way is decided now, not by surprise at the next change.
+    # Finish an abandoned proposal now, so that it cannot take effect at the next change.
     if members != placement.members or survey.is_undecided:
         return transitions.seated(placement, members)
     return None
@@ -82,7 +82,7 @@ def lacks_counts(placement: Placement, n_vals: NVals) -> bool:
 
 
 def with_enough_staying(members: dict[NodeId, Seat], placement: Placement) -> dict[NodeId, Seat]:
-    """The same members, but nobody gives up its share if so many have died that all are needed."""
+    """The members, with departures cancelled if too few nodes would remain for all replicas."""
     if len(_staying(members)) >= placement.n_max:
         return members
     needed = {**members}

@@ -1,7 +1,7 @@
 """What a change would do and how far a move is, for an operator to read.
 
 A *copy* is one replica of one partition: 256 partitions with N=3 are 768 copies. Sizes are
-estimates that take all copies for equally large.
+estimates that assume all copies to be equally large.
 """
 
 from collections import Counter
@@ -23,7 +23,7 @@ from dynamo.core.moves.survey import (
 )
 
 ASSUMED_BYTES_PER_S: Final = 5_000_000
-"""The pace of one node in a preview, until a node has measured its own."""
+"""The copy rate per node that a preview assumes until a node has measured its own."""
 
 State = Literal["waiting", "joining", "member", "leaving", "dead"]
 
@@ -169,7 +169,7 @@ def status_of(survey: Survey, *, resize_due: bool = False) -> MoveStatus:
 
 
 def preview_of(plan: str, after: Placement, told: Mapping[NodeId, MoveProgress]) -> Preview:
-    """What it means if `after` is decided."""
+    """The preview of a plan whose resulting placement is `after`."""
     incoming, each_bytes = _incoming(after), copy_bytes(after, told)
     measured = measured_bytes_per_s(told)
     bytes_per_s = measured or ASSUMED_BYTES_PER_S
@@ -188,7 +188,7 @@ def preview_of(plan: str, after: Placement, told: Mapping[NodeId, MoveProgress])
 
 
 def shares_of(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> list[NodeShare]:
-    """The part of each member."""
+    """Each member's copies and bytes, now and after the move."""
     now = Counter(node for nodes in placement.replicas for node in nodes)
     then = Counter(node for nodes in placement.wanted for node in nodes)
     incoming, each_bytes = _incoming(placement), copy_bytes(placement, told)
@@ -221,7 +221,7 @@ def without_live_copy(placement: Placement, told: Mapping[NodeId, MoveProgress])
 
 
 def _holders(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> list[set[NodeId]]:
-    """For each partition, who has the keys with the fewest copies left. Lost disks do not count."""
+    """Per partition, the nodes that hold its least replicated keys. Refilling nodes are omitted."""
     refilling = {node for node, said in told.items() if said.refills}
     return [
         next((left for n in placement.ns if (left := {*nodes[:n]} - refilling)), set())
@@ -230,7 +230,7 @@ def _holders(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> list[
 
 
 def _shares_ahead(survey: Survey) -> list[NodeShare]:
-    """The part of each node, with the arrivals and removals that no placement has followed yet."""
+    """`shares_of`, including the arrivals and removals that are not in the placement yet."""
     arriving, members = survey.arriving, {**survey.placement.members}
     for node in members.keys() & survey.removed:
         members[node] = members[node]._replace(state=SeatState.GONE)
@@ -319,7 +319,7 @@ def _risks(after: Placement, told: Mapping[NodeId, MoveProgress]) -> list[str]:
 
 
 def _notes(after: Placement) -> list[str]:
-    """Says so if new nodes take nothing from the nodes of other zones or machines."""
+    """A note if new nodes take no load from other zones or machines; otherwise empty."""
     moves = after.targets.items()
     givers = {node for p, new in moves for node in after.replicas[p] if node not in new}
     for level in FailureDomains._fields:

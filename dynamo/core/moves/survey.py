@@ -1,4 +1,4 @@
-"""What the nodes have just told of themselves, and what follows from it for a placement."""
+"""The nodes' latest progress reports, and what they imply for the next placement."""
 
 import math
 from collections import Counter
@@ -21,14 +21,14 @@ OBSTACLE_CHARS_MAX: Final = 200
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MoveProgress:
-    """What one node tells.
+    """One node's report on its part in a move.
 
     Attributes:
-        epoch: of the placement that it uses; 0 if it has none.
-        seat: the one that it has as a new member.
+        epoch: the epoch of the placement that it uses; 0 if it has none.
+        seat: the seat that it would get as a new member.
         awaits_level: its settings need a higher level of the cluster. Until then `seat` lacks them.
-        born_ms: of its placement's cluster; None if it has none.
-        copied: the moving partitions of which it has all that their old replicas had.
+        born_ms: when its cluster was founded; None if it has no placement.
+        copied: the moving partitions that it has fully copied from their old replicas.
         copy_s: the time that it takes for one copy; 0.0 if it has not made any.
         copy_bytes_per_s: its pace in its last large move; 0 if there was none. Release 0.1.0
             ignores it.
@@ -85,7 +85,7 @@ def copy_bytes(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> int
 
 
 def measured_bytes_per_s(told: Mapping[NodeId, MoveProgress]) -> int:
-    """The pace of the median node among those that have measured theirs; 0 if none has."""
+    """The median copy rate of the nodes that have measured theirs; 0 if none has."""
     return median_low([*filter(None, (said.copy_bytes_per_s for said in told.values()))] or [0])
 
 
@@ -106,8 +106,8 @@ class Survey:
     """The answers of all nodes that can be reached.
 
     Attributes:
-        placement: the current one.
-        told: the answers, also of nodes that are no members yet.
+        placement: the current placement.
+        told: each node's report, including nodes that are not members yet.
         removed: the members that will not return.
     """
 
@@ -117,7 +117,7 @@ class Survey:
 
     @property
     def members(self) -> dict[NodeId, Seat]:
-        """The seats, brought up to date with what was told."""
+        """The members' seats, updated from their reports."""
         placement, members = self.placement, {}
         for node, seat in placement.members.items():
             if seat.state is SeatState.GONE and node not in placement.nodes:
@@ -126,7 +126,8 @@ class Survey:
             if node in self.removed or (said and said.is_empty and said.epoch == placement.epoch):
                 members[node] = seat._replace(state=SeatState.GONE)
             elif said and said.seat.voter and said.epoch == placement.epoch:
-                # In this epoch, so that a node with a new disk has seen that it had another one.
+                # Requiring the current epoch ensures that a node with a new disk knows of its old
+                # one.
                 machine = seat.machine if said.awaits_level else said.seat.machine
                 members[node] = seat._replace(voter=said.seat.voter, machine=machine)
             else:
@@ -135,7 +136,7 @@ class Survey:
 
     @property
     def strangers(self) -> dict[NodeId, Seat]:
-        """The nodes that are no members yet, with the seats that they ask for."""
+        """The nodes that are not members yet, with the seats that they ask for."""
         return {
             node: said.seat
             for node, said in self.told.items()
@@ -144,17 +145,17 @@ class Survey:
 
     @property
     def arriving(self) -> dict[NodeId, Seat]:
-        """The strangers that are taken in without an operator's word."""
+        """The new nodes that are admitted without an operator's command."""
         too_small = self.too_small
         return {node: seat for node, seat in self._applicants.items() if node not in too_small}
 
     @property
     def too_small(self) -> dict[NodeId, int]:
-        """The strangers that would be taken in if they had room, with the bytes that they need."""
+        """The new nodes that lack the free space to be admitted, with the bytes that each needs."""
         placement, found = self.placement, dict[NodeId, int]()
         applicants = {node: seat for node, seat in self._applicants.items() if seat.has_share}
         staying = {n: seat for n, seat in self.members.items() if seat.has_share}
-        while applicants:  # without one of them, the shares of the others are larger
+        while applicants:  # rejecting one applicant enlarges the shares of the others
             each_bytes = copy_bytes(placement, self.told)
             shares = _fair_copies(placement, staying | applicants)
             needed = {node: math.ceil(shares[node]) * each_bytes for node in applicants}
@@ -206,7 +207,7 @@ class Survey:
 
 
 def _fair_copies(placement: Placement, seats: Mapping[NodeId, Seat]) -> dict[NodeId, float]:
-    """How many partitions each of these would hold. Far quicker than to deal them."""
+    """How many partitions each of these nodes would hold. Much faster than running `deal`."""
     sites = sites_of(seats)
     shares = fair_loads(
         [seats[node].weight for node in sites],

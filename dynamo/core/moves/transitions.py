@@ -35,7 +35,7 @@ def recorded(of_tokens: Placement, members: Members, ns: Mapping[bytes, int]) ->
 
 
 def seated(placement: Placement, members: Members) -> Placement:
-    """The members are these, and no further partition moves."""
+    """The next placement, with these members and no new moves."""
     return replace(
         placement,
         epoch=placement.epoch + 1,
@@ -52,17 +52,17 @@ def dealt(
     """Partitions begin to move so that each of these members has its share.
 
     Args:
-        placement: the current one.
-        members: all from now on, including those that must give up what they hold.
-        successors: by member, the node that takes its places.
+        placement: the current placement.
+        members: all members from now on, including those that must hand over their partitions.
+        successors: for each replaced member, the node that takes its replica slots.
     """
     shares, wanted = _shares(members), [*placement.wanted]
-    # A move goes on only towards nodes that stay. A successor gets other places instead.
+    # A move goes on only towards nodes that stay. A successor gets other slots instead.
     receivers = {*shares, *successors} - {*successors.values()}
     for partition in placement.targets:
         if not receivers.issuperset(placement.newcomers(partition)):
             wanted[partition] = placement.replicas[partition]
-    # A successor that serves already would have too many places, and give up copies that it has.
+    # A successor that serves already would have too many slots, and give up copies that it has.
     empty = {old: new for old, new in successors.items() if new not in placement.voters}
     return moved(placement, members, deal(with_successors(wanted, empty), shares, placement.n_max))
 
@@ -106,7 +106,7 @@ def resized(placement: Placement, members: Members, counts: Counts) -> Placement
 
 
 def switched(placement: Placement, members: Members, partitions: Collection[int]) -> Placement:
-    """The new replicas of these partitions serve them alone."""
+    """The next placement, in which only the new replicas serve these partitions."""
     assert placement.queued.isdisjoint(partitions), "a move is joint before it ends"
     after = seated(placement, members)
     replicas, changed, targets = [*after.replicas], [*after.changed], {**after.targets}
@@ -125,7 +125,7 @@ def switched(placement: Placement, members: Members, partitions: Collection[int]
 
 
 def given_up(placement: Placement) -> Placement:
-    """Partitions that still move stay where they are.
+    """Abort the move: partitions that are still moving stay on their old replicas.
 
     Leavers that still serve something stay, and joiners that serve nothing yet wait. A gateway
     that still serves something gets the lowest weight.

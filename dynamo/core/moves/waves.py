@@ -1,9 +1,9 @@
-"""Lets a large move go in waves, so that few partitions are joint at a time.
+"""Splits a large move into waves, so that few partitions are *joint*: on two replica sets.
 
 A joint partition costs its requests a further replica and a second quorum, however slowly it is
-copied. Its deleted keys are not collected, and a new replica that is down causes hints. So only
-those are joint that are being copied or will be soon. The others are *queued*: their new replicas
-are decided, but the old ones serve alone.
+copied. Its deleted keys are not collected, and a new replica that is down causes hints. So a
+partition is joint only while it is being copied, or will be soon. The others are *queued*: their
+new replicas are decided, but the old ones serve alone.
 """
 
 from collections import Counter
@@ -16,10 +16,10 @@ from dynamo.core.ids import NodeId
 from dynamo.core.moves.survey import MoveProgress, Survey, copy_bytes, sources_of
 
 WAVE_BYTES_MAX: Final = 128 * 2**20
-"""Each wave needs an epoch. To copy so much takes longer than that, also without clients."""
+"""Each wave needs a new epoch. Copying this much takes longer than that, even on an idle node."""
 
 WAVE_COPIES_MIN: Final = 4
-"""More than a node copies at once, so that it goes on while finished ones wait for their epoch."""
+"""More than a node copies at once, so that it keeps busy while finished copies await an epoch."""
 
 
 def in_waves(after: Placement, survey: Survey, bytes_max: int) -> Placement:
@@ -28,9 +28,9 @@ def in_waves(after: Placement, survey: Survey, bytes_max: int) -> Placement:
     Partitions that cannot be copied now have a wave of their own, and hold up no others.
 
     Args:
-        after: follows the placement of the survey.
+        after: the placement that follows the survey's.
         survey: the cluster now.
-        bytes_max: of the joint partitions that one node has to copy.
+        bytes_max: the most data that one node has to copy in one wave.
     """
     before = survey.placement
     copies_max = max(bytes_max // max(copy_bytes(before, survey.told), 1), WAVE_COPIES_MIN)

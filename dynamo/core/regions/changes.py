@@ -1,6 +1,4 @@
-"""What an operator may change in the region config. Each function returns the new region config, or
-refuses.
-"""
+"""An operator's changes to the region config. Each returns the new config, or is refused."""
 
 from collections.abc import Mapping, Sequence
 from typing import Annotated, Final, Literal
@@ -92,7 +90,7 @@ class ShareRequest(
 
     @property
     def prefix(self) -> bytes:
-        """Of the encoded keys."""
+        """The prefix of the shared keys in their encoded form."""
         return prefix_of(self.names)
 
 
@@ -172,7 +170,7 @@ def with_state(region_config: RegionConfig, name: str, state: State) -> RegionCo
     """Pause, resume or remove a region."""
     region = region_config.regions[other_region(region_config, name)]
     if state == "removed":
-        # With its authority it gets as far as the handshake, and hears that it was removed.
+        # Keep its certificate authority, so that it can connect and learn that it was removed.
         bare = replace(region.card, addresses=())
         return region_config.with_region(
             replace(region, card=bare, version=region.version + 1, is_removed=True)
@@ -181,7 +179,7 @@ def with_state(region_config: RegionConfig, name: str, state: State) -> RegionCo
 
 
 def without_share(region_config: RegionConfig, asked: ShareRequest) -> RegionConfig:
-    """End a share. What has crossed stays where it is."""
+    """Stop sharing a bucket. Data that was already replicated stays."""
     share = region_config.entries.get(asked.prefix.hex())
     if share is None or share.stage is Stage.ENDED:
         for other in region_config.shares.values():
@@ -194,7 +192,7 @@ def without_share(region_config: RegionConfig, asked: ShareRequest) -> RegionCon
 def drafted(
     region_config: RegionConfig, asked: ShareRequest, properties: Properties, origin: bytes
 ) -> Share:
-    """The share that is asked for, as far as this region can tell."""
+    """The requested share, validated against this region's config only."""
     if region_config.name not in asked.among or len(set(asked.among)) < 2:
         raise BadRequest(
             f"a share is among this region ({region_config.name or 'unnamed'}) and others"
@@ -254,7 +252,7 @@ def with_share(
         theirs: what its other regions share with this one under its prefix.
         is_empty: whether no node of this region holds anything of it.
         is_undone: whether no key can have been collected without the regions that are named again.
-        era: begins if this region joins the share.
+        era: the new era (`core/generations.py`), used if this region joins the share.
     """
     before = region_config.shares.get(share.origin)
     if before is None and theirs:
@@ -281,7 +279,7 @@ def with_share(
 
 
 def check_takeover(region_config: RegionConfig, share: Share, asked: ShareRequest) -> None:
-    """Check that this region takes the claims from a paused one only if that was asked for."""
+    """Refuse to take over deciding claims while a region is paused, unless that was confirmed."""
     before = region_config.shares.get(share.origin)
     paused = [
         region_config.name_of(one)
@@ -317,7 +315,7 @@ def leaving_risk(share: str, here: str, left: Sequence[str], *, is_ended: bool) 
 
 
 def warning_of(region_config: RegionConfig, changed: RegionConfig, prefix: bytes) -> str:
-    """What a change of a share has done that may not be undone; "" if nothing."""
+    """A warning if a change of a share may be irreversible; otherwise ""."""
     before, after = (one.entries.get(prefix.hex()) for one in (region_config, changed))
     if before is None or after is None or before.stage is Stage.ENDED:
         return ""
@@ -353,7 +351,7 @@ def _conflict(
     if other.datatype != share.datatype:
         here, there = share.datatype or "none", other.datatype or "none"
         return f"its data type is {here} here, and {there!s:.40} in {name}"
-    # A region takes over last, so two never think that they alone decide.
+    # The region that takes over the claims changes last, so two never decide at the same time.
     if other.claims != share.claims and (before is None or share.claims == region_config.me):
         claims = region_config.name_of(other.claims) or "nobody"
         return f"in {name}, its claims are decided by {claims:.64}; say the same, or begin there"

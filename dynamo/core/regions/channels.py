@@ -1,7 +1,6 @@
-"""The channels that a region shares, by their beginnings. Each prefix is a fact of its own.
+"""The pub/sub channels that a region shares, by prefix. Each prefix is a fact of its own.
 
-Messages are not stored, so these shares need none of the stages and terms of those in the region
-config.
+Messages are not stored, so channels need none of the stages and terms of shared buckets.
 """
 
 from typing import Annotated, Final
@@ -22,7 +21,7 @@ from dynamo.errors import BadRequest
 
 CHANNELS: Final = REGIONS + b"channels/"
 
-_KNOWN_MAX: Final = 256  # the fact of a share that has ended stays
+_KNOWN_MAX: Final = 256  # includes ended shares, whose facts are kept
 
 
 class ChannelShareRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -38,14 +37,14 @@ class ChannelShareRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unkn
 
 
 class SharedChannels:
-    """What these facts say."""
+    """The shared channel prefixes, each with the regions that it is shared with."""
 
     def __init__(self) -> None:
         self._versions: dict[bytes, int] = {}
         self._others: dict[bytes, tuple[RegionId, ...]] = {}
 
     def apply(self, fact: Fact) -> None:
-        """Take up the newest fact about a prefix. Raises `CodecError` if it is malformed."""
+        """Apply the newest fact about a prefix. Raises `CodecError` if it is malformed."""
         prefix = fact.name.removeprefix(CHANNELS)
         self._others[prefix] = decode_as(fact.body, tuple[RegionId, ...])
         self._versions[prefix] = int.from_bytes(fact.version)
@@ -57,7 +56,7 @@ class SharedChannels:
         return {prefix: others for prefix, others in sorted(shares.items()) if others}
 
     def prefixes(self, region: str) -> tuple[bytes, ...]:
-        """Of the channels that may go to a region, or come from it."""
+        """The prefixes of the channels that are shared with a region."""
         return tuple(prefix for prefix, others in self._others.items() if region in others)
 
     def change(self, region_config: RegionConfig, asked: ChannelShareRequest) -> Fact:

@@ -1,7 +1,7 @@
 """The facts about regions: the region config, the marks, the fences, and each node's inner actors.
 
 A *mark* is a number that a region raises while dead keys are collected, and that the others
-remember. A region whose disks show a lower one is back from the past
+remember. A region whose disks show a lower one has been rolled back
 (`node/regions/rollback_guard.py`).
 
 An *inner* actor was drawn after all nodes had stopped talking to a paused region, so that region
@@ -34,7 +34,10 @@ MARKS: Final = REGIONS + b"marks"
 INNER: Final = REGIONS + b"inner/"
 
 INNER_MAX: Final = 256
-"""Actors that a node remembers of one pause. The keys of earlier ones wait for its end."""
+"""The most inner actors that a node remembers.
+
+Dead keys of older ones wait for the pause to end.
+"""
 
 _TOUCH_ACTORS: Final = 2**36
 """The actor of a touch is that of its process plus the number of a write (`core/touches.py`)."""
@@ -44,8 +47,8 @@ class RollbackCounters(msgspec.Struct, frozen=True):
     """The marks that a region knows.
 
     Attributes:
-        own: the highest that it has begun to store.
-        stored: by region, the highest that all of its nodes have stored.
+        own: the highest mark that this region has begun to store.
+        stored: for each region, the highest mark that all of its nodes have stored.
     """
 
     own: int = 0
@@ -69,7 +72,7 @@ class Inner(msgspec.Struct, frozen=True):
     actors: tuple[tuple[Actor, tuple[bytes, ...]], ...] = ()
 
     def with_actor(self, actor: Actor, seals: tuple[bytes, ...]) -> "Inner":
-        """With a further actor, and without those whose seals are broken."""
+        """A copy with one more actor, and without the actors that have none of these seals."""
         kept = [one for one in self.actors if set(one[1]) & set(seals)]
         return Inner(self.version + 1, (*kept, (actor, seals))[-INNER_MAX:])
 
@@ -109,11 +112,12 @@ def join_region_facts(one: Fact, other: Fact) -> Fact:
 
 
 class RegionFacts:
-    """What these facts say, and what follows for requests. Keys are encoded.
+    """A node's view of the facts about regions, and the checks on requests. Keys are encoded.
 
     Attributes:
-        received_ms: this region has all that another has acknowledged before this instant.
-        clock_ahead_ms: another region's time was ahead by at least so much; behind if negative.
+        received_ms: per region, the time before which all its acknowledged writes have arrived
+            here.
+        clock_ahead_ms: per region, a lower bound on how far its clock is ahead; negative if behind.
         fenced: the prefixes that take no writes, with the reasons (`fences.py`).
     """
 
@@ -130,11 +134,11 @@ class RegionFacts:
 
     @property
     def inner(self) -> Mapping[str, Inner]:
-        """By node."""
+        """The inner actors of each node."""
         return self._inner
 
     def apply(self, fact: Fact) -> None:
-        """Take up a fact that is joined already.
+        """Apply a fact that has already been joined with the known one.
 
         Raises:
             CodecError: it is malformed.
@@ -153,7 +157,7 @@ class RegionFacts:
         self.fenced = self.fences.reasons(self.region_config, self._answering)
 
     def pinged(self, region: RegionId, *, answers: bool) -> None:
-        """Whether a region answers this node."""
+        """Record whether a region answers this node's pings."""
         (self._answering.add if answers else self._answering.discard)(region)
         self.fenced = self.fences.reasons(self.region_config, self._answering)
 
@@ -161,7 +165,7 @@ class RegionFacts:
         """Check that a key is not fenced.
 
         Raises:
-            NotReady: it is.
+            NotReady: the key is fenced.
         """
         for prefix, reason in self.fenced.items():
             if key.startswith(prefix):
@@ -200,7 +204,7 @@ class RegionFacts:
         return bool(found) and region_config.me not in found
 
     def settled_ms(self, key: bytes, at_ms: int) -> int:
-        """The latest instant up to `at_ms` that no other region can have extended unseen."""
+        """The latest expiry time, up to `at_ms`, for which all regions' extensions have arrived."""
         region_config = self.region_config
         if not region_config.prefixes or (share := region_config.share_of(key)) is None:
             return at_ms
@@ -210,7 +214,7 @@ class RegionFacts:
         return max(min([at_ms, *received]), 0)
 
     def behind_ms(self, key: bytes) -> int:
-        """How much later than here a key expires in the last region of its share."""
+        """How much later than here a key expires in the sharing region with the slowest clock."""
         share = self.region_config.share_of(key)
         others = self.region_config.others(share) if share else ()
         return max([0, *(-self.clock_ahead_ms.get(region, 0) for region in others)])

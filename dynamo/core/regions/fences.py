@@ -1,4 +1,4 @@
-"""Fences: facts by which a cluster refuses the writes that it knows would never cross.
+"""Write fences: a cluster refuses writes that it knows would never reach the other regions.
 
 restored   A backup or clone is no region (`node/membership/copies.py`). Each bucket that its
            original shared is fenced, until an operator unshares it.
@@ -26,7 +26,7 @@ class WriteFence(msgspec.Struct, frozen=True):
 
     Attributes:
         version: rises with every change.
-        reason: why it stands; "" once it is lifted.
+        reason: why writes are refused; "" once the fence is lifted.
     """
 
     version: int = 0
@@ -40,7 +40,7 @@ class Fences:
         self._fences: dict[bytes, WriteFence] = {}
 
     def apply(self, fact: Fact) -> None:
-        """Take up a fact whose name begins with `FENCE`.
+        """Apply a fact whose name begins with `FENCE`.
 
         Raises:
             CodecError: it is malformed.
@@ -90,11 +90,11 @@ class Fences:
         return facts
 
     def released(self, prefix: bytes) -> Fact:
-        """Lifts the fence that a restore has set."""
+        """The fact that lifts the fence of a restore."""
         return self._changed(_RESTORED + prefix, "")
 
     def refused(self, region: RegionId, reason: str) -> Fact:
-        """Says that a region refuses this one for good; or with "" that it does not."""
+        """The fact that a region permanently refuses this one. An empty reason lifts the fence."""
         return self._changed(_REFUSED + region.encode(), reason)
 
     def _changed(self, name: bytes, reason: str) -> Fact:

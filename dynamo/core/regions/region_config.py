@@ -26,13 +26,13 @@ REGIONS_MAX: Final = 8
 ADDRESSES_MAX: Final = 8
 AUTHORITY_CHARS_MAX: Final = 16_384
 SHARES_MAX: Final = 32
-"""Each has hash trees of its own, which take 2 MiB on a node."""
+"""The most shares. Each has its own hash trees, which take 2 MiB on a node."""
 
 EACH: Final = "each"
-"""Instead of the region that decides claims: every region decides for itself."""
+"""A value of `Share.claims`: every region decides conditional writes for itself."""
 
 RegionId = NewType("RegionId", str)
-"""Drawn when a cluster is named as a region. A name can be used again, an identity never."""
+"""A random id, drawn when a cluster becomes a region. Names can be reused, but ids cannot."""
 
 Name = Annotated[str, msgspec.Meta(pattern=r"\A[a-z0-9][a-z0-9._-]{0,63}\Z")]
 _Identity = Annotated[RegionId, msgspec.Meta(pattern=r"\A[0-9a-f]{16}\Z")]
@@ -69,10 +69,10 @@ class Region(msgspec.Struct, frozen=True):
     """Another region.
 
     Attributes:
-        card: the last one that was added.
+        card: the card that was added last.
         version: counts the cards.
         turns: counts pauses and resumptions, so it is odd in a pause.
-        is_removed: for good.
+        is_removed: whether the region was permanently removed.
         gone: the nodes that it has removed. They may still run, with old data.
     """
 
@@ -84,7 +84,7 @@ class Region(msgspec.Struct, frozen=True):
 
     @property
     def state(self) -> State:
-        """Only a linked region is talked to."""
+        """Whether the region is linked, paused or removed. Only a linked one gets messages."""
         return "removed" if self.is_removed else "paused" if self.turns % 2 else "linked"
 
 
@@ -92,12 +92,10 @@ class Stage(enum.IntEnum):
     """How far a region is with a share. The numbers are stored, and only rise."""
 
     JOINING = 1
-    """It takes nothing, until all nodes of all regions of the share have it in their region
-    configs.
-    """
+    """The region accepts no data until every node of every sharing region knows the share."""
 
     FILLING = 2
-    """It takes states, but serves no client."""
+    """The region accepts replicated data, but serves no clients yet."""
 
     SERVING = 3
     ENDED = 4
@@ -111,23 +109,22 @@ def _stored(default: _V) -> _V:
 class Share(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A bucket or bucket type that regions have in common.
 
-    A share that uses nothing of level 4 has the bytes of level 3, since nodes compare their region
-    configs.
+    A share without features of level 4 is encoded as at level 3, since nodes compare the bytes.
 
     Attributes:
-        prefix: of its encoded keys.
-        origin: drawn by the region that shared it first. Data of two origins is never merged, since
-            one side may hold values that the other has deleted and collected.
-        among: its regions, with this one; in order.
+        prefix: the prefix of its encoded keys.
+        origin: a random id from the region that shared it first. Data of two origins is never
+            merged, since one side may hold values that the other has deleted and collected.
+        among: the regions that share it, including this one, sorted.
         conflicts: the policy of its buckets.
-        datatype: that of its buckets; "" if none.
-        claims: the region that decides claims, or `EACH`; "" if none may.
-        stage: of this region.
+        datatype: the data type of its buckets; "" if none.
+        claims: the region that decides conditional writes, or `EACH`; "" if none may.
+        stage: this region's progress in joining the share.
         since: the `version` with which this region began to share it.
         version: counts the changes of this entry.
         deletes_win: whether a delete in this region also ends the concurrent updates of what it
             deletes. It is no part of the `terms`. Level 4.
-        era: in which this region has last joined it (`generations.py`). Level 4.
+        era: the era in which this region has last joined it (`generations.py`). Level 4.
     """
 
     prefix: Annotated[bytes, msgspec.Meta(min_length=2)]
@@ -157,9 +154,9 @@ class RegionConfig(msgspec.Struct, frozen=True, dict=True):
     """This region's configuration: its linked regions and shared buckets.
 
     Attributes:
-        me: the identity of this region; "" while the cluster is none.
-        name: of this region.
-        regions: the others, also the removed ones.
+        me: the identity of this region; "" while the cluster is not a region.
+        name: the name of this region.
+        regions: the other regions, including removed ones.
         entries: the shares by their prefixes in hex, also those that have ended.
     """
 
@@ -176,7 +173,7 @@ class RegionConfig(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def prefixes(self) -> tuple[bytes, ...]:
-        """Those of all shares."""
+        """The key prefixes of all shares."""
         return tuple(share.prefix for share in self.shares.values())
 
     @cached_property
@@ -186,11 +183,11 @@ class RegionConfig(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def linked(self) -> Mapping[RegionId, Region]:
-        """The regions that are talked to."""
+        """The regions that are neither paused nor removed."""
         return {key: one for key, one in sorted(self.regions.items()) if one.state == "linked"}
 
     def share_of(self, key: bytes) -> Share | None:
-        """The share of an encoded key or bucket; None if it is resident."""
+        """The share of an encoded key or bucket; None if it is not shared."""
         if key.startswith(self.prefixes):
             for share in self.shares.values():
                 if key.startswith(share.prefix):
