@@ -27,7 +27,7 @@ _CHECKSUM_BYTES: Final = 2
 
 
 def of_region(drawn: bytes, region: str) -> Actor:
-    """The actor of a region that begins as these random bytes do."""
+    """An actor of a region: the random bytes, with their end replaced by the checksum."""
     start = drawn[:-_CHECKSUM_BYTES]
     return Actor(start + blake2s(start + region.encode(), digest_size=_CHECKSUM_BYTES).digest())
 

@@ -1,9 +1,9 @@
 """Which backups of single nodes belong together, and so restore a whole cluster.
 
 Between the backups of two nodes, a key may move from the later one to the earlier one, or be
-deleted and its tombstone collected. Restored together, they would lose the key or bring it back.
-So a node keeps what it has handed over, copies and tombstones, for `window_s` at least. And
-backups belong together if the data of none changed later than that after another was made.
+deleted and its tombstone collected. Restored together, they would lose the key or bring it back. So
+a node keeps what it has handed over, copies and tombstones, for `window_s` at least. Backups belong
+together if none contains a change made more than `window_s` after another began.
 
 Each restored node gossips when the data of its backup last changed. The latest instant wins.
 """
@@ -27,7 +27,7 @@ def window_s(stragglers_s_max: float) -> float:
 
 
 class Backup(msgspec.Struct, frozen=True, kw_only=True):
-    """The time during which a node's data was what its backup holds, by the wall clock.
+    """The wall-clock interval in which a node's data was equal to its backup.
 
     Attributes:
         changed_at_ms: the last write before the backup.
@@ -38,7 +38,7 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
     made_at_ms: _Instant
 
     def to_fact(self) -> Fact:
-        """What the other restored nodes must know of it."""
+        """The time of the last change, as a fact to gossip to the other restored nodes."""
         return Fact(NAME, self.changed_at_ms.to_bytes(_INSTANT_BYTES, "big"), b"")
 
     def behind_s(self, newest: Fact) -> float:

@@ -15,14 +15,14 @@ from dynamo.core.values import VALUE_ENTRIES_MAX, Link, Value
 from dynamo.errors import BadRequest
 
 KEYS_MAX: Final = 1000
-"""Keys in one request."""
+"""The most keys in one request."""
 
 BYTES_MAX: Final = 4 * 2**20
-"""Size of a request's body, and of the values in an answer. Both are worked on in one piece."""
+"""The size limit of a request's body, and of an answer's values. Neither is streamed."""
 
 METADATA_CHARS_MAX: Final = 32 * 1024
 METADATA_ENTRIES_MAX: Final = 900
-"""With these, a single GET can send the metadata of any value as headers."""
+"""Within these two limits, a single GET can send any value's metadata as headers."""
 
 TEXT_TYPE: Final = "text/plain; charset=utf-8"
 BINARY_TYPE: Final = "application/octet-stream"
@@ -135,7 +135,7 @@ class Results(Struct):
 
 
 def text_or_binary(data: bytes) -> tuple[str | None, bytes | None]:
-    """The two fields for a key or a value. NUL is no text: JSON would take six bytes for it."""
+    """A key or value as (text, binary). NUL forces binary, since JSON takes six bytes for it."""
     try:
         return (None, data) if b"\0" in data else (data.decode(), None)
     except UnicodeDecodeError:
@@ -143,7 +143,7 @@ def text_or_binary(data: bytes) -> tuple[str | None, bytes | None]:
 
 
 def sibling_of(value: Value, left_ms: int | None = None) -> BulkSibling:
-    """A value as JSON has it."""
+    """Convert a value to its JSON form."""
     if value.deleted:
         return BulkSibling(modified_at_ms=value.modified_at_ms, deleted=True)
     ttl_s = None if left_ms is None else left_ms / 1000
@@ -183,10 +183,10 @@ def value_of(given: BulkSibling | ValueItem, modified_at_ms: int = 0) -> Value:
 
 
 def check_metadata(value: Value) -> None:
-    """Check that a single PUT could have brought this value, whose metadata are headers there.
+    """Check that the value's metadata would be valid as the headers of a single PUT.
 
     Raises:
-        BadRequest: it could not.
+        BadRequest: the metadata is invalid or too large.
     """
     if value.content_type in _USUAL_TYPES and not (
         value.content_encoding or value.meta or value.indexes or value.links
@@ -204,10 +204,10 @@ def check_metadata(value: Value) -> None:
 
 
 def _entries_text(value: Value) -> str:
-    """All texts of `meta`, `indexes` and `links`, which are checked."""
+    """Validate `meta`, `indexes` and `links`, and return their texts concatenated."""
     if len(value.indexes) > VALUE_ENTRIES_MAX:
         raise BadRequest(f"indexes has at most {VALUE_ENTRIES_MAX} entries")
-    fields: dict[str, list[str]] = {}  # the terms of each are one header
+    fields: dict[str, list[str]] = {}  # each field's terms share one header
     for name, term in value.indexes:
         fields.setdefault(name, []).append(term)
     entries = (*value.meta, *[(name, "".join(terms)) for name, terms in fields.items()])
@@ -254,7 +254,7 @@ def _link_names(link: tuple[str, str, str]) -> Link:
     return bucket, key, tag
 
 
-# Metadata may hold bytes that are no UTF-8. They are written as `\udcXX`, as in lists of keys, and
+# Metadata may hold bytes that are not UTF-8. They are written as `\udcXX`, as in lists of keys, and
 # only the standard library's slower JSON takes these.
 
 
@@ -270,7 +270,7 @@ def from_json(data: bytes | str, decoder: msgspec.json.Decoder[_T]) -> _T:
     """The inverse of `to_json`.
 
     Raises:
-        ValueError: it is no JSON, or not of the decoder's type.
+        ValueError: it is not JSON, or not of the decoder's type.
     """
     try:
         try:

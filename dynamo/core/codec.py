@@ -52,16 +52,16 @@ CONTEXT_ACTORS_MAX = 4096
 STATE_ENTRIES_MAX = 2**21
 """The most actors and values of a state together: twice the highest `siblings_max`."""
 
-_STATE_OF_LEVEL_4: Final = 0x95  # begins it (`datatypes/versions.py`)
+_STATE_OF_LEVEL_4: Final = 0x95  # the state's first byte (`datatypes/versions.py`)
 
 STAMPED: Final = 0xC4
-"""Begins the state of a data type that has a stamp. The stamp's length and the stamp follow."""
+"""The first byte of a stamped data type state. The stamp's length and the stamp follow."""
 
 UNDECIDED: Final = -1
 """From `written_death_ms`: siblings may change each other's expiry, so they must be decoded."""
 
 VIEWED_BYTES_MIN: Final = 2**20
-"""A value of this size is decoded as a view. To copy 40 MB takes 30 ms."""
+"""A value of at least this size is decoded as a view. Copying 40 MB would take 30 ms."""
 
 _MAY_END_OTHERS: Final = (_STATE_OF_LEVEL_4, STAMPED)
 _TIME_MS_MAX = 2**53  # 285,000 years
@@ -118,7 +118,7 @@ class _Indexed(msgspec.Struct, array_like=True, gc=False):
 _decode_indexed = msgspec.msgpack.Decoder(_Indexed).decode
 _STAMPED_HEAD = re.compile(
     rb"\x99\xa0\xa0\x90\x90\x90"  # no content type, encoding or entries
-    rb"\xcf\0\0.{6}(?:\xc0|\xcf\0\0(.{6}))"  # the time, and that of the expiry if there is one
+    rb"\xcf\0\0.{6}(?:\xc0|\xcf\0\0(.{6}))"  # the write time, and the expiry if there is one
     rb"(?:[\x01-\x7f]|\xcc[\x80-\xff])\xc2\xc4",  # the length of a state; not deleted; `STAMPED`
     re.DOTALL,
 ).fullmatch
@@ -195,7 +195,7 @@ def decode_siblings(encoded: bytes) -> Siblings:
 
 
 def entries_in(encoded: bytes) -> int:
-    """The actors and values that encoded siblings claim. Raises as `clock_of`."""
+    """How many actors and values the encoded siblings declare. Raises as `clock_of`."""
     clock = clock_of(encoded)
     actors = len(clock) // _ENTRY_BYTES
     if actors > STATE_ENTRIES_MAX:
@@ -277,8 +277,8 @@ def is_lone(encoded: bytes) -> bool:
 def written_death_ms(encoded: bytes) -> int | None:
     """The latest instant of expiry that encoded siblings were written with, or `UNDECIDED`.
 
-    0 if all are tombstones. None if one never expires or is malformed, or if there is none. Every
-    stored state comes by here, so only heads of level 2 are decoded. Never raises.
+    0 if all are tombstones. None if one never expires or is malformed, or if there is none. This
+    runs for every stored state, so only heads of level 2 are decoded. Never raises.
     """
     if usual := _lone_stamped(encoded):
         return None if usual[1] is None else max(int.from_bytes(usual[1]), 1)
@@ -316,7 +316,7 @@ def written_death_ms(encoded: bytes) -> int | None:
 
 
 def _lone_stamped(encoded: bytes) -> re.Match[bytes] | None:
-    """The head of the usual Redis key: one live value with a stamp. It spares decoding that."""
+    """Match, without decoding, the head of the usual Redis key: one live value with a stamp."""
     try:
         at = _U32_BYTES + _length_at(encoded)[0]
         size, head = _lengths_at(encoded, at)
@@ -362,8 +362,8 @@ def stamp_of(value: Encoded, at: int = 0) -> bytes:
 def index_entries(encoded: bytes) -> list[tuple[bytes, bytes]]:
     """Field and term of the index entries of all values in encoded siblings, as they are stored.
 
-    Every stored state comes by here, so only a head with the underscore of a field is decoded.
-    Never raises: a malformed value has no entries.
+    This runs for every stored state, so only a head with an underscore, as in `_bin` or `_int`, is
+    decoded. Never raises: a malformed value has no entries.
     """
     found: list[tuple[bytes, bytes]] = []
     try:
@@ -513,7 +513,7 @@ def decode_value(data: Encoded) -> Value:
 
 
 def lone_death_ms(encoded: bytes) -> int | None:
-    """`written_death_ms` of the usual dead state: one value, which has ended no other.
+    """`written_death_ms` for the usual dead state: one value with no record of a winning delete.
 
     None for all other bytes. Never raises.
     """

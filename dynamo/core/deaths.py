@@ -1,4 +1,4 @@
-"""From when a stored state shows nothing, whatever the bucket, and what has to remain of it."""
+"""When a stored state becomes dead (deleted or expired), and the tombstone that replaces it."""
 
 from dynamo.core.codec import (
     UNDECIDED,
@@ -33,7 +33,7 @@ def death_ms(encoded: bytes) -> int | None:
             instants.append(1)  # a tombstone may outrank a value
         may_have_no_say = None in instants and any(level_of(value) >= 3 for value in values)
         if may_have_no_say or (instants and any(map(ended_by, values))):
-            # A sibling without an expiry may have no say in that of its key, or have been ended.
+            # A sibling without an expiry may adopt another's, or a delete may have ended it.
             instants = [
                 incarnation.expires_at_ms
                 for incarnation in incarnations_of(versions_of(values), NEVER_MS)
@@ -52,14 +52,14 @@ def is_dead(encoded: bytes, now_ms: int) -> bool:
 
 
 def is_collectable(encoded: bytes, now_ms: int) -> bool:
-    """Whether a key is dead, and no key that is made now would be ended by what is left of it."""
+    """Whether a key is dead, and its tombstone would no longer cancel a key created now."""
     if (at_ms := lone_death_ms(encoded)) is not None:
         return at_ms <= max(now_ms, 0)
     return is_dead(encoded, now_ms) and ends_until_ms(encoded) < max(now_ms, 0)
 
 
 def ends_until_ms(encoded: bytes) -> int:
-    """Up to when a state ends the origins that it has not seen; -1 if it ends none by time."""
+    """The time up to which a state's deletes cancel unseen writes; -1 if they cancel none."""
     try:
         ended = filter(None, map(ended_by, values_of(decode_siblings(encoded))))
         return max((one.at_ms for one in ended), default=-1)
@@ -70,13 +70,13 @@ def ends_until_ms(encoded: bytes) -> int:
 def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
     """The encoded tombstone that may take the place of all siblings of a state.
 
-    It has the time of the newest of them. So where the newest value is shown, it hides the
-    concurrent ones that they hid, and no others. That of a data type has seen all their entries,
-    so a concurrent update brings back none, whether they had it or had removed it. It also repeats
-    what deletes have ended (`datatypes/merging/deletes.py`), and their stamps.
+    It has the time of the newest sibling. So in a bucket that shows the newest value, it hides
+    exactly the concurrent values that the siblings hid. A data type's tombstone has seen all
+    entries of the siblings, present or removed, so a concurrent update revives none. It also keeps
+    their stamps, and the origins that deletes have ended (`datatypes/merging/deletes.py`).
 
-    If it `wins`, which needs level 4, it also ends the concurrent versions of a data type, unless
-    their key was made anew later. Only so does it hide an older text that it has not seen.
+    With `wins`, which needs level 4, it also cancels concurrent versions of a data type, unless
+    they recreated the key later. Without that, an older text that it has not seen would show.
 
     Raises:
         CodecError: a stored value is malformed.

@@ -31,9 +31,10 @@ _INSTANT = struct.Struct(f">{ACTOR_BYTES}sQQ")
 
 
 def values_of(state: Siblings) -> list[tuple[Dot, Value]]:
-    """The values and tombstones of a state, with the instants that its touches give them.
+    """The values and tombstones of a state, with the expiries that its touches set.
 
-    Of concurrent touches the longer one counts. Values that a higher stamp outranks are left out.
+    Among concurrent touches, the latest expiry wins. Values that a higher stamp outranks are left
+    out.
 
     Raises:
         CodecError: a stored value is malformed.
@@ -68,7 +69,7 @@ def _until(value: Value, at_ms: int) -> Value:
 def expired_dots(state: Siblings, cluster_ms: Callable[[], int]) -> Context:
     """The context that covers as many expired values as possible, and nothing else that is live.
 
-    Those of a data type are left out: they still say which entries of their siblings are removed.
+    Values of a data type are left out: they still record which entries were removed.
 
     Raises:
         CodecError: a stored value is malformed.

@@ -8,7 +8,7 @@ import enum
 
 @enum.unique
 class Feature(enum.Enum):
-    """Each has the level that introduces it, and its name in a refusal."""
+    """A feature: the level that introduces it, and its name in error messages."""
 
     DATA_TYPES = 2, "a data type"
     EXPIRY = 2, "expiry"

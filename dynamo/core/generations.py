@@ -1,5 +1,9 @@
 """The generations of buckets. A flush (FLUSHDB) begins a new one, which has no keys.
 
+    SET k a    stores k in generation 0
+    FLUSHDB    begins the next generation; no key is touched
+    GET k      reads k in the new generation: nil, even where the old k is still on disk
+
 The generation is part of the encoded key (`core/ids.py`). So a key from before a flush and the key
 of the same name after it are two keys. Nothing merges, ranks or compares them, and states, hints,
 repair, session tokens and links need no rule for flushes. Generation 0 takes no bytes.
@@ -14,12 +18,12 @@ The current generation of a bucket is a fact, and the highest wins. No step read
 2. A node that is asked about another generation than its own holds its reply back until it has
    exchanged facts with the sender (`node/generations/guard.py`).
 3. By 1 and 2, a request that begins after the flush's answer cannot meet its quorum before its
-   coordinator knows of the flush, however long that was away.
-4. A request whose generation has passed when it ends is made again in the current one
+   coordinator knows of the flush, however long the coordinator was down.
+4. If a request's generation is flushed before the request ends, it is retried in the current one
    (`node/requests/flushed.py`). So it shows no earlier key, and writes none that is flushed.
 5. A flush first learns the generation from a flush quorum, and takes the next one. That quorum
-   meets those of all earlier flushes and writes, so the new generation has no earlier write.
-   Concurrent flushes may take the same, and are then one flush.
+   intersects the quorums of all earlier flushes and writes, so the new generation has no earlier
+   write. Concurrent flushes may take the same generation, and are then one flush.
 6. A generation begins only when a flush quorum has the one before. So a flush that has failed is
    at most one ahead, and can have no effect after a later one was answered.
 7. A node that copies a partition is told all generations as in 2. So moves and refills keep 1 true.
@@ -47,7 +51,7 @@ from dynamo.core.regions.facts import RegionFacts
 from dynamo.errors import CodecError
 
 FLUSHED_BUCKETS_MAX: Final = 1024
-"""Each keeps its fact for ever."""
+"""The most buckets that can ever be flushed, since each keeps its gossiped fact for ever."""
 
 NUMBER_MAX: Final = 2**62
 
@@ -94,13 +98,13 @@ class Generations:
     # -- facts -----------------------------------------------------------------------------------
 
     def apply(self, fact: Fact) -> Fact:
-        """Take up a newer fact, and return what counts of it. Raises `CodecError`."""
+        """Apply a newer fact, and return the generation now in force. Raises `CodecError`."""
         heard = decode_generation(fact)
         self.known[heard.bucket] = current = max(heard, self._first(heard.bucket))
         return current.to_fact()
 
     def stored(self, fact: Fact) -> None:
-        """A fact of any kind is on disk."""
+        """Note that a fact, of any kind, has reached the disk."""
         if fact.name[:1] == GENERATION:
             self._stored[fact.name[1:]] = decode_generation(fact)
 
@@ -115,9 +119,10 @@ class Generations:
     def after(self, generation: Generation) -> Generation:
         """The generation that follows another.
 
-        Its number ends in the origin of the share. So it is not one from before a region joined,
-        of which a write that crossed the join may have left a key. After the end of a share it
-        ends in the highest origin, so that no flush that failed before is ahead of it.
+        In a shared bucket, the low bytes of the number are the share's origin. So the number
+        differs from those used before a region joined, under which a write concurrent with the join
+        may have left a key. After sharing ends, the low bytes are all ones, so that no earlier
+        failed flush has a higher number.
         """
         region_config, origin, bits = self._regions.region_config, b"", 8 * _ORIGIN_BYTES
         if share := region_config.share_of(generation.bucket):
@@ -154,7 +159,7 @@ class Generations:
         return self.tagged(encode_key(key)) if self.known else encode_key(key)
 
     def tagged(self, plain: bytes) -> bytes:
-        """A key or a prefix of generation 0 in the current generation."""
+        """Add the current generation's tag to an untagged key or prefix."""
         known = self.known.get(prefixes_of(plain)[0]) if self.known and plain else None
         if known is None:
             return plain

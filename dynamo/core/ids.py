@@ -29,15 +29,15 @@ BUCKET_BYTES_MAX = 400
 KEY_BYTES_MAX = 8192
 
 PROCESSES_MAX = 256
-"""Of one `dynamo serve`."""
+"""The most processes of one `dynamo serve`."""
 
 DEFAULT_BUCKET_TYPE = b"default"
 
 TAG_START = bytes.fromhex("f7c1d09a5e83b46c")
-"""Begins the tag of a generation, and so no name. It is not UTF-8, and is otherwise random."""
+"""The prefix of a generation tag, which no key name may have. Random bytes, invalid as UTF-8."""
 
 TAG_BYTE = TAG_START[0]
-"""An encoded key without this byte has no tag. That is ten times as quick to find out."""
+"""An encoded key without this byte has no tag. Testing for it is ten times as fast as parsing."""
 
 _NUMBER_BYTES = 8
 _TAG_BYTES = len(TAG_START) + _NUMBER_BYTES
@@ -51,7 +51,7 @@ def is_node_id(text: str) -> bool:
 
 
 def process_id(node: str, number: int) -> NodeId:
-    """The name of a process of `dynamo serve --processes`. The first has that of the settings."""
+    """The node id of a process of `dynamo serve --processes`. The first keeps the plain name."""
     return NodeId(node if number == 1 else f"{node}-{number}")
 
 
@@ -131,7 +131,7 @@ def decode_bucket(encoded: bytes) -> Bucket:
 
 
 def generation_tag(number: int) -> bytes:
-    """What stands between bucket and name in the encoded keys of a generation."""
+    """The bytes between bucket and name in a generation's encoded keys; b"" for generation 0."""
     return TAG_START + number.to_bytes(_NUMBER_BYTES) if number else b""
 
 
@@ -144,7 +144,7 @@ def generation_of(encoded_key: bytes) -> tuple[bytes, int]:
 
 
 def generation_prefix(encoded_key: bytes) -> bytes:
-    """All of a valid key that stands before its name."""
+    """The part of a valid encoded key before its name: bucket type, bucket and tag."""
     at = len(prefixes_of(encoded_key)[0])
     return encoded_key[: at + _TAG_BYTES * encoded_key.startswith(TAG_START, at)]
 
@@ -188,7 +188,7 @@ def decode_key(data: bytes) -> Key:
     """The inverse of `encode_key`, for a key of any generation.
 
     Raises:
-        CodecError: `data` is no encoded key.
+        CodecError: `data` is not an encoded key.
     """
     type_end, bucket_end = check_encoded_key(data)
     if TAG_BYTE in data:
@@ -197,7 +197,7 @@ def decode_key(data: bytes) -> Key:
 
 
 def check_encoded_key(data: bytes) -> tuple[int, int]:
-    """Where bucket type and bucket end. Raises as `decode_key`, which takes twice as long."""
+    """The end offsets of bucket type and bucket. Validates like `decode_key`, in half the time."""
     if TAG_BYTE in data:
         data = untagged(data)
     type_end = 1 + data[0] if data else 0

@@ -5,7 +5,7 @@ from typing import Final, NamedTuple, TypeGuard
 
 TTL_S_MIN: Final = 0.001
 TTL_S_MAX: Final = 10 * 365 * 86_400
-"""Ten years. A Unix time that is sent by mistake is more, and so is refused."""
+"""Ten years. A Unix timestamp sent by mistake is larger, and so is refused."""
 
 
 class Lifetime(NamedTuple):
@@ -13,7 +13,7 @@ class Lifetime(NamedTuple):
 
     Attributes:
         ttl_s: 0 if it never expires.
-        jitter: the share of `ttl_s` by which it may be shorter or longer, so that values written
+        jitter: the fraction of `ttl_s` by which it may be shorter or longer, so that values written
             together do not expire together.
     """
 

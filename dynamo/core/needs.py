@@ -1,4 +1,4 @@
-"""A quorum as a list of needs: so many of these nodes, counted by node or by machine.
+"""A quorum as a list of needs, each a number of answers from a set of nodes or machines.
 
 While a partition moves from one replica set to another, a request needs its quorum in both. So it
 has a replica in common with every request that knows only one of the sets, and none of them can
@@ -7,11 +7,11 @@ miss a write of the other (`core/cluster/placement.py` has the proof).
     old A B C, new A B D, W=2        enough: A B, or A C D, or B C D
 
 A node in both sets counts in both. A stand-in counts where the node that it replaces does. If there
-are too few stand-ins for a set, a sloppy quorum needs those of its places that are filled, and W
-nodes in all. So any W nodes take a sloppy write, as when nothing moves.
+are too few stand-ins for a set, a sloppy quorum needs only as many answers as the set has filled
+slots, and W nodes in all. So any W nodes take a sloppy write, as when nothing moves.
 
 The sets can have different sizes: the cluster or the bucket's `n_val` grows or shrinks. Then a set
-of s nodes needs the same share of them, R * s / N rounded up. Since R + W > N, two such quorums
+of s nodes needs the same fraction of them, R * s / N rounded up. Since R + W > N, two such quorums
 still have a node in common.
 
 Where nodes share machines, `node_confirms` also counts machines, over both sets together.
@@ -41,7 +41,7 @@ class Need(Struct, frozen=True, eq=False):
         count: how many must answer.
         of_primaries: stand-ins do not count.
         places: only these primaries and their stand-ins count; None if all do.
-        machines: of each node, if machines are counted.
+        machines: the machine of each node, if distinct machines are counted.
     """
 
     what: str
@@ -72,9 +72,9 @@ def needs_of(
 
 
 def fewest(needs: Iterable[Need]) -> tuple[int, Set[NodeId] | None] | None:
-    """How many primaries meet all needs, and of which they must be (None: any). For pages.
+    """For batches: how many primaries meet all needs, and from which set (None: any).
 
-    None if it matters which of those answer, so that only a tally can tell.
+    None if machines are counted, which takes a tally.
     """
     count, among = 0, None
     for need in needs:
@@ -87,13 +87,13 @@ def fewest(needs: Iterable[Need]) -> tuple[int, Set[NodeId] | None] | None:
 
 
 def scaled_quorum(needed: int, nodes: int, n: int) -> int:
-    """How many of some nodes correspond to `needed` of n."""
+    """Scale a quorum of `needed` out of `n` to a set of `nodes`, rounding up."""
     return min(-(-needed * nodes // n), nodes)
 
 
 @lru_cache
 def _needs(quorum: ReadQuorum | WriteQuorum) -> tuple[Need, ...]:
-    """In the order in which Riak's errors name them."""
+    """The needs of a quorum, in the order in which Riak's errors name them."""
     confirms = Need("node_confirms", quorum.node_confirms)
     if isinstance(quorum, WriteQuorum):
         durable = Need("DW", max(quorum.dw, 1))

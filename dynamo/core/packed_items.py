@@ -1,6 +1,7 @@
 """Counts the items in MessagePack without decoding them.
 
-An item of one byte can take a hundred in memory, and decoders limit each array or map only alone.
+An item of one byte can take a hundred in memory, and decoders limit only the length of each array
+or map, not the total.
 """
 
 from typing import Final
@@ -17,7 +18,7 @@ def items_in(packed: bytes, items_max: int) -> int:
     """The items at all depths, or as many as the headers claim. Counting stops above `items_max`.
 
     Raises:
-        CodecError: it is no MessagePack.
+        CodecError: the bytes are not MessagePack.
     """
     unpacker = msgpack.Unpacker(max_buffer_size=len(packed))
     unpacker.feed(packed)

@@ -78,10 +78,10 @@ class ReadQuorum:
 
 
 def reads_all_writes(read: ReadQuorum, write: WriteQuorum) -> bool:
-    """Whether each such read asks a replica that has acknowledged each such write."""
+    """Whether every read quorum intersects every write quorum: strict, and R + W > N."""
     return not write.sloppy and read.r + write.needed > write.n
 
 
 def are_majorities(read: ReadQuorum, write: WriteQuorum) -> bool:
-    """Whether any two such requests have a primary in common."""
+    """Whether both quorums are strict majorities, so any two requests share a primary."""
     return 2 * min(read.r, write.needed) > write.n and not write.sloppy

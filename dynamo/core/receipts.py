@@ -78,7 +78,7 @@ class Account:
         hints: hints that the coordinator keeps itself because no stand-in was available.
         forwarded_by: the node that received the request, if not the coordinator.
         hop_ms: time that forwarding to the coordinator and back added.
-        term: of the coordinator, if the write was ordered. It rises with each new coordinator.
+        term: the coordinator's term, if the write was ordered. It rises with each new coordinator.
     """
 
     coordinator: NodeId

@@ -26,14 +26,16 @@ NEW: Final = "new"
 KEYS_MAX: Final = 16
 
 BYTES_MAX: Final = 1500
-"""2,000 characters, which fit into a cookie. Above this the oldest keys are left out, but never the
-newest."""
+"""The size limit of a token: 2,000 characters in base64, which fit into a cookie.
+
+Above it the oldest keys are left out, but never the newest.
+"""
 
 WHOLE_ACTORS_MAX: Final = 4
 """Longer contexts are kept as `Heads`, so that 16 keys fit."""
 
 ACTORS_MAX: Final = 1024
-"""For one key, in the tokens of one request together. Genuine ones have one for each sibling."""
+"""The most actors of one key in all tokens of a request. Genuine tokens have one per sibling."""
 
 HOME_BYTES: Final = 4
 
@@ -49,8 +51,8 @@ class SessionEntry(NamedTuple):
     Attributes:
         context: the dots that it has read or written.
         primaries: how many primaries surely have stored them.
-        home: the start of the identity of the region whose primaries these are; b"" if unknown. If
-            that region has the dots no more, they were collected, so it need not ask the others.
+        home: a prefix of the id of those primaries' region; b"" if unknown. If that region no
+            longer has the dots, they were collected, so it need not ask other regions.
     """
 
     context: Context
@@ -87,7 +89,7 @@ class SessionState:
         return context if entry is None else entry.join(SessionEntry(context, 0)).context
 
     def read(self, key: bytes, clock: Clock, primaries: int, home: bytes = b"") -> None:
-        """The client is shown a state that has everything of its entry that still exists."""
+        """Record a read. Its state must include every write of the session that still exists."""
         before = self._entries.pop(_hash(key), None)
         if clock.entries:
             entry = SessionEntry(_context_of(clock), primaries, home)
@@ -96,7 +98,7 @@ class SessionState:
             self._entries[_hash(key)] = entry
 
     def wrote(self, key: bytes, clock: Clock, primaries: int, home: bytes = b"") -> None:
-        """A write of the client has left its coordinator with a state of this clock."""
+        """Record a write, given the clock of the coordinator's state after it."""
         before = self._entries.pop(_hash(key), None)
         entry = SessionEntry(_context_of(clock), primaries, home)
         if before is not None and not clock.has_seen(before.context):
@@ -125,7 +127,7 @@ class SessionState:
         """The session of a token, or of several that are separated by commas.
 
         Raises:
-            BadRequest: one is no token.
+            BadRequest: a token is malformed.
         """
         session = cls()
         for token in map(str.strip, tokens.split(",")):

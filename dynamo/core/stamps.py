@@ -1,6 +1,7 @@
 """Stamps, which put the writes of a key in a strict Redis database into one order.
 
-A stamp is bytes that compare as their parts do. Of a key's siblings, only the highest stamp counts.
+A stamp is a byte string that sorts by its parts, from left to right. Among a key's siblings, only
+the value with the highest stamp is visible.
 
     a plain SET          cluster | instant | serial                       this is its *root*
     an ordered update    the root of its base    | term | serial
@@ -12,12 +13,13 @@ A stamp is bytes that compare as their parts do. Of a key's siblings, only the h
 These are the carstamps of Gryff (Burke et al., NSDI 2020), with the ballots of Paxos as terms.
 `node/ordering/` has the protocol. An instant is in microseconds, and near the cluster's time.
 
-A *ballot* is the lowest stamp that a write may get. Its read shows it to the replicas. The ballot
-of an ordered update has a root just above the *floor*, and so above all stamps that were collected.
+A *ballot* is the lowest stamp that a write may get. The read before the write sends it to the
+replicas. The ballot of an ordered update has a root just above the *floor*, and so above all stamps
+that were collected.
 
-A value without a stamp is of a database that merges, or of an earlier level. It always counts, and
-so does the highest stamp of each other cluster. If it has replaced stamped values, it *inherits*
-their stamps in place of one of its own, so that what they outranked stays hidden.
+A value without a stamp comes from a merging database or an earlier level. It is never outranked,
+and neither is the highest stamp of another cluster. If an unstamped value replaces stamped ones, it
+*inherits* their stamps, so that the values which they outranked stay hidden.
 """
 
 import zlib
@@ -46,11 +48,11 @@ INSTANT_US_MAX: Final = 2**63 - 1
 
 
 class OrderPosition(Struct, gc=False):
-    """The place of one update in the order of its key.
+    """The position of one update in the order of its key.
 
     Attributes:
-        stamp: for its result.
-        base: the highest stamp that it has found; b"" if any sibling has none of this cluster.
+        stamp: the stamp for the value that the update writes.
+        base: the highest stamp that it read; b"" if any sibling has no stamp of this cluster.
         is_agreed: a majority holds exactly the state that it has found.
         is_blind: it is a plain SET over stamped values, which it need not decode.
     """
@@ -80,7 +82,7 @@ def cluster_tag(name: str, born_ms: int) -> bytes:
 
 
 def first_serial(drawn: bytes) -> int:
-    """Where a process begins to count its stamps, so that no other makes the same ones."""
+    """A process's first serial. It is random, so that two processes make different stamps."""
     return int.from_bytes(drawn[:_SERIAL_BYTES]) // 2
 
 
@@ -115,7 +117,7 @@ def stamp_after(base: bytes, ballot: bytes, serial: int) -> bytes:
 
 
 def cluster_of(stamp: bytes) -> bytes:
-    """The tag of a stamp or ballot."""
+    """The cluster tag of a stamp or ballot."""
     return stamp[:_CLUSTER_BYTES]
 
 
@@ -148,7 +150,7 @@ def inherited(stamps: Iterable[bytes]) -> bytes:
 
 
 def counting(stamps: Collection[bytes]) -> set[bytes]:
-    """Those stamps of a key's siblings whose values count."""
+    """The stamps of the siblings that no other sibling outranks."""
     winners = highest(stamps).values()
     return {stamp for stamp in stamps if not is_own(stamp) or stamp in winners}
 

@@ -7,14 +7,14 @@ pattern.
 from typing import Final
 
 DECODED_BYTES_PER_STEP: Final = 32
-"""Of a stored value, which may be a data type of many small members."""
+"""Bytes of a stored value decoded per step. It may be a data type of many small members."""
 
 
 class Steps:
     """The work for one client, request or script.
 
     Attributes:
-        steps: all so far. Whoever works adds to it.
+        steps: the total so far. Any code that does work adds to it.
     """
 
     def __init__(self) -> None:

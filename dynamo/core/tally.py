@@ -33,7 +33,7 @@ class Tally:
     """Counts the nodes that have done what a request asked. Each is reported once.
 
     Attributes:
-        good: those nodes.
+        good: the nodes that have succeeded.
     """
 
     def __init__(
@@ -43,7 +43,7 @@ class Tally:
         sets: Sets = (),
         machines: Mapping[NodeId, str] | None = None,
     ) -> None:
-        """The nodes in `slots` are asked; `sets` and `machines` are of their preference list."""
+        """Count replies from `slots`. `sets` and `machines` come from the preference list."""
         self._stands_in_for = dict(slots)
         self._needs = needs_of(quorum, self._stands_in_for.items(), sets, machines or {})
         self._waiting = set(self._stands_in_for)
@@ -60,7 +60,7 @@ class Tally:
         self.good.add(node)
 
     def failed(self, node: NodeId) -> None:
-        """A node refused, was lost, or took too long; also after it has shown a read its clock."""
+        """A node refused, disconnected or timed out. This overrides its earlier success."""
         self._waiting.discard(node)
         self.good.discard(node)
 
@@ -75,7 +75,7 @@ class Tally:
         return self._verdict(self._needs)
 
     def shortfall(self, *, before_sending: bool = False) -> Shortfall:
-        """The first need that is not met, of the nodes among which the request is lost.
+        """The first unmet need in the replica set that has lost its quorum.
 
         Args:
             before_sending: nothing was sent yet, so count the nodes that could be asked.
@@ -125,14 +125,14 @@ class Tally:
 
 
 class ReadTally(Tally):
-    """Also knows when "not found" counts as an answer.
+    """The tally of a read, which also decides when "not found" counts as an answer.
 
     From a stand-in it counts only once all primaries have answered or failed. Otherwise two fast
     stand-ins could outvote the one slow primary that has the value.
 
-    Without `notfound_ok` it does not count among the replicas that *judge*: all, or in a move the
-    old set. New replicas are still copying, so that they hold nothing says nothing about the key.
-    The judges never decide alone that a key is nowhere: the new set may have taken writes alone.
+    Without `notfound_ok`, "not found" does not count from the *judges*: all replicas, or during a
+    move the old set. New replicas are still copying, so a key missing there means nothing. But the
+    judges alone cannot declare a key missing: the new set may have writes that they lack.
     """
 
     def __init__(
@@ -201,7 +201,7 @@ class ReadTally(Tally):
 
     def _possible(self, need: Need) -> Set[NodeId]:
         judges, nodes = self._judges, super()._possible(need)
-        # Wait for the last answer: it tells a key that is nowhere from one on too few nodes.
+        # Wait for the last answer, to distinguish a missing key from one on too few nodes.
         is_open = self._is_denied() and not self._in(judges, self.good)
         if is_open and self._in(judges, self._waiting) and not self._quorum.basic_quorum:
             return nodes | self._missing

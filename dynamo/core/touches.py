@@ -1,14 +1,14 @@
-"""A touch gives the values of a key another instant of expiry, and replaces none of them.
+"""A touch changes the expiry of a key's values without rewriting them.
 
-A touch that wrote a copy of the value would be concurrent with a delete that it crosses, and only
-wall clocks could keep the copy from bringing the value back. So a touch is a sibling that names
-dots (`expiry.py`). Once a write or delete has replaced those dots, it means nothing. Three rules
-make sure that a value never loses its touch, and with it returns to its first instant:
+A touch that wrote a copy of the value would be concurrent with a simultaneous delete, and only wall
+clocks could keep the copy from bringing the value back. So a touch is a sibling that names dots
+(`expiry.py`). Once a write or delete has replaced those dots, it means nothing. Three rules make
+sure that a value never loses its touch, which would restore its original expiry:
 
 1. Only a primary that holds the values makes a touch. So a state or context that covers a touch
    also covers its values, and a write replaces both or neither.
-2. A touch replaces the touches that its coordinator holds, and repeats what they said of values
-   that it leaves alone.
+2. A touch replaces the touches that its coordinator holds, and keeps their expiries for the values
+   that it does not change.
 3. Touches have an actor of their own, because replacing a dot replaces all earlier dots of its
    actor. It is a new one after a key was collected, so that its next dot does not cover a touch
    that a slower replica still holds.
@@ -80,7 +80,7 @@ def state_after_touch(
 
 
 def _touch_actor(state: Siblings, actor: Actor, floor: int) -> Actor:
-    """The actor of this process's touches of a key: its own, plus the number of its first touch."""
+    """This process's actor for touching a key: its own actor plus its first touch's counter."""
     own = int.from_bytes(actor)
     for known in state.entries:
         if 0 < (int.from_bytes(known) - own) % _ACTORS <= floor:

@@ -25,7 +25,7 @@ from dynamo.core.expiry import NEVER_MS
 from dynamo.errors import BadRequest
 
 PAGE_BYTES_MAX: Final = 2**17
-"""Of a `RedisPage` with several keys, whose members a node may have to work on at once."""
+"""The size limit of a `RedisPage` of several keys, which a node may process without a pause."""
 
 _MEMBERS = Meta(min_length=1, max_length=MEMBERS_MAX)  # checked before the members are decoded
 
@@ -40,12 +40,12 @@ class Elements(list[bytes]):
 
 
 class Limits(Struct, frozen=True):
-    """What a bucket takes at a node, so that an import can check a file before it writes.
+    """A bucket's limits at a node, so that an import can check a file before it writes.
 
     Attributes:
-        level: of the cluster. Values expire from level 2 on.
+        level: the cluster's level. Values expire from level 2 on.
         is_redis_database: Redis clients use the bucket.
-        members_max: of one collection.
+        members_max: the most members of one collection.
         time_ms: the cluster's time; 0 from nodes before level 4.
     """
 
@@ -65,11 +65,11 @@ class Limits(Struct, frozen=True):
 
 
 class RedisKey(Struct, frozen=True):
-    """All that a key of Redis clients holds.
+    """The value and the TTL of a Redis key.
 
     Attributes:
-        left_ms: until it expires; None if never.
-        continuation: asks for the next page, if this is one and not the last.
+        left_ms: the time until it expires; None if never.
+        continuation: the token for the next page of members; None if there are no more.
     """
 
     value: RedisValue
@@ -87,7 +87,7 @@ class RedisWrite(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=
     """A `RedisKey` to store.
 
     Attributes:
-        replaces: what the key holds is dropped.
+        replaces: overwrite the key if it exists.
     """
 
     value: (
@@ -106,7 +106,7 @@ class RedisWrite(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=
             raise ValueError("all scores of a sorted set are numbers")
 
     def operations(self, now_ms: int) -> tuple[Operation, ...]:
-        """The update that stores it. The first operation has the result 0 if the key stays."""
+        """The operations that store the key. The first returns 0 if an existing key is kept."""
         value, at_ms = self.value, None if self.left_ms is None else now_ms + self.left_ms
         if isinstance(value, bytes):
             return (SetText(value, None if self.replaces else "missing", at_ms),)
@@ -126,15 +126,15 @@ class RedisWrite(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=
 
 
 class RedisEdit(Struct, frozen=True, forbid_unknown_fields=True):
-    """One change of a key of Redis clients, which keeps its expiry.
+    """One edit of a Redis key. The key keeps its expiry.
 
     Attributes:
         set: the text of a string that exists, or of `field`.
         field: of a hash; without `set` it is removed.
         add, remove: a member of a set.
-        member: of a sorted set; without `score` it is removed.
+        member: a member of a sorted set; without `score` it is removed.
         append: an element for the end of a list.
-        element: of a list; the first equal one is removed.
+        element: an element of a list; the first equal one is removed.
     """
 
     set: str | None = None
@@ -147,7 +147,7 @@ class RedisEdit(Struct, frozen=True, forbid_unknown_fields=True):
     element: str | None = None
 
     def operation(self) -> Operation:
-        """Raises `BadRequest` unless the fields make exactly one."""
+        """The edit as an operation. Raises `BadRequest` unless the fields describe exactly one."""
         match {name: given for name, given in asdict(self).items() if given is not None}:
             case {"field": field, "set": text, **rest} if not rest:
                 return Assign(Kind.HASH, {field.encode(): text.encode()})

@@ -50,7 +50,7 @@ class Value:
     deleted: bool = False
 
     def is_alive(self, now_ms: int) -> bool:
-        """Whether this is no tombstone and has not expired at this cluster time."""
+        """Whether this is not a tombstone and has not expired at this cluster time."""
         return not self.deleted and (self.expires_at_ms is None or now_ms < self.expires_at_ms)
 
     def left_ms(self, now_ms: int) -> int | None:
@@ -63,7 +63,7 @@ class Value:
 
     @property
     def is_touch(self) -> bool:
-        """Whether this is no value, but changes when its siblings expire."""
+        """Whether this is a touch: a marker that changes the expiry of its siblings."""
         return self.deleted and self.content_type == TOUCH_TYPE
 
 

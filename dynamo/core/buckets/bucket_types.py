@@ -16,7 +16,7 @@ from dynamo.core.ids import BUCKET_TYPE_BYTES_MAX, DEFAULT_BUCKET_TYPE, NodeId, 
 from dynamo.errors import BadRequest, CodecError
 
 RESERVED = frozenset({DEFAULT_BUCKET_TYPE, b"any"})
-"""Names that no new type can have: that of buckets without a type, and one that Riak reserves."""
+"""Names that no new type can have: the default type's, and one that Riak reserves."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

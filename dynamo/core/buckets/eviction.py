@@ -1,4 +1,4 @@
-"""The property `eviction`: which live keys of a bucket a node may delete when its disk is short."""
+"""The property `eviction`: which live keys of a bucket a node may delete when its disk runs low."""
 
 import enum
 from collections.abc import Mapping
@@ -14,18 +14,18 @@ class Eviction(enum.StrEnum):
     """Keys with a TTL, the nearest expiry first."""
 
     ALLKEYS_RANDOM = "allkeys-random"
-    """Any keys, at random. Reads leave no record, so there is no policy by last or rarest use."""
+    """Any keys, at random. Reads leave no record, so there is no LRU or LFU policy."""
 
 
 ALLOWED_EVICTION: Final = '"noeviction", "volatile-ttl" or "allkeys-random"'
 
 
 def eviction_errors(given: Mapping[str, object]) -> dict[str, str]:
-    """The error by name, if a client gives an `eviction` that is no policy."""
+    """The error, keyed by property name, if `eviction` is not a known policy."""
     is_valid = given.get("eviction", Eviction.NONE) in [*Eviction]
     return {} if is_valid else {"eviction": f"must be {ALLOWED_EVICTION}"}
 
 
 def eviction_of(properties: Mapping[str, object]) -> Eviction:
-    """The policy in stored properties. Earlier releases stored any value, which evicts nothing."""
+    """The policy in stored properties. An invalid value from an earlier release evicts nothing."""
     return next((one for one in Eviction if one == properties.get("eviction")), Eviction.NONE)

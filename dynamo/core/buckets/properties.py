@@ -1,7 +1,7 @@
 """Bucket properties, and the quorums and conflict policy that follow from them.
 
-Applications choose N, R and W (Dynamo 4.5), per bucket and per request. `property_book` combines
-the layers that a bucket's properties come from.
+Applications choose N, R and W (Dynamo 4.5), per bucket and per request. `property_registry.py`
+combines the layers that a bucket's properties come from.
 """
 
 from collections.abc import Mapping
@@ -46,7 +46,7 @@ class RequestOptions(msgspec.Struct, frozen=True, kw_only=True, cache_hash=True)
 
 NO_OPTIONS = RequestOptions()
 
-_CACHED_MAX = 16  # quorums of reads for each bucket, and as many of writes
+_CACHED_MAX = 16  # cached read quorums per bucket, and as many write quorums
 
 _Quorum = TypeVar("_Quorum", ReadQuorum, WriteQuorum)
 
@@ -55,7 +55,7 @@ _Quorum = TypeVar("_Quorum", ReadQuorum, WriteQuorum)
 class Properties:
     """All properties of a bucket. The fields are those that the store uses.
 
-    Has no slots because it caches what follows from them.
+    The class has no `__slots__`, because it caches derived values.
 
     Attributes:
         rw: None if it was never set; `everything` then has the default.

@@ -1,4 +1,4 @@
-"""The properties of all buckets, combined from the settings and from types and changes made since.
+"""The properties of all buckets, combined from the settings, created types and later changes.
 
     Riak's defaults  <-  the type  <-  changes to the type  <-  changes to the bucket
 
@@ -77,7 +77,7 @@ class _Created(NamedTuple):
 
 
 DecodedFact = _Change | _Created
-"""A decoded and checked fact. Facts are decoded before they are applied, so no invalid one is."""
+"""A decoded and validated fact. Only these can be applied, so invalid facts never are."""
 
 
 class PropertyRegistry:
@@ -139,14 +139,14 @@ class PropertyRegistry:
     def add_built_in(self) -> None:
         """Add the type `redis`, which nodes of level 1 do not know.
 
-        It is neither a setting nor a fact. A type of this name that is one takes its place.
+        A type of the same name in the settings, or created at run time, overrides it.
         """
         default = self._settings[DEFAULT_BUCKET_TYPE]
         self._built_in[REDIS_TYPE] = redis_properties(default, self._claimant)
         self._compute_type(REDIS_TYPE)
 
     def is_built_in(self, name: bytes) -> bool:
-        """Whether a type is there without having been made."""
+        """Whether a type is built in, and not overridden by a configured or created one."""
         return name in self._built_in and name not in self._settings and name not in self._created
 
     def _shown(self) -> dict[bytes, Properties]:
@@ -375,7 +375,7 @@ class PropertyRegistry:
         )
         if start.everything.get("active", True) is not True:
             self._waiting[bucket_type] = properties
-            if self._types.pop(bucket_type, None):  # the built-in one, until this fact was known
+            if self._types.pop(bucket_type, None):  # an inactive type overrides the built-in one
                 self._buckets = {k: v for k, v in self._buckets.items() if k[0] != bucket_type}
             return
         self._waiting.pop(bucket_type, None)

@@ -1,9 +1,9 @@
 """The names, defaults and allowed values of bucket properties.
 
-All but those of `own_errors` are Riak's, and so are the conversions and error texts:
-its clients read the properties of a bucket, change one and write the whole set back. Properties
-that this store does not use (hooks, vector clock pruning, a backend's name) are stored and returned
-anyway.
+Except for those that `own_errors` checks, the properties are Riak's, and so are the conversions and
+error texts: its clients read the properties of a bucket, change one and write the whole set back.
+Properties that this store does not use (hooks, vector clock pruning, a backend's name) are stored
+and returned anyway.
 """
 
 import difflib
@@ -162,8 +162,8 @@ def change_errors(
     """Errors by name if a bucket or type with properties `current` cannot take these changes."""
     good, reasons = coerced(changes)
     new = actual_changes(good, current)
-    # Contradictions that exist already, from changes on other nodes or to the type, are no error of
-    # this change.
+    # Existing contradictions, caused by changes on other nodes or to the type, do not make this
+    # change invalid.
     was = contradictions(current, typed=typed)
     made = contradictions({**current, **new}, typed=typed)
     made = {name: why for name, why in made.items() if name in new or name not in was}
@@ -237,7 +237,7 @@ def _opaque(value: object, deep: int = 0) -> object:
 
 
 def _boolean(value: object) -> bool:
-    if isinstance(value, int):  # bool is one
+    if isinstance(value, int):  # includes bool
         return value > 0
     if isinstance(value, str) and value.lower() in ("true", "false"):
         return value.lower() == "true"

@@ -26,7 +26,7 @@ class InitialProperties(NamedTuple):
     """The properties with which a type was created.
 
     Attributes:
-        given: those that were set.
+        given: the properties that were set explicitly.
         everything: these, and the defaults for the others.
     """
 

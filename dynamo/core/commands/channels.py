@@ -17,10 +17,10 @@ MESSAGE_BYTES_MAX: Final = 8 * 2**20
 
 SCRIPT_MESSAGES_MAX: Final = 1024
 SCRIPT_BYTES_MAX: Final = 2**20
-"""Of the messages of one script, which travel with its reply."""
+"""The size limit for all messages of one script, which travel with its reply."""
 
 _BYTES_PER_STEP: Final = 64
-"""Counted for a script's messages, so that all scripts of a MULTI together have a bound too."""
+"""A script's messages count as work, which bounds them across all scripts of a MULTI."""
 
 SENTINEL_EVENTS: Final = (
     *(b"switch-master", b"sdown", b"odown", b"sentinel", b"slave", b"slave-reconf-done"),
@@ -42,10 +42,10 @@ class Audience(Protocol):
     """The subscriptions of all nodes that can be reached."""
 
     def receivers(self, channel: bytes) -> int:
-        """How many a message would go to."""
+        """How many subscriptions a message on this channel would reach."""
 
     def subscribers(self, topic: Topic) -> int:
-        """How many there are for exactly this channel or pattern."""
+        """How many subscriptions there are to exactly this channel or pattern."""
 
     def names(self, *, of_patterns: bool, prefix: bytes = b"") -> Collection[bytes]:
         """The channels or patterns that have a subscriber."""
@@ -122,7 +122,7 @@ class ScriptChannels:
             raise unsupported(str(error)) from None
         match [words[0].lower(), *words[1:]]:
             case [b"pubsub", _, *_]:
-                return introspect(audience, grants, words, Steps())  # a script is timed
+                return introspect(audience, grants, words, Steps())  # scripts have a time limit
             case [b"publish", channel, message]:
                 if not grants.allow(Permission.PUBLISH, channel):
                     raise _denied(Permission.PUBLISH, channel)

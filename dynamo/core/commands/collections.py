@@ -39,7 +39,7 @@ from dynamo.core.datatypes.operations import (
 def of_named(
     kind: Kind, show: Callable[[ContentNode | None], Reply], *, many: bool = False
 ) -> Planner:
-    """A command that shows something of the member after its key, or of each of `many`."""
+    """A command that reads one named member, or several if `many` is set."""
 
     def plan(caller: Caller, words: Words) -> CommandPlan:
         def render(selected: Selected) -> Reply:

@@ -1,4 +1,4 @@
-"""What a command is, and what the functions of all commands share."""
+"""The types and helpers that all Redis commands share."""
 
 from collections.abc import Callable, Sequence, Set
 from typing import Final, Generic, Protocol, TypeAlias, TypeVar
@@ -17,7 +17,7 @@ from dynamo.core.users.permissions import Permission
 SYNTAX: Final = "ERR syntax error"
 NOT_AN_INTEGER: Final = "ERR value is not an integer or out of range"
 
-_MEMBER_STEPS: Final = 2  # to rank or render it
+_MEMBER_STEPS: Final = 2  # to rank or render one member
 _WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
 _REFUSALS: Final = {
     Refusal.WRONG_KIND: _WRONG_TYPE,
@@ -70,9 +70,10 @@ class CommandSpec(Struct, Generic[_Caller], frozen=True):
     Attributes:
         name: with `|` before a subcommand.
         arity: the number of words, with the name; -n for n or more.
-        needs: the permissions on the selected database; none for only a login; None not even that.
+        needs: the permissions required on the selected database. () requires only a login, and None
+            not even that.
         plan: turns it into operations on keys.
-        reads_with: options with which it also needs `riak_kv.get`, and their first place.
+        reads_with: options that also require `riak_kv.get`, and the index where options begin.
         keys: which words are keys: the first, the last (-1 for the end), and the step. None for a
             command whose first argument is its only key, or that reads and writes no named key.
         key_count_at: which word says how many keys follow it; 0 if none does.
@@ -178,7 +179,7 @@ def too_many() -> Failure:
 
 
 def if_present(kind: Kind, failure: Failure, otherwise: Reply) -> Planner:
-    """A command with a wrong argument that Redis looks at only after it has found the key."""
+    """Fails with `failure` only if the key exists, as Redis does for some bad arguments."""
     return reading(kind, lambda node, _: failure if node.exists else otherwise)
 
 

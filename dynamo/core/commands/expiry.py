@@ -25,7 +25,7 @@ _CONDITIONS: Final[dict[bytes, Literal["lasting", "expiring", "later", "sooner"]
 
 
 class Expiry(NamedTuple):
-    """The arguments of `Touch` and `SetText`. The default is none."""
+    """The expiry arguments of `Touch` and `SetText`. The default is no expiry."""
 
     at_ms: int | None = None
     ttl_ms: int | None = None
@@ -38,7 +38,7 @@ class Scale(NamedTuple):
     is_from_now: bool
 
     def expiry(self, caller: Caller, words: Words, time: bytes, *, least: int = 1) -> Expiry:
-        """What the argument `time` of a command names."""
+        """Parse a command's `time` argument."""
         count = integer(time)
         time_ms = count * self.unit_ms
         at_ms = time_ms + caller.now_ms() if self.is_from_now else time_ms
@@ -96,6 +96,6 @@ def ttl(scale: Scale) -> Planner:
 
 
 def time(caller: Caller, _: Words) -> CommandPlan:
-    """TIME: the cluster's, by which keys expire."""
+    """TIME: the cluster's time, by which keys expire."""
     seconds, milliseconds = divmod(caller.now_ms(), 1000)
     return ready([b"%d" % seconds, b"%d" % (milliseconds * 1000)])

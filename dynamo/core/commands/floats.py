@@ -31,7 +31,7 @@ def score(word: bytes) -> float:
 
 
 def scores(low: bytes, high: bytes) -> Scores:
-    """Two arguments as the ends of a span. One that begins with `(` is not in it."""
+    """Parse two arguments as the bounds of a score range. A leading `(` makes one exclusive."""
     ends = [_FLOAT.fullmatch((end.removeprefix(b"(") or b"0").lstrip()) for end in (low, high)]
     if ends[0] is None or ends[1] is None:
         raise Failure("ERR min or max is not a float")

@@ -61,7 +61,7 @@ def memory_usage(caller: Caller, words: Words) -> CommandPlan:
 
 
 def cursor_of(word: bytes) -> int:
-    """Parse a cursor as C's `strtoul` does, and with it Redis."""
+    """Parse a cursor as Redis does, with the rules of C's `strtoul`."""
     if not re.fullmatch(rb"([+-]?[0-9]{1,20})?", word) or abs(int(word or 0)) >= 2**64:
         raise Failure("ERR invalid cursor")
     return int(word or 0) % 2**64

@@ -1,8 +1,8 @@
 """The patterns of KEYS and MATCH: `*`, `?`, `[a-z]`, `[^a]`; a backslash quotes.
 
 The parts between the stars have fixed lengths. The first must begin the name and the last must end
-it. Each other takes its first place for good, since trying later ones takes exponential time. That
-search is linear for plain text; with `?` or `[`, it takes the name's length times the part's.
+it. Every other part takes its first match, since backtracking takes exponential time. That search
+is linear for plain text; with `?` or `[`, it takes the name's length times the part's.
 """
 
 import re
@@ -17,7 +17,7 @@ from dynamo.core.steps import Steps
 PATTERN_BYTES_MAX: Final = 1024
 
 AT_ONCE_STEPS_MAX: Final = 2**19
-"""For the names of one hash or set, which are matched without a pause."""
+"""The work limit for matching the names of one hash or set, which is done without a pause."""
 
 _COMPARISONS_PER_STEP: Final = 128
 _COMPILE_STEPS: Final = 32  # for each byte of a pattern
@@ -27,7 +27,7 @@ _IN_CLASS: Final = re.compile(rb"\\(.)|(.)-(.)|(.)", re.DOTALL)
 
 
 class _Part:
-    """What stands between two stars, or at an end."""
+    """A part of a pattern between two stars, or before the first or after the last."""
 
     def __init__(self, tokens: list[re.Match[bytes]]) -> None:
         self.length = len(tokens)
@@ -38,7 +38,7 @@ class _Part:
 
     @cached_property
     def regex(self) -> re.Pattern[bytes]:
-        """Is compiled only if a name is long enough for the pattern."""
+        """The compiled part. It is built only once a name is long enough for the pattern."""
         return re.compile(b"".join(map(_regex, self._tokens)), re.DOTALL)
 
 
@@ -74,7 +74,7 @@ class Pattern:
         return list(filter(self._matches, names))
 
     def matches_key(self, name: bytes) -> bool:
-        """Whether a key matches. None is long enough for that to take too long."""
+        """Whether a key matches. Keys are short enough to need no work limit."""
         self._pace.steps += self.steps_for(name)
         return self._matches(name)
 

@@ -27,11 +27,11 @@ _ENDS: Final = {Kind.LIST: (b"LEFT", b"RIGHT"), Kind.ZSET: (b"MIN", b"MAX")}
 
 
 class PopRequest(NamedTuple):
-    """One operation for the first of some keys that has an element.
+    """A pop from the first of several keys that is not empty.
 
     Attributes:
-        keys: each once, by priority.
-        render: makes the reply of a key's name and the outcome, if that has taken something.
+        keys: the distinct keys, in order of priority.
+        render: builds the reply from the key's name and the outcome of a successful pop.
         wait_s: how long it may wait for an element.
         missing: the reply if it finds none, and does not wait.
     """

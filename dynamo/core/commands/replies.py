@@ -6,7 +6,7 @@ from itertools import chain
 from typing import Final, TypeAlias
 
 _COPIED_BYTES_MAX: Final = 256
-"""A longer string stays a piece of its own, so that a reply can be measured before it is made."""
+"""A longer string is not copied, so that a reply can be measured before it is assembled."""
 
 _SHORT_BYTES_MAX: Final = 16 * 1024
 _PIECES_MAX: Final = 1024
@@ -69,7 +69,7 @@ class Several:
 
 @dataclass(frozen=True, slots=True)
 class NoArray:
-    """Null in the place of an array. RESP2 tells it from null in the place of a string."""
+    """A null array, which RESP2 encodes differently from a null string."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +89,7 @@ NO_ARRAY: Final = NoArray()
 
 
 def unsupported(why: str) -> Failure:
-    """The refusal of what Redis may run, and this store does not."""
+    """The error for a request that Redis accepts and this store does not support."""
     return Failure(f"UNSUPPORTED {why}")
 
 
@@ -99,7 +99,7 @@ def float_text(number: float) -> bytes:
 
 
 def quoted(word: bytes) -> str:
-    """A client's word for the text of a `Failure`, which gives the same bytes back."""
+    """A client's argument, cut to 128 bytes, as text for a `Failure`. It keeps invalid UTF-8."""
     return word[:128].decode("utf-8", "surrogateescape")
 
 
@@ -120,7 +120,7 @@ def encode(reply: Reply, protocol: int) -> Iterator[list[bytes]]:
 
 
 def short(reply: Reply, protocol: int) -> bytes | None:
-    """The bytes of a reply that has no elements, if they do not fill an empty buffer."""
+    """Encode a small reply without elements in one piece; None for any other reply."""
     pieces: list[bytes] = []
     if type(reply) is bytes and len(reply) > _SHORT_BYTES_MAX:
         return None

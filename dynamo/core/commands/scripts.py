@@ -1,16 +1,16 @@
 """A script on one key: its commands are applied to one draft, which is stored as one write.
 
-In a strict database it is ordered, and needs nothing more. Where updates merge, nothing declares
-what a script is for, so its promise follows from the operations that it makes.
+In a strict database a script is an ordered update, and needs no further rules. In a merging
+database, its guarantee is inferred from the operations that it performs:
 
-1. Its first operation depends on nothing in the key. It is what it would be as a command.
-2. Increments and expiries commute. As long as it has made no others, it is a counter's update. If
-   it began with an increment, it may also read the TTL or a string, which tells it nothing new.
-3. Any other change may depend on what it has read, so the script has *decided*. That update has
-   one winner, as SET NX has, and its texts are claims. So those of a loser replace no winner's.
-4. Of rival claims that are all pending, any may be about to win, whichever is shown. A script that
-   replaced them would remove that winner. So it is refused until one is confirmed or all have lost.
-   Claims of other regions are no rivals.
+1. The first operation cannot depend on the key's content, so it acts as a plain command.
+2. Increments and expiries commute. A script that does nothing else merges like a counter update. If
+   it began with an increment, it may also read the TTL or the string, which tells it nothing new.
+3. Any other change may depend on what it has read, so the script has *decided*. That update has one
+   winner, as SET NX has, and its texts are claims. So a loser's texts never replace the winner's.
+4. If rival claims are all pending, any of them may still win, whichever is visible. A script that
+   replaced them would remove the winner. So it is refused until one claim is confirmed or all have
+   lost. Claims of other regions are not rivals.
 
 A loser's other changes take effect. They remove or extend only the entries that it has read,
 because a delete spares unseen dots, and an expiry belongs to the incarnation in which it was named.
@@ -48,7 +48,7 @@ from dynamo.core.users.permissions import Permission
 from dynamo.errors import BadRequest
 
 SOURCE_BYTES_MAX: Final = 32 * 2**10
-"""Lua's compiler takes quadratic time for some sources."""
+"""The size limit of a script, since Lua's compiler takes quadratic time for some sources."""
 
 STEPS_MAX: Final = 200_000
 """Microseconds of CPU for all scripts of one update. The interpreter's clock covers commands."""
@@ -83,12 +83,12 @@ class Interpreter(Protocol):
 
 
 def sha_of(source: bytes) -> bytes:
-    """The name of a script."""
+    """The SHA-1 by which EVALSHA names a script."""
     return hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
 
 
 def require_few_scripts(operations: Iterable[Operation]) -> None:
-    """Raise `BadRequest` if an update is too large. A short EVALSHA brings a long source."""
+    """Raise `BadRequest` if an update's scripts are too large. EVALSHA counts the whole source."""
     if sum(len(one.source) for one in operations if type(one) is Script) > _SOURCES_BYTES_MAX:
         raise BadRequest(f"a MULTI's scripts for one key have at most {_SOURCES_BYTES_MAX} bytes")
 
@@ -104,7 +104,7 @@ def run_script(
     channels = ScriptChannels(script, audience, work) if audience else None
     seed = zlib.crc32(b"%b %d %d" % (*draft.dot, work.steps))
     caller = _Caller(script, draft, seed, channels)
-    ranked = draft.ranked  # the script's clock covers what it adds
+    ranked = draft.ranked  # restored below: the script's time limit bounds its ranking work
     try:
         reply = interpreter.run(script, caller.call, seed, work)
     except Failure as failure:
@@ -125,7 +125,7 @@ class _Caller:
     def __init__(
         self, script: Script, draft: Draft, seed: int, channels: ScriptChannels | None
     ) -> None:
-        self.pace = Steps()  # not read, since a script is timed
+        self.pace = Steps()  # never read: scripts have a time limit instead
         self.has_decided = self.has_announced = False
         self.undo: Callable[[], None] | None = None
         self._script = script
@@ -220,4 +220,4 @@ def _commutes(operation: Operation) -> bool:
 
 
 class _Fatal(Failure):
-    """Ends the script."""
+    """An error that ends the script, which cannot catch it."""

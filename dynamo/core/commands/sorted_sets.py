@@ -79,7 +79,7 @@ def zpop(*, takes_highest: bool) -> Planner:
     def plan(caller: Caller, words: Words) -> CommandPlan:
         def render(outcome: Outcome) -> Reply:
             ranking = [] if (found := outcome.found) is None else found.root.ranking
-            if len(words) == 2:  # no pair, also in RESP3
+            if len(words) == 2:  # without a count, the reply is flat even in RESP3
                 return [word for score, name in ranking for word in (name, score)]
             return _scored(ranking[::-1] if takes_highest else ranking)
 
@@ -161,7 +161,7 @@ def _span(by: _By, low: bytes, high: bytes) -> MemberSpan:
 
 
 def _next_name(end: bytes, skips: bytes) -> bytes | None:
-    """The lowest name that comes after an end of BYLEX; None if none does."""
+    """A BYLEX bound as the lowest name after it; None for `+`."""
     if end in (b"-", b"+"):
         return b"" if end == b"-" else None
     if end[:1] not in (b"(", b"["):

@@ -1,7 +1,8 @@
 """The bucket types and properties in a dump, and what a restore does with them.
 
-What is missing is made, and what is there is never changed. If that differs in a property which
-decides what a read returns, the restore is refused: it could hide siblings, or a data type.
+A restore creates missing types and properties, and never changes existing ones. It is refused if an
+existing property that affects reads differs from the dump, since that could hide siblings or a data
+type.
 """
 
 from collections.abc import Mapping
@@ -40,7 +41,7 @@ class RestorePlan(NamedTuple):
 def selected(registry: PropertyRegistry, selection: Selection) -> dict[Bucket, Properties]:
     """The active types, and the buckets with properties of their own, that a selection has."""
     found = registry.in_use()
-    if (redis := registry.of((REDIS_TYPE, b""))) is not None:  # also without a port for it
+    if (redis := registry.of((REDIS_TYPE, b""))) is not None:  # even without a Redis port
         found[Bucket(REDIS_TYPE, b"")] = redis
     return {name: found[name] for name in sorted(found) if selection.includes(name)}
 
@@ -65,11 +66,11 @@ def plan(
     """Compare the entries of a dump with a cluster.
 
     Args:
-        header: of the dump.
+        header: the dump's header.
         registry: the cluster's types and properties.
-        nodes: how many hold partitions.
-        n_val: that of a new type which asks for none.
-        keep_properties: only make missing types, and accept what else differs.
+        nodes: how many nodes hold partitions.
+        n_val: the default `n_val` of a new type.
+        keep_properties: only create missing types, and tolerate all other differences.
 
     Raises:
         BadRequest: an entry is malformed.

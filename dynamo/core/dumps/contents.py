@@ -22,14 +22,14 @@ _T = TypeVar("_T")
 PAGE_KEYS_MAX: Final = 4096
 
 BUCKETS_MAX: Final = 2**14
-"""In a header: over twice the types and buckets that a cluster remembers."""
+"""The most entries in a header: over twice the types and buckets that a cluster remembers."""
 
 ENCODED_BYTES_MAX: Final = 256 * 2**20
 """The most that a header or a page takes. A page is some MiB and one key, whose siblings may exceed
 `siblings_bytes_max` after concurrent writes."""
 
 AWAITED_MAX: Final = 2**15
-"""Chunks of a large collection that were referred to and are still to come (`tries.py`)."""
+"""The most chunks that a dump may have referred to but not yet delivered (`tries.py`)."""
 
 _ChunkIds = Annotated[list[ChunkId], Meta(min_length=1, max_length=2 * AWAITED_MAX)]
 _Column = Annotated[list[bytes], Meta(max_length=PAGE_KEYS_MAX)]
@@ -47,7 +47,7 @@ class Selection(Struct, frozen=True):
     prefix: bytes = b""
 
     def encoded(self) -> bytes:
-        """What exactly these keys begin with when they are encoded.
+        """The encoded prefix that the selected keys have, and no others.
 
         Raises:
             BadRequest: a name is too long, or is given without the one before it.
@@ -74,7 +74,8 @@ class BucketEntry(Struct, frozen=True):
 
     Attributes:
         bucket: empty for a type.
-        properties: a JSON object; all of a type, and those of a bucket that differ from its type's.
+        properties: a JSON object: all properties of a type, or a bucket's differences from its
+            type.
     """
 
     bucket_type: bytes
@@ -91,8 +92,8 @@ class DumpHeader(Struct, frozen=True, kw_only=True):
     """What comes before the keys.
 
     Attributes:
-        level: of the cluster.
-        n_val: what a new type of the cluster has unless it asks for another number.
+        level: the cluster's level.
+        n_val: the cluster's default `n_val` for new types.
     """
 
     origin: DumpOrigin
@@ -105,7 +106,7 @@ class DumpHeader(Struct, frozen=True, kw_only=True):
 
     @property
     def format(self) -> int:
-        """Of the dump. Below level 4 it has no chunks, and earlier releases can read it."""
+        """The dump format. Below level 4 it has no chunks, and earlier releases can read it."""
         return 2 if self.level >= 4 else 1
 
 
@@ -122,7 +123,7 @@ class TriePiece(Struct, frozen=True):
 
     @property
     def size_bytes(self) -> int:
-        """Of the chunks."""
+        """The total size of the chunks."""
         return sum(map(len, self.chunks))
 
 
@@ -130,7 +131,7 @@ _Pieces = Annotated[list[TriePiece], Meta(max_length=PAGE_KEYS_MAX)]
 
 
 class OpenKey(Struct, frozen=True):
-    """An encoded key with its head, and its chunks that the next pages begin with."""
+    """A partly dumped large collection: its encoded key, its head, and the chunks still to come."""
 
     key: bytes
     state: bytes
@@ -204,10 +205,10 @@ class PageWanted(Struct, frozen=True, kw_only=True):
     """Asks for the next page of a dump.
 
     Attributes:
-        bucket_types: those of the header. Keys of others could not be restored.
+        bucket_types: the types in the header. Keys of other types could not be restored.
         behind: from `DumpStart`.
-        best_effort: take what can be reached, if that is not enough to be sure.
-        format: of the dump.
+        best_effort: dump what can be reached, even if acknowledged writes may be missing.
+        format: the dump format.
     """
 
     origin: DumpOrigin
@@ -220,10 +221,10 @@ class PageWanted(Struct, frozen=True, kw_only=True):
 
 
 class Preparation(Struct, frozen=True):
-    """Asks for the types and properties of a dump.
+    """Asks a node to create the bucket types and properties of a dump.
 
     Attributes:
-        keep_properties: only make missing types, and accept what else differs.
+        keep_properties: only create missing types, and tolerate all other differences.
     """
 
     header: DumpHeader
@@ -241,7 +242,7 @@ class PageGiven(Struct, frozen=True):
     """Asks to restore some keys of a dump.
 
     Attributes:
-        undelete: also those that the cluster knows as deleted.
+        undelete: also restore keys that the cluster knows as deleted.
         pieces: as in `DumpPage`.
     """
 

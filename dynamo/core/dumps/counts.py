@@ -1,7 +1,7 @@
-"""How many things a state in a dump may have. Each check raises `CodecError`.
+"""Limits on the number of items in a dumped state. Each check raises `CodecError`.
 
 A frame of some hundred kB expands to 256 MiB, and those bytes could be decoded to fifty times as
-much. So things are counted first. The limits are far above what a cluster makes of a key.
+much. So items are counted first. The limits are far above any state that a cluster produces.
 """
 
 from collections.abc import Sequence
@@ -19,20 +19,23 @@ from dynamo.errors import CodecError
 
 KEY_ENTRIES_MAX: Final = 2**18
 PAGE_ENTRIES_MAX: Final = 2**20
-"""Actors and siblings. Before its last key a page has at most 8 MiB, and each takes 16 bytes."""
+"""The most actors and siblings of a page.
+
+Each takes 16 bytes, and a page has at most 8 MiB before its last key.
+"""
 
 KEY_ITEMS_MAX: Final = 2**22
-"""In the metadata and data types of all siblings. A hash of 10,000 fields has 90,000."""
+"""The most MessagePack items in all siblings of a key. A hash of 10,000 fields has 90,000."""
 
 JOIN_STEPS_MAX: Final = 2**21
-"""The siblings of a data type times their different nodes and entries: 100 sets of 10,000."""
+"""Limits a join's work: siblings times distinct nodes and entries, as in 100 sets of 10,000."""
 
 _LENGTH_BYTES: Final = 4
 _REGISTERS_MAX: Final = 2**hyperloglog.PRECISION_MAX
 
 
 def check_entries(encoded: bytes, before: int) -> int:
-    """Check a state that follows so many entries in its page. Returns their new number."""
+    """Check a state's entry count, given `before` earlier ones in its page. Returns the total."""
     entries = entries_in(encoded)
     if entries > KEY_ENTRIES_MAX or before + entries > PAGE_ENTRIES_MAX:
         raise CodecError(
@@ -58,13 +61,12 @@ def check_items(state: Siblings) -> None:
 
 
 def check_join(values: Sequence[Value]) -> None:
-    """Check siblings before they are joined, which looks for each node and entry in each."""
+    """Check the cost of joining siblings. The join looks up every entry in every sibling."""
     versions = versions_of(values)
     incarnations = [incarnation for version in versions for incarnation in version.incarnations]
     if len(versions) == len(incarnations) == 1 and incarnations[0].kind is not Kind.HLL:
         return
-    # The incarnations of each beginning are joined by themselves, and each is compared with all
-    # others.
+    # There is one join per creation time, and each incarnation is compared with all others.
     beginnings = {
         incarnation.created_at_ms
         for one in versions
@@ -76,7 +78,7 @@ def check_join(values: Sequence[Value]) -> None:
         len(beginnings) * len(incarnations) ** 2,
     )
     while places:
-        nodes = places.pop()  # those that the siblings have at one path
+        nodes = places.pop()  # the siblings' nodes at one path
         entries = [entry for node in nodes for entry in node.entries]
         if any(type(one) is Sketch and len(one.registers) > _REGISTERS_MAX for one in entries):
             raise CodecError("it has a HyperLogLog above the highest precision")

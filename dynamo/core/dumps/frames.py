@@ -20,7 +20,7 @@ _T = TypeVar("_T")
 _NAME: Final = b"dynamo dump "
 FIRST_LINE: Final = _NAME + b"1\n"
 FIRST_LINES: Final = {1: FIRST_LINE, 2: _NAME + b"2\n"}
-"""By format. The pages of format 2 also have chunks (`tries.py`)."""
+"""The first line of each format. The pages of format 2 also have chunks (`tries.py`)."""
 
 _LENGTH_BYTES: Final = 4
 _CHECKSUM_BYTES: Final = 32
@@ -55,9 +55,9 @@ class FrameReader:
     """Reads a dump, and returns nothing that it has not checked. Raises `CodecError`.
 
     Attributes:
-        header: of the dump.
-        offset: where the last sound frame ends.
-        checksum: of that frame.
+        header: the dump's header.
+        offset: where the last valid frame ends.
+        checksum: that frame's checksum.
     """
 
     def __init__(self, read: Callable[[int], bytes]) -> None:
@@ -74,7 +74,7 @@ class FrameReader:
         self.header = self._next(DumpHeader)
 
     def pages(self) -> Iterator[DumpPage]:
-        """All pages. Only if this ends without an error, the dump is whole."""
+        """All pages. The dump is complete only if the iteration ends without an error."""
         partition = 0
         while partition < self.header.partitions:
             page = self._next(DumpPage)

@@ -8,9 +8,9 @@ A merge can be repeated, and keeps whatever is newer. It is not enough in two ca
   dumped one (`Siblings.write`), which it has used before. A context from before the delete, or a
   tombstone that one replica still has, would then replace a write that it has never seen.
 
-In both the values are *reissued*: they get new dots, under an actor that never writes. It follows
-from what is replaced, so two restores at a time make the same dots. They lose their stamps, which
-later writes may have outranked.
+In both cases the values are *reissued*: they get new dots, under an actor that never writes. That
+actor is a hash of the states, so two concurrent restores make the same dots. The values lose their
+stamps, which later writes may have outranked.
 """
 
 import hashlib
@@ -43,7 +43,7 @@ from dynamo.core.values import Value
 from dynamo.errors import BadRequest, CodecError
 
 Outcome = Literal["restored", "kept", "deleted", "expired"]
-"""The key got values of the dump; had them, or newer ones; stays deleted; has expired since."""
+"""The result for one key. "kept" means that it already had the dumped values, or newer ones."""
 
 _COUNTER_MAX: Final = 2**62
 """Far below what a stored state may have, so that later writes find free dots."""
@@ -82,7 +82,7 @@ class Dumped(NamedTuple):
 
 
 def checked_states(keys: Sequence[bytes], states: Sequence[bytes], level: int) -> list[Dumped]:
-    """All of `each_checked`."""
+    """The results of `each_checked` as a list."""
     return list(each_checked(keys, states, level))
 
 
@@ -218,7 +218,7 @@ def _shows_value(state: Siblings, conflicts: Conflicts, now_ms: int) -> bool:
 
 
 def _reissued(dumped: Siblings, replaced: Siblings) -> Siblings:
-    """`replaced` with the dumped values under new dots; the instants of touches go into them."""
+    """`replaced` plus the dumped values under new dots, with their touches applied."""
     # Of values with the same time, readers get the one with the highest dot.
     by_dot = sorted(expiry.values_of(dumped), key=lambda entry: entry[0], reverse=True)
     values = tuple(encode_value(without_stamp(value)) for _, value in by_dot)
@@ -226,7 +226,7 @@ def _reissued(dumped: Siblings, replaced: Siblings) -> Siblings:
 
 
 def _reissued_plain(encoded: bytes) -> bytes:
-    """`_reissued` for one plain value, of whose key nothing is held."""
+    """`_reissued` for one plain value whose key the cluster does not hold."""
     [(actor, (counter, values))] = decode_siblings(encoded).entries.items()
     if stamp_of(values[0]):
         values = (encode_value(without_stamp(decode_value(values[0]))),)

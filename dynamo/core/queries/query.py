@@ -18,8 +18,8 @@ class RangeQuery(NamedTuple):
     """Asks for the rows from `start` to before `stop`.
 
     Attributes:
-        bucket: encoded.
-        field: of an index, in lower case; or `KEYS`.
+        bucket: the encoded bucket.
+        field: an index field in lower case, or `KEYS`.
         stop: b"" for no end.
     """
 
@@ -33,7 +33,7 @@ class RangeQuery(NamedTuple):
         return self.start <= row and (not self.stop or row < self.stop)
 
     def continuation(self, last_row: bytes) -> str:
-        """A text with which any node goes on behind a row."""
+        """A token with which any node can resume the query after this row."""
         return urlsafe_b64encode(last_row + self._checksum(last_row)).decode()
 
     def resumed(self, continuation: str) -> "RangeQuery":

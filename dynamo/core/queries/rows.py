@@ -3,9 +3,9 @@
     among keys     the key's name
     in an index    term | 00 00 | the key's name
 
-In a term 00 is written as 00 01, so a term comes before those that it begins. An integer is its
-sign and length in two bytes, and then its bytes. So every query is one range of rows, and one row
-says where it goes on.
+In a term 00 is written as 00 01, so a term sorts before all terms that have it as a prefix. An
+integer is its sign and length in two bytes, and then its bytes. So every query is one range of
+rows, and one row says where to resume.
 """
 
 import re
@@ -44,7 +44,7 @@ def name_in(field: bytes, row: bytes) -> bytes:
 
 
 def start_in(row: bytes) -> bytes:
-    """What precedes the name in a row of an index; all of a row that is cut before that."""
+    """The part of an index row before the key's name; all of a row that is truncated earlier."""
     return b"".join(row.partition(_END)[:2])
 
 
@@ -61,14 +61,14 @@ def term_in(field: bytes, row: bytes) -> bytes:
 
 
 def held_starts(field: bytes, state: bytes) -> set[bytes]:
-    """What precedes the name in the rows of an encoded state, also of hidden or expired values."""
+    """The `row_start` of each row of an encoded state, including hidden and expired values."""
     return {b""} if field == KEYS else _starts(field, index_entries(state))
 
 
 def shown_starts(
     field: bytes, state: Siblings, conflicts: Conflicts, now_ms: Callable[[], int]
 ) -> set[bytes]:
-    """The same for the values that a read shows. The time is asked for only if one expires.
+    """`held_starts` for only the values that a read shows. Reads the clock only if one expires.
 
     Raises:
         CodecError: a stored value is malformed.

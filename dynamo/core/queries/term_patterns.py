@@ -12,10 +12,10 @@ from dynamo.errors import BadRequest
 
 PATTERN_BYTES_MAX: Final = 1024
 ITEMS_MAX: Final = 1000
-"""Characters, classes and operators, with counted repetitions written out."""
+"""The most characters, classes and operators in a pattern, with counted repetitions expanded."""
 
 FOLDED_MAX: Final = 20
-"""Classes beyond ASCII in a pattern that ignores case. Each takes up to 5 ms to compile."""
+"""The most non-ASCII classes in a case-insensitive pattern. Each takes up to 5 ms to compile."""
 
 _CLASS_NAMES: Final = (
     "alnum alpha ascii blank cntrl digit graph lower print punct space upper word xdigit"
@@ -83,7 +83,7 @@ class TermPattern:
             raise BadRequest(f'Invalid term regular expression "{shown}" : {why}') from error
 
     def is_in(self, term: bytes) -> bool:
-        """Takes at most time in proportion to `items` times the term's length."""
+        """Whether the term contains a match. Takes at most O(`items` * term length) time."""
         return self._accepts(term.decode(self._encoding, errors="replace"))
 
 
@@ -135,7 +135,7 @@ def _items(token: re.Match[str]) -> Iterator[str]:
 
 
 def _named_class(text: str) -> str:
-    """Rust would take an unknown name for a list of characters."""
+    """Validate a class such as `[:alpha:]`. Rust reads an unknown name as a list of characters."""
     if text.strip("[:^]") not in _CLASS_NAMES.split():
         raise ValueError(f"there is no class {text}")
     return text

@@ -46,14 +46,14 @@ class Evidence:
     """The facts that several rules need.
 
     Attributes:
-        vitals: of the nodes that answered.
-        away: members that none of these reaches.
+        vitals: the reports of the nodes that answered.
+        away: members that no answering node can reach.
         refilling: members that lost their disk; their replicas do not count.
         full: members without free space.
         hints: how many wait for each node.
         live: for each `n_val`, the number of partitions by their number of live replicas.
         fewest: the lowest number of live replicas that a key may have.
-        machines: of each member.
+        machines: the machine of each member.
         fewest_machines: the lowest number of machines that the live replicas of a key are on.
         unit: what fails as a whole: a "machine" if some nodes share one, else a "node".
     """

@@ -83,7 +83,7 @@ def history_of(
 
 
 def _step(number: int, of_nodes: Sequence[Sequence[NodeStep]]) -> Step:
-    """Two steps of a node with another clock may fall into one; its rate counts once."""
+    """Combine the nodes' steps. If two steps of one node fall together, its rate counts once."""
     steps = [step for of_node in of_nodes for step in of_node]
     return Step(
         at_ms=number * STEP_MS,

@@ -31,9 +31,9 @@ from dynamo.core.values import TOUCH_TYPE, Value
 from dynamo.errors import NotReady
 
 EXCERPT_BYTES_MAX: Final = 256 * 1024
-"""The siblings of one copy share this equally."""
+"""The size limit of one copy's excerpt, divided equally among its siblings."""
 
-_MEMBER_BYTES: Final = 256  # so that an excerpt has at most a thousand
+_MEMBER_BYTES: Final = 256  # limits an excerpt to about a thousand members
 _BEGINNING_BYTES: Final = 2048
 _TYPE_CHARS_MAX: Final = 200
 
@@ -167,7 +167,7 @@ def excerpt_of(
 def _first_members(
     value: Value, now_ms: int, bytes_max: int, chunks: ChunkSource | None
 ) -> Content | None:
-    """A large collection with only those; None if they cannot be read at once."""
+    """A large collection cut to its first members; None if they cannot be read at once."""
     with suppress(NotReady):
         incarnations = to_version(value, None if chunks is None else Forest(chunks)).incarnations
         content, first = as_one(shown_of(incarnations, now_ms, now_ms)) or incarnations[-1], {}

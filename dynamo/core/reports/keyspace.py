@@ -12,7 +12,7 @@ class KeySample(Struct, frozen=True, kw_only=True):
     """The live keys that one node has found in a part of a bucket.
 
     Attributes:
-        partitions: how many that part is; it may be a fraction of one.
+        partitions: how many partitions the sample covers; it may be fractional.
         expiring: the keys that have a TTL.
         ttl_ms: the sum of their TTLs.
     """

@@ -58,7 +58,7 @@ class Members(Struct, frozen=True, kw_only=True):
 
     @property
     def present(self) -> list[Member]:
-        """Those that are not removed."""
+        """The members that are not removed."""
         return [member for member in self.members if member.state != "removed"]
 
 

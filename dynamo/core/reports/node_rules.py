@@ -25,7 +25,7 @@ _MEDIAN_REQUESTS_S_MIN: Final = 0.5
 
 NOTICED_FRACTION: Final = 0.001
 ALARMING_FRACTION: Final = 0.05
-"""Shares of requests that fail."""
+"""The fractions of failed requests above which the verdict warns, and raises an alarm."""
 
 _SIGNS: Final[Mapping[str, Callable[[Vitals], object]]] = {
     "full": lambda vitals: vitals.is_full,
@@ -215,12 +215,12 @@ def wrong_clocks(seen: Evidence) -> Iterator[Finding]:
 
 
 def uncertified(seen: Evidence) -> set[NodeId]:
-    """The nodes of which a certificate has expired."""
+    """The nodes with an expired certificate."""
     return seen.where(lambda vitals: (vitals.certificate_left_s or 0) < 0)
 
 
 def expired_certificates(seen: Evidence) -> Iterator[Finding]:
-    """Certificates that have expired. Nodes that seem to be away may only be refused for that."""
+    """Expired certificates. They can make running nodes look as if they were down."""
     if expired := uncertified(seen):
         yield Finding(
             Tone.BAD,

@@ -27,7 +27,7 @@ class _Machine(NamedTuple):
     """The nodes on one machine that a request for some partition can use.
 
     Attributes:
-        primaries: those whose answers count.
+        primaries: the primaries whose answers count.
         refilling: primaries that are asked, so nobody stands in, but whose answers do not count.
         spare: nodes that can stand in.
     """
@@ -40,7 +40,10 @@ class _Machine(NamedTuple):
 _Supply = Sequence[_Machine]
 
 _Kind = tuple[tuple[int, _Machine], ...]
-"""The machines of some primaries, each with its size. Few partitions differ in it."""
+"""The machines of a partition's primaries, each with its size.
+
+Most partitions are alike in this.
+"""
 
 
 def _after_a_failure(supply: _Supply) -> list[_Supply]:
@@ -74,7 +77,7 @@ def _supplies(
     staying: Set[NodeId],
     refilling: Set[NodeId],
 ) -> dict[_Supply, int]:
-    """What partitions have among the nodes that are `up`, and how many partitions have it."""
+    """The usable nodes per machine, each such supply with the number of partitions that have it."""
     sizes = Counter(machine_of[node] for node in staying & up)
 
     def kind_of(live: Set[NodeId]) -> _Kind:
@@ -121,13 +124,13 @@ class Outlook:
     """The requests that cannot meet their quorums, as a subject: "all writes with ...".
 
     Attributes:
-        now: empty if all can.
+        now: the requests that fail now; empty if none does.
         after_a_failure: the same if one more machine fails.
     """
 
     def __init__(self, seen: Evidence) -> None:
         self._seen = seen
-        # If only some links are broken, the node that reaches the fewest tells the worst.
+        # If only some links are broken, judge by the node that reaches the fewest others.
         cut_off = {node: {*vitals.unreached} - seen.away for node, vitals in seen.vitals.items()}
         worst = max(cut_off, key=lambda node: len(cut_off[node]), default=seen.situation.me)
         lost = seen.away | cut_off.get(worst, set())
@@ -144,7 +147,7 @@ class Outlook:
     def _supplies_without(
         self, lost: set[NodeId], refilling: set[NodeId]
     ) -> dict[int, list[_Supply]]:
-        """For each `n_val`, what its partitions have."""
+        """For each `n_val`, the supplies of its partitions without the `lost` nodes."""
         situation, machines = self._seen.situation, self._seen.machines
         up = {one.node for one in situation.nodes} - lost
         staying = {one.node for one in situation.nodes if one.state in _STAYING}
@@ -165,7 +168,7 @@ class Outlook:
                     for left in (_after_a_failure(supply) if failures else [supply])
                 ]
                 if not all(met):
-                    # One machine is not the worst case of all partitions, unless too few are left.
+                    # A failure may hit only some partitions, unless too few nodes are left for any.
                     sizes = self._running[failures:]
                     too_few = sum(sizes) < quorum.needed or len(sizes) < quorum.node_confirms
                     is_total[kind, quorums] = too_few or not (failures or any(met))

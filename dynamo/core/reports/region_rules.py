@@ -10,12 +10,12 @@ from dynamo.core.reports.wording import many
 LAG_MS_MAX: Final = 60_000
 
 CLOCK_MS_MAX: Final = 1000
-"""Values expire by each region's own time."""
+"""The tolerated clock skew between regions. Values expire by each region's own time."""
 
 AUTHORITY_S_MIN: Final = 30 * 86_400
 
 PAUSE_KEYS_MIN: Final = 100_000
-"""From so many dead keys on, a pause is suggested for a region that cannot be reached."""
+"""With at least this many dead keys, a pause is suggested for a region that cannot be reached."""
 
 _STATUS: Final = "`dynamo region status` has the details."
 

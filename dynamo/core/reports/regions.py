@@ -180,7 +180,7 @@ def of_all(own: Regions, others: list[Regions], silent: list[str]) -> Regions:
 
 
 def slowest(keys: Iterable[SlowKey | None]) -> SlowKey | None:
-    """The one of some keys that an operator should hear of: stuck, or else on its way."""
+    """The key most worth reporting: a stuck one, or else one in transit."""
     found = filter(None, keys)
     return max(
         found, key=lambda it: (bool(it.problem), it.arrived_bytes, it.waited_ms), default=None

@@ -10,7 +10,7 @@ SAFE = "Data is safe"
 
 
 def missing_replicas(seen: Evidence, outlook: Outlook) -> Iterator[Finding]:
-    """Partitions with fewer live replicas than `n_val`; tells of the buckets that are worst off."""
+    """Partitions with fewer live replicas than `n_val`, reported for the worst affected buckets."""
     usual = seen.situation.n_val
     short = [n for n, live in seen.live.items() if min(live) < n]
     if not short:

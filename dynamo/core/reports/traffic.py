@@ -16,7 +16,7 @@ COUNTED_KEYS_MAX: Final = 256
 HOT_KEYS_MAX: Final = 10
 
 REQUESTS_MAX: Final = 10
-"""Of slow and of failed requests each, so that a flood of one kind does not hide the other."""
+"""The most slow requests shown, and the most failed ones, so that neither kind hides the other."""
 
 
 class FrequentKeys:

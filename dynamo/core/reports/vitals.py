@@ -15,7 +15,7 @@ from dynamo.core.reports.tombstones import ExpiredKeys
 State = Literal["waiting", "joining", "receiving", "member", "leaving", "gateway"]
 
 RECENT_MIN = 5
-"""For so many minutes a failure is mentioned."""
+"""How many minutes a failure stays in the report."""
 
 FREE_BYTES_MIN: Final = 16 * 2**20
 """A disk with less free space counts as full, unless that is over a sixteenth of a small store."""
@@ -188,9 +188,9 @@ class Situation(Struct, frozen=True, kw_only=True):
     Attributes:
         me: the node that asked the others.
         nodes: the members that are not removed.
-        n_val: of buckets that have none of their own.
-        replica_sets: for each `n_val` that a bucket has.
-        quorums: those in use, each with the bucket types and buckets that have them.
+        n_val: the default `n_val`.
+        replica_sets: the replica sets for each `n_val` in use.
+        quorums: the quorums in use, each with the bucket types and buckets that have them.
     """
 
     me: NodeId

@@ -1,4 +1,4 @@
-"""What an administrator asks about users, and is answered."""
+"""The requests and responses of user administration."""
 
 from typing import Annotated, Final
 

@@ -1,7 +1,7 @@
 """Grants on channels.
 
-Channels belong to no database. So in a grant on the bucket type `redis`, the place of the bucket
-holds a channel, or the beginning of channels and a `*`.
+Channels belong to no database. So in a grant on the bucket type `redis`, the bucket field holds a
+channel name, or a prefix followed by `*`.
 """
 
 from collections.abc import Iterable
@@ -21,12 +21,12 @@ class ChannelGrants(NamedTuple):
 
     @classmethod
     def among(cls, grants: Iterable[Grant]) -> "ChannelGrants":
-        """Those of a user with these grants."""
+        """The channel grants among a user's grants."""
         own = (one for one in grants if one.permission in OF_CHANNELS)
         return cls(tuple(f"{one.permission} {one.bucket or '*'}" for one in own))
 
     def allow(self, permission: Permission, name: bytes, *, is_prefix: bool = False) -> bool:
-        """Whether they cover a channel, or all channels that begin with `name`."""
+        """Whether the grants cover a channel, or with `is_prefix` all that begin with `name`."""
         asked = b"%b %b" % (permission.encode(), name)
         return any(
             asked.startswith(entry[:-1]) if entry[-1:] == b"*" else asked == entry and not is_prefix

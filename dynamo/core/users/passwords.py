@@ -27,7 +27,7 @@ def generated(drawn: bytes) -> str:
 
 
 def is_generated(password: str) -> bool:
-    """Whether it has the form of `generated`, as those that `dynamo prepare` makes ahead."""
+    """Whether a password has the form of a generated one, such as from `dynamo prepare`."""
     return re.fullmatch(rf"{GENERATED_PREFIX}[A-Za-z0-9_-]{{43}}", password) is not None
 
 

@@ -20,13 +20,13 @@ class Rates:
     def take(self, subject: Hashable, count: int, now_s: float, events: int = 1) -> float:
         """Count events and return 0, or refuse them and return the seconds until one is allowed.
 
-        If one is allowed, all are, and later ones wait for longer. Otherwise more than `count` at
-        once could never happen.
+        Several events are allowed together as soon as one is, and later events wait longer.
+        Otherwise a batch of more than `count` could never pass.
         """
         before_s = max(self._full_at_s.pop(subject, now_s), now_s)
         share_s = self._period_s / count
         wait_s = before_s + share_s - now_s - self._period_s
-        is_allowed = wait_s < 1e-9  # the sum of `count` shares may be rounded up
+        is_allowed = wait_s < 1e-9  # tolerates rounding errors
         self._full_at_s[subject] = before_s + events * share_s if is_allowed else before_s
         if len(self._full_at_s) > SUBJECTS_MAX:
             del self._full_at_s[next(iter(self._full_at_s))]

@@ -21,11 +21,11 @@ _COUNT_MAX: Final = 2**47
 _Count = Annotated[int, msgspec.Meta(ge=0, le=_COUNT_MAX)]
 
 Name = tuple[str, ...]
-"""Of an entry: its kind, then what tells it from others of the kind."""
+"""The name of an entry: its kind, then whatever identifies it within that kind."""
 
 
 class UserEntry(NamedTuple):
-    """One thing that a user has or had. The greater entry wins."""
+    """A grant, password or limit of a user, possibly revoked. The greater entry wins a join."""
 
     changes: _Count = 0
     is_revoked: bool = True
@@ -70,7 +70,7 @@ class UserRecord(msgspec.Struct, frozen=True, array_like=True):
         return replace(self, entries=tuple(sorted(entries.items())))
 
     def join(self, other: "UserRecord") -> "UserRecord":
-        """What follows from both versions."""
+        """The join of two versions of this record."""
         if self._life != other._life:
             return max(self, other, key=lambda record: record._life)
         # Sorted, so the greater of two entries of one name comes last and stays.

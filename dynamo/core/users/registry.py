@@ -1,4 +1,4 @@
-"""All users that a node knows, in the form in which requests are checked, and changes of them."""
+"""The users that a node knows: their grants for checking requests, and changes to them."""
 
 import re
 from typing import Final
@@ -24,7 +24,7 @@ LOCAL_ADMIN: Final = "local-admin"
 """The user whose password each node keeps in its data directory. No fact has this name."""
 
 NAMES_MAX: Final = 2048
-"""Of users, including removed ones: the fact of a removal stays."""
+"""The most user names, including removed users, whose facts are kept."""
 
 USER_BYTES_MAX: Final = 32 * 2**10
 ALL_BYTES_MAX: Final = 4 * 2**20
@@ -43,8 +43,8 @@ class User:
 
     Attributes:
         passwords: in their stored forms; the current one first.
-        channels: those that it may use.
-        info: all the rest.
+        channels: the channels that the user may use.
+        info: the name, grants and rate limit.
     """
 
     def __init__(self, name: str, record: UserRecord) -> None:
@@ -78,7 +78,7 @@ class UserRegistry:
     """The users among the facts.
 
     Attributes:
-        users: those that exist, by name.
+        users: the existing users, by name.
     """
 
     def __init__(self) -> None:
