@@ -1,8 +1,9 @@
 """Finds on the disk the objects that may match a query, in the order of their rows.
 
-Keys are in order within each partition, so those of the asked partitions are merged. Terms are in
-order in their own table. A long row is cut in its storage key (`records.py`), so rows that agree in
-all that is kept of them, their *stem*, are in no order. Whoever reads them must take all, and sort.
+Keys are sorted within each partition, so the requested partitions are merged. Terms are sorted in
+their own table. A long row is truncated in its storage key (`records.py`), and the part that
+remains is its *stem*. Rows with the same stem are unordered, so the caller must read all of them
+and sort them.
 """
 
 import heapq
@@ -29,8 +30,8 @@ class Candidate(NamedTuple):
     """An object, or an entry of an index.
 
     Attributes:
-        stem: the row, as far as it is in order.
-        storage_key: its own.
+        stem: the leading part of the row, by which candidates are sorted.
+        storage_key: the storage key of the object or index entry.
         key: encoded; b"" if the storage key is cut.
         owner: the storage key of its object if the storage key is cut, else b"".
     """
@@ -44,13 +45,13 @@ class Candidate(NamedTuple):
 def candidates(
     engine: Engine, query: RangeQuery, partitions: Sequence[int], expected: int
 ) -> Iterator[Candidate]:
-    """All durable candidates by their stems, read as they are taken; terms of any partition.
+    """Lazily yield the durable candidates, sorted by stem. Terms are not filtered by partition.
 
     Args:
-        engine: where they are.
-        query: which.
+        engine: the storage engine.
+        query: the range to search.
         partitions: where to look for keys.
-        expected: about so many will be taken.
+        expected: about how many candidates the caller will take.
 
     Raises:
         StorageError: the disk cannot be read.
@@ -66,9 +67,7 @@ def candidates(
 
 
 def _bounds(query: RangeQuery, prefix: bytes, kept_bytes: int) -> tuple[bytes, bytes]:
-    """Between which the storage keys of a query's rows are, if so much of a storage key is in
-    order.
-    """
+    """The range of storage keys for a query, given that only the first `kept_bytes` are sorted."""
     end = prefix + query.stop
     stop = end if query.stop and len(end) <= kept_bytes else after_prefix(end[:kept_bytes])
     return (prefix + query.start)[:kept_bytes], stop or b""

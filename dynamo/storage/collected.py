@@ -1,12 +1,13 @@
 """Remembers for some seconds which tombstones this node has collected.
 
 The replicas of a key collect its tombstone one after the other. Meanwhile they differ, and read
-repair or anti-entropy sends it to those that were first. If they stored it, all waits would start
-again, and a deleted key that is read all the time would never be collected.
+repair or anti-entropy sends the tombstone back to replicas that have collected it. If they stored
+it, all waits would start again, and a deleted key that is read all the time would never be
+collected.
 
-No value depends on this: a tombstone is collected only after it has nothing left to supersede. If
-one is stored again, because this memory has expired, overflowed or ended with its process, it is
-collected again.
+Safety does not depend on this: a tombstone is collected only after it has nothing left to
+supersede. If one is stored again, because its entry here has expired, was evicted or was lost in a
+restart, it is collected again.
 """
 
 from collections import OrderedDict
@@ -19,7 +20,7 @@ KEPT_S: Final = 10.0
 the collection, the tombstone can spread again after this time, which the next collection needs."""
 
 KEPT_MAX: Final = 2**14
-"""3 MB."""
+"""This many entries take 3 MB."""
 
 
 class RecentlyCollected:

@@ -30,7 +30,7 @@ def has_free_space(queued_bytes: int, size: int, bytes_max: int) -> bool:
 
 
 def added_bytes(batch: Batch, get: Callable[[Table, bytes], bytes | None]) -> int:
-    """By how much a batch enlarges the data that `get` reads. `META` is no data."""
+    """How many bytes a batch adds to the data that `get` reads. `META` is not counted."""
     return sum(
         len(one.value or b"") - len(get(one.table, one.key) or b"")
         for one in batch
@@ -50,7 +50,7 @@ class CommitQueue:
     """Commits that are not durable yet.
 
     Attributes:
-        queued_bytes: of all of them, those being flushed included.
+        queued_bytes: the size of all queued commits, including those being flushed.
     """
 
     def __init__(self, bytes_max: int) -> None:
@@ -74,7 +74,7 @@ class CommitQueue:
         """Gather a commit for the next group.
 
         Raises:
-            Overloaded: there is no free space for it.
+            Overloaded: the queue is full.
         """
         key_sizes = [*map(len, map(_KEY, batch))]
         assert all(key_sizes), "a key is empty"
@@ -109,7 +109,7 @@ class CommitQueue:
                 self._bytes_written += commit.size - _OPERATION_BYTES * len(commit.batch)
             try:
                 commit.on_commit(error)
-            except Exception as failure:  # the others must still be told
+            except Exception as failure:  # the other callbacks must still run
                 asyncio.get_running_loop().call_exception_handler(
                     {"message": "on_commit raised", "exception": failure}
                 )

@@ -1,4 +1,4 @@
-"""The port for tables that follow the objects, such as the index of the hash trees."""
+"""The interface of tables that are updated with the objects, such as the hash trees' index."""
 
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol
@@ -8,18 +8,18 @@ import msgspec
 from dynamo.storage.engine import Operation
 
 UNREAD: Final = b"unread"
-"""Instead of the state of an object that is removed without being read."""
+"""A placeholder for the state of an object that is removed without being read."""
 
 
 class ObjectChange(msgspec.Struct, gc=False):
     """The change of one object.
 
     Attributes:
-        storage_key: of its record (`records.py`).
+        storage_key: the storage key of the object's record (`records.py`).
         key: encoded.
         before: the encoded state until now; b"" if there is none, or `UNREAD`.
         after: the encoded state from now on; b"" if there is none.
-        unread_digest: that of the state until now, if it is `UNREAD`.
+        unread_digest: the digest of the old state, if `before` is `UNREAD`.
     """
 
     storage_key: bytes
@@ -33,19 +33,17 @@ class Companion(Protocol):
     """A table whose changes are stored in the same batch as those of the objects."""
 
     def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
-        """Add to the batch what has to be stored with these changes of different keys.
+        """Append this table's operations for `changes`, one change for each key, to the batch.
 
-        The batch may be refused, so nothing else may follow yet. The result is called at once if
-        the batch is on its way to the disk.
+        The engine may refuse the batch, so this must have no other effect. The returned function is
+        called as soon as the batch is queued.
         """
         ...
 
     def remembers(self, key: bytes) -> bool:
-        """Whether there must be an object of this key. Asked when none is found."""
+        """Whether this table proves that the key has an object. Called when no object is found."""
         ...
 
     def in_doubt(self, storage_key: bytes) -> None:
-        """A commit failed or a record is lost: what this table says of the storage key may be
-        wrong.
-        """
+        """Note that this key's entry may be wrong, because a commit failed or a record is lost."""
         ...

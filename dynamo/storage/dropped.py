@@ -1,9 +1,10 @@
 """Renews the actor before it writes a key that may have been dropped with its dots.
 
-Such a write would declare values gone that live on elsewhere (`core/actors.py`). Objects are
-dropped unread, so it is not known which had such dots. To renew the actor for each page would add
-an entry to the clock of every busy key each time. So this remembers in which buckets of which
-partitions objects were dropped, and renews it only before a write there: if they have moved back.
+Such a write would supersede values that still exist on other nodes (`core/actors.py`). Objects are
+dropped unread, so it is unknown which of them had this actor's dots. Renewing the actor for each
+dropped page would add an entry to the clock of every busy key each time. So this remembers the
+buckets and partitions in which objects were dropped, and renews the actor only before a write to
+one of them, which happens if the partition has moved back.
 """
 
 from collections.abc import Callable
@@ -13,21 +14,24 @@ from dynamo.core.ids import TAG_START, generation_prefix
 from dynamo.storage.records import PARTITION_BYTES
 
 BUCKETS_MAX: Final = 2**16
-"""Counted once in each partition; about 7 MB with short names. With more, the actor is renewed."""
+"""The most (partition, bucket) pairs to remember, about 7 MB with short names.
+
+Beyond that, the actor is renewed.
+"""
 
 
 class DroppedBuckets:
-    """Where objects were dropped since this last renewed the actor. Keys are encoded."""
+    """The buckets with dropped objects since the actor was last renewed. Keys are encoded."""
 
     def __init__(self, renew: Callable[[], None]) -> None:
         self._renew = renew
         self._by_partition: dict[bytes, set[bytes]] = {}
         self._count = 0
-        self._last: tuple[bytes, ...] = ()  # what storage keys in the last bucket begin with
+        self._last: tuple[bytes, ...] = ()  # the storage key prefix of the last bucket added
 
     def add(self, storage_key: bytes, key: bytes) -> None:
         """The object at a storage key is being dropped."""
-        # What the keys of generation 0 begin with, those of later generations do too.
+        # The prefix of generation 0 also matches later generations, so check for their tag.
         if storage_key.startswith(self._last) and not storage_key.startswith(
             TAG_START, len(self._last[0])
         ):

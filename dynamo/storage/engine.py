@@ -1,4 +1,4 @@
-"""The port to the disk: an ordered map of bytes, several tables, atomic durable batches.
+"""The storage interface: an ordered map of bytes, several tables, atomic durable batches.
 
 Nodes run on `disk/lmdb_engine.py`, simulations and tests on `memory_engine.py`. The stores rely on
 nothing but what this file promises.
@@ -24,9 +24,9 @@ class Table(enum.StrEnum):
     HINT_ORDER = "hint_order"
     TREES = "trees"
     TOMBSTONES = "tombstones"
-    EXPIRIES = "expiries"  # empty at level 1, whose programs refuse a log that names it
+    EXPIRIES = "expiries"  # empty at level 1, whose releases refuse a log that names it
     TERMS = "terms"  # likewise empty below level 3
-    CHUNKS = "chunks"  # and below level 4
+    CHUNKS = "chunks"  # likewise empty below level 4
 
 
 # The log stores operations as msgspec encodes them: tags and fields are part of the stored format.
@@ -73,7 +73,7 @@ Reads do not show a batch that failed. It may still be found after a crash.
 """
 
 KEY_BYTES_MAX = 511
-"""LMDB's limit. All engines have it, so that simulations meet it too."""
+"""LMDB's limit. All engines have it, so that simulations run into it too."""
 
 
 class Size(NamedTuple):
@@ -168,7 +168,7 @@ class Engine(Protocol):
     def prefetch(
         self, table: Table, keys: Sequence[bytes], bytes_max: int, on_done: Callable[[], None]
     ) -> None:
-        """Have the values of some keys read from the disk, so that `get` will not stop the loop.
+        """Load values into the cache in the background, so that `get` will not block the loop.
 
         It ends after `bytes_max`, or at an error. `on_done` is called then, perhaps at once.
         """
@@ -193,7 +193,7 @@ class Engine(Protocol):
         convert: Callable[[bytes | memoryview], _T],
         on_done: Callable[[_T | None], None],
     ) -> None:
-        """Read a large value off the loop, and `convert` it there, which must keep no view of it.
+        """Read and `convert` a large value in a thread. `convert` must not keep the view.
 
         `on_done` gets the result, perhaps at once; None if there is no value, or it cannot be read
         now. Later batches may have replaced the value by then.

@@ -1,11 +1,11 @@
 """Fetches objects off the event loop, so that reading them on it does not wait for the disk.
 
-The stores read and change objects in plain functions, which is the lock of a key (`objects.py`).
-That stays so. Whoever is about to call them asks `would_wait` first, and if so, begins only after
-`fetch`. Small objects are then in the system's cache. A large one is also copied and checked in a
-thread, and is used for one turn of the loop, if its clock is still the stored one.
+The stores read and change objects synchronously, which serves as a key's lock (`objects.py`). So a
+caller first asks `would_wait`, and if it is true, waits for `fetch`. Small objects are then in the
+page cache. A large object is also copied and verified in a thread. That copy is used for one turn
+of the event loop, if its clock still matches the stored one.
 
-No result depends on any of this: without it the same is read, and the loop waits.
+This is only an optimisation: without it, reads return the same but block the event loop.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ from dynamo.storage.records import PARTITION_BYTES, unseal_in_steps
 from dynamo.storage.tree_index import TreeIndex
 
 _KEYS_AT_ONCE: Final = 8
-"""One thread reads so many small objects, one after the other."""
+"""How many small objects one thread reads in a row."""
 
 _BYTES_MAX: Final = 2**28
 
@@ -49,7 +49,7 @@ class _Fetch:
         self._timer = asyncio.get_running_loop().call_at(until_s, self.end)
 
     def end(self, *, is_in_time: bool = False) -> None:
-        """Tell the caller, unless that was done."""
+        """Call `on_done`, at most once."""
         on_done, self._on_done = self._on_done, None
         self._timer.cancel()
         try:
@@ -107,10 +107,10 @@ class Fetcher:
     def fetch(
         self, keys: Sequence[bytes], until_s: float, on_done: OnFetched, *, indexed: bool = False
     ) -> None:
-        """Fetch objects. Of several large ones, all but the first come only into the cache.
+        """Fetch objects. The first large one is kept in memory, all others in the page cache.
 
         Args:
-            keys: which.
+            keys: the encoded keys.
             until_s: the deadline, by the loop's clock.
             on_done: may read them without waiting, and so may a task that it wakes.
             indexed: their entries in the index of the hash trees will be read too.
@@ -139,14 +139,12 @@ class Fetcher:
     def for_batch(
         self, keys: Iterable[bytes], until_s: float, then: Callable[[], None], *, indexed: bool
     ) -> None:
-        """Fetch the small objects of a batch, up to a deadline. Large ones are for no batch."""
+        """Fetch the small objects of a batch, up to a deadline. Large objects are never batched."""
         small = [key for key in keys if key not in self._large]
         self.fetch(small, until_s, lambda _is_in_time: then(), indexed=indexed)
 
     async def record_at(self, storage_key: bytes) -> _Found:
-        """Key and state of the record at a storage key; None if it is missing, damaged or
-        unreadable.
-        """
+        """Read a record's key and state off the loop; None if it is missing or unreadable."""
         ended: asyncio.Future[_Found] = asyncio.get_running_loop().create_future()
         self._read(storage_key, partial(_resolve, ended))
         return await ended
@@ -156,7 +154,7 @@ class Fetcher:
         self._engine.read(Table.OBJECTS, storage_key, unseal, on_done)
 
     def _step(self, fetch: _Fetch) -> None:
-        """The large object comes last, so that it waits in memory for nothing else."""
+        """Count a finished prefetch. The large object is read last, to hold its memory briefly."""
         fetch.awaited -= 1
         if fetch.awaited:
             return
@@ -177,7 +175,7 @@ class Fetcher:
             self.states[self._storage_key(found[0])] = found
         self._ready.update(dict.fromkeys(fetch.keys, fetch))
         fetch.end(is_in_time=True)
-        asyncio.get_running_loop().call_soon(self._drop, fetch)  # after a task that it woke
+        asyncio.get_running_loop().call_soon(self._drop, fetch)  # after the woken task has run
 
     def _drop(self, fetch: _Fetch) -> None:
         for key in fetch.keys:

@@ -27,7 +27,7 @@ WAIT_S_MAX: Final = 1.0
 WAITING_MAX: Final = 10_000
 
 _QUEUED_S: Final = 0.001
-"""A write that has waited is in the engine's queue some turns of the loop later."""
+"""How long a released write may take to reach the engine's queue: a few turns of the loop."""
 
 _KEY_BYTES_MAX: Final = 2**16
 """What the entries of a new key may need besides its state: a page in each table, and copies."""
@@ -39,7 +39,7 @@ def wanted_of(size_bytes: int) -> int:
 
 
 def is_near(free_bytes: int, wanted_bytes: int) -> bool:
-    """Whether a store may be short within seconds."""
+    """Whether a store may run short of free space within seconds."""
     return free_bytes < wanted_bytes + 2 * _LOG_BYTES
 
 
@@ -53,7 +53,8 @@ class FreeSpace:
     """The free space of one store.
 
     Attributes:
-        is_near: the store may be short before the next `refresh`. Otherwise nothing is measured.
+        is_near: free space may run short before the next `refresh`. While false, writes measure
+            nothing.
         demand: set when a write waits.
     """
 
@@ -67,13 +68,13 @@ class FreeSpace:
         self._scattered_bytes, self._scattered_until_s = 0, 0.0
 
     def _measured(self) -> tuple[int, int]:
-        """What is free and usable once the queued writes are stored, and what should be."""
+        """The usable free bytes once the queued writes are stored, and the target for them."""
         held_bytes, room_bytes, _ = self._engine.size
         taken_bytes = self._engine.queued_bytes + self._admitted_bytes + self._scattered_bytes
         return max(room_bytes - taken_bytes, 0), wanted_of(held_bytes + room_bytes)
 
     def refresh(self) -> None:
-        """Look at the disk, and let go on the writes that fit now."""
+        """Measure the free space, and release the waiting writes that now fit."""
         if self._scattered_bytes and asyncio.get_running_loop().time() >= self._scattered_until_s:
             self._take_as_scattered(self._scattered_bytes // 2)
         free_bytes, wanted_bytes = self._measured()
@@ -86,7 +87,7 @@ class FreeSpace:
                 self._end_wait(name)
 
     def did_not_fit(self) -> None:
-        """A write has failed for space. If much is free, its pieces are too small: want more."""
+        """Note that a write did not fit. If much space is free, count it as scattered."""
         if self.is_near:
             free_bytes, wanted_bytes = self._measured()
             more_bytes = max(free_bytes - wanted_bytes // 4, 0)
@@ -97,7 +98,7 @@ class FreeSpace:
         self._scattered_until_s = asyncio.get_running_loop().time() + _SCATTERED_S
 
     def missing_bytes(self, margin: float = 0.0) -> int:
-        """How much has to be freed for the wanted space plus a share of it, and for who waits."""
+        """The bytes to free to reach the target, raised by `margin`, and fit the waiting writes."""
         if not self.is_near:
             return 0
         free_bytes, wanted_bytes = self._measured()
@@ -116,7 +117,7 @@ class FreeSpace:
         return self.missing_bytes(-0.5) > 0
 
     def is_full(self, size_bytes: int) -> bool:
-        """Whether a new key with a state of this size will hardly fit."""
+        """Whether a new key with a state of this size is unlikely to fit."""
         if not self.is_near:
             return False
         held_bytes, room_bytes, _ = self._engine.size
@@ -134,7 +135,7 @@ class FreeSpace:
         return free_bytes - size_bytes < min(wanted_bytes // 2, self._waits_below_bytes)
 
     def wait(self, size_bytes: int, until_s: float, then: Callable[[], None]) -> None:
-        """Call `then` once there is space or no hope, and at most halfway to `until_s`."""
+        """Call `then` once there is space or none can be freed, at latest halfway to `until_s`."""
         loop = asyncio.get_running_loop()
         wait_s = min((until_s - loop.time()) / 2, WAIT_S_MAX)
         timer = loop.call_later(wait_s, self._end_wait, name := object())
@@ -150,7 +151,10 @@ class FreeSpace:
             await ended.wait()
 
     def give_up(self) -> None:
-        """Nothing can be freed now. Writes wait again only once half of the rest is taken too."""
+        """Release all waiting writes, because nothing can be freed now.
+
+        Writes wait again only once half of the remaining space is used.
+        """
         free_bytes, wanted_bytes = self._measured()
         self._waits_below_bytes = -math.inf if 16 * free_bytes < wanted_bytes else free_bytes // 2
         for name in [*self._waiting]:

@@ -3,9 +3,9 @@
     storage key  "large:" | encoded key        in the table `META`
     record       checksum | size of the state (8 bytes) | encoded clock
 
-Such a *head* is stored in the batch of its object. It is only advice, because a failed commit or a
-program that knows no heads may have left a wrong one, or none. So a clock is believed only if the
-index of the hash trees has its digest. Scrubbing corrects the heads.
+Such a *head* is stored in the batch of its object. It is only advisory, because a failed commit or
+a release without heads may have left a wrong one, or none. So a clock is trusted only if the index
+of the hash trees has its digest. Scrubbing corrects the heads.
 """
 
 from collections.abc import Callable, Sequence
@@ -36,7 +36,7 @@ class LargeObjects:
     """The heads of the large objects, as a `Companion`. Keys are encoded.
 
     Attributes:
-        exist: false while no object was large, which spares all further checks.
+        exist: false until the first large object, so that all further checks can be skipped.
     """
 
     def __init__(self, engine: Engine, index: TreeIndex) -> None:
@@ -75,7 +75,7 @@ class LargeObjects:
         return None
 
     def correct(self, key: bytes, state: bytes) -> None:
-        """Store the right head for the newest state of a key (b"": none), if another is there."""
+        """Rewrite a key's head if it does not match the newest state (b"": no object)."""
         is_large = len(state) >= LARGE_BYTES_MIN
         if self._head(key) != _head_of(state) if is_large else key in self:
             with suppress(Overloaded):
@@ -108,11 +108,11 @@ class LargeObjects:
             self._has_all = False
 
     def remembers(self, key: bytes) -> bool:
-        """A head proves nothing."""
+        """Always false: a head may be stale, so it does not prove that the object exists."""
         return False
 
     def in_doubt(self, storage_key: bytes) -> None:
-        """No head is believed anyway."""
+        """Nothing to do: a head's clock is verified each time it is used."""
 
 
 def _nothing() -> None:

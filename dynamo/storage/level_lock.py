@@ -1,4 +1,4 @@
-"""Keeps programs that do not know a level from opening a node's data."""
+"""Keeps releases that do not support the cluster's level from opening a node's data."""
 
 from dataclasses import dataclass
 from typing import Protocol

@@ -5,7 +5,7 @@ copy it, restore a copy, wipe it, fill it up, flip bits on it, or have it acknow
 it does not make. An engine commits in groups, as the real one does: batches that gathered while the
 last group was committed become durable together, after a delay that the simulation chooses.
 
-A crash may keep any part of a group that the port allows, while LMDB keeps all of it or nothing. So
+A crash may keep any part of a group that `Engine` allows, while LMDB keeps all of it or nothing. So
 a store that is right on this disk is right on LMDB.
 """
 
@@ -49,7 +49,7 @@ class Disk:
         return 0 if self.full or self.exhausted else max(self.bytes_max - self.held_bytes, 0)
 
     def copy(self) -> "Disk":
-        """All that is on it now, on a disk of its own."""
+        """An independent copy of the disk's current content."""
         copy = Disk()
         copy.restore(self)
         return copy
@@ -62,7 +62,7 @@ class Disk:
         self._keys = {table: list(keys) for table, keys in source._keys.items()}
 
     def wipe(self) -> None:
-        """Hold nothing."""
+        """Erase the disk."""
         self.restore(Disk())
 
     def lie(self) -> None:
@@ -137,7 +137,7 @@ class MemoryEngine:
 
     Attributes:
         is_cold: while it is set, reads off the loop take time. Otherwise they end at once.
-        read_s: how long the next of them takes, in seconds.
+        read_s: returns the duration of the next such read, in seconds.
     """
 
     def __init__(
@@ -261,7 +261,8 @@ class MemoryEngine:
     def under_way(self) -> int:
         """How many commits may survive a crash now: those of the group that is being committed.
 
-        After a failed flush it stays that group: how much of it reached the disk is unknown.
+        After a failed flush this still counts the failed group, any part of which may have reached
+        the disk.
         """
         return len(self._under_way)
 
@@ -269,7 +270,7 @@ class MemoryEngine:
         """End like a killed process: what is not durable is lost, and no callback is called.
 
         Args:
-            survivors: how many of the commits under way are durable all the same, from the first.
+            survivors: how many of the commits under way become durable anyway, oldest first.
         """
         if self._next_step is not None:
             self._next_step.cancel()
@@ -278,7 +279,7 @@ class MemoryEngine:
             self._disk.store(commit.batch)
 
     def fail_next_commit(self, fault: Fault, *, after: int = 0) -> None:
-        """Let one batch fail, after `after` others. Further calls count from behind that one."""
+        """Make one batch fail, after `after` others. A further call counts from that batch on."""
         self._faults.extend([*[None] * after, fault])
 
     def _start_group(self) -> None:

@@ -52,9 +52,9 @@ class ObjectReader:
         """Read the objects of an engine.
 
         Args:
-            engine: where they are.
+            engine: the storage engine.
             partition_of: the partition of an encoded key.
-            on_loss: told the storage key of each record that is found lost.
+            on_loss: called with the storage key of each record that is found lost.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -171,7 +171,7 @@ class ObjectReader:
         """The keys of a bucket in a partition, deleted ones included, lost ones left out.
 
         Args:
-            partition: which.
+            partition: the partition to list.
             bucket: the encoded bucket; b"" for all of the partition.
             after: the last key of the page before; b"" for the first page.
             limit: at most this many, at least one.
@@ -182,8 +182,7 @@ class ObjectReader:
         return self._page(*_range_of(partition, bucket, after), limit)
 
     def storage_keys(self, partition: int, after: bytes, limit: int) -> list[bytes]:
-        """The storage keys of a partition's next records, behind the storage key `after`. None is
-        read.
+        """The next storage keys of a partition after `after`. The records are not read.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -211,8 +210,9 @@ class ObjectReader:
         return keys
 
     async def key_at(self, storage_key: bytes) -> bytes | None:
-        """The key of a record. It is read only if its storage key does not tell; None if it is
-        lost.
+        """The key of a record; None if it is lost.
+
+        The record is read only if its storage key is truncated or damaged.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -226,7 +226,7 @@ class ObjectReader:
         return found and found[0]
 
     def key_of(self, storage_key: bytes) -> bytes | None:
-        """The key of the record at a storage key; None if that is cut, and has no record.
+        """The key for a storage key; None if the storage key is truncated and has no record.
 
         Raises:
             Corrupted: the record is lost, and its key with it.
@@ -263,7 +263,7 @@ class ObjectReader:
         state of the lost: other replicas may know them as live.
 
         Args:
-            partition: which.
+            partition: the partition to list.
             bucket: an encoded bucket, to ask for only that one; b"" for all.
             after: the last key of the page before; b"" for the first page.
             limit: at most this many keys, at least one.
@@ -330,7 +330,7 @@ class ObjectReader:
         return keys, states, b""
 
     def not_empty(self, partitions: Iterable[int]) -> list[int]:
-        """Those of some partitions that have a durable record, readable or not.
+        """The given partitions that have a durable record, readable or not.
 
         After `PAGE_BYTES_MAX` of records were read, all further partitions count as not empty.
 
@@ -374,21 +374,21 @@ class ObjectReader:
             key = storage_key[PARTITION_BYTES:]
             try:
                 decode_key(key)
-            except CodecError:  # the storage key is damaged too; `Companion.remembers` tells which
+            except CodecError:  # damaged storage key; `Companion.remembers` detects the loss
                 continue
             lost.append((storage_key, key))
         return lost
 
 
 def _range_of(partition: int, bucket: bytes, after: bytes) -> tuple[bytes, bytes | None]:
-    """The storage keys between which a page of keys is."""
+    """The start and stop storage keys for a page of a listing."""
     prefix = partition_prefix(partition)
     whole = prefix + bucket
     return storage_key_of(prefix, after) if after else whole, after_prefix(whole)
 
 
 def _next_storage_key(prefix: bytes, key: bytes, *, is_live: bool) -> bytes | None:
-    """The storage key behind which a listing of buckets goes on after this key."""
+    """The storage key at which a listing of buckets continues after this key."""
     if not is_live:
         return storage_key_of(prefix, key)
     bucket_type, bucket, _ = decode_key(key)

@@ -4,6 +4,9 @@ A commit takes some milliseconds, and the next write of the same key must build 
 being committed. So the newest state of each key is kept in memory until it is durable. Clients and
 peers are shown durable states only (`object_reader.py`).
 
+For example, write A of a key is queued, and write B arrives before A is durable. B builds on A's
+state in memory, while a read still returns the state before A.
+
 Each change runs from reading the newest state to queueing the commit without giving way to other
 tasks. This is the key's lock: the event loop runs nothing in between, and no other process has the
 directory open. The changes of a *batch* of keys are one commit; a single change is a batch of one.
@@ -46,13 +49,13 @@ _TABLE = Table.OBJECTS
 _FREE_BYTES_MIN = 16 * 2**20
 
 _RANGE_KEYS_MIN = 24
-"""Fewer keys are looked up faster than a range is."""
+"""For fewer keys, single lookups are faster than a range check."""
 
 _BATCH_BYTES_MAX = 4 * 2**20
-"""Of the states that a batch holds in memory while it is made."""
+"""The most bytes of states that a batch holds in memory while it is built."""
 
 Update = Callable[[Siblings, Actor, int], Siblings]
-"""The state after a write: of the state before, the actor to mint as, and its floor.
+"""Computes a write's new state from the old state, the minting actor and its counter floor.
 
 The caller decides what is written and what it supersedes, see `Siblings.write`.
 """
@@ -62,7 +65,7 @@ _Pending = tuple[bytes, list[OnCommit]]
 """The newest state of a storage key (b"": it is being removed), and who waits for its commit."""
 
 _Awaited = dict[int, list[OnCommit]]
-"""Commits, each as the list of those who wait for it; by the list's id."""
+"""The commits to wait for, each as its list of callbacks, keyed by the list's `id`."""
 
 
 class ObjectStore(ObjectReader):
@@ -70,7 +73,7 @@ class ObjectStore(ObjectReader):
 
     Attributes:
         minter: mints the dots of its writes.
-        chunks: those of the large collections.
+        chunks: the chunks of the large collections.
         space: how much is free.
         on_written: called with the keys of each batch of writes that is coordinated here.
         is_flushed: whether a key is of a past generation, so that a merge need not store it.
@@ -86,10 +89,10 @@ class ObjectStore(ObjectReader):
         """Serve the objects of an engine, as a new actor.
 
         Args:
-            engine: where they are.
+            engine: the storage engine.
             partition_of: the partition of an encoded key.
             rng: draws actors. Two processes must never get the same numbers from theirs.
-            companions: the tables that follow the objects.
+            companions: the tables that are updated together with the objects.
         """
         super().__init__(engine, partition_of, self._in_doubt)
         self.minter = Minter(lambda: rng.randbytes(ACTOR_BYTES))
@@ -103,18 +106,18 @@ class ObjectStore(ObjectReader):
         self._dropped = DroppedBuckets(self.minter.renew)
 
     def _in_doubt(self, storage_key: bytes) -> None:
-        """A state is gone or an older one is back, so dots that were minted may be unknown here."""
+        """Renew the actor and tell the companions: a lost state may have held minted dots."""
         self.minter.renew()
         for companion in self._companions:
             companion.in_doubt(storage_key)
 
     def add_companion(self, companion: Companion) -> None:
-        """Let it follow all later changes."""
+        """Register a companion for all later changes."""
         self._companions.append(companion)
 
     @property
     def has_free_space(self) -> bool:
-        """Whether the disk is far from full, so that a batch will hardly fail as a whole."""
+        """Whether the disk is far from full, so that a batch is unlikely to fail as a whole."""
         return self._engine.size.room_bytes > self._engine.queued_bytes + _FREE_BYTES_MIN
 
     def newest(self, key: bytes) -> bytes | None:
@@ -141,7 +144,7 @@ class ObjectStore(ObjectReader):
     # -- changes ---------------------------------------------------------------------------------
 
     def _change_of(self, key: bytes, batch: dict[bytes, ObjectChange]) -> ObjectChange:
-        """The change of a key in a batch. A new one changes nothing yet."""
+        """A key's change in a batch. If there is none, add one that keeps the newest state."""
         change = batch.get(key)
         if change is None:
             storage_key = self._storage_key(key)
@@ -162,7 +165,7 @@ class ObjectStore(ObjectReader):
         Raises:
             CodecError: a state or key does not decode; that key and the later ones are not stored.
             ChunksMissing: a head has chunks that are not here; no key may be stored.
-            NoRoom: the disk is full, and a new key is dead or will be; likewise.
+            NoRoom: the disk is full, and a new key is deleted or expires; likewise.
             Overloaded: too much waits for the disk; likewise.
             StorageError: the disk cannot be read; likewise.
         """
@@ -185,7 +188,10 @@ class ObjectStore(ObjectReader):
         self._commit(batch.values(), on_done, awaited)
 
     def _new_range(self, states: Sequence[tuple[bytes, bytes]]) -> list[ObjectChange] | None:
-        """The changes for a range of which nothing is here, as in a copy. One seek shows that."""
+        """The changes for keys whose whole range is empty here, as in a partition copy; else None.
+
+        One seek replaces a lookup for each key.
+        """
         if self._partition_of(states[0][0]) != self._partition_of(states[-1][0]):
             return None
         by_storage_key = {self._storage_key(row[0]): row for row in states}
@@ -203,7 +209,7 @@ class ObjectStore(ObjectReader):
         ]
 
     def _first(self, key: bytes, incoming: bytes) -> bytes:
-        """What to store of a key that is not here."""
+        """The state to store for a key that this node does not have; b"" to store nothing."""
         # Decoded although it is stored as it came: a state or key that does not decode now never
         # will, and would break reads and listings.
         if self.minter.actor in (theirs := decode_siblings(incoming)).entries:
@@ -219,7 +225,8 @@ class ObjectStore(ObjectReader):
     def _check_own_dots(self, theirs: Siblings, ours: Siblings) -> None:
         counter, live = theirs.entries.get(actor := self.minter.actor, (0, ()))
         if live and counter > ours.seen().get(actor, 0):
-            self.minter.renew()  # only a restore brings an own dot back; the next ones may be used
+            # Only a restore brings back this actor's dot. Its next dots may be in use too.
+            self.minter.renew()
 
     def _merged(self, key: bytes, held: bytes, incoming: bytes) -> bytes:
         if not held:
@@ -238,8 +245,8 @@ class ObjectStore(ObjectReader):
 
         Returns:
             The encoded states to send to the other replicas. `on_done` is called once all are
-            durable here. If they are large, the batch ends early and has fewer: a very large one
-            is alone in its batch.
+            durable here. If they are large, only the first writes are made and returned. A very
+            large state gets a batch of its own.
 
         Raises:
             Overloaded: too much waits for the disk; nothing was stored.
@@ -277,8 +284,8 @@ class ObjectStore(ObjectReader):
     def forget(self, key: bytes, expected: bytes, on_done: OnCommit) -> bool:
         """Remove an object if its newest state is still `expected`; returns whether it is.
 
-        Only what all other replicas hold may be forgotten. `on_done` is called once the object is
-        durably gone, or soon if it has changed and stays.
+        All other replicas must hold that state. `on_done` is called once the object is durably
+        gone, or soon if it has changed and stays.
 
         Raises:
             Overloaded: too much waits for the disk; nothing was removed.
@@ -315,11 +322,9 @@ class ObjectStore(ObjectReader):
         return len(changes)
 
     def drop_lost(self, start: bytes, stop: bytes, on_done: OnCommit) -> None:
-        """As `drop`, for the lost records in a range of storage keys that no replica will
-        repair.
-        """
+        """Like `drop`, for the lost records of a range that no replica will repair."""
         lost = self._lost[bisect_left(self._lost, start) : bisect_left(self._lost, stop)]
-        # Their digests are unknown, and so is a long key. The doubt has the index put right.
+        # Their digests and any truncated keys are unknown, so `_in_doubt` repairs the index.
         changes = [
             ObjectChange(storage_key, storage_key[PARTITION_BYTES:], UNREAD, b"", 1)
             for storage_key in lost
@@ -334,8 +339,8 @@ class ObjectStore(ObjectReader):
         """Remove dead objects that all replicas are about to collect. Returns the keys that stay.
 
         Args:
-            keys: each once.
-            is_agreed: of a key and its newest state, whether that is the dead one.
+            keys: the keys, without duplicates.
+            is_agreed: whether a key's newest state is the dead state that the replicas agreed on.
             on_done: called once the other keys are durably gone, also those that were missing.
 
         Raises:
@@ -345,7 +350,7 @@ class ObjectStore(ObjectReader):
         batch: dict[bytes, ObjectChange] = {}
         awaited: _Awaited = {}
         kept, held_bytes, now_s = [], 0, asyncio.get_running_loop().time()
-        # A removal needs free space too, and on a full disk only a small one may find it.
+        # Deleting needs free space too, and on a full disk only a small batch may fit.
         bytes_max = _BATCH_BYTES_MAX if self.has_free_space else 0
         for key in keys:
             if held_bytes > bytes_max:
@@ -367,17 +372,17 @@ class ObjectStore(ObjectReader):
         if bytes(self.minter.actor) in clock_of(encoded):  # much cheaper than to decode it
             state = decode_siblings(encoded)
             if (not is_dead and is_live(state)) or not self.minter.has_minted(state.seen()):
-                # The next write of the key begins from nothing. By the same actor, its clock would
-                # say that a value which lives on elsewhere was seen and replaced; and replicas that
-                # know higher dots of the actor would take the write for one that they have seen.
+                # The key's next write starts from an empty state. With the same actor, its clock
+                # would supersede a value that still exists elsewhere, and replicas that know higher
+                # dots of the actor would discard the write as already seen.
                 self.minter.renew()
 
     def give_up(self, key: bytes, on_done: OnCommit) -> None:
-        """Make a record a lost one, since its chunks cannot be repaired. Raises `Overloaded`."""
+        """Mark a record as lost, because its chunks cannot be repaired. Raises `Overloaded`."""
 
         def stored(error: StorageError | None) -> None:
             with suppress(StorageError):
-                self.get(key)  # finds it lost
+                self.get(key)  # the read registers the loss
             on_done(error)
 
         self._engine.commit([PutRow(_TABLE, self._storage_key(key), b"lost")], stored)
@@ -400,7 +405,10 @@ class ObjectStore(ObjectReader):
             followers.append(on_done)
 
     def _queue(self, batch: Iterable[ObjectChange], awaited: _Awaited) -> None:
-        """Queue the changes as one commit. Await it, and the pending ones of unchanged keys."""
+        """Queue the changes as one commit.
+
+        Adds it to `awaited`, along with the pending commits of unchanged keys.
+        """
         pending = self._pending
         changes: list[ObjectChange] = []
         operations: list[Operation] = []
@@ -423,7 +431,7 @@ class ObjectStore(ObjectReader):
                 queued()
             for change in changes:
                 pending[change.storage_key] = change.after, followers
-                change.before = b""  # frees it
+                change.before = b""  # frees the old state's memory
             awaited[id(followers)] = followers
 
     def _ended(
@@ -444,14 +452,14 @@ class ObjectStore(ObjectReader):
         for follower in followers:
             try:
                 follower(error)
-            except Exception as failure:  # the others must still be told
+            except Exception as failure:  # the other callbacks must still run
                 asyncio.get_running_loop().call_exception_handler(
                     {"message": "a follower of a commit raised", "exception": failure}
                 )
 
 
 def _after_all(commits: int, on_done: OnCommit) -> OnCommit:
-    """Calls `on_done` when it has been called for so many commits, with their first error."""
+    """A callback that calls `on_done` after `commits` calls, with the first error among them."""
     errors: list[StorageError | None] = []
 
     def ended(error: StorageError | None) -> None:

@@ -22,7 +22,7 @@ Unseal = Callable[[bytes, bytes], tuple[bytes, bytes] | None]
 def read_page(
     engine: Engine, table: Table, start: bytes, stop: bytes | None, limit: int, unseal: Unseal
 ) -> Page:
-    """Records at storage keys behind `start` and before `stop` (None: to the end), at most `limit`.
+    """Up to `limit` records with start < storage key < stop (None: to the end).
 
     A page ends early once its records exceed `PAGE_BYTES_MAX`. Unreadable records are left out.
 
@@ -50,10 +50,10 @@ def rows_behind(
     """Some pairs with start < key < stop, in order; none if there are none.
 
     Args:
-        engine: where they are.
-        table: in which table.
-        start: the key behind which they begin.
-        stop: the key before which they end; None: to the end.
+        engine: the storage engine.
+        table: the table to read.
+        start: the exclusive lower bound.
+        stop: the exclusive upper bound; None: to the end.
         limit: at most this many.
         bytes_max: fewer if the values before the last have more bytes than this.
 

@@ -1,11 +1,11 @@
 """What a replica has promised to the coordinators of ordered updates (`node/ordering/`).
 
-That is a term for each partition, and one floor. Both only rise. They are rows of `META`, so a full
-disk takes them.
+The promises are a term for each partition, and one floor for stamps. Both only rise. They are rows
+of `META`, so they can be stored on a full disk.
 
-As a `Companion`, this raises the floor to each stamp that a copy loses without a higher one in its
-storage key: when a dead key is collected, or a restore or plain object replaces it. So the next
-stamp of that key outranks whatever other replicas still hold of it.
+As a `Companion`, this raises the floor whenever a key loses a stamp that no higher stamp replaces:
+when a dead key is collected, or a restore or a plain object overwrites it. So the key's next stamp
+outranks any that other replicas still hold.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -26,7 +26,7 @@ class PromiseStore:
     """The promises of one node. They bind it at once, and are confirmed only when durable.
 
     Attributes:
-        terms: the highest of each partition; b"" if there was none.
+        terms: the highest promised term of each partition; b"" if there was none.
         floor_us: no plain SET up to this instant is accepted.
     """
 
@@ -92,7 +92,7 @@ class PromiseStore:
         return partial(self._raise_floor, floor_us)
 
     def remembers(self, key: bytes) -> bool:
-        """It knows no keys."""
+        """Always false: promises are not kept by key."""
         return False
 
     def in_doubt(self, storage_key: bytes) -> None:

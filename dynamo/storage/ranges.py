@@ -12,7 +12,7 @@ from dynamo.storage.records import PARTITION_BYTES, after_prefix, next_storage_k
 from dynamo.storage.trees import MerkleTrees
 
 DROP_KEYS_MAX: Final = 256
-"""To drop so many takes the event loop about 1.5 ms."""
+"""Dropping this many keys takes the event loop about 1.5 ms."""
 
 
 class Range(NamedTuple):
@@ -53,7 +53,7 @@ def drop_page(
         StorageError: the disk cannot be read.
     """
     partition = int.from_bytes(storage_keys.start[:PARTITION_BYTES])
-    # A removal needs free space too, and on a full disk only a small one may find it.
+    # Deleting needs free space too, and on a full disk only a small batch may fit.
     limit = DROP_KEYS_MAX if objects.has_free_space else 1
     found = objects.storage_keys_between(storage_keys.start, storage_keys.stop or None, limit)
     keys = objects.keys_at(found)

@@ -26,13 +26,12 @@ from dynamo.errors import Corrupted
 from dynamo.storage.engine import KEY_BYTES_MAX
 
 PARTITION_BYTES = 2
-"""A partition as part of a storage key, big-endian, so that storage keys are in the order of
-partitions.
+"""The size of the partition number in a storage key. It is big-endian, so keys sort by it.
 """
 
 _DIGEST_BYTES = 16
 CUT_BYTES = KEY_BYTES_MAX - _DIGEST_BYTES
-"""What the storage key of a long key keeps of prefix and key."""
+"""How many bytes of prefix and key a truncated storage key keeps."""
 
 _CHECKSUM_BYTES = 8
 _LENGTH_BYTES = 2
@@ -60,7 +59,7 @@ def after_prefix(prefix: bytes) -> bytes | None:
 
 
 def next_storage_key(storage_key: bytes) -> bytes:
-    """The lowest storage key behind one."""
+    """The smallest storage key that is greater than this one."""
     return (
         storage_key + b"\0"
         if len(storage_key) < KEY_BYTES_MAX
@@ -69,7 +68,7 @@ def next_storage_key(storage_key: bytes) -> bytes:
 
 
 def seal(storage_key: bytes, key: bytes, payload: bytes) -> bytes:
-    """The record of `key`, whose storage key is `storage_key`."""
+    """Build the record of `key`: its payload with a checksum that is bound to `storage_key`."""
     if len(storage_key) == KEY_BYTES_MAX:
         payload = len(key).to_bytes(_LENGTH_BYTES, "big") + key + payload
     return hash_bytes(payload, crc32(storage_key))[:_CHECKSUM_BYTES] + payload

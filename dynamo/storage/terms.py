@@ -1,10 +1,10 @@
-"""The table of the secondary indexes, which follows the objects.
+"""The table of the secondary indexes, which is updated together with the objects.
 
     "t" | hash of bucket and field | row     nothing; if the storage key is cut, that of the object
     "k" | storage key of the object          the storage keys of its terms
 
 Terms have no partition in front, so a query is one seek. The second kind of entry lets an object be
-removed without being read. Entries never travel: each node makes them from the states that it
+removed without being read. Entries are not replicated: each node makes them from the states that it
 stores, for all siblings. A change stores all of them again, as the commit before it may fail.
 
 An entry only names a candidate, and the object decides (`candidates.py`). So a surplus entry does
@@ -46,8 +46,10 @@ class TermIndex:
     """The index entries of one node, a `Companion` of its objects. Keys and states are encoded.
 
     Attributes:
-        is_kept: changes store their entries. Programs below level 3 would not keep them right.
-        is_complete: so have the objects from before that (`node/coverage/index_builder.py`).
+        is_kept: whether changes store their entries. Releases below level 3 would not maintain
+            them.
+        is_complete: whether older objects have their entries too
+            (`node/coverage/index_builder.py`).
     """
 
     def __init__(self, engine: Engine) -> None:
@@ -109,7 +111,7 @@ class TermIndex:
         ]
 
     def remembers(self, key: bytes) -> bool:
-        """Never: there may be an entry without an object."""
+        """Always false: there may be an entry without an object."""
         return False
 
     def in_doubt(self, storage_key: bytes) -> None:
@@ -169,7 +171,7 @@ def field_prefix(bucket: bytes, field: bytes) -> bytes:
 
 
 def _storage_keys(key: bytes, entries: Sequence[tuple[bytes, bytes]]) -> list[bytes]:
-    """Malformed entries, which an old dump may have brought, get none."""
+    """The storage keys of index entries. Malformed entries, as from an old dump, are skipped."""
     if not entries:
         return []
     bucket = generation_prefix(key)

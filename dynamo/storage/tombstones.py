@@ -1,4 +1,4 @@
-"""Lists which of a node's objects are dead or will be, so that they can be collected.
+"""Lists a node's deleted and expiring objects, so that they can be collected.
 
 There are two lists, each in a table of its own: tombstones, and states whose values all expire. An
 entry has the storage key of its object, so that those of a partition are found without reading its
@@ -10,9 +10,10 @@ would cost a further removal for each write.
 
 The key is there only if the storage key does not hold all of it.
 
-Every such object has an entry. There may be entries without one, because a batch is made for the
-state before it, whose commit may fail, and because a record may become unreadable. Whoever reads an
-entry compares it with the object, and removes it if the object belongs elsewhere (`strike`).
+Every such object has an entry. There may be entries without an object, because a batch is made for
+the state before it, whose commit may fail, and because a record may become unreadable. Whoever
+reads an entry compares it with the object, and removes it if the object belongs elsewhere
+(`strike`).
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -65,9 +66,7 @@ class DuePage(NamedTuple):
 
     @property
     def size_bytes(self) -> int:
-        """Of the states and keys of entries that expire; a long key counts as far as its
-        storage key.
-        """
+        """The total size of the expiring keys and states. Long keys count as truncated."""
         sizes = slice(_TIME_BYTES, _TIME_BYTES + _SIZE_BYTES)
         in_all = sum(
             [len(storage_key) + int.from_bytes(entry[sizes]) for storage_key, entry in self.rows]
@@ -76,11 +75,11 @@ class DuePage(NamedTuple):
 
 
 class KeyList:
-    """One of the two lists. Keys are encoded.
+    """The list of tombstones, or the list of expiring states. Keys are encoded.
 
     Attributes:
         stored: how many entries were stored since it was opened.
-        earliest_ms: is lowered to the instant of each state that expires; its reader may raise it.
+        earliest_ms: the earliest expiry seen. The list only lowers it; its reader may raise it.
     """
 
     def __init__(self, engine: Engine, table: Table, storage_key: Callable[[bytes], bytes]) -> None:
@@ -109,8 +108,7 @@ class KeyList:
         return self.held > 0 and self._engine.get(self._table, storage_key) is not None
 
     def at(self, storage_key: bytes) -> Tombstone | None:
-        """The durable entry of the object at a storage key; None if there is none, or it is
-        damaged.
+        """The durable entry at a storage key; None if it is missing or damaged.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -119,7 +117,7 @@ class KeyList:
         return None if entry is None else self._decoded(storage_key, entry)
 
     def partitions(self) -> Iterator[int]:
-        """The partitions that have entries, in order, read as they are taken.
+        """The partitions that have entries, in order, read lazily.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -134,7 +132,7 @@ class KeyList:
         """Entries of a partition, in the order of their storage keys.
 
         Args:
-            partition: which.
+            partition: the partition to list.
             after: the end of the page before; b"" for the first page.
             limit: the most entries to read; damaged ones are left out.
 
@@ -148,7 +146,7 @@ class KeyList:
         return [*filter(None, starmap(self._decoded, rows))], end
 
     def due(self, partition: int, after: bytes, limit: int, now_ms: int) -> DuePage:
-        """As `page`, of the entries whose instant has come. It lowers `earliest_ms` by all."""
+        """Like `page`, but only the entries that are due. Every entry read lowers `earliest_ms`."""
         (rows, end), later = self._rows(partition, after, limit), _time(max(now_ms, 0) + 1)
         # An entry begins with its instant, so the others need not be decoded.
         earliest = min(map(itemgetter(1), rows), default=None)
@@ -224,7 +222,7 @@ class TombstoneStore(KeyList):
         """Serve the lists that an engine holds.
 
         Args:
-            engine: where they are.
+            engine: the storage engine.
             partition_of: the partition of an encoded key.
             wall_ms: the time of day.
             on_gone: called with the storage key of each object that may have replaced a value and
@@ -280,7 +278,7 @@ class TombstoneStore(KeyList):
                 entered.stored += 1
 
     def remembers(self, key: bytes) -> bool:
-        """Never: there may be an entry without an object."""
+        """Always false: there may be an entry without an object."""
         return False
 
     def in_doubt(self, storage_key: bytes) -> None:

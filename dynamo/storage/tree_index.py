@@ -39,7 +39,7 @@ class TreeEntry(NamedTuple):
     """An entry of the index.
 
     Attributes:
-        storage_key: its own.
+        storage_key: the storage key of the entry itself.
         key: encoded; None if the record is unreadable and the storage key does not hold all of the
             key.
         digest: None if the record is unreadable.
@@ -78,7 +78,7 @@ class TreeIndex:
         """Durable entries of a partition behind a storage key, and whether more follow.
 
         Args:
-            partition: which.
+            partition: the partition to list.
             after: a storage key in it; b"" for the first page.
             limit: at most this many.
             bytes_max: of all keys but the last.
@@ -151,7 +151,7 @@ class TreeIndex:
         return [*map(_digest, storage_keys, self._engine.get_all(_TABLE, storage_keys))]
 
     def is_right(self, key: bytes, state: bytes | None) -> bool:
-        """Whether the durable entry of a key is that of this state.
+        """Whether the durable entry of a key matches this state.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -177,7 +177,7 @@ def storage_key_in(partition: int, position: int, key: bytes) -> bytes:
 
 
 def state_digest(key: bytes, state: bytes | None) -> int:
-    """The digest of a key in an encoded state of this node's own; 0 without one."""
+    """The digest of a key and its locally stored, encoded state; 0 if there is no state."""
     if not state:
         return 0
     # As `clock_of`, in half the time, because the state is known to be well-formed.

@@ -14,6 +14,9 @@ on. This is right because:
 3. A change during the load, at a storage key that was not read yet, is noted. Its digest is used
    instead of the entry that will be read there.
 
+For example, a load has read the index up to key M. A write of C, before M, updates the trees at
+once. A write of T, after M, is noted, and the load skips T's entry.
+
 A partition that is not loaded has no trees, and cannot be compared yet.
 """
 
@@ -41,8 +44,7 @@ _COMPLETE_VERSION = b"1"
 
 _BUCKETS_MAX = 10_000
 _DOUBTS_MAX = 100
-"""The most storage keys in doubt of one partition; if there are more, the whole partition is
-checked.
+"""The most keys of a partition to recheck singly. With more, the whole partition is checked.
 """
 
 
@@ -56,7 +58,7 @@ class _Trees(dict[int, HashTree]):
     """The trees of one partition by n; those without keys are left out.
 
     Attributes:
-        shares: by prefix, further trees of the keys that other regions have too.
+        shares: additional trees for the buckets shared with other regions, by key prefix.
     """
 
     def __init__(self) -> None:
@@ -96,7 +98,7 @@ class MerkleTrees:
         partition_of: Callable[[bytes], int],
         n_of: Callable[[Bucket], int],
     ) -> None:
-        """Nothing is loaded yet.
+        """Start with no partition loaded.
 
         Args:
             engine: where objects and index are.
@@ -113,14 +115,14 @@ class MerkleTrees:
         self._n_of_bucket = n_of
         self._ns: dict[bytes, int] = {}
         self._ns_dropped = False
-        self._last_n = b"", 0  # of the bucket that was asked for last, as most keys are
+        self._last_n = b"", 0  # the last bucket and its n: most keys repeat the bucket
         self._ns_met: set[int] = set()
         self._shared: tuple[bytes, ...] = ()
         self._leaves = leaves_of(partitions)
         self.index = TreeIndex(engine, partition_of)
         self._loaded: dict[int, _Trees] = {}
         self._loading: dict[int, _Load] = {}
-        self._keys = [0] * partitions  # in the trees that are loaded, or being loaded
+        self._keys = [0] * partitions  # key counts of the loaded and loading partitions
         self._doubts: dict[int, dict[bytes, None]] = {}
         self.on_doubt: list[Callable[[], None]] = []
         self.complete = engine.get(Table.META, _COMPLETE_MARK) == _COMPLETE_VERSION
@@ -162,7 +164,7 @@ class MerkleTrees:
         return self.index.holds(key)
 
     def in_doubt(self, storage_key: bytes) -> None:
-        """An object was lost, or a change was not stored after all."""
+        """Schedule a recheck of an entry whose object was lost or whose commit failed."""
         partition = int.from_bytes(storage_key[:PARTITION_BYTES], "big")
         doubts = self._doubts.setdefault(partition, {})
         if len(doubts) <= _DOUBTS_MAX:
@@ -180,7 +182,7 @@ class MerkleTrees:
         return [trees.get(n) if trees else None for trees in map(self._loaded.get, partitions)]
 
     def of_share(self, partitions: Iterable[int], prefix: bytes) -> list[HashTree | None]:
-        """Likewise for the keys with a prefix that was given to `share`."""
+        """Like `of_n`, for the keys with a prefix that was given to `share`."""
         loaded = map(self._loaded.get, partitions)
         return [trees.shares.get(prefix) if trees else None for trees in loaded]
 
@@ -317,12 +319,12 @@ class MerkleTrees:
         self.complete = True
 
     def take_doubts(self) -> dict[int, list[bytes] | None]:
-        """The keys in doubt since the last call, by partition; None: any key of it may be."""
+        """Take the keys to recheck, by partition. None means the whole partition."""
         doubts, self._doubts = self._doubts, {}
         return {partition: _keys_at(storage_keys) for partition, storage_keys in doubts.items()}
 
     def check_later(self, key: bytes, state: bytes | None) -> None:
-        """Have the entry of a key checked, unless it is that of this durable state.
+        """Schedule a recheck of a key's entry, unless it matches this durable state.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -348,8 +350,6 @@ class MerkleTrees:
 
 
 def _keys_at(storage_keys: Collection[bytes]) -> list[bytes] | None:
-    """The keys of objects by their storage keys; None if there are too many, or a storage key
-    is cut.
-    """
+    """The keys for these storage keys; None if there are too many, or one is truncated."""
     keys = [p[PARTITION_BYTES:] for p in storage_keys if PARTITION_BYTES < len(p) < KEY_BYTES_MAX]
     return keys if len(keys) == len(storage_keys) <= _DOUBTS_MAX else None

@@ -1,7 +1,8 @@
 """The chunks that a node has recently made, received, read or freed.
 
-A chunk never changes, so the cache is never wrong, and one serves all keys. New chunks wait here
-for their head. Freed ones stay for a while, because a read or a concurrent write may name them.
+Chunks are immutable, so the cache needs no invalidation and is shared by all keys. New chunks wait
+here until their head is stored. Freed chunks stay for a while, because a read or a concurrent write
+may still refer to them.
 """
 
 import asyncio
@@ -19,10 +20,10 @@ _ENTRY_BYTES: Final = 256
 
 
 class ChunkCache:
-    """Drops the least recently used chunks, but none in the turn of the loop that added it.
+    """An LRU cache that never evicts a chunk in the turn of the event loop that added it.
 
     Attributes:
-        receivers: for each new chunk that goes along with its head, who has got it.
+        receivers: for each new chunk, the nodes and regions that have been sent it with a head.
     """
 
     def __init__(self) -> None:
@@ -48,7 +49,9 @@ class ChunkCache:
                 asyncio.get_running_loop().call_soon(self._trim)
 
     def receive(self, chunks: Iterable[bytes], passes_on_from: str | None = None) -> None:
-        """Keep encoded chunks from elsewhere. If their sender is named, they count as new.
+        """Cache received chunks.
+
+        With `passes_on_from`, their sender, they count as new and are sent on with their head.
 
         Raises:
             CodecError: a new one does not decode.
@@ -60,7 +63,7 @@ class ChunkCache:
                 self.receivers[chunk_id] = (passes_on_from,)
 
     def get_decoded(self, chunk_id: ChunkId) -> TrieChunk | None:
-        """A decoded chunk. Its bytes may be gone."""
+        """A decoded chunk, if it is cached. Its encoded form may have been evicted."""
         if (found := self._decoded.get(chunk_id)) is None:
             return None
         self._decoded.move_to_end(chunk_id)
@@ -77,9 +80,9 @@ class ChunkCache:
         return chunk
 
     def take_unsent(self, roots: Iterable[ChunkId], to: str, bytes_max: int) -> list[bytes]:
-        """The new chunks of some tries that a node or region has not got, as far as they fit.
+        """Take the new chunks under `roots` that a node or region lacks, up to `bytes_max`.
 
-        The rest is left to a copy, and is not offered again with later heads.
+        Chunks that do not fit must be copied separately: later heads do not offer them again.
         """
         receivers, waiting, found = self.receivers, [*roots], []
         while waiting:

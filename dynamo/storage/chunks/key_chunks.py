@@ -1,13 +1,17 @@
 """Decides which chunks of one key a batch stores and deletes.
 
-Whichever batches fail, the head on the disk has all its chunks there:
+A large collection is a *head*, stored in the key's record, and tries of chunks. For example, a head
+refers to root R with the leaves A and B. Adding a member to B makes the leaf B2 and the root R2.
+One batch stores the new head, R2 and B2, and deletes R and B. Both tries have A, so it stays.
 
-1. A head is queued only if each of its chunks is at hand, or is in the newest head or a complete
-   pin. A chunk on the disk proves nothing about those below it.
+Three rules ensure that the head on the disk has all its chunks there, whichever batches fail:
+
+1. A head is queued only if each of its chunks is available locally, or is in the newest head or a
+   complete pin. A chunk on the disk proves nothing about its descendants.
 2. A batch may fail alone. So a chunk is *unconfirmed* until a batch that stores it with a head has
    succeeded, and each batch stores all unconfirmed chunks of the newest head.
 3. The batch of a head deletes only what that head does not reach, and nothing while there is a pin.
-   Other batches spare the durable head, each pending head and each pin.
+   Other batches keep the chunks of the durable head, each pending head and each pin.
 
 A *pin* keeps tries on the disk for some time without a head: while they are copied to this node
 or from it, or are read in slices. It is filled from the roots down, so it reaches what has arrived.
@@ -28,13 +32,13 @@ from dynamo.storage.chunks.walks import TrieSet, TrieWalk
 from dynamo.storage.engine import DeleteRow, Engine, OnCommit, Operation, Table
 
 SLICE_CHUNKS: Final = 128
-"""Stored or freed in one turn of the loop, which takes about 4 ms."""
+"""How many chunks are stored or freed in one turn of the event loop. That takes about 4 ms."""
 
 RECEIVED_MAX: Final = 256
-"""Chunks from other nodes in the batch of a head. More are stored before it, in slices."""
+"""The most received chunks in a head's batch. More are stored before the head, in slices."""
 
 PINS_MAX: Final = 16
-"""Of one key. A further one replaces that which would expire first."""
+"""The most pins of one key. A further pin replaces the one that would expire first."""
 
 Roots: TypeAlias = Sequence[ChunkId]
 
@@ -44,9 +48,9 @@ class ChunkBatch:
     """What one commit does to the chunks of a key.
 
     Attributes:
-        roots: of the head that it stores; None if it leaves the head alone.
+        roots: the roots of the head that it stores; None if the head does not change.
         added: the chunks that this head has and the one before had not.
-        retired: chunks that may be garbage, with all below them, once it has ended.
+        retired: chunks that may be garbage after the commit, along with their descendants.
     """
 
     roots: Roots | None
@@ -58,7 +62,7 @@ class ChunkBatch:
 
 @dataclass(slots=True, eq=False)
 class Pin:
-    """Tries that are kept until a time on the loop's clock, or else until their head is stored."""
+    """Keeps tries on the disk until a deadline (loop time), or until their head is stored."""
 
     walk: TrieWalk
     until_s: float = 0.0
@@ -73,13 +77,13 @@ class Pin:
 
 @dataclass(slots=True)
 class ChunkTable:
-    """What the keys of a node share.
+    """The engine, cache and callbacks that all `KeyChunks` of a node share.
 
     Attributes:
-        durable_roots: of the head on the disk at a storage key. Raises `StorageError` if it is
-            lost.
+        durable_roots: returns the roots of the durable head at a storage key. Raises `StorageError`
+            if the record is lost.
         sweep_later: asks for a sweep of the rows with a prefix.
-        on_change: told of a key that may have begun or ceased to be idle.
+        on_change: called with a key whose `is_idle` may have changed.
     """
 
     engine: Engine
@@ -108,12 +112,12 @@ class KeyChunks:
 
     @property
     def is_idle(self) -> bool:
-        """Whether the disk says all that there is to know."""
+        """Whether the key has no pending batch, pin or garbage to track in memory."""
         return not (self._pending or self.pins or self.garbage.waiting)
 
     @property
     def is_freeing(self) -> bool:
-        """Whether garbage is left that did not go with its head."""
+        """Whether chunks of a replaced head are still waiting to be deleted."""
         is_deleting = any(batch.deletes and batch.roots is None for batch in self._pending)
         return is_deleting or bool(self.garbage.waiting)
 
@@ -151,7 +155,7 @@ class KeyChunks:
         self._cache.receivers[chunk_id] = ()
 
     def newest_roots(self) -> Roots:
-        """Those of the head that the next one replaces; none if that is lost."""
+        """The roots of the newest head, pending or durable; empty if its record is lost."""
         try:
             heads = self._pending_heads() or [self._table.durable_roots(self.storage_key)]
         except StorageError:
@@ -166,11 +170,11 @@ class KeyChunks:
         return [root for roots, pin in pins if pin.is_complete == are_complete for root in roots]
 
     def _trusted(self, newest: Roots) -> TrieSet:
-        """Rule 1: the tries whose chunks need not be looked for."""
+        """Rule 1: the tries that are known to have all their chunks."""
         return TrieSet(self.load, partial=[*newest, *self._pinned(are_complete=True)])
 
     def needed(self) -> TrieSet:
-        """Rule 3: the tries that a batch without a head must spare."""
+        """Rule 3: the tries that a batch without a head must not delete from."""
         heads = [self._table.durable_roots(self.storage_key), *self._pending_heads()]
         whole = [root for roots in heads for root in roots] + self._pinned(are_complete=True)
         return TrieSet(self.load, whole, self._pinned(are_complete=False))
@@ -178,10 +182,11 @@ class KeyChunks:
     # -- heads -----------------------------------------------------------------------------------
 
     def batch_for_head(self, before: Roots, after: Roots) -> ChunkBatch:
-        """What to store with a head that replaces the newest one. Nothing changes yet.
+        """Plan the batch for a head that replaces the newest one. This changes nothing yet.
 
         Raises:
-            ChunksMissing: some are not at hand, or so many are new that they need a pin.
+            ChunksMissing: some chunks are not on this node, or so many are new that they need a
+                pin.
             CodecError: a chunk is malformed.
         """
         added = self._added(before, after)
@@ -202,7 +207,7 @@ class KeyChunks:
         return batch
 
     def _reached(self, roots: Roots, chunks: dict[ChunkId, bytes]) -> dict[ChunkId, bytes]:
-        """Those of some chunks that are reached through each other. It takes them out."""
+        """Remove and return the `chunks` that `roots` reach by way of these chunks only."""
         found, waiting = {}, [*roots]
         while waiting:
             if (data := chunks.pop(chunk_id := waiting.pop(), None)) is not None:
@@ -225,7 +230,7 @@ class KeyChunks:
     # -- pins ------------------------------------------------------------------------------------
 
     def pin(self, roots: Roots, for_s: float, *, awaits_head: bool) -> Pin:
-        """Make or renew the pin of some tries. It keeps what it reaches; `fill` adds to that."""
+        """Create or renew a pin. It protects the chunks that `roots` reach; `fill` stores more."""
         if (pin := self.pins.get(name := tuple(roots))) is None:
             if len(self.pins) >= PINS_MAX:
                 self.unpin(min(self.pins, key=lambda one: self.pins[one].until_s))
@@ -236,7 +241,7 @@ class KeyChunks:
         return pin
 
     def fill(self, roots: Roots, on_done: OnCommit) -> None:
-        """Store a slice of the chunks of a pin that are at hand. Any error ends the pin.
+        """Store the next slice of a pin's available chunks. Any error removes the pin.
 
         `on_done` is called when they are on the disk, perhaps at once.
 
@@ -276,7 +281,8 @@ class KeyChunks:
     def unpin(self, roots: tuple[ChunkId, ...]) -> None:
         """End a pin."""
         if not self.pins.pop(roots).walk.is_over:
-            self.sweep_later()  # it may have spared chunks through parents in the cache
+            # The pin may have protected chunks whose parents were only in the cache.
+            self.sweep_later()
         self._retire(roots)
 
     # -- freeing ---------------------------------------------------------------------------------
@@ -308,13 +314,13 @@ class KeyChunks:
             on_done(None)
 
     def sweep_later(self) -> None:
-        """Have all rows of the key checked."""
+        """Schedule a sweep of all chunks of the key."""
         self._table.sweep_later(self.prefix)
 
     # -- commits ---------------------------------------------------------------------------------
 
     def operations(self, batch: ChunkBatch) -> list[Operation]:
-        """Those that the engine has to commit for a batch."""
+        """The engine operations that store and delete the chunks of a batch."""
         storage_key, prefix = self.storage_key, self.prefix
         deletes = [DeleteRow(Table.CHUNKS, prefix + chunk_id) for chunk_id in batch.deletes]
         return [*deletes, *[row_of(storage_key, prefix, *chunk) for chunk in batch.puts.items()]]
@@ -325,7 +331,7 @@ class KeyChunks:
         self.queued(batch)
 
     def queued(self, batch: ChunkBatch) -> None:
-        """The engine has taken a batch."""
+        """Record that the engine has queued a batch."""
         self._pending.append(batch)
         if batch.roots is not None:
             self._unconfirmed = batch.puts

@@ -1,7 +1,6 @@
 """What a chunk looks like on the disk.
 
-    row key   storage key of the key's record, cut to 479 bytes | digest of the storage key | id of
-              the chunk
+    row key   storage key of the object, cut to 479 bytes | its digest | id of the chunk
     value     length of what was cut (1 byte) | what was cut | the chunk
 
 So the chunks of a partition, of a bucket and of a key are each one range. Keys share no rows, so
@@ -17,7 +16,7 @@ _STORAGE_KEY_BYTES_MAX: Final = KEY_BYTES_MAX - 2 * CHUNK_ID_BYTES
 
 
 def row_prefix(storage_key: bytes) -> bytes:
-    """What the rows of the key at a storage key begin with."""
+    """The common prefix of all chunk rows of one object."""
     return storage_key[:_STORAGE_KEY_BYTES_MAX] + id_of(storage_key)
 
 
@@ -34,7 +33,7 @@ def chunk_in(chunk_id: ChunkId, value: bytes) -> bytes | None:
 
 
 def storage_key_in(row_key: bytes, value: bytes) -> bytes | None:
-    """The storage key of the key to which a row belongs; None if that is damaged."""
+    """The storage key of the object that owns a chunk row; None if the row is damaged."""
     storage_key = row_key[: -2 * CHUNK_ID_BYTES]
     if len(storage_key) == _STORAGE_KEY_BYTES_MAX:
         storage_key += value[1 : 1 + int.from_bytes(value[:1])]

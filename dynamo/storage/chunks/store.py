@@ -16,7 +16,7 @@ from dynamo.storage.engine import Engine, Operation, Table
 from dynamo.storage.records import PARTITION_BYTES, after_prefix, unseal
 
 SWEEPS_MAX: Final = 10_000
-"""Ranges that wait for a sweep. Further ones are widened to their partitions."""
+"""The most ranges that wait for a sweep. Further ranges are widened to whole partitions."""
 
 _POLL_S: Final = 0.01
 
@@ -29,10 +29,10 @@ class ChunkStore:
 
     Attributes:
         busy: the keys that are not idle, by storage key.
-        with_garbage: those of them that have chunks to free.
+        with_garbage: the busy keys that have chunks to free.
         sweeps: the prefixes of the rows that wait for a sweep, in order.
         has_work: set when there is a pin, garbage or a sweep.
-        exist: false while the node had no chunk, which spares most checks.
+        exist: false until the node has its first chunk, so that most checks can be skipped.
     """
 
     def __init__(self, engine: Engine, storage_key_of: Callable[[bytes], bytes]) -> None:
@@ -55,7 +55,7 @@ class ChunkStore:
         return self.at(self._storage_key_of(key))
 
     def at(self, storage_key: bytes) -> KeyChunks:
-        """The chunks of the key at a storage key."""
+        """The chunks of the object with this storage key."""
         if (chunks := self._keys.get(storage_key)) is None:
             chunks = self._keys[storage_key] = KeyChunks(self._table, storage_key)
         return chunks
@@ -69,7 +69,7 @@ class ChunkStore:
             self.has_work.set()
 
     async def freed(self, evicted: Iterable[bytes], timeout_s: float) -> None:
-        """Wait until the chunks of encoded keys that have lost their heads are gone. Pins end."""
+        """Unpin the chunks of evicted keys (encoded), and wait until they are deleted."""
         keys = [*filter(None, map(self.busy.get, map(self._storage_key_of, evicted)))]
         for chunks in keys:
             for roots in () if chunks.newest_roots() else [*chunks.pins]:
@@ -99,7 +99,7 @@ class ChunkStore:
     # -- with the objects ------------------------------------------------------------------------
 
     def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
-        """Add the chunks that the new heads need, and delete those that the old ones leave.
+        """Add operations that store the chunks of the new heads and delete the unreferenced ones.
 
         Raises:
             ChunksMissing: a head cannot be stored yet.
@@ -127,14 +127,14 @@ class ChunkStore:
             chunks.queued(batch)
 
     def ended(self, changes: Sequence[ObjectChange], error: StorageError | None) -> None:
-        """The commit of the changes that `along` got has ended."""
+        """Record the outcome of committing changes that were passed to `along`."""
         for chunks, batch, is_unknown in self._queued.pop(id(changes), ()):
             chunks.ended(batch, None, error)
             if is_unknown:
                 chunks.sweep_later()
 
     def remembers(self, key: bytes) -> bool:
-        """Chunks may be there without a head."""
+        """Always false: chunks may exist without a head."""
         return False
 
     def in_doubt(self, storage_key: bytes) -> None:

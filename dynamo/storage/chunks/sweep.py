@@ -28,7 +28,7 @@ class MissingChunk(NamedTuple):
 
     @property
     def is_needed(self) -> bool:
-        """Whether the newest head has it, and it is still not stored."""
+        """Whether the newest head refers to the chunk, and it is still not stored."""
         newest = TrieSet(self.chunks.load, partial=self.chunks.newest_roots())
         return newest.has(self.id, self.path) and not self.chunks.stored(self.id)
 
@@ -39,7 +39,7 @@ def sweep_rows(
     """Begin to delete the garbage among rows that were read in this turn of the loop.
 
     Returns:
-        How many rows that is, and the chunks that the others refer to in vain.
+        The number of garbage rows, and the missing chunks that the other rows refer to.
 
     Raises:
         Overloaded: too much waits for the disk.
@@ -48,7 +48,7 @@ def sweep_rows(
     freed, missing = 0, list[MissingChunk]()
     for storage_key, own in groupby(rows, lambda row: storage_key_in(*row)):
         if storage_key is None:
-            # The key may need these rows. The next sweep of the partition finds that.
+            # If a key needs these damaged rows, the next sweep of the partition finds them missing.
             damaged = [DeleteRow(Table.CHUNKS, row_key) for row_key, _ in own]
             store.engine.commit(damaged, _ignore)
             store.sweep_later(damaged[0].key[:1])
@@ -57,7 +57,8 @@ def sweep_rows(
         with suppress(Corrupted):  # the head is lost; its replacement asks for another sweep
             if garbage := _garbage_among(own, chunks, missing):
                 batch = ChunkBatch(None, deletes=garbage)
-                # A walk from the root stops at these, and the sweep may be past their children.
+                # Queue their children too: a walk from the root stops at a deleted chunk, and the
+                # sweep may already have passed the children.
                 for data in () if chunks.is_idle else filter(None, map(chunks.stored, garbage)):
                     batch.retired += children_of(data)
                 chunks.commit(batch, _ignore)
@@ -83,7 +84,7 @@ def _garbage_among(
             garbage.append(chunk_id)
             continue
         chunk = decode_chunk(data)
-        with suppress(ChunksMissing):  # above this one; its repair asks for another sweep
+        with suppress(ChunksMissing):  # an ancestor is missing; its repair sweeps again
             if not needed.has(chunk_id, chunk.path):
                 garbage.append(chunk_id)
             elif isinstance(chunk, InnerChunk):
@@ -96,4 +97,4 @@ def _garbage_among(
 
 
 def _ignore(_error: object) -> None:
-    """A failed batch asks for another sweep."""
+    """Ignore the outcome of a commit. A failed batch schedules another sweep."""

@@ -1,4 +1,4 @@
-"""Walks the chunks of some tries that other tries do not have, in time that follows the difference.
+"""Walks the chunks that some tries have and others lack, in time proportional to the difference.
 
 A chunk's content says where in a trie it belongs. So one descent shows whether a trie has it, and
 neither marks nor reference counts are stored.
@@ -12,7 +12,7 @@ from dynamo.core.chunks.chunk import ChunkId, InnerChunk, Ref, TrieChunk
 from dynamo.errors import ChunksMissing, CodecError
 
 _Subtries = dict[ChunkId, bool]
-"""Chunks, each with whether its trie is whole."""
+"""Chunk ids, each mapped to whether its trie is `whole` (see `TrieSet`)."""
 
 
 class ChunkFinder(Protocol):
@@ -48,7 +48,7 @@ class TrieSet:
     def descend(
         self, starts: _Subtries, chunk_id: ChunkId, path: str
     ) -> tuple[_Subtries, list[InnerChunk]] | None:
-        """Look for a chunk from some chunks of the tries down. Returns None if it is found.
+        """Search for a chunk below the chunks in `starts`. Returns None if it is found.
 
         Otherwise returns where to look for its children, and the inner chunks with the same path.
 
@@ -83,7 +83,7 @@ class TrieWalk:
 
     Attributes:
         waiting: the chunks to visit, each with what its path must begin with.
-        lacking: likewise those that were not found, the deepest last.
+        lacking: the chunks that were not found, in the same form, the deepest last.
     """
 
     def __init__(self, roots: Iterable[ChunkId] = ()) -> None:
@@ -96,7 +96,7 @@ class TrieWalk:
         return not (self.waiting or self.lacking)
 
     def retry(self, ids: Iterable[ChunkId]) -> None:
-        """Visit those of these chunks that were lacking."""
+        """Queue these chunks again, if an earlier visit did not find them."""
         for chunk_id in ids:
             if chunk_id in self.lacking:
                 self.waiting[chunk_id] = self.lacking.pop(chunk_id)
@@ -109,7 +109,7 @@ class TrieWalk:
             CodecError: a chunk does not decode, or does not belong where it is referred to.
         """
         waiting, visited = self.waiting, set()
-        near: dict[ChunkId, _Subtries] = {}  # spares the descents from the roots
+        near: dict[ChunkId, _Subtries] = {}  # avoids descending from the roots each time
         while waiting:
             chunk_id, start = waiting.popitem()
             if chunk_id in others.roots and not start:

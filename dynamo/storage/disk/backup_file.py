@@ -1,4 +1,4 @@
-"""The file by which a data directory knows that it is a backup, and of when."""
+"""The file that marks a data directory as a backup and records when it was taken."""
 
 from pathlib import Path
 from typing import Final
@@ -17,7 +17,7 @@ def encode_backup(backup: Backup) -> bytes:
 
 
 def read_backup(directory: Path) -> Backup | None:
-    """The backup that a data directory began as; None if it began otherwise.
+    """The backup that a data directory came from; None if it did not come from one.
 
     Raises:
         StartupError: the file cannot be read.

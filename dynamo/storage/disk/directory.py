@@ -1,4 +1,4 @@
-"""Opens a data directory: checks whose it is, locks it, and brings old data to today's format.
+"""Opens a data directory: checks its owner, locks it, and migrates old data formats.
 
     data/
       format.json   the format's version, and the cluster, node and partitions that the data is of
@@ -151,12 +151,12 @@ class DataDirectory:
         self._format = FORMAT_OF_LEVEL[level]
 
     def close(self) -> None:
-        """Let other processes open it."""
+        """Unlock the directory."""
         os.close(self._lock)
 
 
 def further_processes(path: Path) -> dict[int, Path]:
-    """The data directories in that of a machine's first process, in the order of their numbers."""
+    """The data directories of a machine's other processes, nested in `path`, by process number."""
     try:
         found = [file.parent for file in path.glob(f"{PROCESSES}/*/{FORMAT_FILE}")]
     except OSError as error:
@@ -189,7 +189,7 @@ def held_for_reading(path: Path) -> Iterator[None]:
         BlockingIOError: a node uses it, perhaps through another mount.
     """
     with ExitStack() as opened:
-        with suppress(FileNotFoundError):  # of a backup, on which no node has run
+        with suppress(FileNotFoundError):  # a backup that was never started has no lock file
             lock = opened.enter_context((path / LOCK_FILE).open("rb"))
             fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
         yield

@@ -1,4 +1,4 @@
-"""Stores the lineage of a data directory in a small file beside the engine's."""
+"""Stores the lineage of a data directory, the history of starts that tells it from its clones."""
 
 import asyncio
 import json
@@ -42,7 +42,7 @@ def begin(store: LineageStore, drawn: bytes) -> Lineage:
     """Store a new start, before other nodes hear of it; `drawn` are `START_BYTES` random bytes.
 
     If the disk is full, the node uses its last start again. A start that other nodes remember and
-    the directory does not would make the directory look like a copy. A directory that is shut out
+    the directory does not would make the directory look like a clone. A directory that is shut out
     stays as it is.
 
     Raises:
@@ -63,7 +63,10 @@ def begin(store: LineageStore, drawn: bytes) -> Lineage:
 
 
 def detached(lineage: Lineage | None, drawn: bytes) -> Lineage:
-    """The lineage of a copy for a cluster of its own; `drawn` are `ID_BYTES` random bytes."""
+    """The lineage for a clone that starts a separate cluster.
+
+    `drawn` is `ID_BYTES` random bytes.
+    """
     return (lineage or OF_FORMAT_2).detached(drawn)
 
 
@@ -74,7 +77,7 @@ class LineageMemory:
         self._lineage = lineage
 
     def copy(self) -> "LineageMemory":
-        """Another one with the same lineage."""
+        """An independent copy."""
         return LineageMemory(self._lineage)
 
     def read(self) -> Lineage | None:

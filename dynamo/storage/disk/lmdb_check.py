@@ -1,18 +1,19 @@
-"""Checks that the file of an LMDB store is whole, before LMDB maps it.
+"""Checks that the file of an LMDB store is intact, before LMDB maps it.
 
-LMDB needs no check after a crash. But a page that is missing or unreadable ends the process. And if
-pages are of different moments, as in a copy that `cp` made of a store in use, LMDB may end the
-process, hide data or overwrite it. So a store in doubt is read through here first, which takes a
-second for every 20 to 100 MB. There are three reasons for doubt:
+LMDB needs no check after a crash. But a missing or unreadable page kills the process. And if the
+pages date from different moments, as when `cp` copies a store in use, LMDB may crash, hide data or
+overwrite it. So a store that may be damaged is first read in full, which takes a second for every
+20 to 100 MB. That is done in three cases:
 
-* The file has fewer pages than it says. This may be right: the last pages may never have been used.
+* The file has fewer pages than its header says. This may be right: the last pages may never have
+  been used.
 * The file was copied while a process had it open. A process that opens a store writes the time into
   a file beside it, `in-use`, and removes that file when it closes the store. The file system keeps
   the time of the file's last change (ctime), which no tool can set. In a copy, ctime is later than
   the time in the file. After a crash both are the same.
-* A process ended because it could not read the store. It has written that into `in-use`.
+* A process exited because it could not read the store. It has written that into `in-use`.
 
-`in-use` is never flushed, so a power cut may leave it empty. That is no reason for doubt.
+`in-use` is never flushed, so a power cut may leave it empty. An empty file causes no check.
 """
 
 import faulthandler
@@ -33,7 +34,7 @@ from dynamo.storage.engine import Table
 log = logging.getLogger(__name__)
 
 DATA_FILE: Final = "data.mdb"
-"""All of a store but its log; the lock file beside it is made anew."""
+"""Holds the whole store except its log. The lock file beside it can be recreated."""
 
 REMEDY: Final = (
     "start the node with an empty data directory, which the other nodes fill,"
@@ -41,7 +42,7 @@ REMEDY: Final = (
 )
 
 TABLES_MAX: Final = len(Table) + 2
-"""With the log's mark, and one more while `migration.py` moves hints."""
+"""Includes the checkpoint position's table, and the old hints table of `migration.py`."""
 
 _IN_USE: Final = "in-use"
 _UNREADABLE: Final = b"unreadable\n"
@@ -54,7 +55,7 @@ _UNUSED: Final = re.compile(r"(\d+) page\(s\) are neither reachable nor in the f
 
 
 def mark_in_use(store: Path) -> None:
-    """This process opens the store."""
+    """Record that this process is opening the store."""
     mark = store / _IN_USE
     try:
         mark.write_text(f"{time.time()}\n", "ascii")
@@ -63,7 +64,7 @@ def mark_in_use(store: Path) -> None:
 
 
 def mark_unreadable(store: Path) -> None:
-    """This process ends because it cannot read the store."""
+    """Record that this process is exiting because it cannot read the store."""
     mark = store / _IN_USE
     # In place, as there may be no free space for another block.
     with suppress(OSError), mark.open("r+b" if mark.exists() else "wb") as file:
@@ -72,13 +73,13 @@ def mark_unreadable(store: Path) -> None:
 
 
 def mark_unused(store: Path) -> None:
-    """This process has closed the store."""
+    """Record that this process has closed the store."""
     with suppress(OSError):
         (store / _IN_USE).unlink()
 
 
 def require_whole(store: Path) -> None:
-    """Read the store through if it is in doubt; no process may have it open.
+    """Verify the whole store if it may be damaged. No process may have it open.
 
     Raises:
         StartupError: it is damaged.
@@ -125,7 +126,7 @@ def _is_short(store: Path) -> bool:
 
 
 def opened_alone(store: Path) -> lmdb.Environment:
-    """A store for reading, which no process may write meanwhile."""
+    """Open a store read-only and without locking. No process may write it meanwhile."""
     return lmdb.open(
         str(store), map_size=0, max_dbs=TABLES_MAX, readonly=True, create=False, lock=False
     )
@@ -147,7 +148,7 @@ def damage_of(data: Path) -> str | None:
 
 
 def _without_spare_pages(problems: list[str]) -> list[str]:
-    """The problems of a file, without what is none.
+    """The problems that `verify` reports, without its false alarms about spare pages.
 
     If a transaction replaces a long value that it has just written by a shorter one, LMDB keeps all
     pages of the long one. `verify` takes the spare pages for damage, and says so in three ways.
@@ -164,9 +165,9 @@ def _without_spare_pages(problems: list[str]) -> list[str]:
 def _is_cut_off(store: Path) -> bool:
     """Whether a value ends beyond the end of the file; `verify` checks only where values begin.
 
-    To read such a value ends the process, so a process of its own reads them all. It is forked,
-    which is safe because the other threads only write output, and the child writes none. `spawn`
-    would leave a process behind.
+    Reading such a value kills the process, so a child process reads all values. It is forked, which
+    is safe because the other threads only write output, and the child writes none. `spawn` would
+    leave a process behind.
     """
     reader = multiprocessing.get_context("fork").Process(target=_read_values, args=(store,))
     reader.start()
@@ -175,7 +176,7 @@ def _is_cut_off(store: Path) -> bool:
 
 
 def _read_values(store: Path) -> None:
-    faulthandler.disable()  # its end is the answer, not a fault to report
+    faulthandler.disable()  # a crash is an expected result here, so print no traceback
     with opened_alone(store) as env, env.begin() as transaction:
         for name in transaction.cursor().iternext(values=False):
             table = env.open_db(name, transaction, create=False)

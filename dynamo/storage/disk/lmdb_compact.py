@@ -3,8 +3,8 @@
 Random writes leave pages about 60 % full, and LMDB's own compaction copies them as they are. So
 each table is appended to a new store in the order of its keys, which fills every page.
 
-The copy has the same mark, so a log that a crash has left still belongs to it. It is read through
-before it takes the place of the original, in one rename.
+The copy has the same checkpoint position, so a log left by a crash still applies to it. The copy is
+verified, and then replaces the original in one rename.
 """
 
 import os
@@ -61,7 +61,8 @@ def compact_store(store: Path) -> None:
         new.replace(data)
     finally:
         new.unlink(missing_ok=True)
-    # A backup may still read the old file. The lock file that it uses is of that one.
+    # A running backup may still use the old data file and its lock file, so the new data file needs
+    # a new lock file.
     (store / LOCK_FILE).unlink(missing_ok=True)
     sync_directory(store)
 
@@ -76,7 +77,7 @@ def _copy(store: Path, new: Path) -> None:
                     f"compacting {store} needs {decimal(needed_bytes)} of free space, and the disk"
                     f" has {decimal(free_bytes)}; free some, or compact a copy on another disk"
                 )
-            os.fchown(file.fileno(), old.st_uid, old.st_gid)  # root may do this for a node's user
+            os.fchown(file.fileno(), old.st_uid, old.st_gid)  # root may be compacting
             os.fchmod(file.fileno(), stat.S_IMODE(old.st_mode))
             with lmdb.open(
                 str(new), 2 * needed_bytes, subdir=False, max_dbs=TABLES_MAX, lock=False, sync=False

@@ -8,9 +8,9 @@ no writer.
 The copy comes through a pipe. LMDB holds the writer's lock while it writes the first two pages, and
 a pipe takes them at once, however slow the disk is that the copy is written to.
 
-The log is read after that moment, so it has all that a checkpoint had written by then. It lacks
-nothing older either if the store's checkpoint position is the same before and after: no generation
-is overwritten until the checkpoint position has moved. Otherwise both are taken again.
+The log is read after that moment, so it contains everything that a checkpoint had written by then.
+It also lacks nothing older, provided that the checkpoint position is the same before and after: no
+generation is overwritten until the position has moved. If it has moved, the copy starts again.
 """
 
 import os
@@ -37,7 +37,7 @@ _OTHER_BYTES: Final = 2**20  # LMDB's own pages, and what a writer changes while
 
 
 def compact_bytes(env: lmdb.Environment) -> int:
-    """The size of a copy of a store without its unused pages, and a little more."""
+    """An upper bound on the size of a copy of a store without its unused pages."""
     with env.begin() as reading:
         names = [*reading.cursor().iternext(values=False)]
         tables = [env.open_db(name, reading, create=False) for name in names]
@@ -45,11 +45,11 @@ def compact_bytes(env: lmdb.Environment) -> int:
 
 
 class Snapshot:
-    """The state of a store at the moment when this is made, for the length of a `with` block.
+    """A point-in-time view of a store, valid for the length of a `with` block.
 
     Attributes:
         bytes_max: the copy is not larger than this.
-        changed_at_ms: the last write that it may have.
+        changed_at_ms: the time of the latest write that it may contain.
         log: the content of the copy's log files, by name.
     """
 

@@ -44,7 +44,7 @@ take it, and starts that thread's 5 ms anew.
 """
 
 _GROUP_BYTES_MAX: Final = 2**22
-"""A flush of this much takes some milliseconds, so a larger group would save nothing."""
+"""Flushing this many bytes takes some milliseconds, so a larger group would save nothing."""
 
 _LOG_LIMITS: Final = LogLimits()
 
@@ -72,7 +72,7 @@ class LmdbEngine:
             path: the directory; the caller has locked it.
             durability: when `on_commit` is called.
             map_bytes_max: the most that the store may hold.
-            partitions: of the cluster; data leaves space for placements of so many.
+            partitions: the cluster's number of partitions, which sizes the reserve for placements.
             queued_bytes_max: the most that may wait for the disk.
             log_limits: when the log is written to LMDB.
 
@@ -104,7 +104,7 @@ class LmdbEngine:
         self._removed: list[Memtable] = []
         self._rest_s = log_limits.rest_s
         self._rest_timer = self._loop.call_later(self._rest_s, self._rest, 0)
-        # An empty group tells the writer to rest, and None to close.
+        # An empty group tells the writer to checkpoint while idle. None tells it to close.
         self._groups: queue.SimpleQueue[list[QueuedCommit] | None] = queue.SimpleQueue()
         self._writer = threading.Thread(target=self._write_groups, name="commit", daemon=True)
         self._writer.start()
@@ -146,7 +146,7 @@ class LmdbEngine:
         self._queue.add(batch, on_commit)
         if not self._is_group_under_way:
             self._is_group_under_way = True
-            # Not at once, so that all batches of this turn of the loop go together.
+            # Deferred, so that all batches of this turn of the event loop form one group.
             self._loop.call_soon(self._start_group)
 
     @property
@@ -155,7 +155,7 @@ class LmdbEngine:
 
     @property
     def size(self) -> Size:
-        """How much is stored: the pages of LMDB's tables, and the data that they still lack."""
+        """How much is stored: the pages of LMDB's tables, and the memtables."""
         space = self._lmdb.space
         fresh_bytes = sum(memtable.size_bytes for memtable in self._overlay.memtables)
         held_bytes = space.used_bytes + fresh_bytes
@@ -185,10 +185,10 @@ class LmdbEngine:
     def _end_group(self, group: list[QueuedCommit], stored: list[Batch], errors: Errors) -> None:
         self._overlay.show(stored)
         if removed := self._overlay.take_removed():
-            self._removed.clear()  # at once after all, if the loop was too busy to free them
+            self._removed.clear()  # frees earlier memtables that `_free` has not finished
             self._removed = removed
             self._free(removed)
-        # The next group first, so that the disk works while the loop answers for this one.
+        # Start the next group first, so that the disk works while this group's callbacks run.
         if self._queue:
             self._start_group()
         else:
@@ -198,7 +198,7 @@ class LmdbEngine:
         self._queue.end(group, errors)
 
     def _free(self, memtables: list[Memtable]) -> None:
-        """Free them over many turns of the loop; all at once would stop that for over 10 ms."""
+        """Free memtables in steps. All at once would block the event loop for over 10 ms."""
         if any(memtable.free_some() for memtable in memtables):
             self._loop.call_soon(self._free, memtables)
         else:

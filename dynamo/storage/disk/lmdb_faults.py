@@ -1,4 +1,4 @@
-"""Reports an unreadable page of an LMDB store before the process ends.
+"""Reports an unreadable page of an LMDB store before the process exits.
 
 LMDB reads its file through a memory map. If the disk cannot read a page there, the instruction that
 touched it gets a signal, SIGBUS. A handler of Python's `signal` module would only set a flag and
@@ -19,7 +19,7 @@ _Handler = ctypes.CFUNCTYPE(None, ctypes.c_int)
 
 @contextmanager
 def last_words(say: Callable[[], None]) -> Iterator[None]:
-    """If a page cannot be read inside: print a trace, call `say`, and end with status 1."""
+    """On an unreadable page within the block, print a traceback, call `say` and exit with 1."""
 
     def end(_: int) -> None:
         try:

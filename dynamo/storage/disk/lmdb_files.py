@@ -16,12 +16,12 @@ from dynamo.storage.disk.lmdb_check import DATA_FILE
 from dynamo.storage.engine import Table
 
 POSITION_TABLE: Final = b"log"
-"""The table of the log's mark, which the engine's users do not see."""
+"""The table of the checkpoint position, which the engine's users do not see."""
 
 LOCK_FILE: Final = "lock.mdb"
 COMPACTED_FILE: Final = "compacted.mdb"
 
-_LOCK_BYTES: Final = 8192  # of LMDB's usual 126 readers
+_LOCK_BYTES: Final = 8192  # enough for LMDB's default of 126 readers
 _NEW: Final = "new"
 _NEW_BYTES_MAX: Final = 2**16
 
@@ -30,7 +30,7 @@ _NO_COPY_ON_WRITE: Final = 0x00800000  # FS_NOCOW_FL
 
 
 def create_store(path: Path) -> None:
-    """Make an empty store in a directory, or nothing.
+    """Create an empty store in a directory, atomically.
 
     On a full disk LMDB itself would leave an empty or short file, which looks like a store that
     lost its content.
@@ -39,7 +39,7 @@ def create_store(path: Path) -> None:
         OSError, lmdb.Error: the disk has no free space for it.
     """
     new = path / _NEW
-    shutil.rmtree(new, ignore_errors=True)  # of a start that was cut off
+    shutil.rmtree(new, ignore_errors=True)  # left by an interrupted start
     new.mkdir()
     try:
         # Tried first, because LMDB may report a full disk as "Input/output error".
@@ -59,8 +59,8 @@ def reserve_lock(path: Path) -> None:
     """Give the lock file its full size.
 
     LMDB maps it, and each read writes to the map. If the disk has no free space for a page then,
-    the process ends. Btrfs needs space for every write, unless it is told so while the file is
-    empty.
+    the process is killed. Btrfs needs space for every write, unless copy-on-write is turned off
+    while the file is empty.
 
     Raises:
         OSError: the disk has no free space for it, or it may not be written.
@@ -73,10 +73,11 @@ def reserve_lock(path: Path) -> None:
 
 
 def is_own_pid_in_use(path: Path) -> bool:
-    """Whether a process of another container has the store open, and has the id of this one.
+    """Whether a process in another container has the store open under this process's pid.
 
-    LMDB tells processes apart by their ids: each locks that byte of the lock file. One that closes
-    the store also ends the reads of its namesake. This process must not have the store open.
+    LMDB identifies processes by pid: each locks the byte at that offset of the lock file. Closing
+    the store also ends the reads of any other process with the same pid. This process must not have
+    the store open.
     """
     try:
         with (path / LOCK_FILE).open("rb") as file:

@@ -1,6 +1,6 @@
 """Reads a large value of an LMDB store into the system's cache, in a few large reads.
 
-Keys are hashed, so the store is opened without read-ahead: the page behind one is seldom needed
+Keys are hashed, so the store is opened without read-ahead: the following page is seldom needed
 next. A large value is the exception. Through the map it would come in page by page, 256 waits for
 each MiB. Its pages follow each other in the file, but the binding tells neither where nor how many
 without touching them all. So both are taken from the node that holds the key (`MDB_node`):
@@ -32,7 +32,7 @@ def extent_of(key: memoryview, page_bytes: int) -> range:
     """The bytes of the file that hold a value; none if it shares the page of its key.
 
     Args:
-        key: as a cursor with `buffers=True` shows it, in the map.
+        key: a view into the memory map, from a cursor with `buffers=True`.
         page_bytes: the size of the store's pages.
     """
     buffer = _Buffer()
@@ -47,7 +47,7 @@ def extent_of(key: memoryview, page_bytes: int) -> range:
 
 
 def read_ahead(file: int, extent: range) -> None:
-    """Read a part of a file and drop it. Other threads run meanwhile.
+    """Read a part of a file into the page cache. Other threads run meanwhile.
 
     Raises:
         OSError: the disk cannot be read.

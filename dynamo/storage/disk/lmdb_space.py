@@ -31,8 +31,10 @@ _COPIES_BYTES: Final = 2**25
 
 _MAP_RESERVE_ONE_IN: Final = 16
 _MAP_RESERVE_BYTES_MAX: Final = 2**24
-"""Data leaves 1/16 of the map free, up to this, for deletions: no file backs the map up. What
-placements need comes on top."""
+"""Data leaves 1/16 of the map free for deletions, up to this limit.
+
+The reserve file does not help when the map is full. The reserve for placements is additional.
+"""
 
 _NODE_BYTES: Final = 16  # what LMDB adds to a pair, at most
 _TRIED_BYTES: Final = 2**16
@@ -46,8 +48,8 @@ if _fallocate is not None:
 def map_bytes(store: Path, bytes_max: int) -> int:
     """The address space to take for a store, beyond which it cannot grow while it is open.
 
-    Without a limit that is twice the size of the disk, which may be enlarged meanwhile, or less if
-    the process would have less than as much again left.
+    Without a configured limit this is twice the size of the disk, which may be enlarged meanwhile.
+    It is halved until the process could map twice as much.
     """
     if bytes_max < MAP_BYTES_UNLIMITED:
         return bytes_max
@@ -68,12 +70,12 @@ def pages_bytes(transaction: lmdb.Transaction, tables: Iterable["lmdb._Database"
 
 
 class LmdbSpace:
-    """The space of one store.
+    """Tracks the used, free and reserved space of one store.
 
     Attributes:
-        partitions: of the cluster, on which the reserve depends.
-        file_bytes: the pages that it has.
-        used_bytes: those of them that its tables take.
+        partitions: the cluster's number of partitions, which sizes the reserve.
+        file_bytes: the size of all pages in the file.
+        used_bytes: the size of the pages that the tables use.
     """
 
     def __init__(self, env: lmdb.Environment, data: Path, used_bytes: int, partitions: int) -> None:
@@ -90,7 +92,7 @@ class LmdbSpace:
         self.measure(used_bytes)
 
     def measure(self, used_bytes: int) -> None:
-        """A transaction was committed, after which the tables take so much."""
+        """Update the sizes after a commit. `used_bytes` is what the tables now take."""
         self.used_bytes = used_bytes
         self.file_bytes = (self._env.info()["last_pgno"] + 1) * self._page_bytes
 
@@ -125,7 +127,7 @@ class LmdbSpace:
         return (self.data_bytes + self._share_bytes) // (2 * 3 * self._page_bytes)
 
     def needed_bytes(self, keys: int, size_bytes: int) -> int:
-        """By how much the file may grow for writes of so many keys, of this size together.
+        """The most that the file may grow when `keys` keys of `size_bytes` in all are written.
 
         New pages may be only a third full, and each key may split an old page and have it copied.
         """
@@ -134,10 +136,10 @@ class LmdbSpace:
         return new_bytes + touched_bytes + min(2 * touched_bytes, _COPIES_BYTES) + _STEP_BYTES
 
     def reserve(self, keys: int, size_bytes: int) -> None:
-        """Have space for such writes, which include those of earlier calls that are still to come.
+        """Reserve space for all writes that LMDB has yet to store, including earlier reservations.
 
         Raises:
-            NoRoom: there is not so much.
+            NoRoom: there is not enough free space.
         """
         file_bytes, needed_bytes = self.file_bytes, self.needed_bytes(keys, size_bytes)
         if file_bytes + needed_bytes <= self._reserved_end:
@@ -161,7 +163,7 @@ class LmdbSpace:
 
     def can_grow(self) -> bool:
         """Whether some more bytes can be written behind the end of the file."""
-        self._reserved_end = self._allocated_end = 0  # the truncation gives them back
+        self._reserved_end = self._allocated_end = 0  # truncating releases the reservation
         try:
             end = os.fstat(self._file).st_size
             try:
@@ -172,5 +174,5 @@ class LmdbSpace:
             return error.errno not in NO_SPACE_CODES
 
     def close(self) -> None:
-        """No calls afterwards."""
+        """Close the file. No method may be called afterwards."""
         os.close(self._file)

@@ -45,11 +45,11 @@ _Cursor: TypeAlias = "lmdb.Cursor[Any]"
 
 
 class CheckpointPosition(NamedTuple):
-    """Says which log belongs to a store. A checkpoint position that was replaced never returns.
+    """Identifies a store's log and where its replay starts. No position is ever used twice.
 
     Attributes:
-        generation: the first one of the log that the tables may lack.
-        salt: of the log's files; b"" if there is no log, and the tables have everything.
+        generation: the first log generation that the tables may lack.
+        salt: identifies the log's files; b"" if there is no log, and the tables have everything.
     """
 
     generation: int = 0
@@ -87,7 +87,7 @@ class LmdbStore:
     """An open store. Any thread may read, and one at a time may write. Reads raise StorageError.
 
     Attributes:
-        position: the one that is stored.
+        position: the stored checkpoint position.
         space: how large the store is and may become.
     """
 
@@ -108,21 +108,20 @@ class LmdbStore:
         with ExitStack() as opened:
             mark_in_use(path)
             opened.callback(mark_unused, path)
-            (path / COMPACTED_FILE).unlink(missing_ok=True)  # of a compaction that was killed
+            (path / COMPACTED_FILE).unlink(missing_ok=True)  # left by a killed compaction
             reserve_lock(path)
             self._env = lmdb.open(
                 str(path),
                 map_size=map_bytes(path, map_bytes_max),
                 max_dbs=len(Table) + 1,
                 sync=sync,
-                readahead=False,  # keys are hashed, so the page behind is seldom read next
+                readahead=False,  # keys are hashed, so the next page is seldom needed
             )
             opened.callback(self._env.close)
             self._tables = {table: self._env.open_db(table.value.encode()) for table in Table}
             self._positions = self._env.open_db(POSITION_TABLE)
             self.position = read_position(self._env)
-            # a process that was killed may have left the checkpoint position only in the system's
-            # cache
+            # A killed process may have left the checkpoint position only in the page cache.
             if sync:
                 self._env.sync(True)
             with self._env.begin() as reading:
@@ -153,12 +152,12 @@ class LmdbStore:
             raise _unreadable(table, error) from error
 
     def count_held(self, table: Table, keys: Iterable[bytes]) -> int:
-        """How many of some keys have a value, which is not read."""
+        """How many of these keys exist. Their values are not read."""
         with self._cursor(table) as cursor:
             return sum(map(cursor.set_key, keys))
 
     def read(self, table: Table, key: bytes, convert: Callable[[memoryview], _T]) -> _T | None:
-        """What `convert` makes of a view of a value, or None."""
+        """Apply `convert` to a view of a key's value; None if the key is missing."""
         with self._cursor(table) as cursor:
             return convert(self._value_at(cursor)) if cursor.set_key(key) else None
 
@@ -182,7 +181,7 @@ class LmdbStore:
     def _value_at(self, cursor: _Cursor) -> memoryview:
         extent = extent_of(cursor.key(), self._page_bytes)
         if len(extent) >= _READ_AHEAD_BYTES_MIN:
-            with suppress(OSError):  # the map reports it
+            with suppress(OSError):  # reading through the map will report the error
                 read_ahead(self._file, extent)
         value: memoryview = cursor.value()
         return value
@@ -201,7 +200,7 @@ class LmdbStore:
     def rows(
         self, table: Table, start: bytes, stop: bytes | None, *, values: bool = True
     ) -> Iterator[Iterator[tuple[bytes, bytes]]]:
-        """The pairs with start <= key < stop (None: to the end), read as they are taken.
+        """The pairs with start <= key < stop (None: to the end), read lazily.
 
         Without `values`, each value is b"".
         """
@@ -275,7 +274,7 @@ class LmdbStore:
         return pages_bytes(transaction, self._tables.values())
 
     def _is_out_of_space(self, error: Exception) -> bool:
-        """Whether the disk only had no free space: nothing was lost, and a smaller batch may fit.
+        """Whether an error only means a full disk: nothing was lost, and a smaller batch may fit.
 
         LMDB writes new pages that nothing refers to, flushes them, and only then writes the meta
         page that refers to them. If that last step fails, it is unknown which state is on the disk,

@@ -1,6 +1,7 @@
 """The login of the first administrator: a file in the data directory, made anew at each start.
 
-Whoever can read it can read the data too. It counts only on this node and from this machine.
+Whoever can read the file can read the data too. The login is valid only on this node, and only from
+this machine.
 """
 
 from pathlib import Path

@@ -1,10 +1,9 @@
-"""Moves the hints of formats 2 and 3 to their storage keys in format 4, before a node opens its
-store.
+"""Migrates the hints of formats 2 and 3 to format 4, before a node opens its store.
 
 In format 4 hints are stored by target and partition, before by target alone. The new storage keys
 are in a new table. Each transaction removes some hints from the old table and adds them to the new
-one. So whenever this is cut off, each hint is in exactly one table, and the next start moves the
-rest.
+one. So whenever this is interrupted, each hint is in exactly one table, and the next start moves
+the rest.
 """
 
 from collections.abc import Callable, Iterator
@@ -112,7 +111,7 @@ class _Move:
         return hint_storage_key(target, self._partition_of(key), key)
 
     def _key_at(self, target: NodeId, storage_key: bytes) -> bytes | None:
-        """The key of an unreadable record, by the rows for its target."""
+        """Find the key of an unreadable record in its target's `HINT_ORDER` rows."""
         prefix = prefix_of(target)
         with self._env.begin(self._order) as reading, reading.cursor() as cursor:
             is_there = cursor.set_range(prefix)

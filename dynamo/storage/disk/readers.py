@@ -1,4 +1,4 @@
-"""The threads that read the disk for the event loop, and the sign that they are needed.
+"""Runs disk reads in threads, off the event loop, and detects when that is needed.
 
 Nobody can tell cheaply whether one page of the map is in memory. But the system counts how often
 the process had to wait for a page (major faults). While that is frequent, the store is *cold*.
@@ -12,13 +12,16 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final, TypeVar
 
 THREADS: Final = 16
-"""Reads under way at once. They are started when they are first needed."""
+"""The most concurrent reads. Threads are started on demand."""
 
 _READS_MAX: Final = 4096
 
 _SAMPLE_S: Final = 0.05
 _FAULTS_MIN: Final = 4
-"""In one sample. Fewer keep the loop waiting for less than a tenth of its time, at 1 ms each."""
+"""Major faults in one sample that make the store cold.
+
+At 1 ms each, fewer block the event loop for less than a tenth of its time.
+"""
 
 _COLD_S: Final = 1.0
 
@@ -60,7 +63,7 @@ class Readers:
         self._loop.run_in_executor(self._threads, read).add_done_callback(ended)
 
     def close(self) -> None:
-        """Wait for the reads that have begun, and give up the others. Nobody is told."""
+        """Wait for running reads and cancel the queued ones. No callback is called."""
         self._timer.cancel()
         self._threads.shutdown(cancel_futures=True)
 

@@ -2,7 +2,7 @@
 
 The store leaves some space free (`lmdb_space.py`), but another program may take that. So a file
 beside the store holds as much again. It is removed for a write that needs the space, and for a
-start, and then takes what is left.
+start, and is then written again, as far as space allows.
 """
 
 import os
@@ -13,24 +13,27 @@ from typing import Final
 from dynamo.errors import ConfigError
 
 BYTES_MIN: Final = 2**20
-"""Of the disk, however small the placements are."""
+"""The smallest disk reserve, however small the placements are."""
 
 _PARTITION_BYTES: Final = 32
 """What a placement takes for a partition that moves: about 20 with three replicas."""
 
 _VERSIONS: Final = 8
-"""Of a placement and of the vote on it. LMDB keeps three of each, and each needs adjacent pages."""
+"""How many versions of a placement and its vote the reserve holds.
+
+LMDB keeps three of each, and each needs adjacent pages.
+"""
 
 _FILE: Final = "reserve"
 
 
 def placements_bytes(partitions: int) -> int:
-    """The space that a store needs to decide on placements, again and again."""
+    """The space that a store needs to keep storing new placements and votes."""
     return _VERSIONS * _PARTITION_BYTES * partitions
 
 
 def disk_bytes(partitions: int) -> int:
-    """The space of the disk that the store leaves free, and the size of the file."""
+    """The disk space that the store leaves free, which is also the size of the reserve file."""
     return max(placements_bytes(partitions), BYTES_MIN)
 
 
@@ -38,7 +41,7 @@ def require_space(map_bytes_max: int, partitions: int) -> None:
     """Check that a store has at least as much space for data as for placements.
 
     Raises:
-        ConfigError: it has not.
+        ConfigError: `map_bytes_max` is too small.
     """
     if map_bytes_max < (bytes_min := 2 * placements_bytes(partitions)):
         raise ConfigError(
@@ -48,13 +51,13 @@ def require_space(map_bytes_max: int, partitions: int) -> None:
 
 
 def release(store: Path) -> None:
-    """Free the space."""
+    """Delete the reserve file to free its space."""
     with suppress(OSError):
         (store / _FILE).unlink()
 
 
 def keep(store: Path, partitions: int) -> None:
-    """Take the space, or what is left of it."""
+    """Write the reserve file, as far as it fits."""
     with suppress(OSError):
         # Random, because a file system that compresses would reserve nothing for zeros.
         (store / _FILE).write_bytes(os.urandom(disk_bytes(partitions)))

@@ -30,7 +30,7 @@ class HintRow(NamedTuple):
     """A hint without its state.
 
     Attributes:
-        target: for whom it is.
+        target: the node that the hint is for.
         sequence: its position in the order of delivery; unique. A write that is joined to a
             hint moves it behind the hints of earlier commits.
         since: the sequence of the first write in it, which is undelivered while the hint exists.
@@ -66,7 +66,7 @@ class HintCounts(NamedTuple):
     expired: int = 0
 
     def plus(self, more: Counter[str]) -> "HintCounts":
-        """The counts after some more, which are given by name."""
+        """These counts plus increments, which are given by field name."""
         return HintCounts(
             *[count + more[name] for name, count in zip(self._fields, self, strict=True)]
         )
@@ -141,9 +141,7 @@ def split_row_storage_key(storage_key: bytes) -> tuple[NodeId, int]:
 def replacing(
     storage_key: bytes, before: HintRow | None, after: HintRow | None, state: bytes
 ) -> list[Operation]:
-    """What to store when a hint becomes another, whose record is at `storage_key`; None: no
-    hint.
-    """
+    """The operations that replace the hint `before` by `after`. None means no hint."""
     operations: list[Operation] = []
     if before is not None:
         operations.append(
@@ -166,7 +164,7 @@ def seal_ledger(counts: HintCounts) -> bytes:
 
 
 def unseal_ledger(sealed: bytes | None, *, held: int) -> HintCounts:
-    """The stored ledger; if there is none that is readable, one that begins with the hints held."""
+    """Decode the ledger. If it is missing or damaged, start a new one that counts `held` hints."""
     try:
         if sealed is not None:
             return HintCounts(*_LEDGER.unpack(unseal(LEDGER_STORAGE_KEY, 0, sealed)[1]))

@@ -8,10 +8,10 @@ from dynamo.errors import BadRequest
 
 
 class HintLimits(NamedTuple):
-    """How far writes may make one hint grow together.
+    """The limits on a hint into which several writes are merged.
 
     Attributes:
-        siblings_max: its values.
+        siblings_max: the most siblings.
         siblings_bytes_max: bytes of all its values, if it has several.
     """
 
@@ -19,7 +19,7 @@ class HintLimits(NamedTuple):
     siblings_bytes_max: int
 
     def joined(self, held: bytes, incoming: bytes) -> bytes | None:
-        """Two encoded states as one; None if `held` has all of `incoming`.
+        """Merge two encoded states; None if `incoming` adds nothing to `held`.
 
         Raises:
             BadRequest: the hint would grow past a limit.

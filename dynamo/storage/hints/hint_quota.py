@@ -17,7 +17,7 @@ from dynamo.storage.hints.hint_totals import HintTotals
 log = logging.getLogger(__name__)
 
 COMPLAINT_EVERY: Final = 1000
-"""While there is no free space, every write may be refused; the log tells of one in so many."""
+"""Only one in this many refusals is logged, because a full quota may refuse every write."""
 
 TARGETS_MAX: Final = 1024
 """For how many nodes hints are kept, so that a peer cannot fill the memory with made-up names."""
@@ -32,7 +32,7 @@ class HintQuota:
     """
 
     def __init__(self, totals: HintTotals, bytes_max: int) -> None:
-        """Nothing is reserved.
+        """Start with no space reserved.
 
         Args:
             totals: of the durable hints.
@@ -46,7 +46,7 @@ class HintQuota:
 
     @property
     def fullness(self) -> float:
-        """The part of the space that durable hints take; 1.0 is all of it."""
+        """The fraction of the quota that durable hints use."""
         return self._totals.size_bytes / self.bytes_max
 
     def is_coming(self, key: bytes) -> bool:
@@ -59,9 +59,9 @@ class HintQuota:
         """How many bytes to reserve for a state that is joined to its hint.
 
         Args:
-            target: for whom.
+            target: the node that the hint is for.
             key: encoded.
-            state: the encoded state that comes.
+            state: the incoming state, encoded.
             held: reads the hint as it is; None if there is none.
 
         Raises:
@@ -96,12 +96,12 @@ class HintQuota:
         return HintsFull(reason)
 
     def reserve(self, target: NodeId, key: bytes, size_bytes: int) -> None:
-        """A state is on its way to its hint."""
+        """Reserve space for a state that is queued for merging into its hint."""
         self._reserved_bytes += size_bytes
         self._coming.setdefault(target, Counter())[key] += 1
 
     def release(self, target: NodeId, key: bytes, size_bytes: int) -> None:
-        """The state is durable, or failed."""
+        """Release a reservation, once the state is durable or its commit has failed."""
         self._reserved_bytes -= size_bytes
         keys = self._coming[target]
         keys[key] -= 1

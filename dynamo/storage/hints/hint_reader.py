@@ -24,7 +24,7 @@ _OPENING_ROWS = 1000
 _ROWS_AT_ONCE = 8
 
 OnUnreadable = Callable[[NodeId, bytes | int], None]
-"""Told the target of an unreadable record and its key, or of an unreadable row and its sequence."""
+"""Called with the target, and the key of an unreadable record or the sequence of such a row."""
 
 
 class HintReader:
@@ -40,16 +40,16 @@ class HintReader:
         """Read the hints of an engine.
 
         Args:
-            engine: where they are.
+            engine: the storage engine.
             partition_of: the partition of an encoded key.
-            totals: of the hints.
-            on_unreadable: told of what is to be repaired.
+            totals: counts the hints.
+            on_unreadable: called for each record or row that needs repair.
         """
         self._engine = engine
         self._partition_of = partition_of
         self._totals = totals
         self._on_unreadable = on_unreadable
-        self._sequence = 0  # the last that is durable
+        self._sequence = 0  # the highest durable sequence number
 
     def _count_all(self) -> None:
         """Count what is held, and find the last sequence.
@@ -89,15 +89,15 @@ class HintReader:
 
     @property
     def bytes_held(self) -> int:
-        """The bytes of their keys and states."""
+        """The total size of the hints' keys and states."""
         return self._totals.size_bytes
 
     def backlog(self) -> HintBacklog:
-        """The hints that are held now, to be waited for; to be given back with `forget`."""
+        """Start tracking the hints held now, to wait until they are gone. `forget` ends that."""
         return self._totals.backlog(self._sequence)
 
     def forget(self, backlog: HintBacklog) -> None:
-        """Nobody waits for it any more."""
+        """Stop tracking a backlog."""
         self._totals.forget(backlog)
 
     # -- read ------------------------------------------------------------------------------------
@@ -124,7 +124,7 @@ class HintReader:
         Unreadable rows are left out until they are repaired.
 
         Args:
-            target: for whom.
+            target: the node that the hints are for.
             after: the sequence of the last row of the page before; 0 for the first page.
             limit: at most this many, at least one. An empty page is the last.
 
@@ -148,7 +148,7 @@ class HintReader:
         return rows
 
     def oldest(self) -> Iterator[HintRow]:
-        """Hints for all nodes in the order in which they came, read as they are taken.
+        """Lazily yield the hints for all nodes, oldest first.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -168,8 +168,8 @@ class HintReader:
         Unreadable hints are left out; they are repaired when they are due for delivery.
 
         Args:
-            target: for whom.
-            partition: which.
+            target: the node that the hints are for.
+            partition: the partition to list.
             bucket: the encoded bucket; b"" for all of the partition.
             after: the last key of the page before; b"" for the first page.
             limit: at most this many, at least one.

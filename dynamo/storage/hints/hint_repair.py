@@ -50,11 +50,11 @@ def repair(
     """Repair what was found unreadable among the hints for one target.
 
     Args:
-        engine: where they are.
+        engine: the storage engine.
         storage_key_of: the storage key of the record for a target and a key.
-        target: for whom they are.
-        keys: of the records; those that are readable by now stay.
-        sequences: of the rows; likewise.
+        target: the node that the hints are for.
+        keys: the keys of the unreadable records. Records that are readable by now stay.
+        sequences: the sequences of the unreadable rows, treated likewise.
 
     Raises:
         StorageError: the disk cannot be read.

@@ -28,9 +28,9 @@ _NOTHING = TargetTotals(0, 0)
 
 @dataclass(slots=True)
 class HintBacklog:
-    """The hints that were held at one moment, until they are gone.
+    """Tracks the hints that were held at one moment, until all of them are gone.
 
-    A hint that another write was joined to counts as held: what it said is still undelivered.
+    A hint still counts after a later write is merged into it, because it is still undelivered.
 
     Attributes:
         until_sequence: the last sequence at that moment.
@@ -43,7 +43,7 @@ class HintBacklog:
     empty: asyncio.Event = field(default_factory=asyncio.Event)
 
     def gone(self, row: HintRow) -> None:
-        """A hint is held no more."""
+        """Record that a hint was removed."""
         if row.since <= self.until_sequence and row.target in self.left:
             self.left[row.target] -= 1
             if not self.left[row.target]:
@@ -60,11 +60,11 @@ class HintTotals:
     """
 
     def __init__(self, on_change: Callable[[bytes, int], None]) -> None:
-        """Nothing is counted yet.
+        """Start with all counts at zero.
 
         Args:
-            on_change: called with 1 for each hint that is found or comes and -1 for each that
-                goes, and with its encoded key; b"" if that is unreadable.
+            on_change: called with a hint's encoded key (b"" if unreadable), and 1 if the hint was
+                loaded or added, or -1 if it was removed.
         """
         self.size_bytes = 0
         self._on_change = on_change
@@ -83,7 +83,7 @@ class HintTotals:
         return self._held.get(target, _NOTHING)
 
     def changed(self, change: HintChange) -> None:
-        """A hint came, went or was joined to another write."""
+        """Count a hint that was added, removed or merged with another write."""
         before, after = change
         if before is not None:
             self._add(before.target, -1, -before.size_bytes)
@@ -106,7 +106,7 @@ class HintTotals:
             del self._held[target]
 
     def backlog(self, until_sequence: int) -> HintBacklog:
-        """The hints that are held now, up to a sequence; to be given back with `forget`."""
+        """Start tracking the hints held now, up to a sequence. `forget` ends that."""
         backlog = HintBacklog(until_sequence, self.targets())
         if not backlog.left:
             backlog.empty.set()
@@ -114,5 +114,5 @@ class HintTotals:
         return backlog
 
     def forget(self, backlog: HintBacklog) -> None:
-        """Nobody waits for it any more."""
+        """Stop tracking a backlog."""
         self._backlogs.remove(backlog)

@@ -1,4 +1,4 @@
-"""Stores what a node keeps for others while they are away: hints (Dynamo 4.6).
+"""Stores hints: writes that this node keeps for nodes that are down (Dynamo 4.6).
 
 A hint is a state, kept by target and key. A second write for the same target and key is joined to
 the first. A hint may be the only copy of an acknowledged write, so none is dropped to make room for
@@ -39,8 +39,11 @@ from dynamo.storage.hints.hint_repair import repair
 from dynamo.storage.hints.hint_totals import HintChange, HintTotals
 
 BATCH_BYTES_MAX: Final = 4 * 2**20
-"""What one batch reads and writes for merges. A larger hint has a batch of its own: if the disk has
-no free space for it, no other hint fails with it."""
+"""The most bytes that one batch reads and writes for merges.
+
+A larger hint has a batch of its own: if the disk has no free space for it, no other hint fails with
+it.
+"""
 
 _MERGE_BYTES: Final = 256
 """The memory of a merge besides its key and state."""
@@ -79,12 +82,12 @@ class _HintBatch:
     """Changes that are stored together, or not at all.
 
     Attributes:
-        sequence: the last that was given.
+        sequence: the last sequence number assigned.
         counted: what is added to the ledger, by the names of its fields.
-        operations: what to store, but for the ledger.
+        operations: what to store, except the ledger.
         changes: the hints that change.
-        merges: those whose space is released at the end.
-        told: who is told the outcome; an error here is told in place of the commit's.
+        merges: the merges whose reserved space is released at the end.
+        told: the callbacks, each with an error that overrides the commit's outcome, or None.
         work_bytes: of what was read and is written for merges.
         corrupted: how many records and rows it repairs.
         repaired: what it repairs, see `HintStore._unreadable`.
@@ -124,14 +127,14 @@ class HintStore(HintReader):
         """Serve the hints of an engine; reads all their rows once.
 
         Args:
-            engine: where they are.
+            engine: the storage engine.
             partition_of: the partition of an encoded key.
             bytes_max: of keys and states; hints that would need more are refused.
-            siblings_max: the most values that writes can make of one hint together.
+            siblings_max: the most siblings in one hint.
             siblings_bytes_max: the most bytes of these values, if there are several.
             queued_bytes_max: hints are refused while so much waits for the disk, objects included.
                 Less than the engine's own bound, so that under load hints give way to objects.
-            on_change: called with the encoded key, and 1 for each hint that is there or comes, 0
+            on_change: called with the encoded key, and 1 for each hint that is loaded or added, 0
                 for each that is about to change or go, -1 for each that has gone. A write that
                 waits for the disk counts like a hint. The key is b"" if it is unreadable.
 
@@ -223,16 +226,16 @@ class HintStore(HintReader):
         return self.quota.growth_bytes(target, key, incoming, lambda: self.get(target, key))
 
     def drop(self, target: NodeId, key: bytes, delivered: bytes, on_done: OnDone) -> None:
-        """Forget a hint that its target has; it stays if more has come since.
+        """Remove a delivered hint, unless another write was merged into it since.
 
         `on_done` is called once the hint is durably gone, or soon if it stays.
         """
         self._remove((target, key), _Removal(clock_of(delivered), "delivered", on_done))
 
     def expire(self, target: NodeId, key: bytes, clock: bytes, on_done: OnDone) -> None:
-        """Forget a hint that its target does not have; it stays if its clock has changed.
+        """Remove an undelivered hint, unless its clock has changed.
 
-        Only what other replicas hold durably may be forgotten so. `on_done` is called as by `drop`.
+        Other replicas must hold its state durably. `on_done` is called as by `drop`.
         """
         self._remove((target, key), _Removal(clock, "expired", on_done))
 
@@ -241,13 +244,13 @@ class HintStore(HintReader):
         self._begin_soon()
 
     def _repair_soon(self, target: NodeId, what: bytes | int) -> None:
-        """Repair an unreadable record or row; after a restart if this is closing."""
+        """Schedule the repair of a record or row. A closing store leaves it to the next start."""
         if not self._is_closing:
             self._unreadable.add((target, what))
             self._begin_soon()
 
     async def close(self) -> None:
-        """Finish what was taken; no changes afterwards."""
+        """Finish the queued changes. No change may be requested afterwards."""
         self._is_closing = True
         if self._is_busy:
             self._idle = asyncio.get_running_loop().create_future()
@@ -259,7 +262,7 @@ class HintStore(HintReader):
         assert not self._is_closing, "a change after close"
         if not self._is_busy:
             self._is_busy = True
-            # Not at once, so that all changes of this turn of the loop go together.
+            # Deferred, so that all changes of this turn of the event loop form one batch.
             asyncio.get_running_loop().call_soon(self._begin)
 
     def _begin(self) -> None:
@@ -285,9 +288,7 @@ class HintStore(HintReader):
                 self._end(batch, counts, None)
 
     def _repair(self, batch: _HintBatch) -> None:
-        """Repair what is unreadable among the hints for one target, before anything else
-        changes.
-        """
+        """Repair the unreadable hints of one target, before any other change."""
         target, _ = next(iter(self._unreadable))
         batch.repaired = {one for one in self._unreadable if one[0] == target}
         keys = [what for _, what in batch.repaired if isinstance(what, bytes)]
@@ -299,7 +300,7 @@ class HintStore(HintReader):
         batch.corrupted = repaired.corrupted
 
     def _fill(self, batch: _HintBatch) -> None:
-        """Take what waits, removals first, as much as one batch may have."""
+        """Fill a batch with queued changes, removals first."""
         # On a full disk, removals may still fit without merges.
         merges = {} if self._has_failed and self._removals else self._merges
         for name in dict.fromkeys((*self._removals, *merges)):
@@ -310,14 +311,17 @@ class HintStore(HintReader):
             self._removals.pop(name, None)
             self._waiting_bytes -= sum([merge.size_bytes for merge in waiting[:taken]])
             del waiting[:taken]
-            if waiting:  # the batch has enough to do
+            if waiting:  # the batch is full
                 break
             merges.pop(name, None)
 
     def _change(
         self, batch: _HintBatch, name: Name, removals: Sequence[_Removal], merges: Sequence[_Merge]
     ) -> int | None:
-        """Change one hint. Returns how many merges it took; None, and no change, if all wait."""
+        """Add one hint's changes to a batch.
+
+        Returns the number of merges taken, or None if all its changes must wait for a later batch.
+        """
         target, key = name
         storage_key = self._storage_key(target, key)
         try:
@@ -371,7 +375,7 @@ class HintStore(HintReader):
         return taken
 
     def _end(self, batch: _HintBatch, counts: HintCounts, error: DynamoError | None) -> None:
-        """A batch is stored, or nothing of it is and nothing of it counts."""
+        """Finish a batch: count it if it was stored, release its space and run its callbacks."""
         self._unreadable -= batch.repaired
         self._has_failed = error is not None
         if error is None:
@@ -381,7 +385,7 @@ class HintStore(HintReader):
             for change in batch.changes:
                 self._totals.changed(change)
         elif batch.repaired:
-            self._take_waiting(batch)  # if they waited on, each batch would try to repair again
+            self._take_waiting(batch)  # fail them, or every batch would retry the repair
         for (target, key), _, _, reserved_bytes, _ in batch.merges:
             self.quota.release(target, key, reserved_bytes)
             self._on_change(key, -1)
@@ -394,13 +398,13 @@ class HintStore(HintReader):
         for on_done, refusal in batch.told:
             try:
                 on_done(refusal or error)
-            except Exception as failure:  # the others must still be told
+            except Exception as failure:  # the other callbacks must still run
                 asyncio.get_running_loop().call_exception_handler(
                     {"message": "on_done raised", "exception": failure}
                 )
 
     def _take_waiting(self, batch: _HintBatch) -> None:
-        """Take what waits for the target of a batch that could not repair its hints."""
+        """Move a target's queued changes into its failed repair batch, so that they fail too."""
         [target] = {target for target, _ in batch.repaired}
         for name in [name for name in self._removals if name[0] == target]:
             batch.told += [(removal.on_done, None) for removal in self._removals.pop(name)]

@@ -1,1 +1,1 @@
-"""The write-ahead log before LMDB, and what it holds in memory."""
+"""The write-ahead log in front of LMDB, and its memtables."""

@@ -25,17 +25,16 @@ _STEP_BYTES_MAX: Final = 2**19
 
 _DENSE_KEYS_MAX: Final = 2048
 _DENSE_BYTES_MAX: Final = 2**21
-"""Of a step whose rows share their pages, as when a range is copied or dropped."""
+"""The limits of a transaction whose rows share pages, as when a range is copied or dropped."""
 
 _OTHERS_MAX: Final = 32
 
 _PAUSE_STEPS: Final = 8.0
 _PAUSE_S_MAX: Final = 0.05
-"""A pause lasts so many times as long as the transaction before it, up to this limit."""
+"""A pause lasts `_PAUSE_STEPS` times as long as the transaction before it, up to this limit."""
 
 _LEAD_MIN: Final = 0.25
-"""There are no pauses while the checkpoint is less than this fraction ahead of what writers
-need.
+"""A checkpoint pauses only if its progress is this fraction ahead of what writers wait for.
 """
 
 
@@ -54,10 +53,10 @@ class Checkpoint:
         ).start()
 
     def wait(self, fraction: float) -> bool:
-        """Wait until more than a fraction of it is written, or all; returns whether it has ended.
+        """Wait until over `fraction` of the memtable is written; returns whether all is done.
 
         Raises:
-            Exception: what ended it, as of `LmdbStore.write`.
+            Exception: the checkpoint failed; see `LmdbStore.write`.
         """
         with self._progress:
             self._needed_fraction = fraction
@@ -86,7 +85,7 @@ class Checkpoint:
                         self._progress.notify()
                         self._progress.wait_for(self._is_urgent, pause_s)
             store.write({}, position)
-        except Exception as error:  # whatever it is, the writer must hear of it
+        except Exception as error:  # every error must reach the writer
             failure = error
         with self._progress:
             self._has_ended, self._error = True, failure
@@ -94,7 +93,7 @@ class Checkpoint:
 
 
 def drain(store: LmdbStore, memtables: Sequence[Memtable]) -> None:
-    """Write what LMDB lacks of some memtables, given newest first, in as little space as can be.
+    """Write memtables, given newest first, to LMDB, using as little free space as possible.
 
     Raises:
         NoRoom: some of it does not fit.

@@ -11,8 +11,8 @@ frame lie zeros or parts of older generations. The salt is random and never show
 stored value can pass for a frame. No two frames share a block, so a torn write harms no other.
 
 A frame is written only when the one before is durable. So a crash tears at most the last frame,
-which nobody was told of. If any head follows an unreadable frame, that frame was acknowledged, and
-the log is damaged. A file is lengthened before it is written, so a crash never cuts it short.
+which was not acknowledged. If any head follows an unreadable frame, that frame was acknowledged,
+and the log is damaged. A file is lengthened before it is written, so a crash never cuts it short.
 """
 
 import struct
@@ -100,7 +100,7 @@ def read_generation(content: bytes, salt: bytes, generation: int) -> LogSegment:
         last, end, end_before = end, body_end + -body_end % BLOCK_BYTES, head.end_before
     _require_block_at(content, end)
     _require_last(content, end, salt, generation)
-    # One of the two is left if a bit of the head has flipped.
+    # A head with one flipped bit still has the right salt or the right offset.
     found = _Head(*_FIELDS.unpack_from(content, end))
     is_broken = head is None and (found.salt == salt or found.offset == end)
     is_torn = is_broken or (head is not None and head.generation == generation)

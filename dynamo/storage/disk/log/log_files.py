@@ -26,10 +26,10 @@ log = logging.getLogger(__name__)
 
 LOG_FILES: Final = ("log.0", "log.1")
 
-_GROWTH_BYTES: Final = 2**18  # zeros at once: the group that waits for them loses under 1 ms
+_GROWTH_BYTES: Final = 2**18  # zero-filled in one step, which delays a group by under 1 ms
 
 _SPARE_BYTES: Final = 2**20
-"""Kept behind the last frame, for the writes that get a node out of a full disk."""
+"""Space reserved after the last frame, for the writes that free space on a full disk."""
 
 
 class LogFile(NamedTuple):
@@ -47,7 +47,7 @@ def read_log(store: Path, position: CheckpointPosition) -> tuple[LogFile, LogFil
         Corrupted: the log lacks something that was durable.
         OSError: a file cannot be read.
     """
-    # The newer first: if a running node has begun it, the older is complete.
+    # Read the newer generation first: if a running node has begun it, the older is complete.
     newer = _read(store, position.salt, position.generation + 1)
     older = _read(store, position.salt, position.generation)
     if older.frames.end < newer.frames.end_before:
@@ -84,7 +84,7 @@ def create_log(store: Path, salt: bytes) -> None:
 
 
 def remove_log(store: Path) -> None:
-    """Remove the files of a log that no checkpoint position names. Those that stay do no harm."""
+    """Remove the files of a closed log. A file that cannot be removed does no harm."""
     for name in LOG_FILES:
         with suppress(OSError):
             (store / name).unlink()
@@ -115,9 +115,9 @@ class LogWriter:
             self.close = opened.pop_all().close
 
     def resume(self, found: LogFile) -> None:
-        """Go on behind the frames that were read of the current generation.
+        """Continue writing after the recovered frames of the current generation.
 
-        The last of them may be only in the system's cache, even marked as written if its flush
+        The last frame may be only in the system's cache, even marked as written if its flush
         failed. It is written again, because reads will show it and later frames follow it.
         """
         last, self.end = found.frames.last, found.frames.end
@@ -163,7 +163,7 @@ class LogWriter:
 def _write(file: int, data: bytes, offset: int) -> None:
     try:
         done = os.pwrite(file, data, offset)
-        while done < len(data):  # cut short: the next call says why
+        while done < len(data):  # a short write: the next call raises the error
             done += os.pwrite(file, memoryview(data)[done:], offset + done)
     except OSError as error:
         if error.errno in NO_SPACE_CODES:

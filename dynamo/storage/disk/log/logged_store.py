@@ -5,17 +5,19 @@ checkpoint position names. Each step keeps that true:
 
 1. The log is opened: its files are made, then the checkpoint position names them.
 2. A group is one frame of the current generation, and enters the newest memtable once durable.
-3. When that is full, the next generation begins in the other file, and a checkpoint writes the
-   memtable to LMDB and then moves the checkpoint position. Only after that is its file written
-   again.
-4. The log is closed: LMDB gets all memtables, then the checkpoint position says so, then the files
-   are removed.
+3. When that memtable is full, the next generation begins in the other file. A checkpoint writes the
+   memtable to LMDB and moves the checkpoint position. Only then is the old file reused.
+4. The log is closed: all memtables are written to LMDB, then the checkpoint position records that
+   there is no log, then the files are removed.
 5. Groups go straight to LMDB only while the log is closed.
+
+For example, generation 4 fills `log.0`, so writes continue as generation 5 in `log.1`. A crash
+during the checkpoint replays both. A crash after it replays only generation 5.
 
 What the log acknowledges must fit into LMDB later, so space for it is reserved first. If there is
 none, the log is closed, and LMDB decides for each batch whether it fits. A reservation can prove
-too small, as while a backup keeps old pages in use. The log is then *stuck*: it takes only
-batches that add no data, until an attempt to close it succeeds.
+too small, as while a backup keeps old pages in use. The log is then *stuck*: it takes only batches
+that add no data, until an attempt to close it succeeds.
 """
 
 import math
@@ -59,10 +61,11 @@ class LogLimits(NamedTuple):
 
 
 class LoggedStore:
-    """LMDB and its log. Its methods block, and run one at a time, never beside `overlay.show`.
+    """LMDB and its log. Methods block, and must not overlap with each other or `overlay.show`.
 
     Attributes:
-        overlay: for reads. It must be shown what `write` made durable before the next call.
+        overlay: serves reads. Batches that `write` made durable must be passed to `overlay.show`
+            before the next call.
         failure: why nothing can be stored any more.
     """
 
@@ -99,12 +102,12 @@ class LoggedStore:
         if self.failure is None:
             try:
                 return self._write(batches) if any(batches) else [None] * len(batches)
-            except Exception as error:  # whatever it is, the commits must be told
+            except Exception as error:  # every error must reach the commits' callbacks
                 self._fail(error)
         return [self.failure] * len(batches)
 
     def rest(self) -> None:
-        """Nothing is being written: take the next step towards an empty log. Never raises."""
+        """While idle, take the next step towards an empty log. Never raises."""
         if self._log is None or self.is_settled:
             return
         try:
@@ -118,7 +121,7 @@ class LoggedStore:
             self._fail(error)
 
     def close(self) -> None:
-        """Leave all in LMDB if that can be done, and otherwise in the log. Never raises."""
+        """Move the log's content to LMDB if possible, and otherwise keep the log. Never raises."""
         try:
             self._join_checkpoint()
             if self._log is not None and self.failure is None:
@@ -257,7 +260,7 @@ class LoggedStore:
         self._log = log
 
     def _open_log(self) -> None:
-        """Open it if there is space for two full generations, so that it will stay open."""
+        """Open the log if there is space for two full generations, so that it will stay open."""
         limits, space = self._limits, self._store.space
         self._retry_at_s = time.monotonic() + limits.rest_s
         log_bytes = 2 * limits.bytes_max
@@ -274,7 +277,7 @@ class LoggedStore:
             self.overlay.memtables = (Memtable(),)
 
     def _close_log(self, log: LogWriter) -> None:
-        """Close it, or find it stuck."""
+        """Drain the log into LMDB and close it. If LMDB has no space, mark the log as stuck."""
         self._join_checkpoint()
         try:
             drain(self._store, self.overlay.memtables)

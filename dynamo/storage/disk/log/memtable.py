@@ -38,7 +38,7 @@ class _Order:
             run.append(key)
 
     def pop(self) -> list[bytes]:
-        """Remove some keys and return them; none if all are gone."""
+        """Remove and return one run of keys; empty if no keys are left."""
         if not self._prefixes:
             return []
         prefix = self._prefixes.pop()
@@ -74,7 +74,7 @@ class Memtable:
 
     @property
     def weight(self) -> int:
-        """How many keys it has, and more for each delete."""
+        """The number of keys, in which each delete counts `_DELETE_WEIGHT` times."""
         return self.keys + (_DELETE_WEIGHT - 1) * self._deletes
 
     def apply(self, batches: Iterable[Batch]) -> None:
@@ -118,7 +118,7 @@ class Memtable:
 
 
 def overlaid(newer: Iterator[Row], older: Iterable[Row]) -> Iterator[Row]:
-    """Two sorted sequences as one. Of a key that is in both, the newer row counts."""
+    """Merge two sorted sequences of rows. If both have a key, the newer row wins."""
     waiting = next(newer, None)
     for row in older:
         while waiting is not None and waiting[0] < row[0]:

@@ -29,7 +29,7 @@ class MemtableOverlay:
         self.memtables: tuple[Memtable, ...] = ()
         self._shown: tuple[Memtable, ...] = ()
         self._store = store
-        # Only of tables that were asked for: to keep a count costs a read for each write.
+        # Row counts, only of tables passed to `count`: each costs a read for every write.
         self._counts: dict[Table, int] = {}
 
     def get(self, table: Table, key: bytes) -> bytes | None:
