@@ -1,4 +1,4 @@
-"""Reads a page of keys from several nodes and merges their copies, with messages for whole batches.
+"""Reads a page of keys from several nodes in batched messages, and merges their copies.
 
 Each node is asked for its clocks. Then each distinct version of a key is fetched from one node, so
 replicas that agree send a value once.
@@ -31,7 +31,7 @@ class Gathered:
 
     Attributes:
         key: encoded.
-        clocks: encoded, of each node whose answer counts; empty if it has no copy.
+        clocks: the encoded clock of each node whose answer counts; empty if it has no copy.
         state: encoded; the merge of their copies.
     """
 
@@ -51,10 +51,10 @@ class BulkReplicaClient:
     async def ask_all(
         self, requests: Sequence[tuple[NodeId, Request[R]]]
     ) -> Sequence[R | DynamoError]:
-        """Send requests side by side. Returns their replies or errors, in order.
+        """Send requests concurrently. Returns their replies or errors, in order.
 
         Raises:
-            PlacementPassed: a node knows other replicas, so none of the replies counts.
+            PlacementPassed: a node has a newer placement, so none of the replies counts.
         """
         replies: dict[int, R | DynamoError] = {}
         all_in = asyncio.Event()
@@ -66,7 +66,7 @@ class BulkReplicaClient:
 
         for at, (node, request) in enumerate(requests):
             self._send(node, request, self._timeout_s, partial(on_reply, at))
-        await asyncio.sleep(0)  # this node answers itself at once, and clients must get their turn
+        await asyncio.sleep(0)  # local calls return at once, so yield to client requests
         if requests:
             await all_in.wait()
         for reply in replies.values():
@@ -75,7 +75,7 @@ class BulkReplicaClient:
         return [replies[at] for at in range(len(requests))]
 
     async def read(self, keys: Sequence[bytes], nodes_of: _NodesOf, epoch: int) -> list[Gathered]:
-        """The copies of the first of these keys, as many as make a page.
+        """Read the copies of the leading keys, until a page is full.
 
         Raises:
             NotReady: a node has named a version, and then failed to send it.
@@ -107,7 +107,7 @@ class BulkReplicaClient:
         return found
 
     def _sources(self, copies: Gathered) -> list[NodeId]:
-        """One node for each version of a key; this one if it can be."""
+        """One node to fetch each version of a key from, preferring this node."""
         by_clock = {clock: node for node, clock in copies.clocks.items() if clock}
         if own := copies.clocks.get(self._me):
             by_clock[own] = self._me

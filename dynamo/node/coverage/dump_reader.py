@@ -1,15 +1,18 @@
 """Reads the pages of a dump, so that it has every write that was acknowledged before it began.
 
 A read of R primaries would miss sloppy writes that wait in hints, or that a hint has brought to a
-former replica. So a dump goes by counting:
+former replica. So a dump relies on a counting argument:
 
 1. A write is acknowledged by W distinct nodes, each for another primary.
-2. The dump first waits for the hints that there are. A node is *behind* if it does not tell its
-   hints, or if a hint for it is not delivered in time.
+2. The dump first waits for the delivery of existing hints. A node is *behind* if it does not report
+   its hints, or if a hint for it is not delivered in time.
 3. Each page is read from all nodes, primaries or not. No move hides a copy then: a node drops one
    only long after others have confirmed it, and a page counts only with the current placement.
 4. So each node that is behind or silent hides at most one of the W copies. If they are fewer than
    W, the page has the write or what replaced it. Otherwise it is refused.
+
+   For example, with W = 2 one node may be down, because another has each write. With two nodes
+   down, the page is refused: they may hold both copies of a write.
 """
 
 import asyncio
@@ -41,7 +44,7 @@ HINTS_S_MAX: Final = 20.0
 HINTS_POLL_S: Final = 0.5
 
 PAGE_S: Final = 1.0
-"""A page that has taken so long is sent as it is."""
+"""After this time a page is returned even if it is not full."""
 
 
 class DumpReader:
@@ -55,7 +58,7 @@ class DumpReader:
         hints: Callable[[], Awaitable[Mapping[NodeId, Hints | None]]],
         cluster_ms: Callable[[], int],
     ) -> None:
-        """`hints` asks all members for theirs."""
+        """`hints` asks all members which hints they hold."""
         self.chunks = chunks
         self._view = view
         self._gathering = gathering
@@ -64,7 +67,7 @@ class DumpReader:
         self._clock_s = asyncio.get_running_loop().time
 
     async def behind(self) -> list[NodeId]:
-        """Wait for the hints that there are now. Returns the nodes that are behind."""
+        """Wait for the delivery of existing hints. Returns the nodes that are behind."""
         until_s, reports = self._clock_s() + HINTS_S_MAX, await self._hints()
         silent = {node for node in self._keepers() if reports.get(node) is None}
         awaited = {(holder, target) for holder, target in _held(reports) if target not in silent}
@@ -76,7 +79,7 @@ class DumpReader:
         return sorted(silent.union(target for _, target in awaited))
 
     async def page(self, wanted: PageWanted) -> DumpPage:
-        """The live keys behind a cursor, from one partition or several.
+        """The live keys after a cursor, from one partition or several.
 
         Raises:
             BadRequest: the selection is not valid.
@@ -105,7 +108,10 @@ class DumpReader:
         return DumpPage([*keys], [*states], page.cursor, page.may_lack, pieces)
 
     def _keepers(self) -> frozenset[NodeId]:
-        """The nodes that may have one of the W copies: also leavers and new gateways, as hints."""
+        """The nodes that may hold one of the W copies.
+
+        That includes leaving nodes and new gateways, which may hold hints.
+        """
         view = self._view
         members = view.placement.members
         return view.placement.nodes.union(node for node in members if not view.is_removed(node))
@@ -122,7 +128,8 @@ class DumpReader:
         ring, generations = self._view.ring, self._view.generations
         prefix = generations.tagged(wanted.selection.encoded())
         listings = await self._listings(cursor, prefix)
-        if prefix != generations.tagged(wanted.selection.encoded()):  # they have told of a flush
+        # A flush became known meanwhile.
+        if prefix != generations.tagged(wanted.selection.encoded()):
             return DumpPage([], [], cursor)
         ends = [listing.last for listing in listings.values() if listing.last]
         until = min(ends, key=order, default=None)
@@ -156,7 +163,8 @@ class DumpReader:
     async def _listings(self, cursor: DumpCursor, prefix: bytes) -> dict[NodeId, ReplicaScan]:
         """The next keys of each node that answers; some may not have the prefix."""
         view = self._view
-        # A listing begins behind its prefix, which can itself be a key, and storage keys are cut.
+        # Shorten the prefix: a listing starts after it, so it would skip a key equal to the prefix,
+        # and long storage keys are truncated.
         if prefix and len(prefix) > len(generation_prefix(prefix)):
             prefix = prefix[:-1][: CUT_BYTES - PARTITION_BYTES]
         request = ListKeys(
@@ -190,7 +198,7 @@ def _held(reports: Mapping[NodeId, Hints | None]) -> set[tuple[NodeId, NodeId]]:
 def _w_of(properties: Properties) -> int:
     try:
         return properties.write_quorum().needed
-    except QuorumTooLarge:  # it takes no writes now, and those before may have had any W
+    except QuorumTooLarge:  # the bucket refuses writes now; earlier ones may have had any W
         return 1
 
 

@@ -25,7 +25,7 @@ from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, each_reply
 from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaPut, ReplicaPuts
 
 PAGE_S: Final = 5.0
-"""A page that has taken so long is answered as far as it is done."""
+"""After this time a page is answered with the keys restored so far."""
 
 
 class _RestoreGroup(NamedTuple):
@@ -60,7 +60,7 @@ class DumpRestorer:
     async def page(
         self, states: Mapping[bytes, Dumped], *, is_own: bool, undelete: bool
     ) -> Counter[Outcome]:
-        """Restore the first of these encoded keys, at least one; see `restored` for the flags.
+        """Restore a leading part of these encoded keys, at least one. For the flags see `restored`.
 
         It can be repeated after any error.
 
@@ -135,7 +135,7 @@ class DumpRestorer:
             _require_quorum(groups[key], set(groups[key].reachable) - failed.keys(), failed)
 
     def _batches(self, states: Mapping[bytes, bytes]) -> Iterator[list[bytes]]:
-        """The keys of each message. A state that is too large for a batch is alone."""
+        """The keys of each message. A state that is too large for a batch is sent singly."""
         keys: list[bytes] = []
         size_bytes = 0
         for key, state in states.items():

@@ -1,8 +1,8 @@
 """Indexes the values that a node stored before its cluster reached level 3, and repairs entries.
 
-From the switch on, each change stores its own entries (`storage/terms.py`). One pass over the disk
-adds the others, and then sets a mark. Until then this node answers no query for terms. A restart
-begins the pass again.
+From level 3 on, each change stores its own entries (`storage/terms.py`). One pass over the disk
+adds the others, and then marks the index complete. Until then this node answers no query for terms.
+A restart begins the pass again.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ OBJECTS_AT_ONCE: Final = 100
 BYTES_AT_ONCE: Final = 2**20
 
 PAGES_PER_S_MIN: Final = 50.0
-"""However busy the node is, since queries fail meanwhile."""
+"""The minimum rate even on a busy node, because queries fail until the index is built."""
 
 RETRY_S: Final = 5.0
 
@@ -84,7 +84,7 @@ class IndexBuilder(Part):
             self._terms.is_kept = True
             await committed(partial(self._terms.put_right, ()))  # earlier changes are on disk now
             await self._index_all()
-            while self._objects.has_lost:  # their terms are known when another replica sent them
+            while self._objects.has_lost:  # their terms are unknown until they are repaired
                 log.warning("the index waits for damaged records to be replaced")
                 await asyncio.sleep(12 * RETRY_S)
             await committed(self._terms.mark_complete)
@@ -111,7 +111,7 @@ class IndexBuilder(Part):
             await asyncio.sleep(0)
 
     async def check(self, key: bytes, state: bytes | None) -> None:
-        """Correct the entries of a key, unless they are those of this durable state.
+        """Correct the entries of a key, unless they match this durable state.
 
         Raises:
             StorageError: the disk failed.
@@ -127,7 +127,10 @@ class IndexBuilder(Part):
             await self._index([(key, state)])
 
     async def _index(self, durable: Sequence[tuple[bytes, bytes]]) -> None:
-        """A key that is being changed gets its entries with that change, unless it fails."""
+        """Store the index entries of durable states.
+
+        A key with a pending change gets its entries from that change, unless it fails.
+        """
         objects = self._objects
         changing = {key for key, state in durable if objects.newest(key) != state}
         if some := [

@@ -1,6 +1,6 @@
 """Counts the keys of a bucket exactly, without sending their names.
 
-R primaries count each partition side by side, and answer with a checksum of the live keys. If they
+R primaries count each partition in parallel, and answer with a checksum of the live keys. If they
 agree, a listing would find just these keys. Otherwise the partition is listed (`key_lister.py`).
 """
 
@@ -89,7 +89,7 @@ class KeyCounter(Part):
     async def _agreed(
         self, bucket: bytes, partition: int, properties: Properties, failed: set[NodeId]
     ) -> int | None:
-        """The keys of a partition; None if it has to be listed."""
+        """A partition's key count if its replicas agree; None if it has to be listed."""
         view, quorum = self._view, properties.read_quorum()
         prefix, needed = view.generations.tagged(bucket), max(quorum.needed, quorum.pr)
         replicas = view.ring.preference_list(
@@ -123,7 +123,7 @@ class KeyCounter(Part):
             if not page.rest:
                 return keys, checksum
             request = replace(request, start=page.rest)
-            await asyncio.sleep(0)  # this node answers itself at once
+            await asyncio.sleep(0)  # local calls return at once, so yield
 
     # -- own copies ------------------------------------------------------------------------------
 

@@ -1,6 +1,6 @@
 """Lists keys and buckets: each partition is scanned by as many replicas as a read asks.
 
-R replicas list the keys of a partition side by side, and their pages are merged (`scans.py`). So
+R replicas list the keys of a partition in parallel, and their pages are merged (`scans.py`). So
 with R + W > N every acknowledged write is listed, as it would be read. If one replica shows a value
 of a key and another only a tombstone, or has lost its record, the key is read through a quorum to
 find out. Keys that the replicas agree upon cost no read.
@@ -51,17 +51,23 @@ LOOK_AHEAD = 4
 """The partitions whose first pages are requested ahead, which saves as many round trips."""
 
 BATCH_KEYS = 100
-"""Fewer names than this wait for those of the next partition before they are sent."""
+"""Names are gathered across partitions until there are this many to send."""
 
 LISTINGS_MAX = 64
-"""Each holds some pages while its client reads: 300 KB of common keys, 40 MB of the longest. Of a
-stand-in it holds all keys of one partition, at most `HINTED_BYTES_MAX` bytes."""
+"""The most concurrent listings.
+
+Each buffers some pages while its client reads: 300 KB with typical keys, 40 MB with the longest.
+From a stand-in it buffers all keys of one partition, at most `HINTED_BYTES_MAX` bytes.
+"""
 
 _Pages = AsyncGenerator[list[bytes], None]
 
 
 class KeyRead(Protocol):
-    """Begins when it is awaited. With `queries`, it has then `seen` a large collection's join."""
+    """A quorum read that starts when it is awaited.
+
+    If `queries` is set, `seen` afterwards holds the join of a large collection's siblings.
+    """
 
     queries: Sequence[MemberQuery] | None
     seen: Seen | None
@@ -113,12 +119,12 @@ class KeyLister(Part):
     ) -> AsyncGenerator[list[bytes], None]:
         """The names of all live keys of a bucket, some at a time, each once, in no order.
 
-        With `partitions`, only of the keys in these. With `prefix`, only those that begin with it.
-        These are sought, and come in order. Where that is not possible (below level 3, with too few
-        primaries, among very long keys), the rest are picked from all keys.
+        `partitions` and `prefix` restrict the listing. Keys with a prefix are found by a range
+        query, and come in order. Where that is not possible (below level 3, with too few primaries,
+        among very long keys), the rest are filtered from a full scan.
 
         Raises:
-            BadRequest: this cannot be a bucket.
+            BadRequest: the bucket name is invalid.
             QuorumError: too few replicas of some partition answer.
             DeadlineExceeded: not in time.
             Overloaded: too many listings are under way.
@@ -157,7 +163,7 @@ class KeyLister(Part):
         """The first `wanted` rows of a query or all, in order, some at a time. Needs level 3.
 
         Raises:
-            BadRequest: too many rows agree in their beginning to be put in order.
+            BadRequest: too many rows share a long prefix to be sorted.
             QuorumError: too few primaries of some partition answer.
             DeadlineExceeded: not in time.
             Overloaded: too many listings are under way.
@@ -172,10 +178,10 @@ class KeyLister(Part):
     async def _current(
         self, query: RangeQuery, coverage: Coverage, find: Callable[[RangeQuery, Coverage], _Pages]
     ) -> _Pages:
-        """What `find` finds in the current generation of the query's bucket.
+        """Run `find` on the current generation of the query's bucket.
 
-        A flush that was answered before is known with the first page, and the search begins again.
-        A later one ends it, since no key has existed throughout.
+        A flush that was acknowledged earlier becomes known with the first page, and restarts the
+        search. A later flush ends the search, since no key has existed throughout.
         """
         generations, has_begun = self._view.generations, False
         while not has_begun:
@@ -185,7 +191,8 @@ class KeyLister(Part):
                 async for page in pages:
                     if not generations.is_current(prefix):
                         break
-                    # Repair may bring the keys of a first flush before gossip brings its fact.
+                    # After a bucket's first flush, repair may bring keys of the new generation
+                    # before gossip announces it.
                     is_mixed = query.field == KEYS and prefix == query.bucket
                     if rows := [r for r in page if not (is_mixed and r.startswith(TAG_START))]:
                         has_begun = True
@@ -240,8 +247,8 @@ class KeyLister(Part):
         listed: set[bytes] = set()
         with self.one_at_work():
             for scan in self._scans(coverage):
-                # Each replica goes on to the next bucket after a key that it shows. If these keys
-                # differ, what they listed does not tell whether the bucket has a live key.
+                # Each replica skips to the next bucket after its first live key. If the replicas
+                # disagree on that key, their pages do not show whether the bucket has a live key.
                 in_doubt: set[bytes] = set()
                 while not scan.ended:
                     found = await scan.advance()
@@ -265,7 +272,10 @@ class KeyLister(Part):
 
     @contextmanager
     def one_at_work(self, *, logs: bool = True) -> Iterator[None]:
-        """Count a listing while it is under way, and log why it failed unless its client sees."""
+        """Count a running listing.
+
+        With `logs`, log a quorum failure, which its client may not see.
+        """
         if self._at_work >= LISTINGS_MAX:
             raise Overloaded(f"{self._at_work} listings are under way, which is the most")
         self._at_work += 1
@@ -337,7 +347,7 @@ class KeyLister(Part):
         read = partial(self._get, decode_key(key), coverage.read_quorum(), timeout_s=timeout_s)
         try:
             if roots_in(state := await read()) and len(state) > 1:
-                # Only its chunks tell whether the siblings have removed all of each other.
+                # Only the chunks show whether any member survives the join of the siblings.
                 (request := read()).queries = ()
                 state = await request
                 if request.seen is not None and request.seen.found is None:

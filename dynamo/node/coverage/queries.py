@@ -1,14 +1,17 @@
 """Runs a query for a range of keys or terms, with one message to each node for a page.
 
 1. R primaries are chosen for each partition; while it moves, of its old and of its new replicas.
-2. Each node tells the first rows of its partitions, and up to where it has looked. All rows before
-   the first of these ends have been seen by all, and are decided.
+2. Each node returns the first rows of its partitions, and how far it has looked. All nodes have
+   examined the rows before the lowest of these positions, so those rows are decided now.
 3. A row that all R show, with equal digests, is a result: a read would find the same state.
 4. Any other row is decided by reading its key through a quorum. The union of the answers would list
    a key under a term that a lagging replica still holds.
 
 So with R + W > N a key that matches throughout is found, since one of the R holds its value. And
 one that has lost its term is not, since one of them lacks the row or has another digest.
+
+For example, a key's term changes from "red" to "blue", and n2 misses the write. A query for "red"
+gets the row from n2 but not from n1. So the key is read, found to be "blue", and left out.
 """
 
 import asyncio
@@ -110,7 +113,11 @@ class Search:
         return chosen
 
     def _quorum_of(self, preference: PreferenceList) -> list[NodeId]:
-        """All partitions prefer the same nodes, from this one on, so that few are asked."""
+        """Choose R primaries.
+
+        All partitions use one order of preference, starting at this node, so that few nodes are
+        asked.
+        """
         coverage, view = self._coverage, self._coverage.view
         needed, primaries = coverage.needed, preference.primaries
         usable = sorted(

@@ -33,11 +33,11 @@ from dynamo.storage.terms import TermIndex, field_prefix
 from dynamo.storage.tree_index import state_digest
 
 CANDIDATES_MAX: Final = 2 * ROWS_MAX
-"""A page ends after so many, also if they are deleted or of other partitions."""
+"""A page ends after this many candidates, including deleted keys and other partitions' keys."""
 
 ALIKE_MAX: Final = 2000
 ALIKE_BYTES_MAX: Final = 64 * 2**20
-"""Of the objects whose rows have one stem. All are read in one turn of the loop."""
+"""Limits on the objects whose rows share a stem, as all are read in one turn of the loop."""
 
 _ROWS_BYTES_MAX: Final = 2**19
 
@@ -56,7 +56,7 @@ class QueryAnswers(Part):
         refill: Refill,
         now_ms: Callable[[], int],
     ) -> None:
-        """`now_ms` raises `NotReady` while the time is in doubt."""
+        """`now_ms` raises `NotReady` while the clock is not synchronised."""
         self._view = view
         self._engine = engine
         self._objects = objects
@@ -121,13 +121,13 @@ class QueryAnswers(Part):
 
 
 class _Said(NamedTuple):
-    """What this node's copy of a key says."""
+    """The index rows and the digest of this node's copy of a key."""
 
     rows: ValueRows
     digest: int
 
     def digest_of(self, start: bytes) -> int | None:
-        """For a row that it holds; None if the object is dead."""
+        """The digest to report for one of its rows, or `UNSURE`; None if the object is dead."""
         held, shown = self.rows
         if shown is None:
             return None
@@ -135,7 +135,7 @@ class _Said(NamedTuple):
 
 
 class _QueryPage:
-    """The answer to one request, while it is made.
+    """Builds the answer to one request.
 
     Attributes:
         surplus: the storage keys of index entries that their objects do not have.
@@ -165,7 +165,7 @@ class _QueryPage:
         )
 
     def add(self, alike: Iterator[Candidate]) -> None:
-        """Take all candidates of one stem."""
+        """Add all candidates of one stem."""
         for count, candidate in enumerate(alike):
             if count == ALIKE_MAX or (count and self._read_bytes > ALIKE_BYTES_MAX):
                 raise BadRequest(
@@ -204,9 +204,7 @@ class _QueryPage:
             self.surplus.append(candidate.storage_key)
 
     def _start_of_cut(self, candidate: Candidate, key: bytes) -> bytes | None:
-        """The start of the row of an entry whose storage key is cut; None if the object has
-        none.
-        """
+        """Recover the row start of a truncated entry; None if the object has no such row."""
         if (said := self._said[key]) is None:
             raise Corrupted("a record is damaged, and its long term is lost with it")
         head, name = start_in(candidate.stem), key[len(self._query.bucket) :]

@@ -1,4 +1,4 @@
-"""One replica's part in the scan of a partition: the keys that it listed and nobody merged yet.
+"""Buffers the keys that one replica has listed of a partition, until the scan merges them.
 
 A primary lists a partition in the order of the storage keys on its disk, and each page is merged
 with those of the others. A stand-in lists hints, whose storage keys begin with a node's name, so
@@ -24,11 +24,11 @@ _ANY_PARTITION = bytes(PARTITION_BYTES)
 
 
 class ReplicaScan:
-    """How far one replica has come.
+    """One replica's progress in a scan.
 
     Attributes:
         slot: the replica, and for whom it stands in.
-        after: the last key that it has listed; it is to go on behind that.
+        after: the last key that it has listed; its next page starts after that.
         is_asked: its answer is awaited.
         has_page: there are keys to merge.
         has_failed: it is asked no more.
@@ -62,7 +62,10 @@ class ReplicaScan:
         self._dead: list[bytes] = []
 
     def take(self, reply: KeysPage | DynamoError, is_valid: Callable[[KeysPage], bool]) -> None:
-        """Take an answer. One that does not go on behind the page before counts as a failure."""
+        """Process a reply.
+
+        A page that does not advance past the previous one counts as a failure.
+        """
         self.is_asked = False
         if isinstance(reply, DynamoError) or not is_valid(reply) or not self._goes_on(reply):
             self.has_failed = True
@@ -94,12 +97,12 @@ class ReplicaScan:
             self.has_page = True
 
     def _wanted(self, keys: Iterable[bytes]) -> list[bytes]:
-        """The keys behind the beginning, in order."""
+        """The keys after `begin`, sorted."""
         keys = sorted(keys, key=order)
         return keys[_count_up_to(self._begin, keys) :] if self._begin else keys
 
     def taken(self, until: bytes | None) -> tuple[list[bytes], list[bytes]]:
-        """Give up the keys up to and including `until`, or all: the live ones, and the dead."""
+        """Remove and return the live and the dead keys up to and including `until` (None: all)."""
         live, dead = self._live, self._dead
         if until is None:
             self._live, self._dead = [], []
@@ -113,10 +116,10 @@ class ReplicaScan:
 
 
 def order(key: bytes) -> bytes:
-    """What the keys of a partition are merged by: their storage keys among objects."""
+    """The sort key for merging: the storage key that the key has in the table of objects."""
     return storage_key_of(_ANY_PARTITION, key)
 
 
 def _count_up_to(key: bytes, keys: list[bytes]) -> int:
-    """How many of these keys, which are in order, are not behind `key`."""
+    """How many of these sorted keys come before `key` or equal it."""
     return bisect_right(keys, order(key), key=order)

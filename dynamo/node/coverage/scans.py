@@ -1,15 +1,15 @@
-"""Scans one partition at R replicas side by side, and merges their pages.
+"""Scans one partition at R replicas in parallel, and merges their pages.
 
-Each replica answers with a page of keys in the order of their places on its disk. The keys up to
-the end of the shortest page are merged, because all replicas have listed that far. A replica that
-is not ahead of the others is then asked for its next page. One that fails is replaced by the next
-of the preference list, which begins behind the keys that were merged.
+Each replica answers with a page of keys in the order of their storage keys. The keys up to the end
+of the shortest page are merged, because all replicas have listed that far. A replica that is not
+ahead of the others is then asked for its next page. One that fails is replaced by the next of the
+preference list, which begins after the keys that were merged.
 
     n1   a b c d|          merged: up to d; then n1 is asked to go on behind d
     n2   a b   d e f|      e and f of n2 wait for the next merge
 
 While a partition moves, R of its old replicas and R of the new ones have to scan it, as for a read.
-If its replicas change during the scan, others go on behind the keys that were merged.
+If its replicas change during the scan, the new ones continue after the keys that were merged.
 """
 
 import asyncio
@@ -47,8 +47,8 @@ class Merged(NamedTuple):
     """Encoded keys that all scanning replicas have listed.
 
     Attributes:
-        live: some replica shows a value of them, and none only tombstones.
-        contested: some replica shows a value of them, and another only tombstones.
+        live: keys for which some replica has a value, and none has only tombstones.
+        contested: keys for which one replica has a value, and another only tombstones.
     """
 
     live: list[bytes]
@@ -57,7 +57,7 @@ class Merged(NamedTuple):
 
 @dataclass(slots=True)
 class Coverage:
-    """What one listing asks of all partitions, and whom it can ask.
+    """The parameters of one listing and its failed nodes, shared by all its partition scans.
 
     Attributes:
         prefix: what the encoded keys begin with.
@@ -66,7 +66,7 @@ class Coverage:
         buckets_only: one live key of each bucket is enough.
         deadline_s: by the loop's clock.
         failed: nodes that failed to answer; asked again only if nobody else is left.
-        reasons: what nodes said whose disk failed.
+        reasons: the error messages of failed nodes.
     """
 
     view: ClusterView
@@ -98,7 +98,7 @@ class Coverage:
         return None if count == entry_of(self._first_counts, self.prefix) else count
 
     def of_keys(self, prefix: bytes) -> "Coverage":
-        """The same for all keys that begin with another prefix."""
+        """A copy of this coverage that lists all keys with another prefix."""
         coverage = replace(self, prefix=prefix, buckets_only=False)
         coverage._first_counts = self._first_counts
         return coverage
@@ -116,7 +116,10 @@ class Coverage:
         timeout_s: float,
         on_reply: Callable[[Reply | DynamoError], None],
     ) -> None:
-        """Ask a replica for its next page, if it knows no newer replicas than those of an epoch."""
+        """Ask a replica for its next page.
+
+        It refuses if the replicas have changed since `epoch`.
+        """
         node, stands_in_for = replica.slot
         request = ListKeys(
             partition,
@@ -187,8 +190,8 @@ class Scan:
     """The scan of one partition.
 
     Attributes:
-        partition: which.
-        coverage: what is asked of it.
+        partition: the partition's number.
+        coverage: the parameters of the listing.
         ended: all keys were merged.
     """
 
@@ -206,7 +209,7 @@ class Scan:
         self._woken = asyncio.Event()
 
     def begin(self) -> None:
-        """Ask each replica for its next page that has none and is not asked already.
+        """Request the next page from each replica that has no page buffered or requested.
 
         Raises:
             QuorumError: too few replicas can be asked; definite.
@@ -242,13 +245,13 @@ class Scan:
             if self._woken.is_set():
                 # This node answers itself at once, so nothing else would run until the scan ends.
                 await asyncio.sleep(0)
-            elif not self._is_ready:  # it may be by now, as a replica that failed was left out
+            elif not self._is_ready:  # dropping a failed replica may have made it ready
                 await self._woken.wait()
-        await asyncio.sleep(0)  # for the same reason: all pages may have been here before
+        await asyncio.sleep(0)  # yield even if all pages had already arrived
         return self._merge()
 
     def _replace_failed(self) -> None:
-        """Have as many replicas scan as are needed, or all that can be asked.
+        """Drop the failed replicas, and add others until the quorum is met.
 
         Raises:
             QuorumError: there are too few.
@@ -278,9 +281,9 @@ class Scan:
                 raise self.coverage.unmet("PR", needed, got)
 
     def _missing(self, filled: set[NodeId]) -> tuple[int, int] | None:
-        """How many replicas are needed and scan, in a set where these are too few.
+        """The (needed, scanning) counts of a replica set that lacks its quorum; None if none does.
 
-        A sloppy quorum needs at most the `filled` places of a set (`core/needs.py`).
+        A sloppy quorum needs at most the `filled` slots of a set (`core/needs.py`).
         """
         coverage = self.coverage
         places = [replica.slot.stands_in_for or replica.slot.node for replica in self._replicas]

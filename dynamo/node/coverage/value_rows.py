@@ -25,7 +25,7 @@ _CACHED_TERMS_MIN: Final = 4
 _ENTRY_BYTES: Final = 700  # besides its key and its starts
 
 _BETWEEN: Final = b"\0\2"
-"""Is in no start of a row, where a zero is followed by 01 or ends the term (`rows.py`)."""
+"""A separator that no row start contains: there, 00 precedes 01 or ends the term (`rows.py`)."""
 
 
 class Starts:
@@ -41,11 +41,11 @@ class Starts:
 
     @property
     def size_bytes(self) -> int:
-        """Of all starts."""
+        """The total size of the starts."""
         return len(self._joined)
 
     def beginning_with(self, head: bytes) -> Iterator[bytes]:
-        """Those that begin with these bytes, which are not empty."""
+        """The starts that begin with `head`, which must not be empty."""
         joined, end = self._joined, 0
         while (at := joined.find(_BETWEEN + head, end)) >= 0:
             end = joined.index(_BETWEEN, at + len(_BETWEEN))
@@ -56,8 +56,8 @@ class ValueRows(NamedTuple):
     """The rows of one state.
 
     Attributes:
-        held: all for which the index has entries.
-        shown: those that a read surely shows; None if the state is dead.
+        held: all rows that the index has entries for.
+        shown: the rows that a read certainly shows; None if the state is dead.
     """
 
     held: Starts
@@ -81,8 +81,8 @@ class _Cached(NamedTuple):
 class RowsCache:
     """Decodes states, and remembers those with several terms.
 
-    A query goes through its values in circles. So a full cache takes nothing new until an entry
-    is unused: to evict the oldest would evict each just before it is needed.
+    A query visits its values cyclically, so LRU would evict each just before it is needed. Instead,
+    a full cache admits nothing until an entry has gone unused for `UNUSED_S_MAX`.
     """
 
     def __init__(self, now_ms: Callable[[], int], clock_s: Callable[[], float]) -> None:
@@ -115,7 +115,7 @@ class RowsCache:
                 expiries_ms += filter(None, (one.expires_at_ms for one in values_of(siblings)))
                 expired += self._expired(expiries_ms[len(expired) :])
                 shown = Starts(shown_starts(field, siblings, conflicts, self._now_ms))
-                if field == KEYS and roots_in(siblings):  # only its chunks tell what is left
+                if field == KEYS and roots_in(siblings):  # only its chunks show if it is empty
                     shown = NO_ROWS.held
         except (NotReady, CodecError):  # the coordinator reads the key, and tells the client why
             return ValueRows(held, NO_ROWS.held)

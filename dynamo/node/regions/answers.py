@@ -35,10 +35,10 @@ from dynamo.rpc.messages.replicas import CopyHeld
 from dynamo.rpc.messages.sync import DigestsHeld
 
 FRESH_S: Final = 1.0
-"""How long it counts what the nodes have said of their outboxes."""
+"""How long the nodes' answers about their outboxes are cached."""
 
 _DIFFERENT: Final = 1
-"""Stands for digests that differ. The asker's is this one as rarely as any other."""
+"""The digest sent when nodes disagree. It matches the caller's as rarely as any other value."""
 
 
 class RegionAnswers(Part):
@@ -72,7 +72,7 @@ class RegionAnswers(Part):
         }
 
     def for_regions(self) -> Handlers:
-        """All that another region may ask. `Asked.node` is its identity."""
+        """The handlers for requests from other regions. `Asked.node` is the calling region."""
         relay, later, crossing = self._relay, self._later, self._crossing
         return {
             messages.RegionPing: lambda _, asked: asked.respond(self._pong(RegionId(asked.node))),
@@ -100,8 +100,9 @@ class RegionAnswers(Part):
         }
 
     def _crossing(self, handler: Handler) -> Handler:
-        """Guards a handler. The region config may change until it answers, so it is asked
-        then too.
+        """Wrap a handler in `may_cross`.
+
+        The check is repeated at the reply, because the region config may change meanwhile.
         """
 
         def guarded(request: Any, asked: Asked) -> None:  # noqa: ANN401  any that has an origin

@@ -36,7 +36,8 @@ class CollectionTransfer:
     """One attempt to send a head that was read in this turn of the loop, after its chunks.
 
     Attributes:
-        arrived_bytes: of the chunks that the other region has taken, with earlier attempts.
+        arrived_bytes: the size of the chunks that the other region has accepted, including earlier
+            attempts.
         is_wanted: cleared to end the attempt.
     """
 
@@ -90,7 +91,7 @@ class CollectionTransfer:
 
 
 async def answer_fill(around: Surroundings, request: RegionFill) -> ChunksWanted:
-    """As the contact, pass a page on."""
+    """Forward a page of chunks from another region to a primary."""
     began_s, page = around.clock_s(), FillTries(request.key, request.roots, request.chunks, 0)
     return replace(await _fill_here(around, page), took_ms=around.ms_since(began_s))
 
@@ -110,7 +111,7 @@ async def _fill_here(around: Surroundings, page: FillTries) -> ChunksWanted:
 
 
 async def answer_read(around: Surroundings, asked: RegionChunks) -> ChunksHeld:
-    """As the contact, read a page."""
+    """Read a page of chunks for another region."""
     request = ReadChunks(asked.key, asked.roots, asked.ids, asked.is_deep, asked.bytes_max, 0)
     return ChunksHeld(await around.chunks.read_page(around.chunks.sources(asked.key), request))
 
@@ -118,7 +119,7 @@ async def answer_read(around: Surroundings, asked: RegionChunks) -> ChunksHeld:
 async def fetch_from(
     around: Surroundings, region: RegionId, origin: bytes, key: bytes, roots: Roots
 ) -> None:
-    """Bring tries into this region, whose head a session's search has found in another one."""
+    """Copy a collection's chunks from the region in which a session search found its head."""
 
     async def read(page: ReadChunks) -> list[bytes]:
         bytes_max = around.page_bytes(region)

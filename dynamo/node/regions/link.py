@@ -33,26 +33,31 @@ from dynamo.rpc.server import Respond, RpcServer, ServerLimits
 from dynamo.settings import parse_address
 
 CALL_S_MAX: Final = 15.0
-"""For a request without states, for which a contact may have to ask its nodes several times."""
+"""The timeout of a request without states. The contact may have to ask its nodes several times."""
 
 PINGS_APART_MAX: Final = 5
-"""A contact on the small side of a split is given up, but serves if there is no other."""
+"""After this many pings, a contact on the minority side of a network split is replaced.
+
+It is still used if there is no other.
+"""
 
 PING_S_MAX: Final = 3.0
 BYTES_PER_S_MIN: Final = 400_000
-"""A ping gets more time for the states that are on their way before it."""
+"""The bandwidth assumed when a ping's timeout is extended for the states in flight before it."""
 
 
 class Contact:
-    """The way to one region.
+    """The state of this node's connection to one region.
 
     Attributes:
         slot: counts the addresses that were tried.
         problem: why the last ping has failed; "" if it was answered.
-        window: limits what is on its way.
-        turns: for the large keys of all shares, by their size (`sending/large_keys.py`).
+        window: limits the bytes in flight.
+        turns: a lock for each size class of large keys, common to all shares
+            (`sending/large_keys.py`).
         carried: counts the messages in the window that were answered.
-        pings_apart: in a row, to which it has said that it is cut off from its own region.
+        pings_apart: consecutive pings in which the contact reported being cut off from its own
+            region.
     """
 
     def __init__(self, slot: int, stragglers_s_max: float) -> None:
@@ -119,7 +124,7 @@ class RegionLink:
         return self._peers.bytes_out + self._server.bytes_out
 
     def reconnect(self) -> None:
-        """End the connections in both directions, so that new handshakes judge the levels."""
+        """Close the connections in both directions, so that new handshakes check the levels."""
         self._instances.end(lambda _claim: True)
 
     async def close(self) -> None:
@@ -141,7 +146,7 @@ class RegionLink:
     # -- calling ---------------------------------------------------------------------------------
 
     def contact(self, region: RegionId) -> Contact:
-        """The way to a region. The nodes of this one begin at different addresses."""
+        """The contact for a region. This region's nodes start at different addresses."""
         if region not in self._contacts:
             slot = sum(one < self._view.me for one in self._view.peers())
             self._contacts[region] = Contact(slot, self._stragglers_s_max)
@@ -182,7 +187,10 @@ class RegionLink:
         return reply
 
     async def carry(self, region: RegionId, request: Request[R], lane: Lane, size_bytes: int) -> R:
-        """`call` for a request that the window has admitted. States get `stragglers_s_max`."""
+        """`call` for a request that the window has admitted.
+
+        Writes time out at `stragglers_s_max`.
+        """
         contact, sent_s = self.contact(region), self._clock_s()
         flight = contact.window.sent(lane, size_bytes)
         try:
@@ -207,7 +215,7 @@ class RegionLink:
             raise PeerUnreachable("its name was that of a removed region until now")
 
     async def ping(self, region: RegionId) -> Pong | None:
-        """Ask the contact of a linked region how it stands. If that fails, turn to the next."""
+        """Ping the contact of a linked region. If that fails, switch to the next address."""
         contact, dialled = self.contact(region), self._name(region)
         carried = contact.carried
         try:

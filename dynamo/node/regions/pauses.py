@@ -1,4 +1,4 @@
-"""Gives this node new actors: one of its region, and others for outages and pauses.
+"""Renews this node's actor when it enters a region, and when another region is down or paused.
 
 *Silence.* Below level 4, a reset of a counter removes all increments of an actor that it has seen
 any of, also later ones. So one DEL in another region would remove what this node adds during a
@@ -39,7 +39,10 @@ class Pauses:
         self._heard_s[region] = self._around.clock_s()
 
     def renew(self) -> None:
-        """Take an actor of this region, and below level 4 a new one for each outage of another."""
+        """Use an actor of this region.
+
+        Below level 4, renew it for each outage of another region.
+        """
         around, now_s = self._around, self._around.clock_s()
         region_config = around.region_config
         around.objects.minter.enter_region(region_config.me)

@@ -1,4 +1,4 @@
-"""Pings each linked region once a second, and takes up what it says of itself.
+"""Pings each linked region once a second, and records the status in its answer.
 
 The answer has its terms, its clock, and a hash of what it offers: its shares, its removed nodes and
 its authority. These are fetched when the hash changes.
@@ -30,12 +30,12 @@ GONE_MAX: Final = 1024
 
 @dataclass(slots=True)
 class Heard:
-    """What a region has last said of itself.
+    """The status that a region last reported.
 
     Attributes:
         terms: of its shares with this region, by origin.
         shares: those shares, likewise.
-        fetched_for: the hash of its offer, and the version of its card, at that time.
+        fetched_for: the hash of its offer and the version of its card when `shares` was fetched.
         clock_ahead_ms: its time is ahead of this region's by at least so much; behind if negative.
     """
 

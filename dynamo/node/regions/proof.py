@@ -1,21 +1,21 @@
-"""The proof by which a dead key of a share is collected: one over all nodes of all its regions.
+"""Proves that a dead key of a shared bucket can be collected, by asking all nodes of its regions.
 
 It is the proof of `node/tombstones/collector.py`, with these changes:
 
-1. A round is one of every linked region of the share, each relayed by one of its nodes
-   (`relay.py`). It counts only if all have the same terms: the same regions, the same pauses, and
-   the same removed nodes. So no node anywhere still listens to a region or node that is not asked.
+1. A round covers every linked region of the share, each relayed by one of its nodes (`relay.py`).
+   It counts only if all have the same terms: the same regions, the same pauses, and the same
+   removed nodes. So no node anywhere still listens to a region or node that is not asked.
    Everything starts again when a member, a process or a region config changes.
-2. A state may pass a contact, so it arrives up to one handshake later. A wait is 3 S + 2 H, with
-   the largest S of the regions.
+2. A state may pass a contact, so it arrives up to one handshake later. A wait is 3 S + 2 H, where S
+   is the largest `stragglers_s_max` of the regions and H is `HANDSHAKE_S_MAX`.
 3. Each region is asked about each key, and judges by its own time whether it is dead. Then the
    other regions collect it, and this one last.
 4. A region that is added gets nothing until all nodes of all others have it in their region
    configs, and is empty until then (`share_joiner.py`). A removed one is refused for ever.
-5. A paused region is not asked. So only keys go that it cannot have: those of inner actors
-   (`pauses.py`).
+5. A paused region is not asked. So a key is collected only if that region cannot have it, because
+   only inner actors wrote it (`pauses.py`).
 
-A share has its own rounds, so resident keys and other shares never wait for its regions.
+A share has its own rounds, so unshared keys and other shares never wait for its regions.
 """
 
 import asyncio
@@ -44,7 +44,7 @@ _T = TypeVar("_T")
 
 
 def settle_s(stragglers_s_max: float) -> float:
-    """The duration of a wait."""
+    """How long the proof waits for messages in flight: 3 S + 2 H."""
     return 3 * stragglers_s_max + 2 * HANDSHAKE_S_MAX
 
 
@@ -60,7 +60,7 @@ async def _of_each(asked: Mapping[RegionId, Awaitable[_T]]) -> dict[RegionId, _T
 
 
 class SharedRounds(ClockRounds):
-    """The rounds of one share.
+    """The rounds that read the clocks of all nodes in the regions of one share.
 
     Attributes:
         paused: the names of its regions that the last whole round has left out.
@@ -77,9 +77,7 @@ class SharedRounds(ClockRounds):
         is_needed: Callable[[], bool],
         on_round: Callable[["SharedRounds"], Awaitable[None]],
     ) -> None:
-        """`on_round` is called after each whole round during which the region config has not
-        changed.
-        """
+        """`on_round` runs after each complete round during which the config did not change."""
         super().__init__(
             around.view,
             around.send,

@@ -33,11 +33,11 @@ class Quorum(NamedTuple):
     needs: tuple[tuple[Set[NodeId], int], ...]
 
     def is_met_by(self, nodes: Set[NodeId]) -> bool:
-        """Whether it is enough that these nodes hold the key."""
+        """Whether these nodes form a quorum."""
         return all(len(among & nodes) >= count for among, count in self.needs)
 
     def first_of(self, nodes: Set[NodeId]) -> Iterator[NodeId]:
-        """The first primaries among these nodes, as many as it needs."""
+        """The first primaries among these nodes, as many as the quorum needs."""
         for among, count in self.needs:
             yield from [one for one in self.primaries if one in among and one in nodes][:count]
 
@@ -70,7 +70,7 @@ def quorum_of(view: ClusterView, key: bytes) -> Quorum:
 
 
 def quorums_of(view: ClusterView, keys: Sequence[bytes]) -> list[Quorum]:
-    """`quorum_of` for each key. Those of one bucket in one partition have the same."""
+    """`quorum_of` for each key, computed once for each bucket and partition."""
     partition_of = view.ring.partition_of
     groups = [(key[: check_encoded_key(key)[1]], partition_of(key)) for key in keys]
     samples = dict(zip(groups, keys, strict=True))

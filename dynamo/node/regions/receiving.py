@@ -1,8 +1,9 @@
 """Takes a page of states from another region, and has their primaries merge them.
 
-The states go on in the turn in which they arrive, with the time that their message has left. So
-they have an effect for one handshake longer than a message within a cluster (`proof.py`). No hints
-are kept and nothing is queued again: comparisons bring a state to a replica that was away.
+The states are forwarded in the turn of the event loop in which they arrive, with the remaining
+timeout of their message. So they can take effect up to one handshake later than a message within a
+cluster (`proof.py`). No hints are kept and nothing is queued again: anti-entropy brings a state to
+a replica that was down.
 """
 
 from collections import defaultdict

@@ -1,6 +1,6 @@
 """Puts the parts of `regions/` together, and keeps them in step with the region config.
 
-A node whose cluster is no region runs none of their jobs, and its writes call none of them.
+A node whose cluster is not a region runs none of their jobs, and its writes call none of them.
 """
 
 import asyncio
@@ -50,10 +50,10 @@ class RegionReplication:
     """This node's part in the link to other regions.
 
     Attributes:
-        operating: answers operators.
+        operating: handles the operator's commands.
         channels: send what is written here.
-        report: how the regions stand, as this node alone sees them.
-        parts: all that answer peers or have metrics.
+        report: returns this node's own view of the regions.
+        parts: the parts that have handlers or metrics.
     """
 
     def __init__(
@@ -132,7 +132,7 @@ class RegionReplication:
         if fact.name == NAME:
             self._follow_config()
         elif fact.name[:1] == MEMBER and self._view.is_removed(decode_member(fact).node_id):
-            for channel in self.channels:  # the queue of that node is gone with it
+            for channel in self.channels:  # the removed node's outbox is lost
                 channel.outbox.require_resync(-math.inf, self._around.clock_s())
 
     def _follow_config(self) -> None:
@@ -169,7 +169,7 @@ class RegionReplication:
             while self._rounds.get(origin) is rounds:
                 try:
                     await rounds.step()
-                except DynamoError:  # the disk
+                except DynamoError:  # a disk error
                     await asyncio.sleep(PING_S)
 
         rounds = SharedRounds(
@@ -201,7 +201,7 @@ class RegionReplication:
     def _searches(
         self, key: bytes, mark: SessionEntry
     ) -> Mapping[str, Callable[[], Awaitable[Siblings]]]:
-        """By their names, the other regions in which the dots of a mark may be."""
+        """A search for each other region that may hold a session entry's dots, by region name."""
         region_config = self._around.region_config
         if (share := region_config.share_of(key)) is None:
             return {}

@@ -28,7 +28,7 @@ class Relay:
         self._view = around.view
 
     async def round(self, origin: bytes) -> Clocks:
-        """Make a round. It also shows that all nodes have this node's region config on disk.
+        """Read the clocks of all nodes. This also shows that they have stored this region config.
 
         Raises:
             NotReady: a node has not answered, or knows other members or another region config.
@@ -53,7 +53,7 @@ class Relay:
         )
 
     async def ask(self, request: RegionAsk) -> Obstacles:
-        """Why each of some dead keys must wait for this region."""
+        """For each dead key, why this region cannot collect it yet; "" if it can."""
         if not len(request.nodes) == len(request.processes) == len(request.clocks_ms):
             raise BadRequest("not a clock for each node")
         if {*request.nodes} != {self._view.me, *self._view.peers()}:
@@ -67,7 +67,10 @@ class Relay:
         return Obstacles([waits.get(key, "") for key in request.keys])
 
     async def collect(self, request: RegionCollect) -> TombstonesKept:
-        """Let the primaries of this region collect dead keys. Returns those that some may keep."""
+        """Collect dead keys on this region's primaries.
+
+        Returns the keys that a primary may keep.
+        """
         collectable = self._collectable(request.keys, request.digests)
         return TombstonesKept(
             [*await self._questions(collectable, Round(b"", {})).drop(collectable)]

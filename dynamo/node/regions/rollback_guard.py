@@ -1,10 +1,13 @@
-"""Lets the other regions notice when this one is back on old disks, such as backups or snapshots.
+"""Lets other regions detect that this one was rolled back, as to a backup or snapshot.
 
-Old disks may hold values that were deleted and collected since. A collection takes two waits of
-rounds. While there are rounds, a region raises its mark twice in each wait: first on the disks of
-all its nodes, and then in what it tells the others. They remember it, and both ends of a handshake
-refuse a region whose disks have a lower one. Refused, it takes part in no round, so its mark never
-catches up.
+Old disks may hold values that were deleted and collected since. So each region has a counter, its
+*mark*. A collection takes two waits (`proof.py`), and while its rounds run, the region raises its
+mark twice in each wait. It stores the mark on all its nodes first, and then reports it to the other
+regions. Both ends of a handshake refuse a region whose disks have a lower mark than it has
+reported.
+
+For example, region A is backed up at mark 5 and later reports mark 9. Restored, it presents 5 and
+is refused. A refused region takes part in no round, so its mark never catches up.
 """
 
 import asyncio
@@ -46,7 +49,7 @@ class RollbackGuard(Part):
             asked.respond(DONE)
 
     def remember(self, region: RegionId, mark: int) -> None:
-        """All nodes of a region have stored this mark."""
+        """Record that all nodes of a region have stored this mark."""
         if mark > self._view.regions.marks.stored.get(region, 0):
             self._view.learn(RollbackCounters(stored={region: mark}).to_fact())
 

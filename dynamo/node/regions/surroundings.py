@@ -1,4 +1,4 @@
-"""What all parts of `regions/` use of their node."""
+"""The node's components and settings that all parts of `regions/` use."""
 
 import asyncio
 from collections import Counter
@@ -44,7 +44,7 @@ class LinkCounters:
 
 @dataclass(slots=True, kw_only=True)
 class Surroundings:
-    """The rest of the node.
+    """The components and settings of the node, with helpers for calling nodes and regions.
 
     Attributes:
         send: sends a request to a node of this region, also to this one.
@@ -52,7 +52,7 @@ class Surroundings:
         cluster_ms: the time by which values expire.
         call_timeout_s: for an answer within the region.
         page_bytes_max: of the keys and states in one message, unless it has only one.
-        bytes_per_s_max: for what comparisons find; 0 for no limit.
+        bytes_per_s_max: the rate limit for states that anti-entropy sends; 0 for no limit.
     """
 
     view: ClusterView
@@ -79,12 +79,12 @@ class Surroundings:
 
     @property
     def objects(self) -> ObjectStore:
-        """The own copies."""
+        """This node's object store."""
         return self.stores.objects
 
     @property
     def is_first(self) -> bool:
-        """Whether this node does the jobs that one node of a region is enough for."""
+        """Whether this node has the lowest reachable id, and so runs the once-per-region jobs."""
         return self.view.me == min(self.view.reachable, default=None)
 
     @property
@@ -113,7 +113,7 @@ class Surroundings:
             await woken(fetched, self.stragglers_s_max)
 
     def state_of(self, key: bytes) -> bytes:
-        """The newest own state of an encoded key; b"" if only other replicas have it."""
+        """The newest local state of an encoded key; b"" if only other replicas have it."""
         try:
             return self.objects.newest(key) or b""
         except DynamoError:
@@ -155,7 +155,7 @@ class Surroundings:
         return refused
 
     async def ask_all(self, request: Request[R]) -> dict[NodeId, R]:
-        """Ask all nodes of this region the same; see `ask_each`."""
+        """Send one request to all nodes of this region; see `ask_each`."""
         return await self.ask_each(
             dict.fromkeys(sorted({self.view.me, *self.view.peers()}), request)
         )
@@ -178,7 +178,7 @@ class Surroundings:
         return replies
 
     async def publish(self, fact: Fact) -> None:
-        """Publish a fact of a job. If the disk is slow, it is stored later."""
+        """Publish a fact for a background job. If the disk is slow, it is stored later."""
         with suppress(OutcomeUnknown):
             await self.publisher.publish(fact, peers_max=FACTS_MAX)
 
@@ -196,9 +196,10 @@ class Surroundings:
             await self.publisher.publish(fact, peers_max=FACTS_MAX)
 
     async def pause_after(self, states: Sequence[bytes]) -> None:
-        """Wait after sending what a comparison has found, for the clients and for the link."""
+        """Pause after anti-entropy has sent states, to spare client requests and the link."""
         units = state_units(states)
-        # Full pages fill a region, or let it catch up, and are paced as those of a move are.
+        # Full pages mean that a region is being filled or is catching up, so they are paced like
+        # rebalancing.
         pause_ms = (
             self.pacer.charge_copy_ms(units, 0) if units >= 2 else self.pacer.charge_ms(units)
         )

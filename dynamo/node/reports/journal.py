@@ -17,8 +17,8 @@ class Journal:
     """What this node has noticed since its start.
 
     Attributes:
-        events: the last ones, the oldest first.
-        away_since_ms: since when each node that is away has not been reached.
+        events: the most recent events, oldest first.
+        away_since_ms: since when each unreachable node has been unreachable.
     """
 
     def __init__(

@@ -4,7 +4,7 @@ Each partition is counted by the first of its primaries that is up, so the sampl
 up. A node counts whole partitions until it has seen `KEYS_MAX` keys. If not even one fits, it takes
 the beginning of that partition in the index of the hash trees, whose order is random.
 
-No value is read, and writes pay nothing for this.
+No value is read, and writes do no extra work.
 """
 
 import math
@@ -23,7 +23,7 @@ from dynamo.storage.engine import Engine, Table
 from dynamo.storage.records import after_prefix, partition_prefix
 
 KEYS_MAX = 2048
-"""Deleted and expired ones included. The databases that have keys share it."""
+"""The most keys sampled, deleted and expired ones included, split among non-empty databases."""
 
 FRESH_S = 1.0
 """How long the samples are used, however many nodes ask."""
@@ -47,7 +47,7 @@ class KeySampler:
         self._made: tuple[float, object, list[KeySample]] = -math.inf, None, []
 
     def samples(self) -> list[KeySample]:
-        """One for each of `DATABASES`.
+        """One sample for each of `DATABASES`.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -110,7 +110,7 @@ class KeySampler:
         return self._live(storage_keys, len(ranges))
 
     def _first_by_hash(self, partition: int) -> tuple[list[bytes], float]:
-        """Keys of any bucket, and the share of the partition that has no others."""
+        """A partition's first keys in hash order, and the fraction of it that they cover."""
         entries, has_more = self._stores.trees.index.page(partition, b"", KEYS_MAX)
         share = (entries[-1].position + 1) / _POSITIONS if entries and has_more else 1
         return [entry.key for entry in entries if entry.key is not None], share

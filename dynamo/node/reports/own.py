@@ -52,7 +52,7 @@ class OwnReports:
         self._regions = regions
 
     def vitals(self) -> Vitals:
-        """What the verdict needs to know of this node."""
+        """This node's input to the cluster's health verdict."""
         recorder, trees = self._recorder, self._stores.trees
         minute, minute_s = recorder.counted(60)
         repairs = ("read_repairs", "exchange_keys_pulled", "exchange_keys_pushed")
@@ -92,11 +92,11 @@ class OwnReports:
         )
 
     def duplicates(self) -> Mapping[NodeId, str]:
-        """The names that it saw used by a second process, with that one's address."""
+        """The node ids that a second process was seen using, with that process's address."""
         return self._links.instances.duplicates(self._clock_s())
 
     def hints(self) -> Hints:
-        """The hints that it keeps, by target."""
+        """The hints that this node keeps, by target."""
         view, store = self._view, self._stores.hints
         kept = [
             KeptHints(
@@ -117,12 +117,12 @@ class OwnReports:
         return max(self._wall_ms() - rows[0].hinted_at_ms, 0) / 1000 if rows else None
 
     def tombstones(self) -> Tombstones:
-        """The deleted and expired keys that it holds, and why they are not collected yet."""
+        """The deleted and expired keys held here, and why they are not collected yet."""
         expired = self._maintenance.expired.waiting
         return replace(self._maintenance.tombstones.report(), expired=expired)
 
     def excerpts(self, key: bytes) -> list[Excerpt]:
-        """Its copy of an encoded key, and its hints for it."""
+        """This node's copy of an encoded key, and its hints for it."""
         decode_key(key)  # a peer may send anything
         own, hints = self._stores.of(key)
         states = [(None, own), *hints.items()]

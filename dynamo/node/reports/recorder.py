@@ -1,4 +1,4 @@
-"""Samples a node's metrics twice a minute and keeps half an hour of them. Requests pay nothing."""
+"""Samples a node's metrics twice a minute, off the request path, and keeps half an hour."""
 
 import asyncio
 import math
@@ -49,7 +49,7 @@ class Recorder(Part):
         self._readers |= {one.name: one.read for one in metrics if not isinstance(one, Histogram)}
 
     def read(self, name: str) -> float:
-        """A metric now; 0 for those of the HTTP interface while there is none."""
+        """A metric's value; 0 if it is not registered, like HTTP metrics without a server."""
         return self._readers.get(name, int)()
 
     def has(self, name: str) -> bool:
@@ -90,7 +90,7 @@ class Recorder(Part):
         return now.since(first), max(now.at_s - first.at_s, _STEP_S_MIN)
 
     def cpu_cores(self, period_s: float) -> float | None:
-        """The CPU time for each second of the same period; None if there is no such metric."""
+        """The CPU seconds per second over a period, as in `counted`; None without that metric."""
         if not self.has("cpu_seconds"):
             return None
         first = self._first_since(self._clock_s() - period_s)
@@ -101,7 +101,7 @@ class Recorder(Part):
         return next((one for one in self._samples if one.at_s >= at_s), self._samples[-1])
 
     def stalled_s(self) -> float:
-        """For how long every call has found writes queued, and no new commit."""
+        """How long writes have been queued without a commit, as seen by calls of this method."""
         commits = self.read("commits")
         if not self.read("commit_queued_bytes"):
             self._waiting_since = None
@@ -111,7 +111,7 @@ class Recorder(Part):
         return round(self._clock_s() - self._waiting_since[0], 1)
 
     def steps(self) -> list[NodeStep]:
-        """All steps, with the one under way."""
+        """The rates and latencies of each sampling interval, including the current one."""
         now = self._sample()
         steps = []
         for before, after in pairwise([*self._samples, now]):

@@ -23,7 +23,7 @@ from dynamo.rpc.messages.reports import AskReport, ReportMade
 _T = TypeVar("_T")
 
 ANSWER_S_MAX: Final = 1.0
-"""A node that takes longer is reported as silent; it must not delay the news about itself."""
+"""A node that takes longer is reported as silent, so that it cannot delay the report."""
 
 REPORT_BYTES_MAX: Final = 4 * 2**20
 INQUIRIES_MAX: Final = 32
@@ -95,7 +95,7 @@ class Inquiry(Part):
         self._send(node, request, timeout_s, answered)
 
     def answer_ms(self, node: NodeId) -> float | None:
-        """The shortest of a node's last times to answer, so that one pause does not count."""
+        """The shortest of a node's recent response times, so that one pause does not count."""
         since_s = self._clock_s() - _TIMES_S
         took_s = [end_s - at_s for at_s, end_s in self._times_s.get(node, ()) if end_s > since_s]
         return round(1000 * min(took_s), 1) if took_s else None

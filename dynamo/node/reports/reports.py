@@ -48,14 +48,14 @@ from dynamo.node.requests.coordinator import Coordinator
 MOVES_FRESH_S: Final = 1.8
 
 KEYSPACE_S_MAX: Final = 0.25
-"""Some Redis clients send INFO whenever they connect, so a node that hangs may delay it little."""
+"""A short timeout, because some Redis clients send INFO whenever they connect."""
 
 
 class Reports(Part):
     """The reports about the whole cluster.
 
     Attributes:
-        own: those about this node alone.
+        own: the reports about this node alone.
         inquiry: asks all members.
         recorder: the recent past of this node's metrics.
         moves: how far the current move is.
@@ -107,7 +107,7 @@ class Reports(Part):
         return self.recorder.jobs()
 
     def stamp(self) -> object:
-        """Changes with the members, who can be reached, and the placement."""
+        """A cache key that changes with the members, their reachability and the placement."""
         view = self._view
         return view.peers(), frozenset(view.reachable), view.ring.epoch, self._n_val()
 

@@ -31,10 +31,13 @@ from dynamo.rpc.messages.reports import REQUEST_ID_CHARS_MAX, LogRequest
 log = logging.getLogger(__name__)
 
 IDS_PER_S_MAX: Final = 20
-"""Of requests with an id. Slow and failed ones are logged beyond that, as `Observers` allows."""
+"""The most requests with an id logged a second.
+
+Slow and failed requests are logged beyond that, as `Observers` allows.
+"""
 
 ANONYMOUS_PER_S_MAX: Final = 1
-"""Of slow requests without an id, and of failed ones."""
+"""The most slow requests without an id logged a second, and likewise failed ones."""
 
 _TELL_S_MAX: Final = 2.0
 
@@ -145,7 +148,7 @@ class RequestLog(Part):
 
 
 def _encoded(key: Key) -> bytes:
-    """Empty for a key that is not valid, or that its request has yet to draw."""
+    """The encoded key; empty if the key is invalid or has yet to be generated."""
     try:
         return encode_key(key)
     except BadRequest:

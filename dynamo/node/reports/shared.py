@@ -10,11 +10,14 @@ from dynamo.errors import DynamoError
 _T = TypeVar("_T")
 
 _FAILURE_S = 1.0
-"""A failure is shared, too. Otherwise each caller in the queue would wait for its own."""
+"""How long a failure is cached. Otherwise each queued caller would wait for its own failure."""
 
 
 class SingleFlight(Generic[_T]):
-    """An answer that one caller makes while the others wait. If it is cancelled, the next does."""
+    """A cached result that one caller computes while the others wait.
+
+    If that caller is cancelled, the next one takes over.
+    """
 
     def __init__(
         self, make: Callable[[], Awaitable[_T]], fresh_s: float, stamp: Callable[[], object]

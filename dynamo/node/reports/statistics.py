@@ -67,7 +67,7 @@ class Statistics:
 
     Attributes:
         metrics: all of them.
-        last_minute: must be told to look at least once a second.
+        last_minute: its `look` must be called at least once a second.
     """
 
     def __init__(

@@ -32,7 +32,10 @@ class _Window:
 
 
 class _Kept(NamedTuple):
-    """Has the text of an error only, because its traceback would keep the request's value alive."""
+    """A slow or failed request.
+
+    Only the error's text is kept, because its traceback would keep the request's value in memory.
+    """
 
     at_s: float
     key: Key
@@ -43,7 +46,7 @@ class _Kept(NamedTuple):
 
 
 class TrafficLog:
-    """Observes a coordinator. It has no job: what is too old goes at the next call."""
+    """Observes a coordinator. Old data is dropped at the next call, without a background job."""
 
     def __init__(self, clock_s: Callable[[], float]) -> None:
         self._clock_s = clock_s

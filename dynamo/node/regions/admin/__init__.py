@@ -1,1 +1,1 @@
-"""What operators change in regions and shares, and what they are told of them."""
+"""Operator commands and status reports for regions and shared buckets."""

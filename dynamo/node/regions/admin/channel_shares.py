@@ -20,7 +20,7 @@ async def change(around: Surroundings, asked: ChannelShareRequest) -> None:
 
 
 async def status(around: Surroundings) -> list[ChannelShareStatus]:
-    """All shares. A region that does not answer has that as a problem of its own."""
+    """The status of all channel shares. An unreachable region is reported elsewhere."""
     region_config, theirs = around.region_config, dict[RegionId, tuple[bytes, ...]]()
     shares = around.view.regions.channels.shares(region_config)
     for region in sorted({region for others in shares.values() for region in others}):

@@ -1,4 +1,4 @@
-"""What an operator does with regions: cards, shares, pauses, and asking how they stand."""
+"""The operator's commands for regions: cards, shares, pauses and status."""
 
 import asyncio
 import random
@@ -36,9 +36,7 @@ from dynamo.settings import parse_address
 
 
 class RegionCommands(Part):
-    """Changes the config of this region. All raise `BadRequest` for a mistake, and change
-    nothing.
-    """
+    """Changes this region's config. An invalid request raises `BadRequest` and changes nothing."""
 
     def __init__(
         self,
@@ -72,7 +70,7 @@ class RegionCommands(Part):
         return Prospect(str(self._address or ""), holds, msgspec.json.encode(self._report()))
 
     async def status(self) -> Regions:
-        """How the regions stand, by all nodes of this one."""
+        """The status of all regions, combined from the reports of this region's nodes."""
         around, reports, silent = self._around, [], []
         asked = dict.fromkeys(
             sorted(self._view.peers() if around.region_config.me else ()), ReadProspect(b"")
@@ -86,7 +84,10 @@ class RegionCommands(Part):
         return replace(report, channels=await channel_shares.status(around))
 
     async def card(self, asked: CardRequest) -> Card:
-        """The card of this region. The first call names it."""
+        """This region's card, which others need to link with it.
+
+        The first call names the region.
+        """
         self._view.require(Feature.REGIONS)
         identity = RegionId(self._rng.randbytes(8).hex())
         changes.with_name(self._around.region_config, asked.name, identity)
@@ -141,7 +142,7 @@ class RegionCommands(Part):
         """Wait until a region serves all that was acknowledged here before.
 
         Raises:
-            DeadlineExceeded: it has not in time.
+            DeadlineExceeded: the region has not caught up in time.
         """
         region, since_s = (
             changes.other_region(self._around.region_config, asked.region),

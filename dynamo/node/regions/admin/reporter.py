@@ -1,4 +1,4 @@
-"""How the regions and shares stand, as this node alone sees them: its report and its metrics."""
+"""This node's own view of the regions and shares: its status report and its metrics."""
 
 import math
 from collections.abc import Callable, Mapping, Sequence
@@ -38,7 +38,7 @@ class RegionReporter(Part):
         self._started_s = around.clock_s()
 
     def report(self, *, names_keys: bool = False) -> Regions:
-        """How the regions stand. The name of a key may be a secret, so it is usually left out."""
+        """The status of the regions. Key names may be secret, so they are left out by default."""
         region_config = self._around.region_config
         regions = sorted(
             map(self._status_of, region_config.regions), key=lambda one: (one.name, one.state)
@@ -94,7 +94,10 @@ class RegionReporter(Part):
         return f"{name} has other regions, pauses or claims for it: run the same commands there"
 
     def _own_problem(self, share: Share) -> str:
-        """Requests cannot change how a share treats conflicts, but the settings can."""
+        """The problem to report if settings have changed a share's conflict policy or data type.
+
+        Requests cannot change those.
+        """
         properties = self._view.properties.of(Bucket(*map(str.encode, share.names)))
         if properties and fixed_in(properties) == (share.conflicts, share.datatype):
             return ""

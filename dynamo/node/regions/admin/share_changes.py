@@ -1,4 +1,4 @@
-"""Begins, changes and ends shares, after asking the own nodes and the other regions.
+"""Begins, changes and ends shares, after asking this region's nodes and the other regions.
 
 A region that was left out of a share may hold values that were collected since, so it comes back
 only empty. But nothing is collected while the regions differ in their terms (`proof.py`). So the
@@ -37,7 +37,7 @@ log = logging.getLogger(__name__)
 POLL_S: Final = 0.1
 
 DIAL_S_MAX: Final = 5.0
-"""A share may be asked for right after a card was added."""
+"""How long to wait for a connection: a share may be requested right after a card was added."""
 
 CATCH_UP_S_MAX: Final = 20.0
 
@@ -53,10 +53,10 @@ class ShareChanges:
         self._rng = rng
 
     async def make(self, asked: ShareRequest) -> str:
-        """Make a change. Returns a warning if it may not be undone.
+        """Apply a change. Returns a warning if it may be irreversible.
 
         Raises:
-            BadRequest: it is a mistake, and nothing was changed.
+            BadRequest: the request is invalid, and nothing was changed.
             NotReady: a node of this region, or a linked region of the share, does not answer; or
                 this region is to take over the claims, and may lack some.
         """
@@ -84,8 +84,10 @@ class ShareChanges:
         raise NotReady("the shares have changed meanwhile: try again")
 
     async def _has_shared(self, asked: ShareRequest) -> bool:
-        """False if the region config changed while others were asked, as when another share was
-        filled.
+        """Try once to apply a share.
+
+        Returns False if the region config changed while other nodes were asked, as when another
+        share finished filling.
         """
         around, region_config = self._around, self._around.region_config
         share = changes.drafted(
@@ -118,14 +120,14 @@ class ShareChanges:
         ):
             await self._catch_up(share, [r for r in theirs if theirs[r].stage is Stage.SERVING])
         if is_undone and around.clock_s() > asked_s + settle_s(around.stragglers_s_max):
-            return False  # the other region may have followed since, and a collection too
+            return False  # the other region may have changed its terms and collected since
         await around.publish_config(join_configs(around.region_config, changed))
         return True
 
     async def _is_undone(
         self, before: Share, share: Share, theirs: Mapping[RegionId, Share]
     ) -> bool:
-        """Whether a region that has stayed in a share has the terms with all that are named now."""
+        """Whether this undoes a removal: a region that stayed still has the requested terms."""
         around = self._around
         for region, other in theirs.items():
             if region in before.among and other.stage is not Stage.JOINING:
@@ -139,7 +141,7 @@ class ShareChanges:
         return False
 
     async def _catch_up(self, share: Share, regions: list[RegionId]) -> None:
-        """Wait for the claims that these regions have decided, or they could be won again here."""
+        """Wait for the conditional writes that these regions decided, so that none wins twice."""
         around, barrier = self._around, RegionFlush(share.origin, 1 + self._rng.getrandbits(62))
         until_s = around.clock_s() + CATCH_UP_S_MAX
         for region in regions:

@@ -1,10 +1,12 @@
 """Compares what this node holds of a share with another region, and sends what differs.
 
-This is the guarantee: it repairs crashes, overflows and outages, fills a new region, and carries
-states around a cut link. A node only sends. What it lacks comes by the other side's comparisons.
+The outbox is best effort, and this guarantees delivery: it repairs crashes, overflows and outages,
+fills a new region, and carries states around a cut link. A node only sends. What it lacks comes by
+the other side's comparisons.
 
-A share has hash trees of its own, so a digest says nothing of resident keys. Below the tree nodes
-that differ, this node lists its own keys of the share, and asks for their digests there.
+A share has hash trees of its own, so a digest says nothing of unshared keys. Below the tree nodes
+that differ, this node lists its own keys of the share, and asks for their digests in the other
+region.
 """
 
 import asyncio
@@ -48,10 +50,10 @@ def owner_of(view: ClusterView, partition: int) -> NodeId | None:
 def tree_of(
     trees: MerkleTrees, partitions: Sequence[int], prefix: bytes, in_all: int
 ) -> SharedTree:
-    """The trees of a share in some partitions, as one.
+    """One combined hash tree of a share's keys in these partitions.
 
     Raises:
-        NotReady: one is not loaded.
+        NotReady: a partition's trees are not loaded.
     """
     if any(trees.trees_of(partition) is None for partition in partitions):
         raise NotReady("the hash trees are being loaded")
@@ -59,7 +61,7 @@ def tree_of(
 
 
 class Partner(NamedTuple):
-    """What some partitions are compared with: a node or a quorum, as in `Owners`."""
+    """The node or quorum of the other region to compare partitions with (see `Owners`)."""
 
     name: str
     is_quorum: bool
@@ -67,7 +69,7 @@ class Partner(NamedTuple):
 
 
 class _FinishedPass(NamedTuple):
-    """A pass that waits for its large keys: its end, and their `losses` at its start."""
+    """A pass whose large keys are still being sent: its end time, and `losses` at its start."""
 
     at_s: float
     losses: int
@@ -76,14 +78,14 @@ class _FinishedPass(NamedTuple):
 class RegionAntiEntropy:
     """The comparisons of one share with one region.
 
-    At an interval, this node compares the partitions that it owns with their owners there. A *pass*
-    then compares all that it holds with a write quorum there (`quorums.py`). It is made when a
-    sync barrier wants one (`sync_barriers.py`).
+    Periodically, this node compares the partitions that it owns with their owners in the other
+    region. When a sync barrier asks for it (`sync_barriers.py`), a *pass* follows, which compares
+    all partitions that the node holds with a write quorum there (`quorums.py`).
 
     Attributes:
         begun: the number of passes that were begun.
         done: the number of the last pass that left nothing out, and whose large keys have arrived.
-        compared_s: when the last comparison began that left nothing out.
+        compared_s: when the last complete comparison began.
         problem: the last error since then.
     """
 
@@ -140,7 +142,10 @@ class RegionAntiEntropy:
             await asyncio.sleep(RETRY_S * self._rng.uniform(1, 3))
 
     async def _compare(self, *, is_pass: bool) -> bool:
-        """Returns whether all that differed has arrived, or waits among the large keys."""
+        """Compare once.
+
+        Returns whether each differing key was delivered or queued as a large key.
+        """
         around, view, began_s = self._around, self._around.view, self._around.clock_s()
         self.begun, losses = self.begun + is_pass, self._outbox.large.losses
         held = sorted(view.ring.served(view.me, N_MAX))
@@ -149,7 +154,8 @@ class RegionAntiEntropy:
         try:
             await around.flusher.deliver(self._origin, self._region, is_pass=is_pass)
             await committed(around.stores.trees.barrier)  # the index has only what is durable
-            # The own ones first: the other replicas do the same, and then little is left to send.
+            # Owned partitions first: the other replicas do the same, so a pass finds little left to
+            # send.
             is_whole = await self._compare_all(owned, RegionOwners())
             if is_pass:
                 is_whole = await self._compare_all(held, RegionOwners(self._origin))
@@ -199,7 +205,7 @@ class RegionAntiEntropy:
         return tree_of(around.stores.trees, partitions, self._prefix, around.view.ring.partitions)
 
     async def _differing(self, partner: Partner, partitions: list[int]) -> list[int]:
-        """The tree nodes below which a key differs; none is left out."""
+        """Tree nodes that together cover every key that differs."""
         if not partner.name:
             name = self._around.region_config.name_of(self._region)
             raise NotReady(f"too few primaries in {name} are up: see `dynamo status` there")
@@ -237,7 +243,7 @@ class RegionAntiEntropy:
     async def _listed(
         self, partitions: list[int], nodes: list[int]
     ) -> AsyncIterator[dict[bytes, int]]:
-        """The own keys of the share below some tree nodes, with their digests; in pages."""
+        """Pages of this node's shared keys below some tree nodes, with their digests."""
         trees, tree = self._around.stores.trees, self._tree(partitions)
         room_bytes = self._around.page_bytes(self._region)
         page: dict[bytes, int] = {}

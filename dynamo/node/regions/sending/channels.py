@@ -18,10 +18,10 @@ _TASKS_MAX = 100
 
 
 class Channel:
-    """All that sends one share to one region.
+    """The outbox, anti-entropy and sync barriers that send one share to one region.
 
     Attributes:
-        number: tells it from earlier ones, also of other processes.
+        number: a random id that distinguishes it from earlier channels, also across restarts.
     """
 
     def __init__(
@@ -41,7 +41,7 @@ class Channels(Part):
     """The channels of this node, which follow the region config."""
 
     def __init__(self, around: Surroundings, rng: random.Random, *, keys_max: int) -> None:
-        """`keys_max` is for the queues to one region together."""
+        """`keys_max` is the combined size of all queues to one region."""
         self._around = around
         self._rng = rng
         self._keys_max = keys_max
@@ -58,9 +58,7 @@ class Channels(Part):
         return iter(self._channels.values())
 
     def follow_config(self) -> list[Tasks]:
-        """Open the channels that the region config has. Returns the tasks of those that it has no
-        more.
-        """
+        """Make the channels match the region config. Returns the dropped channels' tasks."""
         region_config, before = self._around.region_config, self._channels
         self._channels = {
             (origin, region): before.pop((origin, region))
@@ -91,14 +89,14 @@ class Channels(Part):
         return [channel for (_, other), channel in self._channels.items() if other == region]
 
     def note(self, keys: Collection[bytes]) -> None:
-        """This node has coordinated writes of these encoded keys, on its own copies."""
+        """Queue the encoded keys of writes that this node has coordinated and holds itself."""
         for prefix, outbox in self._outboxes:
             for key in keys:
                 if key.startswith(prefix):
                     outbox.note(key)
 
     def note_detached(self, key: bytes) -> None:
-        """It writes or restores a key without a copy of its own, so it cannot send that."""
+        """Require a resync for a key that this node writes or restores without a copy to send."""
         now_s = self._around.clock_s()
         for prefix, outbox in self._outboxes:
             if key.startswith(prefix):

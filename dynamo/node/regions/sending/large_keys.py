@@ -1,9 +1,9 @@
 """Sends the keys whose states exceed the window of the link, so that small ones need not wait.
 
-A key stays here until it has arrived. Keys of about the same size go one after the other, and keys
-of other sizes beside them. From level 4 on a state goes in pieces (`pieces.py`). Before that it
-goes whole, and must cross within `stragglers_s_max`. After a failure both the key and its sender
-pause at random, the key for longer each time, so that the nodes that share a link take turns.
+A key stays here until it has arrived. Keys of similar size are sent in sequence, and different size
+classes in parallel. From level 4 on a state goes in pieces (`pieces.py`). Before that it goes
+whole, and must cross within `stragglers_s_max`. After a failure both the key and its sender back
+off for a random time, the key for longer each time, so that the nodes that share a link take turns.
 """
 
 import asyncio
@@ -29,10 +29,10 @@ from dynamo.storage.tree_index import state_digest
 
 RETRY_S: Final = 1.0
 DOUBLINGS_MAX: Final = 5
-"""Of the pause of a key that fails again and again."""
+"""How often the retry delay of a failing key doubles."""
 
 SLOW_S: Final = 10.0
-"""After so long, the status names a key."""
+"""A key that has waited this long is named in the status report."""
 
 
 @dataclass(slots=True)
@@ -42,12 +42,12 @@ class _UnsentKey:
     Attributes:
         size_bytes: of its state, when that was last read.
         since_s: the time of its oldest write that may not have arrived.
-        is_paced: a comparison has found it.
+        is_paced: anti-entropy has found the key, so sending it is rate-limited.
         again_s: the time of its oldest write after the state was last read.
         due_s: it is not tried before this time.
         failures: the attempts in a row that have failed without progress.
         problem: why the last of these has failed.
-        arrived_bytes: by the end of the last attempt.
+        arrived_bytes: how much had arrived by the end of the last attempt.
         transfer: the current attempt, if it goes in pieces.
     """
 
@@ -102,7 +102,7 @@ class LargeKeySender:
         return min((one.since_s for one in self._keys.values()), default=math.inf)
 
     def slowest(self) -> SlowKey | None:
-        """The key that has waited longest, if that is long."""
+        """The key that has waited longest, if it has waited at least `SLOW_S`."""
         key = min(self._keys, key=lambda one: self._keys[one].since_s, default=None)
         if key is None or self._around.clock_s() < (waiting := self._keys[key]).since_s + SLOW_S:
             return None
@@ -117,7 +117,7 @@ class LargeKeySender:
         )
 
     def add(self, key: bytes, size_bytes: int, since_s: float, *, is_paced: bool) -> None:
-        """Send an encoded key that is not here yet, and was written at this time."""
+        """Queue an encoded key that is not queued yet. `since_s` is the time of its write."""
         size_class = size_bytes.bit_length() // 3
         if size_class not in self._by_size:
             self._tasks.spawn(self._send_all(size_class), "large keys for a region")
@@ -125,13 +125,13 @@ class LargeKeySender:
         self._by_size.setdefault(size_class, {})[key] = self._keys[key]
 
     def again(self, key: bytes, since_s: float) -> None:
-        """A key that is here may have been written at this time."""
+        """Note that a queued key may have been written again at `since_s`."""
         waiting = self._keys[key]
         waiting.since_s = min(waiting.since_s, since_s)
         waiting.again_s = min(waiting.again_s, since_s)
 
     def shrunk(self, key: bytes) -> None:
-        """A key has a small state now, so its large one need not arrive."""
+        """Cancel the transfer of a key's large state, because a small state has replaced it."""
         if waiting := self._keys.get(key):
             waiting.size_bytes = waiting.failures = waiting.due_s = 0
             if waiting.transfer:
@@ -147,7 +147,8 @@ class LargeKeySender:
                     pauses_s = await asyncio.gather(*(self._try(key, keys) for key in due))
                 await asyncio.sleep(max(pauses_s, default=RETRY_S / 2))
         finally:
-            for key in self._by_size.pop(size_class):  # only after a bug, or at the end
+            # Keys are left only after a bug or at shutdown.
+            for key in self._by_size.pop(size_class):
                 self._lose(key)
 
     def _due(self, keys: dict[bytes, _UnsentKey]) -> Iterator[bytes]:
@@ -227,7 +228,7 @@ class LargeKeySender:
         return state
 
     async def _has_it(self, key: bytes, waiting: _UnsentKey) -> bool:
-        """Whether a quorum there has the current state, as from another node of this region."""
+        """Whether a remote quorum has the current state, which another node may have sent."""
         digest = state_digest(key, self._read(key, waiting))
         if not (digest and self._around.is_open(self._origin, self._region, [key])):
             return False

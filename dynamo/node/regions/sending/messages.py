@@ -22,9 +22,9 @@ from dynamo.rpc.messages.pubsub import ChannelPrefixes, Deliver, RegionChannels,
 
 UNCONFIRMED_BYTES_MAX: Final = 2**20
 UNCONFIRMED_S_MAX: Final = 1.5
-"""Further messages for a region are dropped, so that they leave a slow link to the writes."""
+"""Beyond these limits, messages to a region are dropped, to keep a slow link free for writes."""
 
-_BATCH_BYTES: Final = 512  # what a batch counts besides its messages, which bounds the tasks
+_BATCH_BYTES: Final = 512  # the overhead charged for each batch, which bounds the number of tasks
 
 
 class _Unconfirmed:
@@ -52,7 +52,7 @@ class RegionBridge(Part):
         broker.on_batch.append(self._on_batch)
 
     def for_regions(self) -> Handlers:
-        """What another region may ask."""
+        """The handlers for requests from other regions."""
         return {
             RegionDeliver: self._receive,
             RegionChannels: lambda _, asked: asked.respond(

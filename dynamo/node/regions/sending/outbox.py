@@ -1,10 +1,10 @@
 """Sends the keys of one share to one region, soon after they were written.
 
-The queue is for speed, and has only names. A state is read in the turn in which it is sent, since
-no old state may be kept in memory (`node/tombstones/collector.py`). Whatever the queue loses puts
-the outbox in need of a *resync*, until a comparison has shown that the region has it
-(`sync_barriers.py`). A key that exceeds the window of the link, or whose chunks the region lacks,
-is handed to `large_keys.py`.
+The queue only speeds up delivery, and holds keys without their states. A state is read in the turn
+of the event loop in which it is sent, since no old state may be kept in memory
+(`node/tombstones/collector.py`). If the queue loses a key, the outbox needs a *resync* until a full
+comparison has ended (`sync_barriers.py`). A key that exceeds the window of the link, or whose
+chunks the region lacks, is handed to `large_keys.py`.
 """
 
 import asyncio
@@ -25,18 +25,18 @@ from dynamo.rpc.messages.regions import RegionPut
 from dynamo.rpc.messages.replicas import KEYS_MAX
 
 LINGER_S: Final = 0.008
-"""The writes of so long share a message."""
+"""How long writes are gathered into one message."""
 
 PAGES_MAX: Final = 32
-"""On their way at once: 25,000 keys a second at a round trip of 80 ms."""
+"""The most pages in flight. This allows 25,000 keys a second at a round trip of 80 ms."""
 
 RETRY_S: Final = 0.5
 
 LARGE_KEYS_MAX: Final = 8192
-"""That wait at once. Comparisons find the others later."""
+"""The most large keys queued at once. Anti-entropy finds the others later."""
 
 _KEY_BYTES: Final = 256
-"""A longer name counts as several keys, so that the queue's memory is bounded."""
+"""A longer key counts as several keys, so that the queue's memory is bounded."""
 
 
 class Outbox:
@@ -44,7 +44,7 @@ class Outbox:
 
     Attributes:
         keys_max: the size of the queue.
-        needs_resync: set while it needs a resync.
+        needs_resync: set while the queue may have missed writes.
         problem: why a page has last failed.
         large: the keys that do not go in pages.
     """
@@ -70,10 +70,10 @@ class Outbox:
         self._clock_s = around.clock_s
         self._queue: OrderedDict[bytes, float] = OrderedDict()  # with the time of the oldest write
         self._load = 0
-        self._flying: dict[object, float] = {}  # pages, likewise
+        self._flying: dict[object, float] = {}  # pages in flight, likewise
         self._wake = asyncio.Event()
         self._resync_since_s = self._resync_until_s = math.inf
-        self.require_resync(-math.inf, self._clock_s())  # an earlier process may have left anything
+        self.require_resync(-math.inf, self._clock_s())  # a restart loses the queue
 
     def __len__(self) -> int:
         return len(self._queue) + len(self.large)
@@ -88,7 +88,7 @@ class Outbox:
         )
 
     def note(self, key: bytes) -> None:
-        """An encoded key was written on this node."""
+        """Queue an encoded key that was written on this node."""
         if key in self._queue:
             return
         if self._load >= self.keys_max:
@@ -99,14 +99,14 @@ class Outbox:
         self._wake.set()
 
     def require_resync(self, since_s: float, until_s: float) -> None:
-        """Writes that are acknowledged between these times may not be sent by the queue."""
+        """Note that the queue may miss writes that are acknowledged between these times."""
         self._resync_since_s = min(self._resync_since_s, since_s)
         is_more = self.needs_resync.is_set()
         self._resync_until_s = max(self._resync_until_s, until_s) if is_more else until_s
         self.needs_resync.set()
 
     def synced(self, at_s: float) -> None:
-        """The region has all that was acknowledged before this time."""
+        """Note that the region has every write that was acknowledged before this time."""
         if at_s > self._resync_until_s:
             self._resync_since_s = math.inf
             self.needs_resync.clear()
@@ -114,7 +114,7 @@ class Outbox:
             self._resync_since_s = max(self._resync_since_s, at_s)
 
     async def step(self) -> None:
-        """Wait for keys, and send as many as may be on their way."""
+        """Wait for keys, and send them until `PAGES_MAX` pages are in flight."""
         await self._wake.wait()
         await asyncio.sleep(LINGER_S)
         self._wake.clear()
@@ -145,7 +145,7 @@ class Outbox:
         Returns whether each has arrived, or waits among the large keys.
         """
         around, is_whole, is_paced = self._around, True, lane is Lane.COMPARISON
-        if is_paced:  # each comparison finds these again, and need not read them
+        if is_paced:  # every comparison finds the queued large keys again; do not read them
             for key in filter(self.large.__contains__, keys):
                 self.large.again(key, since_s)
             keys = [key for key in keys if key not in self.large]
@@ -170,7 +170,7 @@ class Outbox:
         return is_whole
 
     def _read(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
-        """The states of as many of the first keys as make a page; b"" for those not held."""
+        """Read states for the leading keys until a page is full; b"" for keys not held here."""
         states: dict[bytes, bytes] = {}
         free_bytes = self._around.page_bytes(self._region)
         for key in keys:
@@ -192,7 +192,7 @@ class Outbox:
 
     async def _put(self, page: RegionPut, lane: Lane, since_s: float) -> bool:
         if not page.keys:
-            await asyncio.sleep(0)  # a large state was read
+            await asyncio.sleep(0)  # yield after reading a large state
             return True
         is_paced, is_whole = lane is Lane.COMPARISON, True
         try:

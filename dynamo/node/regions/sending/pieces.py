@@ -7,7 +7,7 @@ Why an old state cannot arrive after a collection (`node/tombstones/collector.py
 
 1. Pieces have no effect, except the last one. That has the time limit of any message.
 2. When the sender reads the state, and before each piece, it records the key like a removed value.
-   It gives the state up if two records are more than one wait apart.
+   It abandons the transfer if two records are more than one wait (`settle_s`) apart.
 3. If the state is stale, it was read before the sender answered the last round. The key is
    collected only if the sender has no record since the first round, two waits earlier. So by step 2
    its last piece was sent before the first round, and has had its effect before the last.
@@ -37,7 +37,7 @@ from dynamo.rpc.messages.regions import Assembled, RegionPiece, RegionPut
 LEVEL: Final = RegionPiece.level
 
 PIECES_MAX: Final = 32
-"""Of one state, on their way at once."""
+"""The most pieces of one state in flight."""
 
 RESUME_S: Final = 0.5
 """The pause before an interrupted transfer tries to go on."""
@@ -46,7 +46,7 @@ KEPT_S: Final = 300.0
 """How long the receiver keeps an incomplete state after its last piece."""
 
 STATES_MAX: Final = 1024
-"""Incomplete ones at a receiver."""
+"""The most incomplete states that a receiver keeps."""
 
 
 class PieceTransfer:
@@ -60,7 +60,7 @@ class PieceTransfer:
     def __init__(
         self, around: Surroundings, region: RegionId, first: RegionPiece, state: bytes
     ) -> None:
-        """`first` has no data, and asks where to go on."""
+        """`first` is a piece without data, which asks the receiver for the offset to resume at."""
         self.arrived_bytes = 0
         self.is_wanted = True
         self._around = around
@@ -76,8 +76,8 @@ class PieceTransfer:
     async def run(self, *, is_paced: bool) -> bool:
         """Send the state until its quorum has it.
 
-        After a short cut it goes on with the same state, since a newer one would begin anew.
-        Returns False if another node is sending the key, or the earlier pieces are gone.
+        After a short outage it resumes with the same state, since a newer one would start from
+        zero. Returns False if another node is sending the key, or the earlier pieces are gone.
 
         Raises:
             DynamoError: a piece has failed, and no new one has arrived for one wait.
@@ -157,7 +157,8 @@ class PieceAssembler(Part):
     def __init__(self, around: Surroundings) -> None:
         self._around = around
         self._incoming: dict[bytes, _PartialState] = {}
-        self._stored_s: dict[bytes, float] = {}  # the last states, by checksum and key
+        # When recent states were stored, by checksum and key.
+        self._stored_s: dict[bytes, float] = {}
 
     def handlers(self) -> Handlers:
         return {RegionPiece: self._take}
@@ -179,7 +180,7 @@ class PieceAssembler(Part):
         around.send(node, piece, asked.deadline_s - began_s, on_reply)
 
     def drop_idle(self, idle_s: float = KEPT_S) -> None:
-        """Free the states of which no piece has come for so long."""
+        """Free the incomplete states that have received no piece for `idle_s`."""
         since_s = self._around.clock_s() - idle_s
         self._incoming = {k: one for k, one in self._incoming.items() if one.heard_s > since_s}
         lately_s = self._around.clock_s() - self._around.stragglers_s_max

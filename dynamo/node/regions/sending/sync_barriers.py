@@ -1,9 +1,10 @@
-"""Shows that another region has all of a share that was acknowledged here before some time.
+"""Proves that another region has every write of a share acknowledged here before a given time.
 
-1. Every node is seen without hints. So each such write is on one of its primaries.
+1. Every node reports that it holds no hints. So each such write is on one of its primaries.
 2. After that, every node begins and ends a pass over all that it holds (`anti_entropy.py`). So a
    write quorum there has each of these keys.
-3. The placement is the same as before, so no write has moved from a late node to an early one.
+3. The placement has not changed, so no write has escaped the passes by moving to a node that had
+   already been compared.
 
 All nodes must answer, as one that is down may have the only copy of a write. This ends the resync
 of an outbox, lets a new region serve, and answers `dynamo region wait`.
@@ -24,7 +25,7 @@ RETRY_S: Final = 1.0
 
 
 class SyncBarriers:
-    """The sync barriers of one share to one region, as far as this node leads them.
+    """Runs this node's sync barriers for one share and one region.
 
     Attributes:
         synced_s: the region has all that was acknowledged before this time.
@@ -43,7 +44,7 @@ class SyncBarriers:
         self._ticket = 0, 0.0
 
     def has_synced(self, since_s: float) -> bool:
-        """Whether a sync barrier has begun after this time, and ended. If not, one will."""
+        """Whether a sync barrier that began after this time has ended. If not, request one."""
         if self.synced_s <= since_s:
             self._outbox.require_resync(math.inf, since_s)
         return self.synced_s > since_s

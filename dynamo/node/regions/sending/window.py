@@ -1,4 +1,4 @@
-"""Limits the bytes that are on their way to one region, so that each message arrives in time.
+"""Limits the bytes that are in flight to one region, so that each message arrives in time.
 
 A message has no effect after `stragglers_s_max`. Senders that fill a thin link with more than it
 carries in that time would deliver nothing. So the window follows the delay, as in LEDBAT (RFC
@@ -22,7 +22,7 @@ DELAY_S_MAX: Final = 0.5
 
 
 class Lane(enum.Enum):
-    """What a message carries."""
+    """The class of traffic that a message belongs to."""
 
     QUEUE = enum.auto()
     COMPARISON = enum.auto()
@@ -30,7 +30,7 @@ class Lane(enum.Enum):
 
 
 class Flight(NamedTuple):
-    """A message on its way.
+    """A message in flight.
 
     Attributes:
         lane: its lane.
@@ -49,7 +49,7 @@ class Window:
     """The congestion window of this node towards one region.
 
     Attributes:
-        size_bytes: what each lane may have on its way, apart from its last message.
+        size_bytes: what each lane may have in flight, apart from its last message.
     """
 
     def __init__(self, stragglers_s_max: float) -> None:
@@ -62,13 +62,13 @@ class Window:
 
     @property
     def flying_bytes(self) -> int:
-        """All that is on its way."""
+        """The bytes in flight in all lanes."""
         return sum(self._flying_bytes.values())
 
     async def admit(self, lane: Lane) -> None:
         """Wait in line until a message may be sent in this turn of the loop.
 
-        The messages before it end within their time limits.
+        The wait is bounded, because the earlier messages have timeouts.
         """
         async with self._turns[lane]:
             while self._flying_bytes[lane] >= self.size_bytes:
@@ -76,7 +76,7 @@ class Window:
                 await self._freed[lane].wait()
 
     def sent(self, lane: Lane, size_bytes: int) -> Flight:
-        """A message leaves. `ended` must follow."""
+        """Count a message as in flight. `ended` must follow."""
         self._flying_bytes[lane] += size_bytes
         is_limited = 3 * self._flying_bytes[lane] >= self.size_bytes
         return Flight(lane, size_bytes, max(self.size_bytes, size_bytes), is_limited)
@@ -87,18 +87,18 @@ class Window:
         self._freed[flight.lane].set()
 
     def pinged(self, round_trip_s: float) -> None:
-        """A ping was answered. The quickest shows the round trip of the empty link."""
+        """Record a ping's round trip. The shortest is taken as the idle link's round trip."""
         # If the smallest window does not end the delay, the route has become longer.
         before_s = math.inf if self.size_bytes == BYTES_MIN else self._round_trip_s
         self._round_trip_s = min(before_s, round_trip_s)
 
     def arrived(self, flight: Flight, round_trip_s: float) -> None:
-        """A message and its answer were on the link for so long."""
+        """Adjust the window to the round trip of an answered message."""
         delay_s = round_trip_s - self._round_trip_s
         if delay_s > self._target_s:
             self._shrink_to(flight.window_bytes * self._target_s / delay_s)
         elif flight.is_limited:
-            # It doubles in each round trip; near the target it gains `BYTES_MIN`.
+            # The window doubles in each round trip; near the target it gains `BYTES_MIN`.
             fraction = 1 if delay_s < self._target_s / 2 else BYTES_MIN / self.size_bytes
             self.size_bytes = min(
                 self.size_bytes + math.ceil(fraction * flight.size_bytes), BYTES_MAX
