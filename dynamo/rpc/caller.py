@@ -224,7 +224,7 @@ class OutgoingConnection(PeerConnection):
             return PeerUnreachable(f"{self.node} is shutting down")
         if timeout_s <= 0:
             return PeerUnreachable(f"no time was left to ask {self.node}")
-        if request.level > self._level_max:  # it would close the connection
+        if request.level > self._level_max:  # an unknown message would make it disconnect
             return PeerUnreachable(f"{self.node} runs an older program")
         return Overloaded(
             f"{len(self._calls)} calls to {self.node} are unanswered,"

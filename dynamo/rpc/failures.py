@@ -1,6 +1,7 @@
 """Errors between nodes: the caller gets an error of the class that the peer's handler raised.
 
-Its figures are sent too, above all `definite`, which tells whether a write may have happened.
+The error's fields are sent too, above all `definite`, which tells whether a write may have
+happened.
 """
 
 import enum

@@ -36,7 +36,7 @@ _OTHER_PROTOCOLS = (
     ((b"GET ", b"HEAD", b"PUT ", b"POST", b"DELE"), "an HTTP client came; it needs the http_port"),
     ((b"*", b"PING"), "a Redis client came; it needs the redis_port"),
 )
-"""How their streams begin. Read as a length, each of these is above `FRAME_BYTES_MAX`."""
+"""How the streams of other protocols begin. Read as a length, each exceeds `FRAME_BYTES_MAX`."""
 
 Body = bytes | bytearray
 

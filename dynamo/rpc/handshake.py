@@ -15,8 +15,8 @@ goes into the map `extras`, which release 0.1.0 neither sends nor reads. It has 
 A refusal has it only if the gate refused. A reason names both nodes, because both log it.
 
 Starts distinguish two processes with one node id (`instances.py`), and a detached clone from its
-original (`core/cluster/lineage.py`). They are all that release 0.1.0 can be judged by, so nobody
-else may leave out the standing. That release has no TLS, and is refused above level 1.
+original (`core/cluster/lineage.py`). Release 0.1.0 is checked by its starts alone; every later
+release must send a `MembershipStatement`. That release has no TLS, and is refused above level 1.
 
 Requests carry their age relative to the hello (`transit.py`).
 """
@@ -56,7 +56,7 @@ class HandshakeGate(Protocol):
     """Decides which nodes belong to the cluster (`node/membership/gate.py`)."""
 
     def standing(self, peer: NodeId) -> MembershipStatement | None:
-        """What this node says to a peer."""
+        """The membership statement that this node sends to a peer."""
 
     def judge(self, peer: NodeId, theirs: MembershipStatement | None, *, is_answer: bool) -> str:
         """Why this node does not talk to a peer, by its hello or its answer; "" if it does."""
@@ -127,7 +127,7 @@ class Judgement(NamedTuple):
         incompatible: refused for settings, a version or data that two nodes must have in common.
         process: the dialler's process; None if it is refused.
         name_taken_at: address of another process with the dialler's id, if it is refused for that.
-        standing: for the answer, if the gate was asked.
+        standing: the membership statement for the answer, if the gate was asked.
     """
 
     node: NodeId | None
@@ -139,9 +139,9 @@ class Judgement(NamedTuple):
 
 
 class Greeter(Protocol):
-    """One end of a handshake: an `Identity`, or that of `regions/handshake.py`.
+    """One end of a handshake: an `Identity` within a cluster, or a `RegionGreeter`.
 
-    The methods are the functions below.
+    Its methods are documented at this module's functions of the same names.
     """
 
     @property
@@ -199,7 +199,8 @@ def judge(me: Identity, body: Body, proven: str | None = None) -> Judgement:
             raise ProtocolError("a hello has nine parts")
     if not is_node_id(dialler) or not is_node_id(wanted):
         raise ProtocolError("a hello names two nodes")
-    # First, and without a node: one that is not proven changes nothing, and is told nothing.
+    # Checked first, and refused without a node id: an unauthenticated dialler must change nothing
+    # and learn nothing.
     if proven is None and me.requires_tls:
         return Judgement(None, f"{wanted} takes only nodes with TLS: {_SET_TLS} on {dialler}", True)
     if refusal := certificate_refusal(me, dialler, proven):
@@ -207,7 +208,8 @@ def judge(me: Identity, body: Body, proven: str | None = None) -> Judgement:
     node, theirs = NodeId(dialler), _standing_in(more)
     if cluster != me.cluster:
         refusal = f"{me.node_id} is of cluster {_shown(me.cluster)}, {node} of {_shown(cluster)}"
-        # A dialler that has a cluster goes on: this node may have taken the address of its peer.
+        # A dialler that already belongs to a cluster keeps trying, since this node may have taken
+        # over its peer's address.
         is_new = theirs is not None and not theirs.epoch
         return Judgement(node, f"{refusal}: [cluster] name must be equal on all nodes", is_new)
     if fingerprint != me.cluster_fingerprint:
@@ -249,7 +251,7 @@ def _with(standing: MembershipStatement | None) -> dict[str, object]:
 
 
 def _standing_in(more: list[object]) -> MembershipStatement | None:
-    """The standing in the last parts of a hello or an answer.
+    """The membership statement in the last parts of a hello or an answer.
 
     Raises:
         ProtocolError: it is malformed.

@@ -79,5 +79,5 @@ class Name:
                 extra={"host": self._host, "reason": failure},
             )
         self._failure = failure
-        if getattr(outcome, "errno", None) != socket.EAI_AGAIN:  # not only the server is down
+        if getattr(outcome, "errno", None) != socket.EAI_AGAIN:  # the failure is not temporary
             self._addresses = []

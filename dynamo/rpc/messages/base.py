@@ -4,10 +4,10 @@
     class ReplicaPut(Request[Done]):
         key: bytes
 
-That is all: frames, the checks of senders and receivers, and the type of the reply follow from it.
-A message travels as the array of its fields. A receiver skips fields that it does not know, and
-gives missing ones their defaults, so new fields go to the end. A node of level 1 does neither, so a
-request of that level says how many were `added`.
+Frames, the checks of senders and receivers, and the type of the reply follow from it. A message
+travels as the array of its fields. A receiver skips fields that it does not know, and gives missing
+ones their defaults, so new fields go to the end. A node of level 1 does neither, so a request of
+that level says how many were `added`.
 
 Nested values (siblings, contexts, facts) are bytes in encodings of their own. Code that uses them
 decodes and checks them; code that only stores or compares them does not need to.
@@ -22,8 +22,11 @@ import msgspec
 PROTOCOL_VERSION = 7
 
 ANY_EPOCH = 0
-"""Instead of the epoch of the sender's placement: the answer counts towards no quorum, so a replica
-need not know the same placement (`node/peers/epochs.py`)."""
+"""An epoch that skips the placement check.
+
+The answer counts towards no quorum, so the replica need not know the sender's placement
+(`node/peers/epochs.py`).
+"""
 
 LIST_LEN_MAX = 65_536
 
@@ -35,15 +38,15 @@ Items = Annotated[list[_T], msgspec.Meta(max_length=LIST_LEN_MAX)]
 class EpochCheck(enum.Enum):
     """When a receiver refuses a request because of the placement that its field `epoch` names.
 
-    With any fence, it refuses an epoch that it does not know yet.
+    With any check but `NONE`, it refuses an epoch that it does not know yet.
 
     Attributes:
         NONE: never; the request names no epoch.
-        KNOWN: only then.
+        KNOWN: only if it does not know the epoch yet.
         KEY: also if the replicas of `key` have changed since.
-        KEYS: also if those of any of `keys` have.
-        PARTITION: also if those of `partition` have.
-        ALL: also if anything has.
+        KEYS: also if the replicas of any of `keys` have changed.
+        PARTITION: also if the replicas of `partition` have changed.
+        ALL: also if the placement has changed at all.
     """
 
     NONE = enum.auto()
@@ -55,7 +58,7 @@ class EpochCheck(enum.Enum):
 
 
 class Awaits(enum.Enum):
-    """What must be there before a request is handled.
+    """What the receiver waits for before it handles a request.
 
     Attributes:
         NOTHING: it reads no object, or its handler fetches them.
@@ -122,9 +125,9 @@ def request(
         number: on the wire.
         fence: how the receiver checks its epoch.
         is_write: it changes what the receiver stores, so a removed node refuses it.
-        awaits: what must be there before it is handled.
+        awaits: what the receiver waits for before it handles the request.
         level: it is sent only to nodes whose program knows this level.
-        added: so many of its last fields are left out for a program of level 1.
+        added: the number of trailing fields that are omitted for a node of level 1.
         or_else: a further reply, which the layer that sends the request hides from its callers.
     """
 

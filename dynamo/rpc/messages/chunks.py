@@ -12,13 +12,13 @@ class OfferChunks(Request[Done]):
 
 @reply(211)
 class ChunksWanted(Reply):
-    """How far the tries of a `FillTries` are.
+    """The progress of a `FillTries`.
 
     Attributes:
         is_complete: all their chunks are on the disk, so a head with these roots will be stored.
         ids: some of the chunks that are lacking; perhaps none, if the peer is still searching.
-        has_nothing: the peer has no trie of this key, so it also lacks all below those.
-        took_ms: between regions, the time that the answer took there.
+        has_nothing: the peer has no trie of this key, so it also lacks all descendants of `ids`.
+        took_ms: between regions, the processing time in the answering region.
     """
 
     is_complete: bool
@@ -46,12 +46,12 @@ class ChunksHeld(Reply):
 
 @request(214, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.STATES, level=4)
 class ReadChunks(Request[ChunksHeld]):
-    """Reads those of some chunks that the peer has, from the last, as far as they fit a page.
+    """Reads the chunks among `ids` that the peer has, last id first, until a page is full.
 
     Attributes:
         key: encoded.
         roots: of the tries to which they belong. The peer pins these for `pin_s`, unless that is 0.
-        is_deep: each is followed by all below it.
+        is_deep: each chunk is followed by all its descendants.
         bytes_max: of the page, unless it has only one chunk.
     """
 

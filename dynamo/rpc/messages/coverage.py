@@ -15,7 +15,7 @@ from dynamo.rpc.messages.base import (
 
 ROWS_MAX: Final = 500
 PARTITIONS_MAX: Final = 2048
-"""Of one `FindRows`, which is answered in one turn of the loop."""
+"""The limits of one `FindRows`, which is answered in one turn of the event loop."""
 
 UNSURE: Final = 0
 """In place of a digest: the row is of a hidden sibling, or its record is damaged."""
@@ -68,7 +68,7 @@ class RowsPage(Reply):
 
     Attributes:
         rows: that the node's copies have.
-        digests: for each row, that of its state; or `UNSURE`.
+        digests: for each row, the digest of its state; or `UNSURE`.
         until: all rows before this one were examined; b"" if all were.
     """
 
@@ -82,7 +82,7 @@ class FindRows(Request[RowsPage]):
     """Runs a query on the peer's own copies in some partitions.
 
     Attributes:
-        bucket, field, start, stop: the `Query`.
+        bucket, field, start, stop: the `RangeQuery`.
         partitions: at most `PARTITIONS_MAX`.
         limit: the most rows to return, at most `ROWS_MAX`.
         policy: a `Conflicts` number; decides which values are shown.
@@ -118,7 +118,7 @@ class KeysCounted(Reply):
 
 @request(239, fence=EpochCheck.PARTITION, is_write=False, awaits=Awaits.NOTHING, level=4)
 class CountKeys(Request[KeysCounted]):
-    """Counts a page of the own copies that `ListKeys` would list. The first `start` is b""."""
+    """Counts a page of the peer's keys that `ListKeys` would list. The first `start` is b""."""
 
     partition: int
     bucket: bytes

@@ -16,7 +16,7 @@ class GenerationsStored(Reply):
 
 @request(235, fence=EpochCheck.ALL, is_write=True, awaits=Awaits.NOTHING, level=4)
 class StoreGenerations(Request[GenerationsStored]):
-    """Tells a node generations, as encoded facts."""
+    """Asks a node to store bucket generations, given as encoded facts."""
 
     facts: Items[bytes]
     epoch: int

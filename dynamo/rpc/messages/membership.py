@@ -14,7 +14,7 @@ class Heartbeat(Request[Done]):
 
 @request(52, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=2)
 class ShowMark(Request[Done]):
-    """Tells the last mark of the sender's directory (`core/cluster/lineage.py`)."""
+    """Reports the latest point in the sender's lineage (`core/cluster/lineage.py`)."""
 
     start: bytes
     ticks: int
@@ -46,7 +46,7 @@ class GossipFacts(Reply):
 class GossipExchange(Request[GossipFacts]):
     """Sends facts that the peer lacks and asks for others.
 
-    Repeated until both books are equal, as one message holds only one piece
+    Repeated until both fact registries are equal, as one message holds only one piece
     (`core/cluster/facts.py`).
 
     Attributes:

@@ -35,12 +35,12 @@ class VoteGiven(Reply):
     """A vote, which the node has stored.
 
     Attributes:
-        voter: identifies the memory of its votes.
+        voter: identifies the disk that holds the node's votes.
         promised_number: with `promised_by` the highest ballot that it has promised.
-        promised_by: see there.
+        promised_by: the proposer of the promised ballot.
         accepted_number: with `accepted_by` the ballot of the placement that it has accepted; 0 if
             it has accepted none.
-        accepted_by: see there.
+        accepted_by: the proposer of the accepted ballot.
         placement: the encoded fact that it has accepted.
     """
 

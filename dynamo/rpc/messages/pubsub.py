@@ -36,7 +36,7 @@ class Deliver(Request[Done]):
     Attributes:
         source: identifies the process at which they were published.
         sequence: rises with each batch of that process.
-        messages: each with its channel before it.
+        messages: pairs of channel and message.
     """
 
     source: bytes
@@ -53,7 +53,7 @@ class RegionDeliver(Request[Done]):
 
 @reply(134)
 class ChannelPrefixes(Reply):
-    """The beginnings of the channels that a region shares with the asking one."""
+    """The channel prefixes that a region shares with the caller."""
 
     prefixes: Items[bytes]
 

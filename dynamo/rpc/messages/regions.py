@@ -26,13 +26,13 @@ from dynamo.rpc.messages.tombstones import TombstonesKept
 
 @reply(180)
 class Pong(Reply):
-    """For each share that the two regions have in common, how the contact's region stands.
+    """The status of the contact's region, and of the shares that both regions have.
 
     Attributes:
         origins: the shares.
-        terms: of each.
+        terms: the terms of each share.
         delivered_ms: the asker has all that was acknowledged there before this instant; 0 if none.
-        mark: the highest that all nodes there have stored.
+        mark: the highest rollback mark that all nodes there have stored.
         is_apart: the contact reaches fewer than half of its region's nodes.
         now_ms: the time by which values expire there.
         offer: a hash of the contact's `SharesHeld`.
@@ -59,7 +59,7 @@ class SharesHeld(Reply):
     Attributes:
         shares: each an encoded `Share`.
         gone: the nodes that the region has removed.
-        authority: as on a card that the contact would make now.
+        authority: the region's current certificate authority, as on a card.
     """
 
     shares: Items[bytes]
@@ -76,7 +76,7 @@ class RegionShares(Request[SharesHeld]):
 class RegionStored(Reply):
     """A write quorum has each key, except the heads at the positions in `lack_chunks`.
 
-    The region took so long for that, apart from the link.
+    `took_ms` is the processing time in that region, without the time on the link.
     """
 
     took_ms: int
@@ -87,7 +87,7 @@ class RegionStored(Reply):
 class RegionPut(Request[Done | RegionStored]):
     """Merges states into their primaries. The answer may be `RegionStored` only if `is_timed`.
 
-    `chunks` are the new ones of the heads among the states.
+    `chunks` are the new chunks of the large collections among the states.
     """
 
     origin: bytes
@@ -99,10 +99,10 @@ class RegionPut(Request[Done | RegionStored]):
 
 @reply(201)
 class Assembled(Reply):
-    """How far a large state has arrived.
+    """How much of a large state has arrived.
 
     Attributes:
-        size_bytes: from its start. After the last piece, a write quorum has it.
+        size_bytes: the bytes received so far. After the last piece, a write quorum has the state.
         is_taken: another node is sending the key, or has just sent it; the piece was dropped.
         took_ms: as in `RegionStored`.
     """
@@ -137,7 +137,7 @@ class RegionPiece(Request[Assembled]):
 
 @request(163, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class RegionSearch(Request[CopyHeld]):
-    """Searches a region for what a session knows of a key; see `Mark`."""
+    """Searches a region for what a session knows of a key; see `SessionEntry`."""
 
     origin: bytes
     key: bytes
@@ -151,9 +151,9 @@ class Owners(Reply):
 
     Attributes:
         nodes: their names; those of a quorum are joined by "+".
-        places: for each partition, its place in `nodes`; -1 if too few can be reached.
-        are_quorums: they are quorums.
-        epoch: of the placement in which they are.
+        places: for each partition, its index in `nodes`; -1 if too few can be reached.
+        are_quorums: whether the entries of `nodes` are quorums.
+        epoch: of the placement that was used.
     """
 
     nodes: Items[str]
@@ -173,8 +173,8 @@ class RegionOwners(Request[Owners]):
 class RegionTrees(Request[DigestsHeld]):
     """Reads digests from a node's trees of a share. The contact passes it on; see `ReadTrees`.
 
-    `node` and `epoch` are from `Owners`. Where the nodes of a quorum differ, the digest is that of
-    none of them.
+    `node` and `epoch` are from `Owners`. Where the nodes of a quorum differ, a placeholder digest
+    is returned.
     """
 
     origin: bytes
@@ -214,8 +214,7 @@ class RegionFlush(Request[Flushed]):
 
 @reply(184)
 class Clocks(Reply):
-    """A round of all nodes of a region, which have the same members and the same region config on
-    disk.
+    """The clocks of all nodes of a region, which agree on members and stored region config.
 
     Attributes:
         terms: of the share, by that region config.
@@ -238,21 +237,21 @@ class Clocks(Reply):
 
 @request(168, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class RegionRound(Request[Clocks]):
-    """Asks for a round (`node/tombstones/rounds.py`)."""
+    """Asks a region to read the clocks of all its nodes (`node/tombstones/rounds.py`)."""
 
     origin: bytes
 
 
 @reply(185)
 class Obstacles(Reply):
-    """For each dead key, why it must wait; "" if it need not."""
+    """For each dead key, why it cannot be collected yet; "" if it can."""
 
     reasons: Items[str]
 
 
 @request(169, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class RegionAsk(Request[Obstacles]):
-    """Asks whether a region has held just these dead states since a round of its own."""
+    """Asks whether a region has held exactly these dead states since the given `Clocks`."""
 
     origin: bytes
     keys: Items[bytes]
@@ -288,10 +287,10 @@ class RegionInner(Request[InnerActors]):
 
 @reply(187)
 class Passes(Reply):
-    """A node's comparisons of all that it holds of a share with another region.
+    """The progress of a node's passes: its full comparisons of a share with another region.
 
     Attributes:
-        process: as in `TombstoneClock`.
+        process: identifies the node's channel, and changes at a restart.
         begun: how many it has begun.
         done: the number of the last one that left nothing out.
         has_hints: whether it keeps any hint.
@@ -323,7 +322,7 @@ class Delivered(Reply):
 
 @request(173, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class ReadDelivered(Request[Delivered]):
-    """Asks how far a peer is with sending to a region."""
+    """Asks up to which time a peer's writes have reached a region."""
 
     region: str
 
@@ -345,13 +344,13 @@ class Prospect(Reply):
 
 @request(174, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class ReadProspect(Request[Prospect]):
-    """Reads a peer's `Prospect`. `prefix` is that of encoded keys; b"" for none."""
+    """Reads a peer's `Prospect`. `prefix` is a prefix of encoded keys; b"" for none."""
 
     prefix: bytes
 
 
 @request(175, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class StoreMarks(Request[Done]):
-    """Has a peer store the marks of the regions; answered once they are on disk."""
+    """Asks a peer to store the regions' rollback marks. Answered once they are durable."""
 
     marks: bytes

@@ -18,11 +18,11 @@ MISSING = b""
 """The encoded state (or clock) of a key that a replica does not hold."""
 
 KEYS_MAX = 64
-"""Keys in a batch. More would save little, and the first would wait longer for the last."""
+"""The most keys in a batch. More would save little, and the first would wait longer."""
 
 
 def if_any(entries: list[bytes]) -> list[bytes]:
-    """The ballots or stamps of a batch."""
+    """The ballots or stamps of a batch, or an empty list if no key has one."""
     return entries if any(entries) else []
 
 
@@ -105,7 +105,7 @@ class CopiesHeld(Reply):
 
 @request(41, fence=EpochCheck.KEYS, is_write=False, awaits=Awaits.CLOCKS, added=1)
 class ReplicaGets(Request[CopiesHeld]):
-    """A `ReplicaGet` for each of several own copies. Large states are skipped, not awaited.
+    """A batch of `ReplicaGet`s, none for a hint. Large states are skipped.
 
     `ballots` is empty if no key has one.
     """
@@ -128,7 +128,7 @@ class PutsFailed(Reply):
 
 @request(40, fence=EpochCheck.KEYS, is_write=True, awaits=Awaits.STATES, added=1)
 class ReplicaPuts(Request[Done | PutsFailed]):
-    """A `ReplicaPut` for each of several own copies. `stamps` is empty if no key has one."""
+    """A batch of `ReplicaPut`s, none for a hint. `stamps` is empty if no key has one."""
 
     keys: Items[bytes]
     states: Items[bytes]
@@ -269,7 +269,8 @@ class ForwardUpdate(Request[UpdateDone]):
         quorum: see `ForwardPut`.
         trace: return a receipt.
         epoch: of the sender's placement.
-        is_relay: only pass it on to a primary that comes before the sender, who reaches none.
+        is_relay: only forward the update to a primary that precedes the sender, which cannot reach
+            any of those itself.
     """
 
     key: bytes

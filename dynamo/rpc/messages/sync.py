@@ -136,7 +136,7 @@ class PartitionPage(Reply):
     Attributes:
         keys: encoded keys.
         digests: the digest of each key.
-        last: the place to continue after; b"" on the last page.
+        last: the storage key to continue after; b"" on the last page.
         pause_ms: as in `StatesHeld`.
     """
 
@@ -170,7 +170,7 @@ class RangePage(Reply):
     Attributes:
         keys: encoded keys.
         states: encoded; the last is `MISSING` if it is too large for a page.
-        rest: the place at which the next page starts; b"" on the last page.
+        rest: the storage key at which the next page starts; b"" on the last page.
         pause_ms: as in `StatesHeld`.
     """
 
@@ -182,11 +182,11 @@ class RangePage(Reply):
 
 @request(36, fence=EpochCheck.KNOWN, is_write=False, awaits=Awaits.WITNESSES, level=2)
 class ReadRange(Request[RangePage]):
-    """Reads the peer's copies at a range of places (`storage/records.py`).
+    """Reads the peer's copies in a range of storage keys (`storage/records.py`).
 
     Attributes:
-        start: the first place.
-        stop: the place before which the range ends; b"": the end of the table.
+        start: the first storage key.
+        stop: the storage key before which the range ends; b"": the end of the table.
         bytes_max: about how large the page may be.
         epoch: of the sender's placement.
     """

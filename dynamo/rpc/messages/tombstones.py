@@ -25,7 +25,7 @@ class TombstoneRound(Request[TombstoneClock]):
 
 @reply(81)
 class HeldPartitions(Reply):
-    """Those of the partitions asked about in which the node holds keys."""
+    """The requested partitions in which the node holds keys."""
 
     partitions: Items[int]
 

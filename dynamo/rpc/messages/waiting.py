@@ -11,7 +11,7 @@ class Ticket(Struct, frozen=True, array_like=True, gc=False):
     Attributes:
         number: unique at the client's node.
         key: encoded.
-        kind: that the key must have.
+        kind: the data type that the key must have.
         since_ms: by the cluster's time. The oldest ticket is woken first.
     """
 
@@ -26,7 +26,8 @@ class ChangeTickets(Request[Done]):
     """Changes the sender's tickets at a primary of their keys, and renews their lease.
 
     Attributes:
-        is_first: it replaces all earlier ones. Any other fails if the primary has lost those.
+        is_first: this message replaces all earlier tickets. A message without it fails if the
+            primary has lost the earlier ones.
     """
 
     is_first: bool

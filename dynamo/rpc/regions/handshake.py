@@ -1,5 +1,4 @@
-"""The handshake between nodes of two regions. Each end judges the other's `Greeting` by its region
-config.
+"""The handshake between regions. Each end checks the other's `Greeting` against its config.
 
     dialler    [version, "region", greeting]
     listener   [version, true, greeting], or a refusal as in `rpc/handshake.py`
@@ -22,7 +21,7 @@ from dynamo.rpc.frames import Body, frame
 from dynamo.rpc.handshake import Judgement, PeerProcess, parts_of
 from dynamo.rpc.messages.base import PROTOCOL_VERSION
 
-# A dialler knows by these words, which release 0.3.0 sends too, that it is refused for good.
+# A dialler recognises a permanent refusal by these exact texts, which release 0.3.0 sends too.
 _REMOVED = "{} has removed {}"
 _RESTORED = (
     "{} runs on disks from the past, and may hold deleted values: remove it in the other regions,"
@@ -41,8 +40,8 @@ class Greeting(msgspec.Struct, frozen=True):
         slot: tells its connections to one region apart.
         can: as in `Program`.
         at: as in `Program`.
-        own_mark: the highest mark that its region has begun to store.
-        your_mark: the highest that it knows all nodes of the other region to have stored.
+        own_mark: the highest rollback mark that its region has begun to store.
+        your_mark: the highest mark that all nodes of the other region are known to have stored.
     """
 
     region: RegionId
@@ -73,7 +72,7 @@ class RegionGreeter:
     Attributes:
         node_id: of this node.
         answered: by the name dialled, the region and node that have answered last.
-        expulsions: by region, its last refusal if that is for good.
+        expulsions: the last permanent refusal by each region.
     """
 
     def __init__(
@@ -122,7 +121,8 @@ class RegionGreeter:
             return f"{theirs.node} has shown no certificate of {theirs.name}"
         if theirs.wanted != region_config.me:
             return f"{theirs.name} has the card of another cluster than {region_config.name}"
-        # That the contact knows the level is not enough: its peers may be older, or go back.
+        # The active levels must be equal. It is not enough that the contact supports this level:
+        # its peers may be older, or be downgraded.
         if theirs.at != mine.at:
             (low, behind), (high, ahead) = sorted(
                 [(mine.at, region_config.name), (theirs.at, theirs.name)]
@@ -150,7 +150,7 @@ class RegionGreeter:
     # -- the dialler --
 
     def certificate_refusal(self, node: str, proven: str | None) -> str:
-        """None yet: a certificate is judged with the greeting that names its node."""
+        """Never refuses: the certificate is checked later, with the node's greeting."""
         return ""
 
     def hello(self, wanted: NodeId) -> bytes:
@@ -182,7 +182,10 @@ class RegionGreeter:
         return PeerProcess(b"", theirs.node, Program(can=theirs.can, at=theirs.at))
 
     def _refused(self, wanted: NodeId, proven: str | None, reason: str) -> HandshakeRefused:
-        """The error of a dial. A refusal for good is noted, if it is surely that region's."""
+        """The error for a refused dial.
+
+        Records a permanent refusal if it is provably the region's.
+        """
         region_config, name = self._facts.region_config, wanted.split("/")[0]
         region = region_config.named(name) or RegionId("")
         is_proven = any(one.startswith(f"{region}/") for one in (proven or "").split())
@@ -202,7 +205,7 @@ class RegionGreeter:
         """Decide whether to accept a hello.
 
         Raises:
-            ProtocolError: it is none of a region.
+            ProtocolError: the frame is not a region's hello.
         """
         version, rest = parts_of(body, "hello")
         if version != PROTOCOL_VERSION:
@@ -214,7 +217,7 @@ class RegionGreeter:
         return Judgement(peer_name(theirs.region, theirs.node, theirs.slot), "", process=process)
 
     def last_start_of(self, node: NodeId) -> bytes:
-        """None is known of another region."""
+        """Always empty: the starts of other regions' nodes are not tracked."""
         return b""
 
     def welcome(self, node: NodeId, standing: MembershipStatement | None) -> bytes:

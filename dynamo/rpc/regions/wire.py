@@ -24,7 +24,7 @@ class RegionWire(Wire, Protocol):
     has_tls: bool
 
     def authority(self) -> str:
-        """For the card of this region; "" without TLS."""
+        """The certificate authority for this region's card; "" without TLS."""
         ...
 
     def renewed(self, card: Card, offered: str) -> str:
@@ -36,7 +36,7 @@ class RegionWire(Wire, Protocol):
         ...
 
     def trust(self, cards: Callable[[], Sequence[Card]]) -> None:
-        """Accept the certificates of the regions that this function names at the time."""
+        """Trust the regions that `cards` returns. It is called for each connection."""
         ...
 
     def proven_by(self, transport: asyncio.BaseTransport) -> str | None:
@@ -45,7 +45,7 @@ class RegionWire(Wire, Protocol):
 
 
 class PlainRegionWire:
-    """Without TLS. `is_near` says which hosts may be dialled so."""
+    """A wire without TLS. `is_near` says which hosts may be dialled unencrypted."""
 
     has_tls = False
 
