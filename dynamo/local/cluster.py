@@ -154,7 +154,7 @@ class LocalCluster:
     async def add(
         self, count: int = 1, adjust: Adjust = lambda config: config
     ) -> list[NodeProcess]:
-        """Start new nodes and wait until they serve. They have their share once all is `settled`.
+        """Start new nodes and wait until they serve. They own their partitions after `settled`.
 
         Args:
             count: the number of nodes.

@@ -49,7 +49,7 @@ _NAME: Final = r"n[1-9][0-9]{0,3}"
 
 
 class _History(msgspec.Struct, frozen=True):
-    """What the directories of the nodes do not tell.
+    """The facts about a cluster that cannot be derived from its nodes' directories.
 
     Attributes:
         founders: the number of nodes at the first start, from which the default `n_val` follows.
@@ -130,7 +130,7 @@ class ClusterDirectory:
         return _ids(highest + count)[highest:]
 
     def add(self, node_ids: Iterable[NodeId]) -> None:
-        """Count these nodes in. Later starts do so once they have their directories.
+        """Add nodes to the cluster. Later starts find them once they have their directories.
 
         Raises:
             StartupError: the directory is not writable.

@@ -42,7 +42,7 @@ def issue_certificates(directory: Path, cluster: str, configs: Sequence[NodeConf
         ConfigError: the authority is damaged.
         StartupError: the files cannot be written.
     """
-    from dynamo.tls.authority import Authority  # slow to import, and most clusters are open
+    from dynamo.tls.authority import Authority  # slow to import, and most clusters have no TLS
 
     try:
         authority = Authority(directory / CERTS, cluster, datetime.now(UTC))

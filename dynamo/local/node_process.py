@@ -70,12 +70,12 @@ class NodeProcess(ServerProcess):
 
     @property
     def node_id(self) -> NodeId:
-        """Its id."""
+        """The node's id."""
         return self.config.node_id
 
     @property
     def settings(self) -> Settings:
-        """Its own settings and those of its cluster."""
+        """The settings of the node and of its cluster."""
         return self._settings
 
     @property
@@ -85,12 +85,13 @@ class NodeProcess(ServerProcess):
         return f"{'https' if has_tls else 'http'}://{local_address(self.config)}"
 
     def client(self, timeout_s: float, *, as_admin: bool = False) -> Client:
-        """A client that may ask it anything, until its next start.
+        """A client with full access to the node, valid until the node's next start.
 
-        `as_admin`: it also logs in while logins are off, as changes of users and regions need.
+        With `as_admin` it logs in even while logins are off, which changes of users and regions
+        require.
 
         Raises:
-            ConfigError: it has logins, and has not written that of `local-admin` yet.
+            ConfigError: logins are on, and the node has not written the `local-admin` login yet.
         """
         login: CredentialOptions = NO_LOGIN
         if as_admin or self.config.logins != "off":

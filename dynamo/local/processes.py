@@ -34,7 +34,7 @@ def configs_of(config: NodeConfig, processes: int) -> list[NodeConfig]:
     """The settings of each process.
 
     Raises:
-        ConfigError: the names or ports of so many do not fit.
+        ConfigError: the node ids would be too long, or the ports would overlap or be too high.
     """
     _check_fit(config, processes)
     configs = [_of_process(config, number) for number in range(1, processes + 1)]
@@ -79,7 +79,7 @@ def require_all_run(config: NodeConfig, processes: int) -> None:
     """Check that no node with data here is left out, which would silently cost replicas.
 
     Raises:
-        StartupError: one is.
+        StartupError: the directory has data of more processes.
     """
     found = further_processes(config.data_dir)
     if left_out := [number for number in found if number > processes]:

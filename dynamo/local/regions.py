@@ -1,7 +1,8 @@
 """Several local clusters that are linked as regions, for `dynamo up --regions`.
 
-Each has a directory of its name, and ports `PORTS_APART` above those of the one before. Behind its
-ports for peers are those for other regions, and then those of the `Distance` before them.
+Each region has a directory named after it, and ports `PORTS_APART` above the previous region's. Its
+peer ports are followed by its link ports, and then by the ports of the `Distance` proxies in front
+of those.
 """
 
 import asyncio
@@ -34,7 +35,7 @@ _PIECES_MAX: Final = 256
 
 
 class Distance:
-    """Passes connections on, and delays their bytes in each direction."""
+    """A TCP proxy that delays the bytes in each direction."""
 
     def __init__(self, delay_s: float) -> None:
         self._delay_s = delay_s
@@ -42,7 +43,10 @@ class Distance:
 
     @asynccontextmanager
     async def before(self, target: Address, port: int) -> AsyncIterator[Address]:
-        """Listen on another port of a target's host. Raises `StartupError` if it is in use."""
+        """Proxy `port` on the target's host to the target.
+
+        Raises `StartupError` if it is in use.
+        """
         address = Address(target.host, port)
         try:
             server = await asyncio.start_server(lambda *ends: self._pass(target, *ends), *address)
@@ -126,7 +130,7 @@ async def local_regions(
     cluster: Callable[..., LocalCluster],
     distance: Distance,
 ) -> AsyncIterator[dict[str, LocalCluster]]:
-    """Start and link regions, and stop them at the end. They share what they have shared before.
+    """Start and link regions, and stop them at the end. Shares from earlier runs remain.
 
     `cluster` is `LocalCluster`, with all arguments but the directory, `base_port` and `adjust`.
 

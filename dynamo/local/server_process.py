@@ -34,7 +34,7 @@ class ServerProcess(ABC):
     """One server, running or not.
 
     Attributes:
-        name: as messages call it.
+        name: its name in messages.
         log_path: the file with its standard output and error.
     """
 
@@ -47,7 +47,7 @@ class ServerProcess(ABC):
     @property
     @abstractmethod
     def url(self) -> str:
-        """Where it serves."""
+        """The server's address."""
 
     @abstractmethod
     async def _spawn(self, log_fd: int) -> asyncio.subprocess.Process:

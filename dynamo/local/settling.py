@@ -1,4 +1,4 @@
-"""Asks the nodes of a local cluster whether they have found each other and are at rest.
+"""Checks whether the nodes of a local cluster are connected and have finished rebalancing.
 
 Nodes are asked one after the other, so that the questions take little of the CPU that they need.
 """

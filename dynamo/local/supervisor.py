@@ -1,4 +1,4 @@
-"""Runs a node for each core of a machine, and starts again those that exit (`processes.py`).
+"""Runs a node for each core of a machine, and restarts those that exit (`processes.py`).
 
 Each is a `dynamo serve` of its own that reads the same settings. They share the supervisor's
 standard error, and end with it, also if it is killed.
@@ -43,7 +43,7 @@ STOP_S_MAX: Final = 20.0
 
 
 def supervise(path: Path, processes: int, *, stop_on_eof: bool) -> None:
-    """Run so many nodes until one of `STOP_SIGNALS` comes, or all have left their cluster.
+    """Run the nodes until one of `STOP_SIGNALS` comes, or all have left their cluster.
 
     Raises:
         ConfigError: a setting or a certificate is wrong.
@@ -76,12 +76,12 @@ async def _run(configs: Sequence[NodeConfig], command: Sequence[str], *, stop_on
 
 
 def pause_after(pause_s: float, ran_s: float) -> float:
-    """The pause before the next start, after a pause and a run of these lengths."""
+    """The next restart delay, given the previous delay and how long the process ran."""
     return next_pause_s(0 if ran_s >= 2 * PAUSE_S_MAX else pause_s, PAUSE_S_MIN, PAUSE_S_MAX)
 
 
 class Supervisor:
-    """Keeps a process running for each node. A process that prints a line has served."""
+    """Keeps a process running for each node. A line on its stdout shows that it has started."""
 
     def __init__(self, commands: Mapping[NodeId, Sequence[str]]) -> None:
         self._commands = commands
@@ -97,7 +97,7 @@ class Supervisor:
         """Returns when all processes have exited: after `stop`, or because their nodes have left.
 
         Raises:
-            StartupError: each has exited before any served, so the cause is common to all.
+            StartupError: every process exited before any served, so they have a common problem.
         """
         async with asyncio.TaskGroup() as group:
             for node in self._commands:

@@ -1,8 +1,8 @@
 """Accepts connections, plain or with TLS on one port.
 
-The event loop's own server does not do here. uvloop accepts one connection in each turn of the
-loop, which is a few dozen a second on an overloaded node: new clients would wait unanswered instead
-of being refused. And a closed server resets connections that it has not accepted, whose clients may
+The event loop's own server is not suitable. uvloop accepts one connection in each turn of the loop,
+which is a few dozen a second on an overloaded node: new clients would wait unanswered instead of
+being refused. And a closed server resets connections that it has not accepted, whose clients may
 have sent a write already. Nor does it say why a TLS handshake failed.
 
 A port with a certificate tells the two kinds apart by the first byte, so that clients and nodes can
@@ -28,10 +28,10 @@ AT_ONCE_MAX: Final = 256
 """Connections accepted in one turn of the loop."""
 
 PAUSE_S = 1.0
-"""How long none is accepted after the system had no files or no memory for one."""
+"""How long accepting pauses after the system has run out of file descriptors or memory."""
 
 FIRST_BYTE_S = 3.0
-"""TLS speaks at once, so a connection that is silent for this long is a plain one."""
+"""A TLS client sends at once, so a connection that is silent for this long is plain."""
 
 TLS_HANDSHAKE_S_MAX = 5.0
 
@@ -70,7 +70,7 @@ class Listener:
         self.sockets: list[socket.socket] = []
         self._protocol = protocol
         self._backlog = backlog
-        # A connection that is turned away keeps its file for up to four turns.
+        # A rejected connection keeps its file descriptor for up to four turns of the event loop.
         self._at_once_max = max(min(AT_ONCE_MAX, backlog // 4), 1)
         self._loop = asyncio.get_running_loop()
         self._adopting: set[asyncio.Task[None]] = set()
@@ -95,7 +95,10 @@ class Listener:
             self._watch(port)
 
     async def close(self) -> None:
-        """Accept the connections that wait, and no others. Returns when all have their protocol."""
+        """Accept the backlog, then stop listening.
+
+        Returns once each connection has its protocol.
+        """
         while self.sockets:
             with self.sockets.pop() as port:
                 self._loop.remove_reader(port.fileno())
@@ -131,7 +134,7 @@ class Listener:
                 self._loop.call_later(PAUSE_S, self._watch, port)
                 return
             if self._tls is not None and len(self._adopting) > self._backlog:
-                client.close()  # so many are silent or shaking hands that files would run out
+                client.close()  # more pending handshakes would exhaust file descriptors
                 continue
             task = self._loop.create_task(self._adopt(client, host))
             task.add_done_callback(partial(_close_if_cancelled, client))

@@ -49,7 +49,7 @@ def _bind(family: int, kind: int, place: tuple[Any, ...]) -> socket.socket:
 
 
 class Port(NamedTuple):
-    """An address to listen on, with the words for its errors.
+    """An address to listen on, with the names that its error messages use.
 
     Attributes:
         address: host and port.

@@ -12,7 +12,7 @@ _QUORUMS: Final = ("r", "w", "rw", "pr", "pw", "dw", "node_confirms")
 
 
 def about_settings(cluster: ClusterConfig, node: NodeConfig) -> Iterator[str]:
-    """A sentence for each doubtful setting, with cause and remedy."""
+    """A warning for each questionable setting, with cause and remedy."""
     if node.replica_timeout_s > cluster.stragglers_s_max:
         yield (
             f"[node] replica_timeout_s is {node.replica_timeout_s:g}, but"

@@ -38,4 +38,4 @@ def _requirement(direct_url: str, extra: str) -> list[str]:
             case {"url": str(url)} as origin if Path(path := unquote(urlsplit(url).path)).exists():
                 is_editable = origin.get("dir_info", {}).get("editable", False)
                 return [*["-e"] * is_editable, f"{path}[{extra}]"]
-    return [name]  # installers take it for the one that is installed
+    return [name]  # installers resolve the bare name to the installed version

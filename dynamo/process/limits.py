@@ -13,7 +13,7 @@ FILES_MIN: Final = 32
 """A node without peers and clients has about 20 files open."""
 
 THREADS_MIN: Final = 12
-"""For the disk, the output, compression, and the event loop's own look-ups."""
+"""Threads for the disk, the output, compression, and the event loop's own look-ups."""
 
 
 def require_enough(config: NodeConfig) -> None:
@@ -58,7 +58,7 @@ def _below(kind: int, wanted: int) -> int | None:
 
 
 def _can_start(count: int) -> bool:
-    """Tries it, since the limit may be that of a user or a container, shared with others."""
+    """Whether `count` threads start. This tries, since other processes may share the limit."""
     done = threading.Event()
     started = []
     try:

@@ -1,4 +1,4 @@
-"""Creates what holds data or secrets so that only its owner can read it, whatever the umask.
+"""Creates files with data or secrets so that only their owner can read them, under any umask.
 
 A private directory protects all that is in it. What exists already keeps its mode, which its owner
 may have chosen for a backup job; `is_exposed` says whether to warn of it.

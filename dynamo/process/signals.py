@@ -1,4 +1,4 @@
-"""The signals that a node and its supervisor answer, and the one that a parent's death sends."""
+"""Signal handling for a node and its supervisor, including a signal on the parent's death."""
 
 import ctypes
 import faulthandler
@@ -18,7 +18,7 @@ _PR_SET_PDEATHSIG = 1  # sys/prctl.h
 
 
 def handle_signals() -> None:
-    """Answer all usual signals. The event loop takes over those that stop, once it runs."""
+    """Install the signal handlers. Once the event loop runs, it takes over the stop signals."""
 
     def ignore(number: int, _: object) -> None:
         log.warning(
@@ -35,7 +35,7 @@ def handle_signals() -> None:
 
 
 def signal_when_parent_dies(number: signal.Signals) -> None:
-    """Ask the system to send a signal to this process then. Only Linux offers this."""
+    """Ask the system to signal this process when its parent dies. Only Linux offers this."""
     if sys.platform == "linux":
         with suppress(OSError, AttributeError):  # not every C library has it
             ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, number)

@@ -9,14 +9,14 @@ import json
 from typing import IO, Final
 
 MARK: Final = "\ufeff"
-"""A byte order mark. Files that were joined have one before a record in their middle."""
+"""A byte order mark. Concatenated files may also have one before a record in the middle."""
 
 END_OF_FILE: Final = "\x1a"
 """^Z, with which `copy a+b` and old programs end a file on Windows."""
 
 FILE_BYTES_MAX: Final = 16 * 2**20
 
-_MARKS: Final = {  # those of UTF-32 first: one begins like that of UTF-16
+_MARKS: Final = {  # UTF-32 first: its little-endian mark begins with UTF-16's
     codecs.BOM_UTF32_LE: "utf-32-le",
     codecs.BOM_UTF32_BE: "utf-32-be",
     codecs.BOM_UTF16_LE: "utf-16-le",
@@ -30,7 +30,7 @@ class NotText(ValueError):
 
 
 def encoding_of(start: bytes, named: str | None = None) -> str:
-    """The encoding of a file, by its first four bytes. A byte order mark goes before `named`.
+    """The encoding of a file, by its first four bytes. A byte order mark overrides `named`.
 
     The codec leaves the mark in the text.
     """

@@ -67,7 +67,7 @@ class Authority:
             raise ConfigError(
                 f"{directory / CA_KEY_FILE} is not the key of {directory / CA_FILE}: restore both"
             )
-        # With the same key and name, so nodes that have either certificate accept each other.
+        # A renewal keeps key and name, so nodes with either certificate accept each other.
         self.replaced_until: datetime | None = None
         if not self.is_new and self._certificate.not_valid_after_utc < now + NODE_LIFE:
             self.replaced_until = self._certificate.not_valid_after_utc
@@ -86,8 +86,8 @@ class Authority:
     def issue(self, node: str, hosts: Sequence[str], processes: int = 1) -> datetime:
         """Write a new key and certificate for a node that clients reach at these hosts.
 
-        Its further processes get theirs too, also those beyond `processes` that have one already.
-        Returns when the certificates expire.
+        The node's other processes get certificates too, including those beyond `processes` that
+        have one already. Returns when the certificates expire.
         """
         home = self._directory / node
         until = self._issue(node, hosts, home)
@@ -137,7 +137,7 @@ class Authority:
         *,
         is_authority: bool,
     ) -> x509.CertificateBuilder:
-        """What both kinds of certificate have; Python 3.13 refuses one that lacks any of it."""
+        """The fields common to CA and node certificates. Python 3.13 requires all of them."""
         usage = x509.KeyUsage(
             digital_signature=True,
             key_cert_sign=is_authority,
@@ -198,7 +198,7 @@ def host_name(host: str) -> x509.GeneralName:
 
 
 def _checked_cluster(cluster: str | None) -> str:
-    if not cluster or not is_node_id(cluster):  # settings have one rule for both names
+    if not cluster or not is_node_id(cluster):  # cluster names follow the rule for node ids
         raise ConfigError(
             "a new authority needs --cluster, the [cluster] name: 1 to 64 of a-z 0-9 . _ -"
         )

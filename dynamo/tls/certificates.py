@@ -24,7 +24,7 @@ LOOK_S = 5.0
 """How often the files are looked at."""
 
 WARNING_S: Final = 30 * 86_400.0
-"""For so long before a certificate expires, the log says so once a day."""
+"""The log warns once a day during this period before a certificate expires."""
 
 _REMEDIES: Final = {"certs_dir": RENEW, "http_cert": "get a new one from its authority"}
 
@@ -58,7 +58,7 @@ class Certificates:
 
     @property
     def left_s(self) -> float:
-        """The time until the first of them expires; negative afterwards."""
+        """The time until the first certificate expires; negative afterwards."""
         return min(one.valid_until_s for one in self.contexts.shown.values()) - self._now_s
 
     def lapse(self) -> str:
@@ -84,13 +84,13 @@ class Certificates:
         ]
 
     async def watch(self) -> None:
-        """Take up new files, until cancelled. They are read in a thread, as any disk may stall."""
+        """Reload changed files until cancelled. A thread reads them, since a disk may stall."""
         while True:
             await asyncio.to_thread(self.look)
             await asyncio.sleep(LOOK_S)
 
     def look(self) -> None:
-        """Take up the files if they have changed, and warn of certificates that expire."""
+        """Reload the files if they have changed, and warn of certificates that expire."""
         stamps = self._stamps()
         if stamps != self._seen or self._are_files_refused:  # one may have become valid meanwhile
             try:

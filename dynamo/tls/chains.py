@@ -19,7 +19,7 @@ def read_certificates(path: Path) -> list[x509.Certificate]:
 
 
 def chain_of(certificates: Sequence[x509.Certificate]) -> list[x509.Certificate]:
-    """The first certificate, then its issuers among the others. The rest proves nothing of it."""
+    """The first certificate, followed by its issuers. Unrelated certificates are left out."""
     chain = [certificates[0]]
     for _ in certificates:
         issuers = [one for one in certificates if _has_issued(one, chain[-1])]
@@ -32,7 +32,7 @@ def chain_of(certificates: Sequence[x509.Certificate]) -> list[x509.Certificate]
 
 
 def validity_s(chain: Sequence[x509.Certificate]) -> tuple[float, float]:
-    """From when until when all of a chain is valid, in Unix time."""
+    """The period in which every certificate of a chain is valid, in Unix time."""
     return (
         max(one.not_valid_before_utc for one in chain).timestamp(),
         min(one.not_valid_after_utc for one in chain).timestamp(),
@@ -40,7 +40,7 @@ def validity_s(chain: Sequence[x509.Certificate]) -> tuple[float, float]:
 
 
 def keys_of(certificates: Sequence[x509.Certificate]) -> frozenset[bytes]:
-    """Their public keys. A renewed authority keeps its key."""
+    """The certificates' public keys. A renewed authority keeps its key."""
     form = Encoding.DER, PublicFormat.SubjectPublicKeyInfo
     return frozenset(one.public_key().public_bytes(*form) for one in certificates)
 
@@ -59,7 +59,7 @@ def parsed(pem: str) -> list[x509.Certificate]:
 
 
 def renewed(known_pem: str, offered_pem: str) -> str:
-    """Some authorities, each replaced by its renewal if one is offered.
+    """The known authorities, each replaced by its renewal if one is offered.
 
     A renewal has the same name and key, ends later, and was signed by one of these authorities. So
     it lets nobody issue certificates who could not before.
@@ -80,7 +80,7 @@ def renewed(known_pem: str, offered_pem: str) -> str:
 
 
 def is_issued_by(der: bytes, issuers_pem: str) -> bool:
-    """Whether one of some authorities has signed a certificate."""
+    """Whether one of these authorities has signed a certificate."""
     try:
         shown = x509.load_der_x509_certificate(der)
     except ValueError:

@@ -1,7 +1,8 @@
 """Turns the files that a node's settings name into TLS contexts.
 
-The node shakes hands with itself by the files of `certs_dir`. That one check finds half a file, a
-key of another certificate, a certificate that its authority did not issue, and the wrong date.
+The node tests the files of `certs_dir` in a TLS handshake with itself. That one check finds a
+truncated file, a key of another certificate, a certificate that its authority did not issue, and
+the wrong date.
 """
 
 import ssl
@@ -29,12 +30,12 @@ class Files(NamedTuple):
 
 
 class Shown(NamedTuple):
-    """A certificate that the node shows.
+    """A certificate that the node presents.
 
     Attributes:
         file: where it was read from.
         valid_from_s: with `valid_until_s`, when it and its issuers are valid, in Unix time.
-        valid_until_s: see there.
+        valid_until_s: the end of that period.
         vouching: the public keys of its chain.
         trusted: the public keys of the authorities that the node trusts with it.
         issuers: those authorities and the intermediate ones in its file, in PEM.
@@ -55,14 +56,15 @@ class Shown(NamedTuple):
 
 
 class Contexts(NamedTuple):
-    """What follows from the files.
+    """The TLS contexts and certificate details that are built from the files.
 
     Attributes:
         shown: the certificates, by the setting that names them.
         for_clients: for connections from clients.
-        for_peers: for those from other nodes; None without `certs_dir`.
-        to_peers: for those to other nodes; None too.
-        of_regions: for those to and from other regions; `regions.py` adds whom they trust.
+        for_peers: for connections from other nodes; None without `certs_dir`.
+        to_peers: for connections to other nodes; None without `certs_dir`.
+        of_regions: for connections to and from other regions; `regions.py` adds the trusted
+            authorities.
     """
 
     shown: Mapping[str, Shown]
@@ -153,7 +155,7 @@ def _shown_in_handshake(client: ssl.SSLContext, server: ssl.SSLContext) -> Mappi
 
 
 def _shown(files: Files) -> Shown:
-    from dynamo.tls import chains  # slow to import, and an open cluster does not need it
+    from dynamo.tls import chains  # slow to import, and not needed without TLS
 
     trusted = chains.read_certificates(files.authority) if files.authority else []
     own = chains.read_certificates(files.certificate)

@@ -34,7 +34,7 @@ class RegionTrust:
         return self._certificates.contexts.shown["certs_dir"].issuers
 
     def context(self, *, is_server: bool) -> ssl.SSLContext:
-        """For the next connection. It has the certificate in use, and trusts all cards."""
+        """The context for the next connection, with the current certificate, trusting all cards."""
         contexts = self._certificates.contexts
         if contexts is not self._contexts:
             self._contexts, self._trusted = contexts, set()
@@ -70,7 +70,7 @@ def renewed_authority(card: Card, offered: str) -> str:
     return renewed if len(renewed) <= AUTHORITY_CHARS_MAX else card.authority
 
 
-@lru_cache(maxsize=32)  # each report asks
+@lru_cache(maxsize=32)  # called for every status report
 def authority_until_s(authority: str) -> int | None:
     """When the last root certificate in some PEM expires, in Unix time; None if it has none."""
     from dynamo.tls import chains  # slow to import
