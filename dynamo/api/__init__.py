@@ -1,1 +1,1 @@
-"""What a client may ask of a node, once for all protocols."""
+"""The requests that a node serves, independent of the client's protocol."""

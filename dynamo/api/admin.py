@@ -1,8 +1,8 @@
-"""What an operator asks: reports about the node, about single keys, and about the cluster.
+"""Reports for operators: about the node, about single keys, and about the cluster.
 
-For those about the cluster the node asks all others. Callers share such an answer for a moment, so
-ten consoles cost little more than one. It is made anew at once if a node went away or returned, or
-the placement changed.
+For a cluster report the node asks all other nodes. The report is cached briefly, so ten consoles
+cost little more than one. The cache is dropped when a node goes down or returns, or when the
+placement changes.
 """
 
 from collections import Counter
@@ -36,8 +36,10 @@ FRESH_S: Final = {
     "partitions": 60,
     "each/stats": 1.8,
 }
-"""How long each answer is shared: a little less than the interval at which the console asks.
-Hints and tombstones are not shared, because scripts wait for them to be gone."""
+"""How long each report is cached: a little less than the console's polling interval.
+
+Hints and tombstones are not cached, because scripts wait for them to be gone.
+"""
 
 COMPARISON_S_MAX: Final = 20.0
 
@@ -77,7 +79,10 @@ class Admin:
             self.of_cluster[name] = SingleFlight(self.of_cluster[name], fresh_s, reports.stamp).get
 
     def unready(self) -> str:
-        """Why clients should prefer other nodes, and the next node must not be stopped; or ""."""
+        """Why the node is not ready, or "" if it is.
+
+        While it is not, clients should prefer other nodes, and a rolling restart must wait.
+        """
         if not self._node.serving:
             return "the node is starting or stopping"
         if self._node.stores.refill.nodes_left:
@@ -85,14 +90,14 @@ class Admin:
         return self._certificates.lapse() if self._certificates else ""
 
     async def health_if_known(self) -> Health | None:
-        """The verdict; None while this node does not serve, or has too many inquiries."""
+        """The cluster's health; None while this node is not serving or has too many inquiries."""
         if self._node.serving:
             with suppress(DynamoError):
                 return cast("Health", await self.of_cluster["health"]())
         return None
 
     def members(self) -> Members:
-        """All members that this node knows, with its opinion of them."""
+        """All members that this node knows, and whether it considers each up or down."""
         view, links = self._view, self._node.links
         owned = Counter(view.ring.owners())
         seats = placement.members if (placement := view.ring.placement) else {}
@@ -188,6 +193,6 @@ class Admin:
         )
 
     async def copies(self, key: Key) -> KeyCopies:
-        """All copies of a key. Unlike a read, this repairs nothing."""
+        """What each node holds for a key. Unlike a read, this repairs nothing."""
         properties = self._buckets.properties(key.bucket_type, key.bucket)
         return await self._node.reports.copies(self._view.generations.encode(key), properties)

@@ -16,26 +16,27 @@ is refused at once. Three situations look like overload and are not:
 from typing import Final
 
 BEAT_S: Final = 0.05
-"""How often the lateness of the event loop is measured."""
+"""How often the lag of the event loop is measured."""
 
 LATE_S: Final = 0.005
-"""A loop that is later than this on average has no time left. A free one is late by 0.2 ms, also on
-a machine with three times as many busy processes as cores."""
+"""An event loop with more average lag than this is saturated.
+
+An idle loop lags by 0.2 ms, even on a machine with three times as many busy processes as cores.
+"""
 
 IN_FLIGHT_MIN: Final = 64
-"""So many requests are always admitted: one turn of the loop and one flush of the disk serve them
-all."""
+"""This many requests are always admitted: one loop turn and one disk flush serve them all."""
 
 BURST_QUEUES: Final = 2
 """An overload counts as a burst for this many times `queue_s_max`."""
 
 BURST_MIN: Final = 1024
-"""So many requests of a burst are admitted, since the capacity may not be known yet."""
+"""This many requests of a burst are admitted, since the capacity may not be known yet."""
 
 STOOD_STILL_S: Final = 1.0
-"""A loop this late was stopped, or its machine was. That says nothing about capacity."""
+"""A longer gap means that the process or machine was paused, so the sample is ignored."""
 
-_LATE_S_MAX: Final = 4 * LATE_S  # so that a single long turn is no overload
+_LATE_S_MAX: Final = 4 * LATE_S  # caps each sample, so one long turn is not an overload
 _LATE_MEMORY_S: Final = 0.4
 _RATE_MEMORY_S: Final = 1.0
 
@@ -61,7 +62,7 @@ class Admission:
         self.limit = in_flight_max
         self._queue_s_max = queue_s_max
         self._burst_s_max = BURST_QUEUES * queue_s_max
-        self._in_time = min(IN_FLIGHT_MIN, in_flight_max)  # as many as can be served in that time
+        self._in_time = min(IN_FLIGHT_MIN, in_flight_max)  # requests served in `queue_s_max`
         self._peak = 0  # most requests in flight since the last beat
         self._overloaded_s = 0.0
         self._late_s = 0.0  # moving average
@@ -91,7 +92,7 @@ class Admission:
         self._done += requests
 
     def beat(self, elapsed_s: float) -> None:
-        """Set the limit anew; `elapsed_s` since the last beat, where `BEAT_S` was asked for."""
+        """Recompute the limit. `elapsed_s` is the time since the last beat, ideally `BEAT_S`."""
         done, self._done = self._done, 0
         peak, self._peak = self._peak, self.in_flight
         if elapsed_s > STOOD_STILL_S:

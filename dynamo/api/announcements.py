@@ -1,8 +1,11 @@
-"""What announces comes after what it announces, so that no worker sees an id before its data.
+"""Holds back a pipeline's announcements (list pushes and messages) until its earlier writes end.
 
-The key requests of a pipeline run side by side. One that pushes to a list waits for its turn, and
-is withheld if a write before it has failed. Nobody knows beforehand whether a script pushes or
-publishes. So it is tried at once, has no effect if it does, and is then repeated in its turn.
+For example, a client pipelines `SET job:7 data` and `LPUSH queue 7`. Requests for different keys
+run concurrently, so a worker could pop 7 before `job:7` exists. The LPUSH therefore waits for the
+SET, and fails without effect if the SET fails.
+
+Whether a script pushes or publishes is not known beforehand. So a script is tried at once. If it
+does either, that attempt has no effect, and the script runs again in its turn.
 """
 
 from collections.abc import Sequence
@@ -11,23 +14,23 @@ from dynamo.errors import DynamoError, NotReady
 
 
 class OutOfTurn(Exception):
-    """A key request announces, and has had no effect because its turn has not come."""
+    """A key request tried to push or publish before its turn, and had no effect."""
 
 
 def withheld() -> DynamoError:
-    """The error of what announces, after a write that has failed."""
+    """The error for a push or message that is dropped because an earlier write has failed."""
     return NotReady("an earlier write of its pipeline has failed; send both again")
 
 
 class AnnouncementOrder:
-    """The turns of the key requests of one pipeline, by their places.
+    """Decides when each key request of a pipeline, given by its index, may push or publish.
 
     A key request has its turn when all earlier ones have ended, and the others of its MULTI have
     ended or wait for their own turns.
     """
 
     def __init__(self, ends: Sequence[int]) -> None:
-        """`ends` has for each key request the first place after its command or MULTI."""
+        """`ends[i]` is the first index after the command or MULTI of key request i."""
         self._ends = ends
         self._ended: set[int] = set()
         self._waiting: set[int] = set()
@@ -35,23 +38,23 @@ class AnnouncementOrder:
         self._first_failed_write = len(ends)
 
     def may_announce(self, at: int) -> bool:
-        """Whether a key request has its turn, and is not withheld."""
+        """Whether a key request has its turn, and no write that it must follow has failed."""
         return self._has_turn(at) and self._first_failed_write >= self._ends[at]
 
     def wait(self, at: int) -> None:
-        """A key request is `OutOfTurn`. Raises `withheld` if waiting cannot help."""
+        """Queue a request that was `OutOfTurn`. Raises `withheld()` after a failed write."""
         if self._first_failed_write < self._ends[at]:
             raise withheld()
         self._waiting.add(at)
 
     def end(self, at: int, *, is_failed_write: bool) -> None:
-        """A key request has its result."""
+        """Record that a key request has ended."""
         self._ended.add(at)
         if is_failed_write:
             self._first_failed_write = min(self._first_failed_write, at)
 
     def next_turn(self) -> int | None:
-        """The key request whose wait is over, if any. Must follow `wait` and `end`."""
+        """The index of the request that may now resume, if any. Call after `wait` and `end`."""
         while self._first_open in self._ended:
             self._first_open += 1
         while self._first_at_work in self._ended or self._first_at_work in self._waiting:

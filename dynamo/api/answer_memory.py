@@ -5,12 +5,12 @@ from dynamo.errors import BadRequest
 
 
 class AnswerMemory:
-    """Grows with each value that is read, and is released when the client has taken the answers.
+    """A memory reservation that grows with each value read, until the client has the answers.
 
-    It never waits for room: two that wait could each hold what the other needs.
+    It never waits for memory, because two waiting connections could deadlock.
 
     Attributes:
-        size_bytes: what is held. Up to `LARGE_BYTES` need no reservation.
+        size_bytes: the bytes held. Up to `LARGE_BYTES` need no reservation.
     """
 
     def __init__(self, large_answers: LargeAnswers, bytes_max: int) -> None:
@@ -24,18 +24,18 @@ class AnswerMemory:
         """Let the next answers exceed the node's limit, since a refusal would lose an element.
 
         Raises:
-            Overloaded: it is exceeded already, so the pop must not begin.
+            Overloaded: the limit is exceeded already, so the pop must not begin.
         """
         if self._large_answers.is_exceeded:
             raise self._large_answers.overloaded()
         self._may_exceed = True
 
     def add(self, size_bytes: int) -> None:
-        """Hold so many bytes more.
+        """Account for `size_bytes` more.
 
         Raises:
-            BadRequest: they would never fit.
-            Overloaded: other answers take the room.
+            BadRequest: this connection's answers alone would exceed the limit.
+            Overloaded: the answers of other connections use too much memory.
         """
         total_bytes = self.size_bytes + size_bytes
         if total_bytes > LARGE_BYTES:
@@ -48,13 +48,13 @@ class AnswerMemory:
         self.size_bytes = total_bytes
 
     def shrink_to(self, size_bytes: int) -> None:
-        """Hold no more than so many bytes."""
+        """Release all memory above `size_bytes`."""
         self.size_bytes = min(self.size_bytes, size_bytes)
         if (freed_bytes := self._reserved_bytes - size_bytes) > 0:
             self._large_answers.release(freed_bytes)
             self._reserved_bytes = size_bytes
 
     def release(self) -> None:
-        """Hold nothing any more."""
+        """Release the whole reservation."""
         self._may_exceed = False
         self.shrink_to(0)

@@ -1,6 +1,6 @@
-"""What a client may ask of a node. Each front end (a protocol) parses, calls this, and renders.
+"""The interface of a node to its front ends (HTTP, Redis), which only parse and render.
 
-A rule that is here holds at every front end, and the simulation reaches it without one.
+A rule enforced here holds for every protocol, and the simulation can test it without a front end.
 """
 
 import asyncio
@@ -41,13 +41,13 @@ class Api:
     Attributes:
         objects: reads and writes.
         datatypes: reads and updates of counters, sets, maps and the like.
-        operations: any number of those, as Redis has them.
+        operations: batches of operations on data types, for Redis commands.
         databases: the numbered databases of Redis clients.
-        pops: those that name several keys, or wait.
-        scripts: those that Redis clients have loaded.
+        pops: pops that name several keys, or block.
+        scripts: the Lua scripts that Redis clients have loaded.
         pubsub: publish and subscribe.
         buckets: properties, types and lists.
-        keys: runs the jobs of a request for many keys.
+        keys: runs the key requests of a request for many keys.
         queries: finds keys by their names and terms.
         cluster: changes of the members and of the level.
         regions: links with other regions, and shares buckets with them.
@@ -57,13 +57,13 @@ class Api:
         users: changes users and their grants.
         logins: decides who may make a request.
         admission: how many requests may be in flight, at all front ends together.
-        memory_bytes_max: for the values that arrive, and as much for large answers.
+        memory_bytes_max: the limit for incoming values, and separately for large answers.
         large_answers: the answers that clients have not read yet.
         config: the node's settings.
         cluster_name: as in the settings.
         tls: for the `Listener` of each front end.
-        random_bits: its source of randomness.
-        stopwatch_s: its exact clock, for latencies.
+        random_bits: the node's source of randomness.
+        stopwatch_s: the node's precise clock, for latencies.
     """
 
     def __init__(
@@ -112,7 +112,7 @@ class Api:
         )
         self.large_answers = LargeAnswers(self.memory_bytes_max)
         self.operations = Operations(self.objects, self.datatypes, keys, self.admission)
-        # Operations of their own, so that what they read counts as no client's hit or miss.
+        # A separate instance, so that internal reads do not count as clients' hits or misses.
         uncounted = Operations(self.objects, self.datatypes, keys, self.admission)
         self.databases = Databases(node, uncounted, self.answer_memory)
         self.pops = Pops(node, self.databases)
@@ -141,20 +141,20 @@ class Api:
         return self._node.wall_ms()
 
     def cluster_ms(self) -> int:
-        """The time by which values expire."""
+        """The cluster time, against which expiry is checked."""
         return self._node.cluster_ms()
 
     def answer_memory(self) -> AnswerMemory:
-        """A new share of `large_answers`, which holds nothing yet."""
+        """A new, empty reservation within the limit of `large_answers`."""
         return AnswerMemory(self.large_answers, self.memory_bytes_max)
 
     def start(self) -> None:
-        """Begin to measure how late the event loop runs, which admission goes by."""
+        """Start measuring the lag of the event loop, which admission control uses."""
         loop = asyncio.get_running_loop()
         self._beat = loop.call_later(BEAT_S, self._on_beat, loop.time())
 
     def stop(self) -> None:
-        """End what `start` began."""
+        """Stop measuring lag and hashing passwords."""
         self._passwords.close()
         if self._beat is not None:
             self._beat.cancel()

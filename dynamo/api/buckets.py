@@ -40,7 +40,7 @@ class Buckets:
         return properties
 
     async def change(self, bucket: Bucket, changes: Mapping[str, object]) -> Mapping[str, object]:
-        """Change all of these properties, or none. Returns the reasons for those it refuses."""
+        """Change all of these properties, or none. Returns a reason for each refused property."""
         reasons = self._registry.refused(bucket, changes)
         if not reasons:
             await self._changes.change(bucket, changes)

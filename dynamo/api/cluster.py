@@ -7,7 +7,7 @@ from dynamo.node.node import Node
 
 
 class Cluster:
-    """What an operator changes.
+    """The operator's requests that change the cluster.
 
     Attributes:
         plans: previews, begins and gives up changes of the members.
@@ -22,7 +22,7 @@ class Cluster:
         self._upgrade = node.upgrade
 
     def explain(self, error: QuorumError) -> None:
-        """Give the error its reason if the quorum is larger than the cluster: no retry helps."""
+        """Add a reason to the error if its quorum is larger than the cluster, so no retry helps."""
         if (members := len(self._view.peers()) + 1) < error.needed:
             error.reason = (
                 f"this needs {error.needed} nodes, and the cluster has {members}:"
@@ -30,7 +30,7 @@ class Cluster:
             )
 
     async def check_upgrade(self) -> UpgradeStatus:
-        """What an upgrade would meet now. Changes nothing."""
+        """Report the obstacles to an upgrade, without changing anything."""
         level, level_max = self._view.level, self._upgrade.level_max
         obstacles = await self._upgrade.obstacles() if level < level_max else {}
         named = {str(node): reason for node, reason in obstacles.items()}

@@ -25,13 +25,13 @@ from dynamo.node.reports.shared import SingleFlight
 
 DATABASES: Final = property_settings.DATABASES
 
-_NAME_BYTES: Final = 48  # of a name in a list, besides its own
+_NAME_BYTES: Final = 48  # memory overhead of each name in a list
 
 
 class Databases:
     """Requests for whole databases, and for two keys. Only a flush is atomic.
 
-    Those that list take time in proportion to the keys, up to `request_timeout_s`.
+    Listings take time in proportion to the number of keys, up to `request_timeout_s`.
 
     Attributes:
         counts: the keys of each database, as of the last `count`; None or missing if not known.
@@ -122,7 +122,7 @@ class Databases:
         return (cursor if cursor < partitions else 0), found
 
     async def of_kind(self, database: Bucket, names: Sequence[bytes], kind: str) -> list[bytes]:
-        """Those of the names whose keys hold this kind. Each key is read."""
+        """The names whose keys hold a value of this kind. Each key is read."""
         deadline_s, memory = self._clock_s() + self._timeout_s, self._new_memory()
         found = []
         for start in range(0, len(names), AT_ONCE_MAX):
@@ -137,7 +137,7 @@ class Databases:
         return found
 
     async def size(self, database: Bucket) -> int:
-        """The number of keys. It takes as long as it needs."""
+        """The number of keys. The timeout applies to each partition, not to the whole count."""
         properties = self._served(database)
         return await self._node.key_counter.count(database, properties, self._timeout_s)
 
@@ -150,20 +150,21 @@ class Databases:
         self.counts = counts
 
     def eviction(self, database: Bucket) -> Eviction:
-        """Which of its keys may be evicted; none while it cannot be used."""
+        """The eviction policy of a database; `NONE` while the database cannot be used."""
         properties = self._node.properties.of(database)
         return properties.eviction if properties else Eviction.NONE
 
     def removed(self) -> tuple[int, int]:
-        """How many keys of any bucket this node has collected after their expiry, and evicted."""
+        """This node's counts of collected expired keys and of evicted keys, over all buckets."""
         counters = self._node.stats.counters
         return counters.expired_keys_collected, counters.evicted_keys
 
     async def flush(self, databases: Sequence[Bucket]) -> None:
         """Remove all keys; see `Flusher.flush`.
 
-        Databases that take writes on both sides of a split do not refuse. If the other side is
-        missing, they delete key by key what this side has, as all do below level 4.
+        A database that accepts writes on both sides of a network partition is flushed even if nodes
+        are unreachable: the reachable keys are deleted one by one. Below level 4, all databases are
+        flushed that way.
         """
         node = self._node
         if node.view.level < Feature.FLUSH.level:

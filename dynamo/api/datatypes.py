@@ -1,4 +1,4 @@
-"""Reads and updates of data types. The arguments are those of `objects.py`, which deletes them."""
+"""Reads and updates of data types. `objects.py` describes the arguments, and handles deletes."""
 
 from dataclasses import replace
 from itertools import repeat
@@ -45,12 +45,12 @@ class DatatypeView(NamedTuple):
     """What a key holds.
 
     Attributes:
-        content: None if the key is missing, deleted or expired, or if nobody asked.
+        content: None if the key is missing, deleted or expired, or if it was not requested.
         seen: all dots of the key.
         left_ms: the time until it expires; None if it does not.
         is_from_stand_ins: no primary has answered, so older updates may be missing.
-        selected: the members that `content` has, if not simply all. If they were too many, it is an
-            outline.
+        selected: the members that the query selected, if `content` does not have all. If they were
+            too many, `content` is only an outline.
     """
 
     content: Content | None
@@ -61,7 +61,10 @@ class DatatypeView(NamedTuple):
 
     @property
     def context(self) -> Context:
-        """With it, a removal spares what was added since. A long one names only what matters."""
+        """The causal context, with which a removal keeps members that were added after this read.
+
+        A long context is cut down to the actors that occur in the content.
+        """
         if self.content is None or len(self.seen) <= WHOLE_CONTEXT_ACTORS_MAX:
             return self.seen
         root = self.content.root
@@ -91,7 +94,7 @@ class Datatypes:
         session: SessionState | None = None,
         query: MemberQuery = EVERY_MEMBER,
     ) -> DatatypeView:
-        """Read members of a key. One that holds only plain objects has the kind `OBJECT`."""
+        """Read members of a key. A key that holds only plain objects has the kind `OBJECT`."""
         self._node.view.require(Feature.DATA_TYPES)
         view = await self._objects.get(key, asked, timeout_s, trace, session, query)
         content, selected = view.content, view.selected
@@ -106,12 +109,12 @@ class Datatypes:
         )
 
     def orders_reads(self, key: Key) -> bool:
-        """Whether the reads of a key have to be updates, because its database asks for that."""
+        """Whether a key's database has `linearizable_reads`, so reads run as ordered updates."""
         linearizable = self._node.modes.linearizable
         return bool(linearizable) and key[:2] in linearizable
 
     def require_strict(self, key: Key) -> None:
-        """Raise unless the database of a key can keep the promise of `orders_reads`."""
+        """Raise unless the cluster's level and the key's database allow linearizable reads."""
         self._node.view.require(Feature.ORDERING, "linearizable_reads")
         if key[:2] not in self._node.modes.strict:
             raise BadRequest(f"linearizable_reads {NEEDS_ORDER}; set that property to false")
@@ -119,7 +122,7 @@ class Datatypes:
     def update(
         self, key: Key, update: Update, asked: RequestOptions, timeout_s: float
     ) -> KeyRequest[list[Result]]:
-        """Apply operations, and tell the result of each.
+        """Apply operations, and return the result of each.
 
         One node orders all such updates of a key while it can be reached, so that two clients do
         not get the same result. An update that only overwrites has no such result, so any primary
@@ -154,7 +157,7 @@ class Datatypes:
         *,
         return_content: bool = False,
     ) -> DatatypeView:
-        """Apply all operations or none, at any primary. A TTL of the request or bucket starts anew.
+        """Apply all operations or none, at any primary. A TTL of the request or bucket restarts.
 
         Raises:
             NotPresent: something that must exist is missing.
@@ -199,7 +202,7 @@ class Datatypes:
 
 
 def _quorums(properties: Properties, asked: RequestOptions) -> tuple[ReadQuorum, WriteQuorum]:
-    """Unless the request says more, the read needs no more than the write: w=1 means one node.
+    """The quorums of an update. Unless the request sets them, R and PR are capped at W and PW.
 
     Raises:
         BadRequest: the bucket keeps no siblings, so a delete would drop what it has not seen.
@@ -218,7 +221,10 @@ def _quorums(properties: Properties, asked: RequestOptions) -> tuple[ReadQuorum,
 
 
 def _only_overwrites(operation: Operation, level: int) -> bool:
-    """At level 2 an expiry is lost beside a concurrent update, so it has to be ordered."""
+    """Whether an operation only overwrites, and so needs no ordering.
+
+    At level 2 a concurrent update can drop an expiry, so setting an expiry does not qualify.
+    """
     return only_overwrites(operation) and (
         level >= Feature.MERGED_EXPIRY.level or not names_an_instant(operation)
     )

@@ -28,7 +28,7 @@ from dynamo.errors import BadRequest, OutcomeUnknown, Overloaded, UnknownBucketT
 from dynamo.node.node import Node
 
 AT_WORK_MAX: Final = 8
-"""Requests at a time. Each holds a page, and a command makes one after the other."""
+"""The most concurrent requests. Each holds a page in memory; one command sends one at a time."""
 
 
 class Dumps:
@@ -62,7 +62,7 @@ class Dumps:
         """
         wanted = selection.encoded()
         for prefix in self._view.regions.region_config.closed:
-            if overlap(prefix, wanted):  # it would lack keys
+            if overlap(prefix, wanted):  # a dump of a closed bucket would be incomplete
                 self._view.regions.check_serves(prefix)
         if not (entries := entries_of(self._view.properties, selection)):
             raise UnknownBucketType(selection.bucket_type)
@@ -113,7 +113,7 @@ class Dumps:
         return RestoreNotes(notes, [])
 
     async def restore(self, given: PageGiven) -> dict[Outcome, int]:
-        """Restore the first keys of a page, usually all, and count what became of them.
+        """Restore a page's keys, or only its first ones, and count the outcomes.
 
         Raises:
             BadRequest: a key or state is not valid; nothing of the page was stored.

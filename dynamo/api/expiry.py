@@ -1,4 +1,4 @@
-"""Draws the instant at which a value expires, from its request and its bucket."""
+"""Computes when a value expires, from the TTL and jitter of its request and its bucket."""
 
 from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.features import Feature
@@ -10,14 +10,14 @@ WARNINGS_MAX = 20
 
 
 def expires_at_ms(node: Node, properties: Properties, asked: RequestOptions) -> int | None:
-    """The instant for a write that begins now; None if its value does not expire.
+    """The expiry time for a write that begins now; None if its value does not expire.
 
     At level 1 the TTL of a bucket has no effect, as in the release that stored it.
 
     Raises:
         BadRequest: the request has a jitter, and there is no TTL.
         LevelTooLow: the request has a TTL, and the cluster is at level 1.
-        NotReady: there is a TTL, and the time is in doubt.
+        NotReady: there is a TTL, and the clock is not synchronised.
     """
     ttl_s, jitter = properties.lifetime
     if asked.ttl_s is not None:
@@ -35,7 +35,7 @@ def expires_at_ms(node: Node, properties: Properties, asked: RequestOptions) -> 
 
 
 def dormant_ttls(node: Node) -> list[str]:
-    """A sentence for each type or bucket whose stored TTL will take effect with level 2."""
+    """A warning for each type or bucket whose stored TTL will take effect with level 2."""
     if node.view.level >= Feature.EXPIRY.level:
         return []
     said = [

@@ -1,8 +1,10 @@
-"""Runs the key requests of a request for many keys: in order for each key, side by side for
-different ones.
+"""Runs a multi-key request: in order for each key, and concurrently for different keys.
 
-Nothing is atomic: each key fares as in a request of its own. Those at work share batches, and count
-as one request each for admission.
+For example, the keys [a, b, a] form two lanes: indexes 0 and 2 for a, and index 1 for b. Requests 0
+and 1 start together, and request 2 starts when request 0 has ended.
+
+Nothing is atomic: each key succeeds or fails by itself. Running key requests share batches, and
+each counts as one request for admission control.
 """
 
 import asyncio
@@ -20,10 +22,10 @@ from dynamo.node.requests.key_request import KeyRequest as KeyRequest
 _T = TypeVar("_T")
 
 Work: TypeAlias = KeyRequest[_T] | Coroutine[Any, Any, _T]
-"""One key request, or the steps of a request that needs a task. Either is awaited."""
+"""Awaitable work: a single key request, or a coroutine for work that needs a task."""
 
 AT_ONCE_MAX: Final = 64
-"""Keys of one request that are at work, unless it says otherwise."""
+"""The default for how many keys of one request may be in flight."""
 
 _ALONE_AT_ONCE: Final = 8
 _KEY_REQUEST_STEPS: Final = 16
@@ -50,11 +52,12 @@ class Keys:
 
         Args:
             keys: may repeat.
-            work: of a place in `keys` and the seconds left. It is made when its turn has come.
+            work: makes the request for an index of `keys`, given the seconds left. It is called
+                just before that request starts.
             timeout_s: for all together. Work that has not begun by then fails definitely.
-            is_read: of a place. Reads of a key that follow each other share the first's result.
-            order: is needed if work may raise `OutOfTurn`. That is made again in its turn.
-            at_once: how many keys are at work.
+            is_read: whether an index is a read. Consecutive reads of a key share one result.
+            order: required if work may raise `OutOfTurn`; such work is retried in its turn.
+            at_once: how many keys may be in flight.
             admitted: requests in flight that the front end has counted for this one.
 
         Raises:
@@ -80,7 +83,7 @@ class Keys:
 
 
 class _Run(Generic[_T]):
-    """One call of `Keys.many`. A *lane* has the places of one key that have no result yet."""
+    """One call of `Keys.many`. A *lane* lists the indexes of one key's unfinished requests."""
 
     def __init__(
         self,
@@ -94,7 +97,7 @@ class _Run(Generic[_T]):
         self._work = work
         self._is_read = is_read
         self._order = order
-        self._held: dict[int, list[int]] = {}  # lanes, by the place that waits for earlier ones
+        self._held: dict[int, list[int]] = {}  # lanes that wait for their turn, by next index
         self._deadline_s = self._loop.time() + timeout_s
         self._pace = WorkBudget()
         self._turns = asyncio.Semaphore(_ALONE_AT_ONCE)
@@ -108,7 +111,7 @@ class _Run(Generic[_T]):
         self.results: list[_T | DynamoError] = [DeadlineExceeded(definite=True)] * len(keys)
 
     async def step(self, at_once: int) -> int:
-        """Begin what may begin, and take what has ended. Returns how many places that are."""
+        """Start ready requests and collect results. Returns how many requests have ended."""
         count, pace = 0, self._pace
         while self._ready and len(self._running) < at_once and not pace.is_due:
             pace.steps += _KEY_REQUEST_STEPS
@@ -131,7 +134,8 @@ class _Run(Generic[_T]):
             except OutOfTurn:
                 count += self._hold(lane)
             except DynamoError as error:
-                count += self._finish(lane, error.with_traceback(None))  # frames hold the value
+                # The traceback would keep the value in memory.
+                count += self._finish(lane, error.with_traceback(None))
         await pace.pause()
         return count
 
@@ -170,7 +174,7 @@ class _Run(Generic[_T]):
         return len(places)
 
     def _hold(self, lane: list[int]) -> int:
-        """Let a lane wait for its turn. Returns how many places have ended instead."""
+        """Let a lane wait for its turn. Returns how many requests failed instead of waiting."""
         assert self._order is not None, "see `Keys.many`"
         try:
             self._order.wait(lane[-1])
@@ -185,6 +189,6 @@ class _Run(Generic[_T]):
             self._ready.appendleft(self._held.pop(at))
 
     def cancel(self) -> None:
-        """Nobody waits for what is still at work."""
+        """Cancel the requests that are still running."""
         for one in self._running:
             one.cancel()

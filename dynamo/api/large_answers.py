@@ -1,9 +1,9 @@
 """A bound on the memory that large answers take until clients have read them.
 
-A client that asks for a large value and does not read it would hold that memory for a minute. Where
-there is no room, the value is dropped, the request waits in line, and the value is read again once
-there is: a waiting request must not hold the memory that it waits for. Small answers are not
-counted, since the number of requests in flight bounds them.
+A client that asks for a large value and does not read it would hold that memory for a minute. At
+the limit, the value is dropped, the request is queued, and the value is read again once memory is
+free: a waiting request must not hold the memory that it waits for. Small answers are not counted,
+since the number of requests in flight bounds them.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ LARGE_BYTES: Final = 64 * 1024
 """Answers up to this size are not counted."""
 
 WAIT_S_MAX: Final = 5.0
-"""How long an answer may wait for room."""
+"""How long an answer may wait for memory."""
 
 
 class LargeAnswers:
@@ -27,24 +27,24 @@ class LargeAnswers:
     """
 
     def __init__(self, bytes_max: int) -> None:
-        """Reserve nothing yet.
+        """Set the limit.
 
         Args:
-            bytes_max: of all answers together. One that is larger is sent alone.
+            bytes_max: of all answers together. A larger answer is sent alone.
         """
         self.reserved_bytes = 0
         self._bytes_max = bytes_max
         self._line: deque[tuple[int, asyncio.Future[None]]] = deque()
 
     def reserve(self, size: int) -> bool:
-        """Reserve `size` bytes, unless there is no room or others wait for it."""
+        """Reserve `size` bytes; False if they do not fit or other requests are waiting."""
         if self._line or not self._fits(size):
             return False
         self.reserved_bytes += size
         return True
 
     async def wait(self, size: int) -> None:
-        """Reserve `size` bytes as soon as there is room; first come, first served.
+        """Reserve `size` bytes as soon as they fit; first come, first served.
 
         Raises:
             Overloaded: not within `WAIT_S_MAX`.
@@ -72,12 +72,12 @@ class LargeAnswers:
         return self.reserved_bytes > self._bytes_max
 
     def grow(self, size: int, new_size: int, *, may_exceed: bool = False) -> None:
-        """Enlarge a reservation of `size` bytes, ahead of those that wait.
+        """Enlarge a reservation of `size` bytes, ahead of waiting requests.
 
         With `may_exceed`, the limit is twice as high.
 
         Raises:
-            Overloaded: there is no room; `size` bytes stay reserved.
+            Overloaded: the new size does not fit; `size` bytes stay reserved.
         """
         others_bytes = self.reserved_bytes - size
         if others_bytes and others_bytes + new_size > self._bytes_max * (2 if may_exceed else 1):
@@ -90,7 +90,7 @@ class LargeAnswers:
         self._serve_line()
 
     def overloaded(self, *, definite: bool = True) -> Overloaded:
-        """The error for an answer that finds no room; not definite if a write was done."""
+        """The error for an answer that exceeds the limit; not definite if a write was done."""
         error = Overloaded(f"large answers take more than {self._bytes_max} bytes of memory")
         error.definite = definite
         return error

@@ -25,7 +25,7 @@ from dynamo.node.requests.key_request import KeyRequest
 _T = TypeVar("_T")
 
 VALUE_BYTES: Final = 2**20
-"""A longer value is large."""
+"""Values above this size count as large."""
 
 AT_ONCE_MAX: Final = 2
 WAIT_S_MAX: Final = 5.0
@@ -74,7 +74,7 @@ class LargeReads:
 async def view_in_steps(
     state: Siblings, conflicts: Conflicts, cluster_ms: Callable[[], int], by_stand_ins: bool
 ) -> ObjectView:
-    """`view_of`, with turns of the loop for others while large bodies are copied.
+    """Like `view_of`, but yields to the event loop while it copies large bodies.
 
     Raises:
         CodecError: a stored value is malformed.
@@ -100,7 +100,7 @@ async def view_in_steps(
 
 
 async def _copied(body: memoryview) -> bytes:
-    copy = BytesIO()  # it hands its buffer over without copying it again
+    copy = BytesIO()  # `getvalue` returns the buffer without another copy
     for start in range(0, len(body), _STEP_BYTES):
         copy.write(body[start : start + _STEP_BYTES])
         await asyncio.sleep(0)

@@ -1,5 +1,4 @@
-"""Decides who may make a request: the one check of logins, grants and rate limits for all front
-ends.
+"""Checks logins, grants and rate limits, for all front ends.
 
 A front end calls `check` before each request, with what the client sent and what its table says the
 request needs. Nothing is remembered for a connection, so a revocation holds from the next request.
@@ -48,7 +47,7 @@ class ConnectionOrigin(NamedTuple):
 
     Attributes:
         host: the client's IP address.
-        is_local: it is of this machine.
+        is_local: the client is on this machine.
         is_encrypted: it uses TLS.
     """
 
@@ -61,7 +60,7 @@ def origin_of(transport: asyncio.BaseTransport) -> ConnectionOrigin:
     """Where a connection comes from."""
     host = (transport.get_extra_info("peername") or [""])[0]
     is_loopback = host == "::1" or host.removeprefix("::ffff:").startswith("127.")
-    # A node that listens on one outer address is reached from its own machine from that address.
+    # A local client that connects to the node's external address has that address as its source.
     is_local = is_loopback or host == (transport.get_extra_info("sockname") or [None])[0]
     return ConnectionOrigin(host, is_local, transport.get_extra_info("ssl_object") is not None)
 
@@ -86,7 +85,7 @@ class Logins:
     def __init__(
         self, mode: Mode, registry: UserRegistry, passwords: PasswordChecks, local_password: bytes
     ) -> None:
-        """`local_password` is that of `LOCAL_ADMIN` on this node; empty if there is none."""
+        """`local_password` is this node's password for `LOCAL_ADMIN`; empty if there is none."""
         self._is_on = mode != "off"
         self.is_required = mode == "required"
         self._users = registry.users
@@ -98,7 +97,7 @@ class Logins:
         self._refused = Counter[type[AccessRefused]]()
 
     def metrics(self) -> Sequence[Metric]:
-        """The refusals, including those that a trial lets pass."""
+        """Counters of refusals, including requests that trial mode serves anyway."""
         refused = self._refused
         return [
             Count(
@@ -117,7 +116,7 @@ class Logins:
         ]
 
     def applies_to(self, needs: Sequence[Permission]) -> bool:
-        """Whether `check` looks at such a request at all."""
+        """Whether a request that needs these permissions is checked at all."""
         return self._is_on or Permission.ADMIN in needs
 
     def check(
@@ -131,8 +130,8 @@ class Logins:
     ) -> Awaitable[None] | None:
         """Check a request that needs these permissions on a scope; with none, only the login.
 
-        It counts as `keys` for the rate limit. A front end that knows them only later calls
-        `count`.
+        The rate limit is charged for `keys` keys. A front end that learns their number only later
+        calls `count`.
 
         Returns None if it may go ahead now. Otherwise the result has to be awaited first.
 
@@ -159,7 +158,7 @@ class Logins:
     def count(
         self, credentials: LoginCredentials | None, origin: ConnectionOrigin, keys: int
     ) -> None:
-        """Count the keys of a request that is served as a whole or not at all.
+        """Charge the rate limit for all keys of a request, which is served or refused as a whole.
 
         Raises:
             TooManyRequests: its user is above the rate limit.
@@ -176,7 +175,7 @@ class Logins:
     def check_rate(
         self, credentials: LoginCredentials | None, keys: int
     ) -> tuple[int, TooManyRequests | None]:
-        """Count the keys of a request that has a result for each; `check` has counted the first.
+        """Charge the rate limit key by key, for a bulk request; `check` has charged the first.
 
         Returns how many of them are within the user's rate limit, and the refusal of the others.
         """
@@ -198,7 +197,7 @@ class Logins:
     def granted(
         self, credentials: LoginCredentials | None, asked: tuple[Permission, ...], scope: Scope
     ) -> tuple[Permission, ...]:
-        """Those of these permissions that a caller whose login was checked has on a scope."""
+        """The permissions in `asked` that a logged-in caller has on a scope."""
         if not self.is_required or (credentials and credentials.user == LOCAL_ADMIN):
             return asked
         user = credentials and self._recognised(credentials)
@@ -220,7 +219,7 @@ class Logins:
         *,
         is_prefix: bool = False,
     ) -> None:
-        """`check` for a channel, or all that begin with `name`, after the login was checked."""
+        """Check a logged-in caller's grant on a channel, or on all channels with this prefix."""
         if not self._is_on:
             return
         user = credentials and self._recognised(credentials)
@@ -234,7 +233,10 @@ class Logins:
             self._refuse(denied, credentials, origin, self.is_required)
 
     def name_of(self, credentials: LoginCredentials | None) -> str | None:
-        """The user's name, if it is one. A trial lets any pass, also a password in its place."""
+        """The login name if such a user exists, else None.
+
+        Trial mode accepts any name, which may be a password in the wrong field.
+        """
         name = credentials.user if credentials else None
         return name if name == LOCAL_ADMIN or name in self._users else None
 
@@ -304,7 +306,7 @@ class Logins:
         origin: ConnectionOrigin,
         enforce: bool,
     ) -> None:
-        # A name that is no user's is not logged: it may be a password in the wrong field.
+        # An unknown user name is not logged: it may be a password in the wrong field.
         user = credentials.user if credentials and credentials.user in self._users else "-"
         self._refused[type(error)] += 1
         if not self._logged.take((user, type(error).__name__), 1, self._clock_s()):

@@ -41,7 +41,7 @@ from dynamo.node.requests.tracing import Trace as Trace
 
 _T = TypeVar("_T")
 
-_AHEAD_BYTES: Final = 2**22  # kept beyond the limit of an answer, as reads end in any order
+_AHEAD_BYTES: Final = 2**22  # slack above an answer's limit, since reads end in any order
 
 Condition = Callable[[ObjectView], bool]
 """Whether a write may be made to this object. Checked by a read before the write, so it is no
@@ -72,7 +72,7 @@ _STORED: Final = PutResult()
 
 
 class ObjectPut(NamedTuple):
-    """One of many writes. Its `ttl_s`, if given, takes the place of the request's."""
+    """One write of a bulk request. Its `ttl_s`, if given, overrides the request's."""
 
     key: bytes
     value: Value
@@ -81,7 +81,7 @@ class ObjectPut(NamedTuple):
 
 
 class ObjectDelete(NamedTuple):
-    """One of many deletes."""
+    """One delete of a bulk request."""
 
     key: bytes
     context: Context | None = None
@@ -113,7 +113,7 @@ class Objects:
         """The session of a client's token.
 
         Raises:
-            BadRequest: it is no token.
+            BadRequest: the token is malformed.
             LevelTooLow: the cluster is at level 1.
         """
         self._node.view.require(Feature.SESSION_TOKENS)
@@ -144,7 +144,7 @@ class Objects:
         shown_in_steps: Callable[[KeyRequest[Any]], Coroutine[Any, Any, _T]] | None = None,
         queries: Sequence[MemberQuery] = (),
     ) -> Work[_T]:
-        """Read a key, for any result; see `KeyRequest`.
+        """Read a key, and build the result with `shown`; see `KeyRequest`.
 
         Raises:
             Overloaded: too many large values are being read.
@@ -187,7 +187,7 @@ class Objects:
         return view_of(*seen) if request.size_bytes <= VALUE_BYTES else await view_in_steps(*seen)
 
     def content_in(self, request: KeyRequest[Any]) -> Content | None:
-        """What a `read` has found, as a data type. As `get`, without the cost of a view."""
+        """The data type that a `read` found. Counts a hit or miss, but builds no view."""
         values = values_of(request.state)
         content = content_now(values, self._sure_ms) if request.seen is None else request.seen.found
         if request.size_bytes > VALUE_BYTES and len(values[0].body) > VALUE_BYTES:
@@ -334,7 +334,7 @@ class Objects:
     async def get_many(
         self, bucket: Bucket, names: Sequence[bytes], asked: RequestOptions, timeout_s: float
     ) -> list[ObjectView | DynamoError]:
-        """Read objects. Those whose values no longer fit into `BYTES_MAX` fail."""
+        """Read objects. A key fails if its value would take the answer beyond `BYTES_MAX`."""
         self._checked(bucket).read_quorum(asked)
         left_bytes, sizes_bytes = BYTES_MAX, dict[bytes, int]()
 
@@ -355,9 +355,7 @@ class Objects:
             return self.read(Key(*bucket, names[at]), asked, left_s, shown, queries=(EVERY_MEMBER,))
 
         views = await self._keys.many(names, get, timeout_s, admitted=1, is_read=lambda _: True)
-        left_bytes = (
-            BYTES_MAX  # again, in the order of the keys, and for each time that one is named
-        )
+        left_bytes = BYTES_MAX  # count again, now in request order and including repeated keys
         for at, name in enumerate(names):
             try:
                 if not isinstance(views[at], DynamoError):

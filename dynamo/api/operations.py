@@ -1,4 +1,4 @@
-"""Operations on the keys of data types, as the Redis protocol has them: any number, on any keys."""
+"""Runs any number of data type operations on any keys, as the Redis protocol needs."""
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
@@ -34,7 +34,7 @@ from dynamo.core.ids import Key
 from dynamo.errors import DynamoError, OutcomeUnknown, Overloaded
 
 _ONLY_LOOK: Final = (LOOK,)
-_MEMBER_BYTES: Final = 256  # of a decoded member or field, besides its name and text
+_MEMBER_BYTES: Final = 256  # memory overhead of each decoded member or field
 
 Step: TypeAlias = tuple[Key, Sequence[Operation]]
 """One update of a key, or one read if all its operations are a `Look`."""
@@ -45,10 +45,10 @@ Done: TypeAlias = Sequence[Outcome] | DynamoError
 
 
 class Operations:
-    """Runs steps. `memory` is charged with what they find; None if they find nothing.
+    """Runs steps. The values read are charged to the argument `memory`, if it is not None.
 
     Attributes:
-        hits: operations that showed what a key holds; `misses` found no key.
+        hits: reads that found their key; `misses` counts the other reads.
     """
 
     def __init__(
@@ -100,7 +100,7 @@ class Operations:
         memory: AnswerMemory,
         on_done: Callable[[KeyRequest[Sequence[Outcome]]], None],
     ) -> KeyRequest[Sequence[Outcome]] | None:
-        """Begin one operation without a task; `end` must follow. None if `run` has to do it."""
+        """Start one operation without a task; `end` must follow. None means: use `run` instead."""
         try:
             work = self._work(key, (operation,), timeout_s, memory)
         except DynamoError:
@@ -114,7 +114,7 @@ class Operations:
         return None
 
     def end(self, request: KeyRequest[Sequence[Outcome]]) -> Done:
-        """What became of an operation. One that has not ended is given up."""
+        """The result of an operation from `begin`, which is cancelled if it is still running."""
         self._admission.end()
         if not request.is_over:
             request.cancel()
@@ -122,11 +122,11 @@ class Operations:
         try:
             outcomes = request.result()
         except DynamoError as error:
-            return error.with_traceback(None)  # whose frames hold the value
+            return error.with_traceback(None)  # the traceback would keep the value in memory
         return self._looked(outcomes, 1) if type(outcomes[0]) is Seen else outcomes
 
     def _looked(self, outcomes: Sequence[Outcome], times: int) -> Sequence[Outcome]:
-        """The outcomes of a step that one read has answered, which other steps may share."""
+        """Repeat one read's outcome for `times` operations, and count them as hits or misses."""
         if outcomes[0].found is None:
             self.misses += times
         else:
@@ -197,7 +197,7 @@ def _queries_of(looks: Sequence[Operation]) -> list[MemberQuery]:
 
 
 def _shared_looks(steps: Sequence[Step], reads: Sequence[bool]) -> dict[int, list[Operation]]:
-    """Reads of a key that follow each other share the first one, so that gets all their queries."""
+    """Merge consecutive reads of a key. Returns all their queries, by the first read's index."""
     looks: dict[int, list[Operation]] = {}
     firsts: dict[Key, int] = {}
     for at, (key, operations) in enumerate(steps):
@@ -215,7 +215,7 @@ def _before_their_turn(operations: Sequence[Operation]) -> Sequence[Operation]:
 
 
 def failure_of(steps: Sequence[Step], done: Sequence[Done]) -> DynamoError | None:
-    """The error of steps that a client takes for one request; None if all succeeded.
+    """One error for the steps that make up a client's request; None if all succeeded.
 
     It is definite only if none of the steps can have had an effect.
     """

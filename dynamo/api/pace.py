@@ -1,4 +1,4 @@
-"""Counts the work of a long computation, so that it lets other requests in between."""
+"""Counts the work of a long computation, so that it yields to the event loop in time."""
 
 import asyncio
 from typing import Final
@@ -6,7 +6,7 @@ from typing import Final
 from dynamo.core.steps import Steps
 
 TURN_STEPS: Final = 2**14
-"""After so many, a computation pauses at its next chance."""
+"""After this many steps, a computation yields to the event loop at its next chance."""
 
 
 class WorkBudget(Steps):
@@ -23,7 +23,7 @@ class WorkBudget(Steps):
         return self.steps >= self._due_at
 
     async def pause(self) -> None:
-        """Go on in a turn of the loop whose steps are not used up."""
+        """Yield to the event loop until a turn has budget left."""
         while self.is_due:
             if not self._is_pausing:
                 self._is_pausing = True

@@ -20,7 +20,7 @@ from dynamo.errors import Overloaded, TooManyRequests
 
 ATTEMPTS_MAX: Final = 5
 ATTEMPTS_S: Final = 60.0
-"""So many different unrecognised passwords in this time, for one user from one address."""
+"""One address may try `ATTEMPTS_MAX` distinct unrecognised passwords for a user in this time."""
 
 HASHES_MAX: Final = 16
 """Slow hashes that may wait for the thread."""
@@ -37,18 +37,18 @@ class PasswordChecks:
     def __init__(self, secret_bytes: Callable[[int], bytes]) -> None:
         self._secret_bytes = secret_bytes
         self._attempts = Rates(ATTEMPTS_S)
-        self._recognised: dict[bytes, bytes] = {}  # the keyed hash for a stored form
+        self._recognised: dict[bytes, bytes] = {}  # stored hash -> fast keyed hash of the password
         self._counted: dict[Hashable, None] = {}
         self._hashes: dict[tuple[bytes, bytes], asyncio.Future[bytes]] = {}
         self._waiting: set[asyncio.Future[bytes]] = set()
         self._thread = ThreadPoolExecutor(1, "passwords")
 
     def close(self) -> None:
-        """Drop the hashes that wait."""
+        """Cancel the queued hash computations."""
         self._thread.shutdown(wait=False, cancel_futures=True)
 
     def recognises(self, password: bytes, stored: Sequence[bytes]) -> bool:
-        """Whether a password is known to be one of these, without a slow hash."""
+        """Whether a password is known to match one of the stored hashes. Computes no slow hash."""
         for form in stored:
             if form in self._recognised:
                 if compare_digest(self._recognised[form], self._keyed(password)):
@@ -65,7 +65,8 @@ class PasswordChecks:
             Overloaded: too many hashes wait.
         """
         keyed, subject = self._keyed(password), (user, _network_of(host))
-        # A pool of connections, or a worker with yesterday's password, makes one attempt.
+        # Repeats of one password count as one attempt: they come from a connection pool, or from a
+        # worker with an outdated password.
         attempt = subject, keyed
         if attempt not in self._counted:
             now_s = asyncio.get_running_loop().time()
@@ -80,7 +81,7 @@ class PasswordChecks:
                 return
 
     def hashed(self, password: bytes, salt: bytes) -> Awaitable[bytes]:
-        """The stored form of a chosen password. It is computed once, also for a wrong one.
+        """The slow hash of a user-chosen password. It is cached, even if the password is wrong.
 
         Raises:
             Overloaded: too many hashes wait.
@@ -116,7 +117,7 @@ def _remember(memory: dict[_K, _V], name: _K, value: _V) -> None:
 
 
 def _network_of(host: str) -> str:
-    """An IPv4 address, or the /64 of an IPv6 address: one machine may have all of that."""
+    """An IPv4 address, or the /64 of an IPv6 address, since one machine may own a whole /64."""
     if ":" not in host:
         return host
     address = ipaddress.IPv6Address(host.partition("%")[0])

@@ -20,14 +20,14 @@ from dynamo.node.tasks import woken
 from dynamo.node.waiting.waiters import Waiter as Waiter
 
 RETRYING_S_MAX: Final = 5.0
-"""How long attempts that surely had no effect are repeated. Another primary takes over sooner."""
+"""How long definite failures are retried: longer than another primary needs to take over."""
 
 _RETRY_PAUSE_S: Final = 0.25
 _SLEEP_S_MAX: Final = 3600.0  # timers take no infinite delay
 
 
 class Popped(NamedTuple):
-    """The key that gave elements or refused the pop, and that outcome."""
+    """The outcome of a pop (its elements or a refusal), and the key that it came from."""
 
     key: Key
     outcome: Outcome
@@ -37,7 +37,7 @@ class PopClient(NamedTuple):
     """What a pop needs of its client.
 
     Attributes:
-        waiter: the front end ends it when the client goes.
+        waiter: the front end ends it when the client disconnects.
         timeout_s: for each read and update.
         check: raises if the client has lost its grant while it waited.
     """
@@ -58,14 +58,14 @@ class Pops:
 
     @property
     def waiting(self) -> int:
-        """How many clients of this node wait."""
+        """How many clients of this node are blocked in a pop."""
         return len(self._node.waiters)
 
     async def pop(self, request: PopRequest, client: PopClient) -> Popped | None:
         """Pop, or return None when the time is up. An attempt that has begun is always finished.
 
         Raises:
-            LevelTooLow: it may wait, and other nodes may not know how to wake it.
+            LevelTooLow: the pop may block, and older nodes could not wake it.
             DynamoError: an attempt has failed, or the waiter was ended.
         """
         if not request.wait_s:
@@ -101,7 +101,7 @@ class Pops:
             await asyncio.sleep(_RETRY_PAUSE_S)
 
     async def _first(self, request: PopRequest, client: PopClient) -> Popped | None:
-        """Try the first key, and then those of the others that exist."""
+        """Try to pop from the first key, and then from each other key that exists."""
         first, *others = request.keys
         if popped := await self._from(first, request, client):
             return popped
@@ -111,7 +111,7 @@ class Pops:
         return None
 
     async def _existing(self, keys: Sequence[Key], client: PopClient) -> list[Key]:
-        """Reads run side by side, which pops must not."""
+        """The keys that exist. Reads can run concurrently, whereas pops must run one by one."""
         steps, deadline_s = [(key, [LOOK]) for key in keys], self._clock_s() + client.timeout_s
         try:
             seen = await self._databases.run_all(steps, deadline_s, client.memory)
@@ -120,7 +120,7 @@ class Pops:
         return [key for key, one in zip(keys, seen, strict=True) if one.found is not None]
 
     async def _when_woken(self, request: PopRequest, client: PopClient) -> Popped | None:
-        """As in Redis, a key that has got another kind meanwhile does not end the wait."""
+        """Try the keys that became ready. As in Redis, a key of the wrong type is skipped."""
         ready = client.waiter.ready
         if ready and (check := client.check()) is not None:
             await check

@@ -1,4 +1,4 @@
-"""Publish and subscribe for one connection of a client: its grants, and what it waits for."""
+"""Publish and subscribe for client connections: grants, subscriptions and backpressure."""
 
 import asyncio
 from collections.abc import Callable, Iterable
@@ -25,8 +25,8 @@ class Recipient(NamedTuple):
     """A connection that subscribes.
 
     Attributes:
-        receive: takes its messages.
-        close: ends it, because it has lost a grant.
+        receive: delivers a message to the connection.
+        close: closes the connection when its user has lost a grant.
     """
 
     receive: Subscriber
@@ -34,7 +34,7 @@ class Recipient(NamedTuple):
 
 
 class PubSub:
-    """The channels of the cluster. `work` is charged with matching and delivering."""
+    """The cluster's channels. The cost of matching and delivery is added to the argument `work`."""
 
     def __init__(self, node: Node, logins: Logins) -> None:
         self._node = node
@@ -61,7 +61,7 @@ class PubSub:
     def publish(
         self, channel: bytes, message: bytes, pending: list[asyncio.Event], work: Steps
     ) -> int:
-        """Publish a message that was checked. Returns the number of its receivers.
+        """Publish a message whose grant was checked. Returns the number of receivers.
 
         The client's answer waits for the events in `pending`. So it publishes no faster than the
         nodes take its messages, and whatever is published after that answer arrives later.
@@ -82,13 +82,13 @@ class PubSub:
             work.steps += self._work.steps - before
 
     def topics(self) -> Iterable[Topic]:
-        """All that has a subscriber at this node."""
+        """The channels and patterns that have a subscriber at this node."""
         return self._broker.table.topics_of(self._node.view.me)
 
     def check_subscribe(
         self, credentials: LoginCredentials | None, origin: ConnectionOrigin, to: Topic
     ) -> None:
-        """Raise `PermissionDenied` unless the grants cover all channels that a topic does."""
+        """Raise `PermissionDenied` unless the grants cover all channels that a topic matches."""
         if self._logins.applies_to(()):
             self._logins.check_channel(
                 credentials, origin, Permission.SUBSCRIBE, _literal(to), is_prefix=to.is_pattern
@@ -108,7 +108,7 @@ class PubSub:
             self._held.setdefault(recipient, held).update(new)
 
     def unsubscribe(self, recipient: Recipient, topics: Iterable[Topic]) -> bool:
-        """End those of these subscriptions that exist. Returns whether any did."""
+        """Unsubscribe from these topics. Returns whether the recipient had subscribed to any."""
         held = self._held.get(recipient, {})
         ended = {topic: held.pop(topic) for topic in topics if topic in held}
         self._broker.unsubscribe(recipient.receive, ended)
@@ -117,7 +117,7 @@ class PubSub:
         return bool(ended)
 
     def _on_fact(self, fact: Fact) -> None:
-        """A subscriber sends no further command at which a revocation could take effect."""
+        """Close subscribers that have lost a grant, since they send no command to be checked."""
         if fact.name[:1] != USER or not self._logins.is_required:
             return
         user = fact.name[1:].decode()

@@ -14,11 +14,11 @@ from dynamo.core.queries.term_patterns import TermPattern
 from dynamo.errors import BadRequest
 from dynamo.node.node import Node
 
-_MATCHED_PER_STEP: Final = 128  # bytes times items
+_MATCHED_PER_STEP: Final = 128  # row bytes times pattern items that count as one step
 
 
 class TermFilter:
-    """Selects terms by a regular expression, and lets other requests in between."""
+    """Selects index terms by a regular expression, yielding to the event loop as it goes."""
 
     def __init__(self, pattern: bytes) -> None:
         """Raises `BadRequest` if the pattern is not valid, or too large."""
@@ -56,7 +56,7 @@ class Queries:
         """The first `wanted` rows or all, in order and in pages (`KeyLister.rows`).
 
         Raises:
-            LevelTooLow: the cluster is below level 3; at once, as are the others.
+            LevelTooLow: the cluster is below level 3. All errors here precede the first page.
             UnknownBucketType: the bucket's type is not active.
             BadRequest: `term_regex` is not valid, or the terms are integers.
         """

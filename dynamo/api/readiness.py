@@ -1,4 +1,4 @@
-"""Whether clients of a front end should be sent to this node: what a balancer or Sentinel asks.
+"""The readiness check: whether load balancers and Sentinels should send clients to this node.
 
 A node that is cut off from its peers is healthy, and fails every request. It knows that from its
 heartbeats, so the answer costs no message.
@@ -42,7 +42,7 @@ class Readiness:
     """
 
     def __init__(self, node: Node, databases: Databases, unready: Callable[[], str]) -> None:
-        """`unready` gives the reason that lies with this node alone, or ""."""
+        """`unready` returns why the node itself is not ready, regardless of its peers, or ""."""
         self._view = node.view
         self.redis_closed = "" if node.config.redis_port else "the node has no redis_port"
         self._redis_addresses = node.redis_addresses
@@ -51,9 +51,7 @@ class Readiness:
         self._unready = unready
 
     def obstacle(self, front_end: FrontEnd | None = None) -> str:
-        """Why clients of `front_end` should use other nodes, or "". Without one, quorums are
-        ignored.
-        """
+        """Why clients should use other nodes, or "". Quorums count only with a `front_end`."""
         return self._obstacle(front_end, with_quorums=True)
 
     def _takes_redis_clients(self) -> bool:
@@ -81,17 +79,17 @@ class Readiness:
         return self._redis_addresses.ready()
 
     def databases_without_quorum(self, among: Iterable[Bucket] = DATABASES) -> set[Bucket]:
-        """The databases whose clients should leave, because this node misses too many peers."""
+        """The databases whose clients should leave, because this node reaches too few peers."""
         if not self._is_in_minority():
             return set()
         try:
             self._databases.require_usable()
             return set(filter(self._lack_of_quorum, among))
-        except DynamoError:  # each command says so
+        except DynamoError:  # clients get this error from their commands
             return set()
 
     def _lack_of_quorum(self, bucket: Bucket) -> str:
-        """`bucket` has the empty name for a whole type."""
+        """Why most keys of a bucket lack a quorum, or "". An empty name means the whole type."""
         view = self._view
         properties = view.properties.of(bucket)
         prefix = encode_bucket(bucket) if bucket.bucket else type_prefix(bucket.bucket_type)

@@ -1,8 +1,8 @@
 """The scripts that clients have loaded, by their SHA-1.
 
-A client may load one at one node and run it at another. So they are fields of 64 hashes in the
-bucket `redis/scripts`, and each node keeps the ones that it has used last. Both are bounded and
-drop the oldest, which a client loads again when it is told that it is unknown.
+A client may load a script at one node and run it at another. So scripts are stored as fields of 64
+hashes in the bucket `redis/scripts`, and each node caches the ones it used last. Hashes and cache
+are bounded and drop their oldest scripts. A client loads a dropped script again after NOSCRIPT.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ HASHES: Final = 64
 HASH_BYTES_MAX: Final = 128 * 2**10
 CACHE_BYTES_MAX: Final = HASHES * HASH_BYTES_MAX
 
-_ENTRY_BYTES: Final = 256  # of a script, besides its source
+_ENTRY_BYTES: Final = 256  # overhead counted for each script
 _SHA: Final = re.compile(rb"[0-9a-f]{40}")
 
 
@@ -49,7 +49,7 @@ class Scripts:
         self._node.view.require(Feature.SCRIPTS)
 
     def cached(self, sha: bytes) -> bytes | None:
-        """The source of a script, if this node has it at hand."""
+        """The source of a script, if it is in this node's cache."""
         if sha in self._cache:
             self._cache.move_to_end(sha)
         return self._cache.get(sha)
@@ -66,7 +66,7 @@ class Scripts:
             self._cache_bytes -= len(self._cache.pop(sha)) + _ENTRY_BYTES
 
     async def fetch(self, shas: Collection[bytes], timeout_s: float) -> None:
-        """Bring these scripts into the cache, as far as the cluster has them."""
+        """Load these scripts from the cluster into the cache. Unknown scripts are skipped."""
         deadline_s = self._clock_s() + timeout_s
         wanted = {sha for sha in shas if _SHA.fullmatch(sha) and sha not in self._cache}
         for key in sorted(set(map(key_of, wanted))):
@@ -75,16 +75,16 @@ class Scripts:
                     self._keep(sha, field.text)
 
     async def store(self, source: bytes, timeout_s: float) -> None:
-        """Let all nodes find a script. Raises a `Failure` if it cannot be run."""
+        """Store a script in the cluster. Raises a `Failure` if it does not compile."""
         sha, deadline_s = _checked_sha(source), self._clock_s() + timeout_s
         self._node.scripting.compile(source)
         fields = await self._read(key := key_of(sha), deadline_s)
         size_bytes, dropped = len(source) + _ENTRY_BYTES, [sha]
-        for name in reversed(fields):  # a hash keeps the order in which they were added
+        for name in reversed(fields):  # newest first, since a hash keeps insertion order
             size_bytes += 0 if name == sha else len(fields[name].text) + _ENTRY_BYTES
             if size_bytes > HASH_BYTES_MAX:
                 dropped.append(name)
-        # It is written even if the read has found it, because that may be at one replica only.
+        # Write the script even if the read found it: it may be on only one replica.
         operations = Remove(Kind.HASH, tuple(dropped)), Assign(Kind.HASH, {sha: source})
         (removed,) = await self._databases.run_all([(key, operations)], deadline_s)
         if removed.refusal is not None:
@@ -98,7 +98,7 @@ class Scripts:
         self._cache_bytes = 0
 
     def run_without_key(self, script: Script, work: Steps) -> Result:
-        """Run a script that has no key here. Raises `Overloaded`."""
+        """Run a script without keys on this node. Raises `Overloaded`."""
         node, own, now_ms = self._node, Steps(), self._node.cluster_ms()
         dot = Dot(Actor(b""), node.rng.getrandbits(32))  # seeds `math.random`
         result = node.scripting.run(script, Draft(None, [], dot, Moment(now_ms, now_ms, 0, 3)), own)

@@ -24,7 +24,7 @@ class ObjectView(msgspec.Struct, frozen=True):
         values: with their dots, tombstones included. Expired values are left out; if no
             value is alive, they are shown as tombstones.
         context: encoded. It covers all siblings, even if only one of them is shown.
-        exists: whether any of the values is no tombstone.
+        exists: whether any of the values is not a tombstone.
         state: all that the replicas hold.
         is_from_stand_ins: no primary has answered, so older values may be missing.
         expired: how many values have expired.
@@ -56,9 +56,9 @@ def view_of(
     by_stand_ins: bool = False,
     seen: Seen | None = None,
 ) -> ObjectView:
-    """The object with this state now, in a bucket that resolves conflicts in this way.
+    """The client's view of a stored state, after expiry and the bucket's conflict resolution.
 
-    A large collection is an outline, unless a read has `seen` it.
+    A large collection has only its outline, unless `seen` supplies the members that were read.
     """
     values, context = visible_values(state, conflicts), encoded_context_of(state)
     exists = may_expire = is_typed = False
