@@ -1,4 +1,4 @@
-"""What the commands of all clients of a node have done: calls, time, and the slow ones."""
+"""Statistics of a node's Redis commands: call counts, total time, and the slow log."""
 
 from collections import defaultdict, deque
 from collections.abc import Sequence
@@ -10,12 +10,15 @@ from dynamo.core.ids import Bucket
 from dynamo.core.users.rates import Rates
 
 SLOW_S = 0.05
-"""As for the console's slow requests. Redis has 10 ms, but its commands wait for no disk."""
+"""The slow log's threshold, as in the console.
+
+Redis uses 10 ms, but it does not wait for a disk.
+"""
 
 SLOW_COMMANDS_MAX: Final = 128
 
 SLOW_PER_S_MAX = 128
-"""Under overload all commands are slow, and to keep each would add a tenth to a GET."""
+"""Limits slow log entries: under overload, logging every command would add 10% to a GET's cost."""
 
 Call: TypeAlias = tuple[CommandSpec[Any], Words, CommandPlan | None]
 """A command that was run, and its plan if it has one."""
@@ -50,7 +53,7 @@ class SlowCommand(NamedTuple):
 
 
 class Activity:
-    """Counts since the start of the node.
+    """Command statistics since the start of the node.
 
     Attributes:
         usage: by the name of the command.
@@ -65,7 +68,7 @@ class Activity:
         self.slow = deque[SlowCommand](maxlen=SLOW_COMMANDS_MAX)
 
     def count(self, calls: Sequence[Call], took_s: float, now_s: float) -> bool:
-        """Count commands that each took so long. Returns whether they belong in the slow log."""
+        """Count commands that each took `took_s`. Returns whether they belong in the slow log."""
         for command, _, _ in calls:
             usage = self.usage[command.name]
             usage.calls += 1

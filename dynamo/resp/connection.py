@@ -1,4 +1,4 @@
-"""One client's socket: when to read, how much may wait, and how it ends.
+"""One Redis client's socket: flow control, limits on buffered input, and closing.
 
 Many clients send a whole pipeline before they read a reply. So while a client does not read, no
 command is run, but its input is still taken, up to a bound; otherwise both sides would wait.
@@ -21,13 +21,16 @@ from dynamo.resp.session import RedisSession
 log = logging.getLogger(__name__)
 
 FREE_BYTES: Final = 64 * 1024
-"""So much input may wait on any connection. More counts towards the limit of all together."""
+"""The input that any connection may buffer. The excess counts towards the node-wide limit."""
 
 STALL_S_MAX = 60.0
 """How long a client may take to log in, to send a large command or MULTI, or to read a batch."""
 
 LINGER_S: Final = 2.0
-"""How long input is dropped after the last reply. A close with unread input could destroy that."""
+"""How long input is discarded after the last reply.
+
+Closing with unread input could lose the reply.
+"""
 
 _PIECE_BYTES: Final = 64 * 1024  # TLS keeps a buffer as large as its largest write
 
@@ -47,10 +50,10 @@ class ConnectionRegistry(Protocol):
         """The connections."""
 
     def add(self, client: "RedisConnection") -> bool:
-        """Take a new connection; False if there is no room."""
+        """Register a new connection; False if the connection limit is reached."""
 
     def remove(self, client: "RedisConnection") -> None:
-        """Forget one that has ended."""
+        """Unregister a closed connection."""
 
 
 class RedisConnection(asyncio.Protocol):
@@ -112,7 +115,7 @@ class RedisConnection(asyncio.Protocol):
             self._wake()
 
     def _on_done(self, _key_request: object) -> None:
-        """A command that came alone has ended. Its reply is mostly sent without the task."""
+        """Finish a single command that ran without the task, and send its reply if possible."""
         session, self._has_key_request = self._session, False
         assert session is not None, "otherwise the job is cancelled"
         try:
@@ -151,7 +154,7 @@ class RedisConnection(asyncio.Protocol):
         self._wake()
 
     def advance(self) -> None:
-        """The node stops: refuse the commands that have not begun, and close."""
+        """On shutdown, refuse the commands that have not begun, and close."""
         if self._session is None:
             self._transport.close()
         self._wake()
@@ -162,19 +165,19 @@ class RedisConnection(asyncio.Protocol):
         self._wake()
 
     def abort(self) -> None:
-        """End at once, whatever is in progress."""
+        """Close at once, and cancel the commands in progress."""
         self._transport.abort()
         if self._task is not None:
             self._task.cancel()
 
     @property
     def protocol(self) -> int:
-        """See `Outlet`."""
+        """The client's RESP version."""
         return self.client.protocol
 
     @property
     def is_blocked(self) -> bool:
-        """See `Outlet`."""
+        """Whether the transport's write buffer is full."""
         return self._is_blocked
 
     # -- serving ---------------------------------------------------------------------------------
@@ -233,7 +236,7 @@ class RedisConnection(asyncio.Protocol):
             mailbox.release()
         if session.has_input:
             self._regulate(session)
-            await asyncio.sleep(0)  # commands without keys never let other clients in
+            await asyncio.sleep(0)  # yield to other clients, since commands without keys never do
 
     async def _wait(self, session: RedisSession) -> None:
         """Wait for the client, which has a deadline if it holds memory or has not logged in."""
@@ -249,14 +252,14 @@ class RedisConnection(asyncio.Protocol):
         await self._woken
 
     def _on_wait(self) -> None:
-        """A blocking pop begins. Input is read meanwhile, since only that shows a client's end."""
+        """Keep reading during a blocking pop, since only a read detects a disconnect."""
         assert self._session is not None
         self._regulate(self._session)
         self._set_timer(STALL_S_MAX if self._counted_bytes else None)
         self._end_needless_wait()
 
     def _end_needless_wait(self) -> None:
-        """No element is taken for a client that has gone, or whose end would not be seen."""
+        """End a blocking pop if its client is leaving, or a disconnect would go unnoticed."""
         if self._session is not None and (waiter := self.client.waiter) is not None:
             is_sent_away = self.client.is_leaving or self._clients.is_stopped
             if is_sent_away or self._has_ended or self._is_paused:
@@ -282,7 +285,7 @@ class RedisConnection(asyncio.Protocol):
         return ConnectionBacklog(session.held_bytes, output_bytes, session.queued)
 
     def _regulate(self, session: RedisSession) -> None:
-        """Count the input that waits, and stop or resume reading."""
+        """Account for the buffered input, and pause or resume reading."""
         held_bytes = session.held_bytes
         is_large = held_bytes > FREE_BYTES
         if is_large or self._counted_bytes:
@@ -305,7 +308,7 @@ class RedisConnection(asyncio.Protocol):
             (self._transport.resume_reading if is_wanted else self._transport.pause_reading)()
 
     def _set_timer(self, delay_s: float | None) -> None:
-        """Drop the connection after so long; None for never."""
+        """Abort the connection after `delay_s`; None cancels the timer."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

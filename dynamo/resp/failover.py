@@ -20,12 +20,15 @@ log = logging.getLogger(__name__)
 LOOK_S = 0.5
 
 REPEAT_LOOKS: Final = 6
-"""An announcement is repeated so many looks later. Jedis follows the last word of any Sentinel,
-and a node that is being cut off may name itself just before it notices."""
+"""`+switch-master` is repeated after this many checks.
+
+Jedis follows the latest message of any Sentinel, and a node that is being cut off may name itself
+just before it notices.
+"""
 
 
 class SentinelFailover:
-    """Watches which nodes take clients, and tells or closes the connections of this one."""
+    """Watches which nodes accept clients, and notifies or disconnects this node's clients."""
 
     def __init__(self, api: Api, connections: Callable[[], Iterable[RedisConnection]]) -> None:
         self._readiness = api.readiness
@@ -34,17 +37,17 @@ class SentinelFailover:
         self._nodes: dict[NodeId, Address] = {}
         self._nodes_before: dict[NodeId, Address] = {}
         self._looks_since_change = 0
-        self._lacking: set[Bucket] = set()  # at the last look
+        self._lacking: set[Bucket] = set()  # databases without a quorum at the last check
         self._given_up: set[Bucket] = set()
 
     def start(self) -> None:
-        """Look now, and from time to time."""
+        """Check now, and then every `LOOK_S`."""
         self._timer = asyncio.get_running_loop().call_later(LOOK_S, self.start)
         self._announce()
         self._send_away()
 
     def stop(self) -> None:
-        """End what `start` began."""
+        """Stop the periodic check."""
         if self._timer is not None:
             self._timer.cancel()
 
@@ -63,7 +66,7 @@ class SentinelFailover:
                 connection.leave()
 
     def _send_away(self) -> None:
-        """Close the connections to databases that have lacked their quorums at two looks."""
+        """Close the connections to databases that lacked a quorum at two checks in a row."""
         lacking = self._readiness.databases_without_quorum()
         given_up, self._lacking = lacking & self._lacking, lacking
         new, self._given_up = given_up - self._given_up, given_up

@@ -27,7 +27,7 @@ from dynamo.errors import (
 def reply_to(error: DynamoError) -> Failure:
     """The reply to a command that ended with `error`."""
     if isinstance(error, OutOfSpace):
-        # Not in the words of the replies below, by which clients decide to send a command again.
+        # Avoids the wording of the replies below, which clients match to decide on a retry.
         effect = "nothing was stored" if error.definite else "the write may still take effect"
         return Failure(f"OOM {error.reason}; {effect}")
     said = str(error)

@@ -1,7 +1,7 @@
-"""The messages that wait for one subscriber, and the bounds on them.
+"""The bounded output buffer of a subscriber.
 
-The messages of one turn of the loop are one write. What the socket does not take waits here instead
-of in its transport, since here all subscribers share one copy of a message.
+The messages of one event loop turn go out in one write. Messages that the socket cannot take yet
+are queued here rather than in the transport, so that all subscribers share one copy of each.
 """
 
 import asyncio
@@ -15,10 +15,10 @@ from dynamo.api.pubsub import Delivery
 log = logging.getLogger(__name__)
 
 BYTES_MAX = 32 * 2**20
-"""For one subscriber, as Redis's `client-output-buffer-limit` for pubsub."""
+"""The most bytes queued for one subscriber, like Redis's `client-output-buffer-limit pubsub`."""
 
 ALL_BYTES_MAX = 256 * 2**20
-"""For all subscribers of a node. Beyond it, the one that is furthest behind is closed."""
+"""The most bytes queued for all subscribers. Beyond it, the slowest one is disconnected."""
 
 _WRITE_BYTES: Final = 64 * 2**10
 _COPIED_BYTES_MAX: Final = 1024
@@ -31,25 +31,25 @@ class Outlet(Protocol):
 
     @property
     def protocol(self) -> int:
-        """Its version of RESP."""
+        """The connection's RESP version."""
 
     @property
     def is_blocked(self) -> bool:
-        """Whether it takes no more bytes now."""
+        """Whether the connection's write buffer is full."""
 
     def write(self, data: bytes) -> None:
         """Send bytes."""
 
     def abort(self) -> None:
-        """End at once."""
+        """Close the connection at once."""
 
 
 class MailboxMemory:
-    """What waits in all mailboxes of a node. A piece counts once, however many hold it.
+    """The memory used by all mailboxes of a node. Bytes that several share count once.
 
     Attributes:
-        behind: the mailboxes in which something waits.
-        closed: subscribers that were too slow.
+        behind: the mailboxes that have queued messages.
+        closed: how many subscribers were disconnected for being too slow.
     """
 
     def __init__(self) -> None:
@@ -58,12 +58,12 @@ class MailboxMemory:
         self._holders = Counter[int]()
 
     def add(self, piece: bytes) -> None:
-        """A mailbox holds a piece."""
+        """Record that a mailbox has queued a piece of a message."""
         self._holders[id(piece)] += 1
         self.size_bytes += self._cost_bytes(piece)
 
     def remove(self, piece: bytes) -> None:
-        """It holds it no more."""
+        """Record that a mailbox has released a piece of a message."""
         self.size_bytes -= self._cost_bytes(piece)
         if holders := self._holders.pop(id(piece)) - 1:
             self._holders[id(piece)] = holders
@@ -77,7 +77,7 @@ class Mailbox:
     """Writes messages to a connection, between its replies.
 
     Attributes:
-        size_bytes: what waits beyond this turn of the loop.
+        size_bytes: the bytes that are queued because they could not be written at once.
     """
 
     def __init__(self, outlet: Outlet, memory: MailboxMemory) -> None:
@@ -85,14 +85,14 @@ class Mailbox:
         self._outlet = outlet
         self._memory = memory
         self._loop = asyncio.get_running_loop()
-        self._new: list[bytes] = []  # of this turn
+        self._new: list[bytes] = []  # received in this turn of the event loop
         self._waiting = deque[bytes]()
-        self._written_bytes = 0  # of the first that waits
-        self._due_bytes = 0  # of those that wait; the others are held
+        self._written_bytes = 0  # how much of `_waiting[0]` is already written
+        self._due_bytes = 0  # queued bytes that may be written; the rest wait for `release`
         self._is_held = self._is_closed = False
 
     def receive(self, delivery: Delivery) -> None:
-        """Take a message."""
+        """Queue a message, to be written in the next turn of the event loop."""
         protocol = self._outlet.protocol
         if (pieces := delivery.encoded.get(protocol)) is None:
             pieces = delivery.encoded[protocol] = _encoded(delivery, protocol)
@@ -106,7 +106,7 @@ class Mailbox:
         self._is_held = True
 
     def release(self) -> None:
-        """The reply is written."""
+        """Resume sending messages, once the reply is written."""
         self._is_held = False
         self.flush()
 
@@ -125,7 +125,7 @@ class Mailbox:
             self._outlet.write(b"".join(new))
 
     def close(self) -> None:
-        """Drop what waits, and all that comes later."""
+        """Drop all queued and future messages."""
         while self._waiting:
             self._memory.remove(self._waiting.pop())
         self._memory.behind.pop(self, None)

@@ -1,4 +1,4 @@
-"""Makes the bytes of a batch's replies, and counts their memory and their work as they grow.
+"""Encodes the replies of a batch, within limits on memory and CPU work.
 
 A few bytes can ask for a large reply many times over, as SMEMBERS in a MULTI does. So replies are
 rendered one at a time, and each piece is counted before it is copied.
@@ -15,16 +15,16 @@ from dynamo.resp import plans
 from dynamo.resp.commands.command import RedisClient
 
 REPLY_STEPS_MAX: Final = 2**22
-"""The work for one reply, also for that of an EXEC; see `Pace`."""
+"""The most work steps for one reply, including a whole EXEC's; see `WorkBudget`."""
 
-_SMALL_BYTES: Final = 256  # a reply that is sent even if there is no room for answers
+_SMALL_BYTES: Final = 256  # replies up to this size are exempt from the memory limit
 _COPIED_BYTES_PER_STEP: Final = 1024
 
 
 async def encoded(
     client: RedisClient, batch: Sequence[CommandPlan], replies: Iterable[Reply]
 ) -> bytearray:
-    """The bytes of the replies. In `RedisClient.memory` they take the place of the values read."""
+    """Encode the replies. Their bytes reuse the memory that was reserved for the values read."""
     output, memory, pace = bytearray(), client.memory, client.pace
     published = client.published
     for plan, reply in zip(batch, replies, strict=True):

@@ -12,7 +12,7 @@ from dynamo.core.datatypes.content import parse_number
 WORD_BYTES: Final = 64
 """What a word takes in memory besides its own bytes."""
 
-_HEADER_BYTES_MAX: Final = 24  # a mark, a number of 64 bits, CRLF
+_HEADER_BYTES_MAX: Final = 24  # a type byte, a 64-bit number, CRLF
 _ARRAY, _STRING = b"*$"
 _LENGTHS: Final = {b"%d" % length: length for length in range(1024)}
 
@@ -50,40 +50,39 @@ class Parser:
     """Takes bytes as they arrive, and gives out one command at a time.
 
     Attributes:
-        command_bytes: of the command that is being read or was given out last, as `CommandLimits`
-            counts.
+        command_bytes: size of the current or last command, counted as for `CommandLimits`.
     """
 
     def __init__(self) -> None:
         self.command_bytes = 0
         self._data = b""
         self._at = 0
-        self._chunks: list[bytes] = []  # not joined to `_data` until they complete something
+        self._chunks: list[bytes] = []  # joined to `_data` once `_wanted_bytes` have arrived
         self._chunks_bytes = 0
-        self._wanted_bytes = 1  # from `_at` on, before it is worth looking again
+        self._wanted_bytes = 1  # bytes needed after `_at` before parsing can go on
         self._words: list[bytes] = []
         self._words_left = 0
 
     @property
     def held_bytes(self) -> int:
-        """The memory of all that was fed and is not given out."""
+        """The memory used by input that `take` has not returned yet."""
         return self._chunks_bytes + len(self._data) + (self._words_left and self.command_bytes)
 
     @property
     def has_input(self) -> bool:
-        """Whether `take` may get any further."""
+        """Whether enough input has arrived for `take` to make progress."""
         return len(self._data) - self._at + self._chunks_bytes >= self._wanted_bytes
 
     def feed(self, data: bytes) -> None:
         """Add bytes that have arrived."""
-        if self._chunks and len(self._chunks[-1]) + len(data) < 1024:  # no object for each byte
+        if self._chunks and len(self._chunks[-1]) + len(data) < 1024:  # merge tiny chunks
             self._chunks[-1] += data
         else:
             self._chunks.append(data)
         self._chunks_bytes += len(data)
 
     def take(self, limits: CommandLimits) -> list[bytes] | None:
-        """The words of the next command, none for an empty one; None if it is not complete.
+        """The words of the next command; [] if it is empty, None if it is incomplete.
 
         Raises:
             Malformed: it is no command, or exceeds the limits.
@@ -101,7 +100,7 @@ class Parser:
         return None
 
     def _short(self, limits: CommandLimits) -> list[bytes] | None:
-        """What `_parse` returns for a short command that is complete and has no CRLF in a word."""
+        """The fast path of `_parse`, for a short, complete command without CRLF in a word."""
         at = self._at
         head, _, rest = self._data[at : at + _SHORT_BYTES].partition(b"\r\n")
         count = _COUNTS.get(head)
@@ -157,7 +156,7 @@ class Parser:
         return words
 
     def _header(self, what: str) -> tuple[int, int]:
-        """The number in the next line, and where the line after it starts; 0 if it has no end."""
+        """The number in the next line, and the offset after that line; (0, 0) if incomplete."""
         data, at = self._data, self._at
         end = data.find(b"\r\n", at, at + _HEADER_BYTES_MAX)
         if end < 0 and len(data) - at < _HEADER_BYTES_MAX:

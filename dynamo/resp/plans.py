@@ -15,7 +15,7 @@ from dynamo.resp.failures import reply_to
 
 
 async def run(client: RedisClient, plans: Sequence[CommandPlan]) -> Iterable[Reply]:
-    """The reply to each plan, rendered when it is taken. Its steps for one key are one update."""
+    """Run the plans, and render each reply lazily. A plan's steps on one key form one update."""
     of_plans = [_key_requests(plan) for plan in plans]
     key_requests = [key_request for some in of_plans for key_request in some]
     order = None
@@ -36,7 +36,7 @@ def _replies(
     of_plans: Sequence[Sequence[Step]],
     rest: Iterator[Done],
 ) -> Iterator[Reply]:
-    """A message is published when its reply is rendered, and so after all earlier key requests."""
+    """Render the replies in order. Rendering publishes messages, so they follow earlier writes."""
     for plan, key_requests in zip(plans, of_plans, strict=True):
         reply = reply_of(client, plan, key_requests, done := [next(rest) for _ in key_requests])
         if isinstance(reply, Failure) and writes(plan):
@@ -46,7 +46,7 @@ def _replies(
 
 
 def joined(plans: Sequence[CommandPlan]) -> CommandPlan:
-    """The plan of an EXEC, whose reply has those of all plans, or is one error if a key fails."""
+    """Join plans for EXEC, which replies with all their replies, or one error if a key fails."""
 
     def render(outcomes: Sequence[Outcome]) -> Reply:
         rest = iter(outcomes)
@@ -73,7 +73,10 @@ def failure(client: RedisClient, error: Failure | DynamoError) -> Failure:
 
 
 def _key_requests(plan: CommandPlan) -> list[Step]:
-    """The keys of a MULTI announce in the order of their last pushes, or else last scripts."""
+    """Group a plan's steps by key.
+
+    Keys with a push or script come last, in the order of their last push, or else last script.
+    """
     by_key: dict[Key, list[Operation]] = {}
     for key, operation in plan.steps:
         by_key.setdefault(key, []).append(operation)
@@ -88,7 +91,7 @@ def _key_requests(plan: CommandPlan) -> list[Step]:
 def reply_of(
     client: RedisClient, plan: CommandPlan, key_requests: Sequence[Step], done: Sequence[Done]
 ) -> Reply:
-    """The reply to a plan whose key requests have ended so."""
+    """The reply to a plan, given the results of its key requests."""
     if len(done) == 1 and not isinstance(done[0], DynamoError):
         return plan.render(done[0])
     if (error := failure_of(key_requests, done)) is not None:

@@ -15,7 +15,7 @@ class RespServer:
     """Serves one node to Redis clients.
 
     Attributes:
-        totals: of its connections.
+        totals: counters over all its connections.
     """
 
     def __init__(self, api: Api, clients: ConnectionRegistry, backlog: int) -> None:

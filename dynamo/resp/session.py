@@ -1,11 +1,12 @@
-"""The commands of one client, from its bytes to those of the replies: logins, pipelines, MULTI.
+"""Turns one client's input into replies: logins, pipelines and MULTI.
 
-Commands that have arrived together are run as one batch, and answered in their order. Those for one
-key keep their order; those for different keys run side by side, so another client may see two keys
-change in another order. Only what announces waits for earlier ones (`api/announcements.py`).
+Commands that arrive together run as one batch, and are answered in order. For example, in the
+pipeline `SET a 1`, `SET b 2`, `GET a`, both SETs start at once, and the GET follows the first. So
+another client may see b change before a. Only list pushes and messages wait for earlier commands on
+other keys (`api/announcements.py`).
 
 Clients send SELECT or MULTI, and go on without looking at the reply. So the rate limit counts only
-keys, and if such a command must be refused for load anyway, the connection ends with it.
+keys, and if overload forces the refusal of such a command, the connection is closed.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -30,7 +31,7 @@ BATCH_MAX: Final = 64
 """Commands of a pipeline that are run together."""
 
 WORDS_MAX: Final = 2**16
-"""Of a command, and of all commands of a MULTI together."""
+"""The most words in one command, and in all commands of a MULTI together."""
 
 BEFORE_LOGIN: Final = CommandLimits(words_max=10, bytes_max=4096, line_bytes_max=4096)
 """Enough for HELLO with a user, a password and a name."""
@@ -38,7 +39,7 @@ BEFORE_LOGIN: Final = CommandLimits(words_max=10, bytes_max=4096, line_bytes_max
 _LINE_BYTES_MAX: Final = 64 * 1024
 
 _OF_HTTP: Final = (b"post", b"host:")
-"""A web page can make a browser send a request whose body has commands. These come before it."""
+"""Words that reveal an HTTP request. A web page could hide Redis commands in its body."""
 
 _FOR_LOAD: Final = (Overloaded, TooManyRequests)
 _WRITES: Final = frozenset({Permission.PUT, Permission.DELETE})
@@ -64,7 +65,7 @@ class RedisSession:
         self.feed = self._parser.feed
         self._limits = CommandLimits(WORDS_MAX, client.api.config.object_bytes_max, _LINE_BYTES_MAX)
         self._transaction: Transaction | None = None
-        self._put_back: Words | None = None  # has to wait for the batch before it
+        self._put_back: Words | None = None  # a parsed command that must wait for the next batch
         self._operations = client.api.operations
         self._batch: list[CommandPlan] = []
         self._batch_bytes = 0
@@ -72,9 +73,10 @@ class RedisSession:
         self._activity = client.totals.activity
         self._calls: list[Call] = []  # the commands of the batch that were not refused
         self._began_s = 0.0
-        self._waiting: tuple[Command, Words, Awaitable[None] | None] | None = None  # ends it
+        # The batch's last command, if the command or its check must be awaited.
+        self._waiting: tuple[Command, Words, Awaitable[None] | None] | None = None
         self._key_request: KeyRequest[Sequence[Outcome]] | None = None
-        self._replies: list[Reply] | None = None  # if it has been run
+        self._replies: list[Reply] | None = None  # set if the batch has run but is not encoded yet
 
     @property
     def is_begun(self) -> bool:
@@ -108,9 +110,9 @@ class RedisSession:
         return self._logins.is_required and self._client.credentials is None
 
     def begin(self, on_done: Callable[[object], None]) -> bool:
-        """Begin the next batch without a task if it is one operation; then `end` must follow.
+        """Start the next batch without a task, if it is a single operation.
 
-        Otherwise `answer` has to.
+        After True the caller must call `end`, and after False `answer`.
         """
         client, batch = self._client, self._batch
         self._collect()
@@ -122,7 +124,7 @@ class RedisSession:
         return self._key_request is not None
 
     def end(self, *, may_send: bool) -> bytes | None:
-        """The reply to what was begun, if it is a short one. Otherwise `answer` has to follow."""
+        """The reply to the operation from `begin`, if short. After None, `answer` must follow."""
         client, key_request, self._key_request = self._client, self._key_request, None
         if key_request is None:
             return None
@@ -167,7 +169,7 @@ class RedisSession:
         return encoded
 
     def _end_batch(self) -> None:
-        """Its commands ran side by side, so each has taken as long as all."""
+        """Record statistics and clear the batch. Each command counts with the batch's duration."""
         client, calls = self._client, self._calls
         if calls:
             # As in Redis, the time for which a pop has waited does not count.
@@ -180,7 +182,7 @@ class RedisSession:
         self._batch_bytes = 0
 
     def _collect(self) -> None:
-        """Plan the commands that have arrived, up to one that has to be waited for."""
+        """Plan the commands that have arrived, stopping at the first that must be awaited."""
         client = self._client
         self._began_s = self._stopwatch_s()
         for _ in range(BATCH_MAX):
@@ -209,7 +211,7 @@ class RedisSession:
             run = [(command, words)] if transaction is None else []
             if transaction is not None and command.name == "exec":
                 run = transaction.queued
-            # A script does work also without a key.
+            # A script counts against the rate limit even if it has no key.
             self._count(max(len(plan.steps), sum([bool(one.needs) for one, _ in run])))
         self._batch.append(plan)
         self._calls.append((command, words, plan))

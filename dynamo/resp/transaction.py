@@ -14,7 +14,7 @@ from dynamo.resp.parser import CommandLimits
 
 @dataclass(slots=True)
 class Transaction:
-    """What a client has queued, and the permissions that this needs."""
+    """The commands that a client has queued, and the permissions that they need."""
 
     queued: list[tuple[Command, Words]] = field(default_factory=list)
     needs: set[Permission] = field(default_factory=set)
@@ -23,7 +23,7 @@ class Transaction:
     is_aborted: bool = False
 
     def add(self, command: Command, words: Words, size_bytes: int, limits: CommandLimits) -> None:
-        """Queue a command. Raises a `Failure` if all together exceed the limits of one."""
+        """Queue a command. Raises a `Failure` if the MULTI exceeds a single command's limits."""
         self.words += len(words)
         self.size_bytes += size_bytes
         if self.words > limits.words_max or self.size_bytes > limits.bytes_max:
@@ -34,7 +34,7 @@ class Transaction:
         self.needs.update(command.needs_for(words))
 
     def plan(self, client: RedisClient) -> CommandPlan:
-        """The plan of its EXEC. Raises a `Failure` if it is aborted."""
+        """The plan for EXEC. Raises a `Failure` if the transaction is aborted."""
         if self.is_aborted:
             raise Failure("EXECABORT Transaction discarded because of previous errors.")
         all_plans = []

@@ -1,4 +1,4 @@
-"""COMMAND: the table of commands as Redis describes its own. All of it follows from the rows."""
+"""COMMAND: describes the commands in Redis's format, derived from the command table."""
 
 from collections.abc import Callable, Sequence
 from functools import cached_property
@@ -17,7 +17,7 @@ _ADMIN: Final = frozenset({Permission.OBSERVE, Permission.OPERATE})
 _OF_ONE_KEY: Final = _WRITES | {Permission.GET}
 
 _NO_KEYS: Final = (0, 0, 0)
-_KEY_COUNT_AT: Final = 2  # of a script
+_KEY_COUNT_AT: Final = 2  # the index of `numkeys` in EVAL
 
 _CATEGORIES: Final = {b"write": b"@write", b"readonly": b"@read", b"admin": b"@admin"}
 
@@ -30,7 +30,7 @@ class Catalogue:
 
     @cached_property
     def _by_name(self) -> dict[bytes, CommandSpec[Any]]:
-        """With a row for each command that only has subcommands."""
+        """The rows by name, plus a row for each command that has only subcommands."""
         rows = {row.name.encode(): row for row in self._rows()}
         families = (name.partition(b"|")[0] for name in rows if b"|" in name)
         return {name: CommandSpec[Any](name.decode(), -2, ()) for name in families} | rows
@@ -107,7 +107,7 @@ def _description(row: CommandSpec[Any]) -> list[Reply]:
     reads = row.name.endswith("_ro") or (bool(needs & _READS) and not writes)
     has = {
         b"write": writes,
-        b"readonly": reads and row.name != "watch",  # it needs the grant, but shows no value
+        b"readonly": reads and row.name != "watch",  # WATCH needs GET but returns no value
         b"admin": bool(needs & _ADMIN),
         b"no_auth": row.needs is None,
         b"movablekeys": bool(_count_at(row)),

@@ -93,5 +93,5 @@ def _line(client: RedisClient, backlog: ConnectionBacklog) -> bytes:
 
 
 def _plain(text: bytes | None) -> str:
-    """A client's text, which cannot begin another field or line."""
+    """Text from a client, with "?" for each character that could start a new field or line."""
     return _NOT_PLAIN.sub(b"?", text or b"").decode()

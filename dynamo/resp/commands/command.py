@@ -1,4 +1,4 @@
-"""What commands know of the client that sends them."""
+"""The per-connection state that commands read and change."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -21,11 +21,11 @@ from dynamo.resp.activity import Activity
 from dynamo.resp.mailbox import Mailbox, MailboxMemory, Outlet
 
 TIMEOUT_S: Final = 4.0
-"""For a command with keys. redis-py and go-redis give up after 5 s, and send it again."""
+"""The timeout of a command with keys. redis-py and go-redis give up after 5 s, and retry."""
 
 
 class ConnectionBacklog(NamedTuple):
-    """What waits on a connection. `queued` is the commands of its MULTI; -1 outside of one."""
+    """A connection's buffered bytes, and the commands queued in its MULTI (-1 outside MULTI)."""
 
     input_bytes: int
     output_bytes: int
@@ -34,13 +34,13 @@ class ConnectionBacklog(NamedTuple):
 
 @dataclass(slots=True)
 class Totals:
-    """Of all connections of a node, since its start.
+    """Totals over all Redis connections of a node, since its start.
 
     Attributes:
-        clients: those that are connected, by their numbers.
+        clients: the connected clients, by their numbers.
         logged: keeps a mistake that clients repeat from filling the log.
         rejected: connections that were closed at once, as there were too many.
-        input_bytes: the large input that waits now.
+        input_bytes: the input now buffered beyond each connection's free allowance.
     """
 
     started_s: float = 0.0
@@ -73,7 +73,7 @@ class Socket(NamedTuple):
 
 
 class WatchedKey(NamedTuple):
-    """A key and its version at the WATCH; None if that has failed."""
+    """A watched key and its version at the time of WATCH; None if the WATCH failed."""
 
     key: Key
     version: int | None
@@ -81,15 +81,15 @@ class WatchedKey(NamedTuple):
 
 @dataclass(slots=True)
 class RedisClient:
-    """What commands know and change of their connection. Times are by `Api.stopwatch_s`.
+    """The state of one connection, as commands see it. Times are from `Api.stopwatch_s`.
 
     Attributes:
         library: what CLIENT SETINFO has told, by the names in CLIENT LIST.
         outlet: its connection, for the `mailbox` that it gets with its first subscription.
         published: counts its messages.
-        deliveries: of its last messages; the replies of their batch wait for them.
+        deliveries: pending deliveries of its messages, which the batch's replies wait for.
         waiter: of its blocking pop, until that is answered.
-        on_wait: tells its connection that there is a new one.
+        on_wait: tells its connection that a blocking pop has begun.
     """
 
     api: Api
@@ -114,22 +114,22 @@ class RedisClient:
     outlet: Outlet | None = None
     mailbox: Mailbox | None = None
     published: int = 0
-    has_failed_write: bool = False  # earlier in the batch whose replies are being rendered
+    has_failed_write: bool = False  # whether an earlier write of the current batch failed
     deliveries: list[asyncio.Event] = field(default_factory=list)
 
     @property
     def only_listens(self) -> bool:
-        """Whether it has subscribed in RESP2, where messages look like replies."""
+        """Whether the client has subscribed in RESP2, where messages look like replies."""
         return bool(self.subscriptions) and self.protocol == 2
 
     def open_mailbox(self) -> Mailbox:
-        """Its mailbox, which is made if it has none."""
+        """The client's mailbox, which is created on first use."""
         assert self.outlet is not None, "only a connection subscribes"
         self.mailbox = self.mailbox or Mailbox(self.outlet, self.totals.mailboxes)
         return self.mailbox
 
     def publish(self, channel: bytes, message: bytes) -> int:
-        """Publish a message that was checked. Returns the number of its receivers."""
+        """Publish a message whose grant was checked. Returns the number of receivers."""
         self.published += 1
         return self.api.pubsub.publish(channel, message, self.deliveries, self.pace)
 
@@ -145,7 +145,7 @@ class RedisClient:
         return key
 
     def may(self, permission: Permission, scope: Scope = ANY) -> bool:
-        """Whether its user has a permission."""
+        """Whether the client's user has a permission."""
         return bool(self.api.logins.granted(self.credentials, (permission,), scope))
 
     def now_ms(self) -> int:
@@ -153,15 +153,15 @@ class RedisClient:
         return self.api.cluster_ms()
 
     def seed(self) -> int:
-        """See `Caller`."""
+        """A seed for commands that choose at random."""
         return self.api.random_bits(63)
 
 
 Runner: TypeAlias = Callable[[RedisClient, Words], Awaitable[Reply]]
-"""A command that runs alone: after all before it, and not in a MULTI."""
+"""Runs a command by itself: after all earlier commands, and outside any MULTI."""
 
 
 def hang_up(client: RedisClient) -> Reply:
-    """Close without a reply. A client tries its next Sentinel after that, but not after errors."""
+    """Close without a reply. Unlike an error, this makes a client try its next Sentinel."""
     client.is_leaving = True
     return Several(())

@@ -15,7 +15,7 @@ from dynamo.resp.commands import subscriptions
 from dynamo.resp.commands.command import RedisClient, hang_up
 
 REDIS_VERSION: Final = "7.0.15"
-"""The version whose replies these are. Clients choose their commands by it."""
+"""The Redis version that this server emulates. Clients choose their commands by it."""
 
 _DEFAULT_USER: Final = b"default"
 _WRONG_PASSWORD: Final = "WRONGPASS invalid username-password pair or user is disabled."
@@ -29,7 +29,7 @@ _SETTINGS: Final = {
     b"slowlog-max-len": b"%d" % activity.SLOW_COMMANDS_MAX,
     b"timeout": b"0",
 }
-"""Those of Redis's settings that tools ask for, with the values that describe this store."""
+"""The Redis settings that tools ask for, with the values that describe this store."""
 
 
 async def hello(client: RedisClient, words: Words) -> Reply:
@@ -81,7 +81,7 @@ async def auth(client: RedisClient, words: Words) -> Reply:
 
 async def _log_in(client: RedisClient, user: bytes, password: bytes) -> None:
     logins = client.api.logins
-    if not logins.applies_to(()):  # as a Redis without passwords
+    if not logins.applies_to(()):  # behave like a Redis without passwords
         if user != _DEFAULT_USER:
             raise Failure(f'{_WRONG_PASSWORD} This node has logins = "off".')
         return
@@ -106,7 +106,7 @@ async def select(client: RedisClient, words: Words) -> Reply:
 
 
 async def reset(client: RedisClient, _: Words) -> Reply:
-    """RESET: as a new connection. The session has ended its MULTI."""
+    """RESET: restore the state of a new connection. The session has already discarded any MULTI."""
     client.name, client.protocol, client.database, client.credentials = None, 2, DATABASES[0], None
     if subscriptions.end_all(client):
         await client.api.pubsub.confirmed()

@@ -1,4 +1,4 @@
-"""INFO, under Redis's names. `Keyspace` is of the whole cluster, and all else is of this node.
+"""INFO, with Redis's field names. `Keyspace` covers the cluster, the other sections this node.
 
 A metric that the node does not have is left out. Only the sections that are asked for are made.
 """
@@ -33,7 +33,8 @@ def info(client: RedisClient, words: Words) -> CommandPlan:
             lines = (f"{name}:{value}\r\n" for name, value in fields.items())
             texts.append(f"# {title}\r\n{''.join(lines)}")
         text = "\r\n".join(texts)
-        # ioredis hangs up on a "replica" whose plain INFO has another role, but accepts none.
+        # ioredis disconnects from a "replica" whose INFO says role:master, but accepts an INFO
+        # without a role.
         if len(words) == 1 and client.library.get(b"lib-name", b"").startswith(b"ioredis"):
             text = text.replace("role:master\r\n", "")
         return Prose(text.encode())
@@ -44,7 +45,7 @@ def info(client: RedisClient, words: Words) -> CommandPlan:
 def counted(
     client: RedisClient, words: Words, check: Awaitable[None] | None
 ) -> Awaitable[None] | None:
-    """What INFO waits for: the check of its login, and then the count of keys if it shows that."""
+    """What INFO must await: the login check, and then the key counts if it shows them."""
 
     async def count() -> None:
         if check is not None:
@@ -117,7 +118,7 @@ def _commands(client: RedisClient) -> _Fields:
 
 
 def _counts(client: RedisClient) -> dict[str, KeyCount | None]:
-    """Of the databases whose size the client may know."""
+    """The key counts of the databases that the client may see."""
     sees_all = client.may(Permission.OBSERVE)
     return {
         f"db{database.bucket.decode()}": count
@@ -135,7 +136,7 @@ def _keyspace(client: RedisClient) -> _Fields:
 
 
 def _scopes(client: RedisClient) -> _Fields:
-    """A section of its own, since tools take every line of `Keyspace` for a database."""
+    """Scope and accuracy of INFO. Not part of `Keyspace`, where tools expect only databases."""
     counts = _counts(client).values()
     accuracy = "estimated" if any(one and one.is_estimate for one in counts) else "counted"
     if not counts or None in counts:

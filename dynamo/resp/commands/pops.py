@@ -10,7 +10,7 @@ from dynamo.resp.commands.command import TIMEOUT_S, RedisClient, Runner
 
 
 def runner(row: CommandSpec[Caller]) -> Runner | None:
-    """What runs a command alone, if it is such a pop."""
+    """The runner for a blocking or multi-key pop; None for any other command."""
     return partial(_run, row, PARSERS[row.name]) if row.name in PARSERS else None
 
 
@@ -19,7 +19,7 @@ async def _run(
 ) -> Reply:
     request, logins, waiter = parse(client, words), client.api.logins, Waiter()
     login = client.credentials, client.origin
-    logins.count(*login, len(request.keys) - 1)  # the session has counted one
+    logins.count(*login, len(request.keys) - 1)  # the session has charged the first key
     check = partial(logins.check, *login, row.needs_for(words), client.database, keys=0)
     if request.wait_s:
         client.waiter = waiter

@@ -46,11 +46,11 @@ def evaluate(client: RedisClient, words: Words) -> CommandPlan:
         except Overloaded as error:
             return reply_to(error)
         assert isinstance(result, Result), "a script is an update"
-        if result.packed.startswith(_NOT_COMPILED):  # only the node that runs it compiles it
+        if result.packed.startswith(_NOT_COMPILED):  # syntax errors show only when a script is run
             scripts.forget(sha)
         if result.messages and client.has_failed_write and not keys:
             return reply_to(withheld())
-        for channel, message in result.messages:  # its write is acknowledged by now
+        for channel, message in result.messages:  # the script's write is acknowledged by now
             client.api.logins.charge(client.credentials)
             client.publish(channel, message)
         return Encoded(result.packed)
@@ -61,14 +61,14 @@ def evaluate(client: RedisClient, words: Words) -> CommandPlan:
 def fetched(
     client: RedisClient, words: Words, check: Awaitable[None] | None
 ) -> Awaitable[None] | None:
-    """What EVALSHA waits for: the check of its login, and then a script that is not at hand."""
+    """What EVALSHA must await: the login check, and then the fetch of an uncached script."""
     scripts, sha = client.api.scripts, words[1].lower()
 
     async def fetch() -> None:
         if check is not None:
             await check
         scripts.require_usable()
-        client.api.logins.count(client.credentials, client.origin, 1)  # it reads a key
+        client.api.logins.count(client.credentials, client.origin, 1)  # the fetch reads one key
         await scripts.fetch([sha], TIMEOUT_S / 4)
 
     return fetch() if scripts.cached(sha) is None else check

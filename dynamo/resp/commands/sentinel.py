@@ -41,7 +41,7 @@ class _Server(NamedTuple):
 
 def _ranked(client: RedisClient, nodes: Mapping[NodeId, Address]) -> list[_Server]:
     """The nodes in the order in which this client should use them."""
-    host = client.origin.host.removeprefix("::ffff:")  # as a node that listens on IPv4 sees it
+    host = client.origin.host.removeprefix("::ffff:")  # so that IPv4 and IPv6 listeners agree
 
     def score(node: NodeId) -> bytes:
         return hashlib.blake2b(f"{node} {host}".encode(), digest_size=8).digest()
@@ -50,7 +50,7 @@ def _ranked(client: RedisClient, nodes: Mapping[NodeId, Address]) -> list[_Serve
 
 
 def _answer(render: Callable[[RedisClient, Sequence[_Server]], Reply]) -> Runner:
-    """A subcommand whose argument, if it has one, is the master's name."""
+    """Make the runner of a subcommand, which checks the master's name if one is given."""
 
     async def run(client: RedisClient, words: Words) -> Reply:
         api = client.api
@@ -62,7 +62,7 @@ def _answer(render: Callable[[RedisClient, Sequence[_Server]], Reply]) -> Runner
         if servers := _ranked(client, api.readiness.redis_nodes()):
             return render(client, servers)
         if api.serving:
-            api.databases.require_usable()  # then no other Sentinel would know better
+            api.databases.require_usable()  # report this error, since every node would have it
         return hang_up(client)
 
     return run
@@ -73,7 +73,7 @@ def _others(client: RedisClient, servers: Sequence[_Server]) -> Sequence[_Server
 
 
 def _followers(servers: Sequence[_Server]) -> Sequence[_Server]:
-    """The last node that is left is its own replica, since some clients fail without one."""
+    """The nodes to report as replicas. A lone node is its own, since some clients need one."""
     return servers[1 : 1 + OTHERS_MAX] or servers
 
 
@@ -110,7 +110,10 @@ replicas: Final = _answer(_replicas)
 
 
 async def address(client: RedisClient, words: Words) -> Reply:
-    """SENTINEL GET-MASTER-ADDR-BY-NAME name. Sentinel's clients expect null for an unknown one."""
+    """SENTINEL GET-MASTER-ADDR-BY-NAME name.
+
+    Returns null for an unknown name, as clients expect.
+    """
     try:
         return await _address(client, words)
     except Failure:
@@ -124,6 +127,6 @@ async def address(client: RedisClient, words: Words) -> Reply:
 def switch(
     client: RedisClient, before: Mapping[NodeId, Address], now: Mapping[NodeId, Address]
 ) -> None:
-    """Tell a subscriber its node, which may be the same as before."""
+    """Send a subscriber `+switch-master` with the node it should use, even if unchanged."""
     old, new = (_ranked(client, nodes)[0].host_and_port for nodes in (before, now))
     subscriptions.switch_master(client, b" ".join([client.api.cluster_name.encode(), *old, *new]))

@@ -33,7 +33,7 @@ RUNNERS: Final[dict[str, Runner]] = {"sinter": sinter, "sdiff": sdiff}
 
 
 async def _among(client: RedisClient, names: Words, members: set[bytes]) -> list[set[bytes]]:
-    """Those of some members that each of these keys has."""
+    """The intersection of `members` with each of the named sets."""
     if not (names and members):
         return []
     found, refused = await _read(client, names, ByName(Kind.SET, tuple(sorted(members))))
@@ -45,7 +45,7 @@ async def _among(client: RedisClient, names: Words, members: set[bytes]) -> list
 async def _read(
     client: RedisClient, names: Words, query: MemberQuery
 ) -> tuple[dict[bytes, set[bytes]], list[bytes]]:
-    """What each key answers, and the keys whose answer would be too large."""
+    """The selected members of each key, and the keys whose selection would be too large."""
     names, small, large = [*dict.fromkeys(names)], {}, []
     steps = [(client.key(name), [Look(query)]) for name in names]
     done = await client.api.operations.run(steps, TIMEOUT_S, client.memory)

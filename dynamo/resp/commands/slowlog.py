@@ -22,7 +22,7 @@ _WRONG_COUNT: Final = "ERR count should be greater than or equal to -1"
 
 
 def add(client: RedisClient, calls: Sequence[Call], took_s: float) -> None:
-    """Keep commands that were slow."""
+    """Add commands to the slow log."""
     activity, at_s = client.totals.activity, client.api.wall_ms() // 1000
     for call in calls:
         name = call[0].name.upper().encode().split(b"|")
@@ -43,7 +43,7 @@ def add(client: RedisClient, calls: Sequence[Call], took_s: float) -> None:
 
 def _keys_of(call: Call) -> Sequence[bytes]:
     command, words, plan = call
-    if plan is not None:  # also those of an EXEC; none for a command that was only queued
+    if plan is not None:  # an EXEC's plan has all its keys; a queued command's plan has none
         return [*dict.fromkeys(key.key for key, _ in plan.steps[:KEYS_MAX])]
     lists_keys = Permission.LIST_KEYS in (command.needs or ())
     return (words[1:] if lists_keys else keys_in(command, words))[:KEYS_MAX]

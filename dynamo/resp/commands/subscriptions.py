@@ -3,7 +3,7 @@
 A message is published when the reply to its command is rendered. That is after the earlier commands
 of its pipeline and all writes of its MULTI, and never if its EXEC fails.
 
-The channels of a Sentinel belong to the node, which tells each client something else there. They
+Sentinel channels are local to the node, which sends each client its own message on them. They
 need neither a grant nor a level, and wait for no peer.
 """
 
@@ -30,12 +30,14 @@ _OF_SENTINEL: Final = SENTINEL_CHANNELS | {b"[-+]" + event for event in SENTINEL
 _OF_BOTH: Final = frozenset(
     {Topic(b"*", True), *(Topic(one, kind) for one in SENTINEL_EVENTS for kind in (False, True))}
 )
-"""Clients of a Sentinel ask for these too, as Lettuce does for `*`. So they are never refused, and
-without a grant they bring only the messages of the Sentinel."""
+"""Topics that both Sentinel clients (Lettuce uses `*`) and applications subscribe to.
+
+They are never refused, but without a grant they deliver only Sentinel messages.
+"""
 
 _NOTIFICATIONS: Final = (b"__keyspace@", b"__keyevent@", b"__key*", b"__redis__:invalidate")
 
-_PATTERNS_BYTES_MAX: Final = 2**16  # they are parsed without a pause
+_PATTERNS_BYTES_MAX: Final = 2**16  # bounded, since parsing them blocks the event loop
 
 _WHILE_SUBSCRIBED: Final = frozenset(
     {"subscribe", "psubscribe", "unsubscribe", "punsubscribe", "ping", "quit", "reset"}
@@ -45,7 +47,7 @@ _WHILE_SUBSCRIBED: Final = frozenset(
 def admitted(
     client: RedisClient, words: Words, check: Awaitable[None] | None
 ) -> Awaitable[None] | None:
-    """Check and count a PUBLISH after its login, so that a refusal discards its MULTI."""
+    """Check grant and rate limit before a PUBLISH is queued, so that a refusal aborts its MULTI."""
 
     def admit() -> None:
         client.api.pubsub.require_usable()
@@ -121,7 +123,7 @@ def subscribe(*, is_pattern: bool) -> Runner:
 
 
 def _is_of_cluster(client: RedisClient, topic: Topic) -> bool:
-    """Whether a subscription gets the messages of clients. Raises if it is refused."""
+    """Whether a topic gets published messages, not just Sentinel's. Raises if it is refused."""
     pubsub = client.api.pubsub
     if topic.name in _OF_SENTINEL:
         return False
@@ -160,7 +162,7 @@ def unsubscribe(*, is_pattern: bool) -> Runner:
 
 
 def end_all(client: RedisClient) -> bool:
-    """End the subscriptions of a connection. Returns whether the peers are told of any."""
+    """End a connection's subscriptions. Returns whether any of them was cluster-wide."""
     topics, client.subscriptions = [*client.subscriptions], {}
     return _end(client, topics)
 
@@ -184,7 +186,7 @@ def require_allowed(client: RedisClient, command: str) -> None:
 
 
 def needs_no_quorum(client: RedisClient) -> bool:
-    """Whether a connection is used for messages, which a node that is cut off still carries."""
+    """Whether a connection is used for pub/sub, which also works on a node without a quorum."""
     return client.last_command in ("publish", "pubsub|numsub") or any(
         topic.name not in _OF_SENTINEL and topic not in _OF_BOTH for topic in client.subscriptions
     )

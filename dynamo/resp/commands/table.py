@@ -33,10 +33,10 @@ class Command(CommandSpec[RedisClient], frozen=True):
     """A row of the table. One with neither `plan` nor `run` is carried out by the session.
 
     Attributes:
-        run: carries it out alone. If it has a `plan` too, that is for a MULTI.
+        run: runs the command outside any batch. Inside a MULTI, `plan` is used instead.
         is_for_all: it needs its permissions on all databases.
         changes_connection: it changes what later commands mean.
-        waits_for: adds to the check of its login what must be done before it is planned.
+        waits_for: extends the login check with work that must precede planning.
     """
 
     run: Runner | None = None
@@ -71,7 +71,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command("client|id", 2, _LOGIN, lambda client, _: ready(client.number)),
     Command("config|get", -3, _LOGIN, handshake.config_get),
     Command("multi", 1, _LOGIN, changes_connection=True),
-    Command("exec", -1, _LOGIN),  # an argument ends the MULTI too
+    Command("exec", -1, _LOGIN),  # any arity, since a malformed EXEC must also end the MULTI
     Command("discard", 1, _LOGIN),
     Command("watch", -2, _GET, run=watching.watch, keys=(1, -1, 1), changes_connection=True),
     Command("unwatch", 1, _LOGIN, watching.unwatch),
@@ -157,7 +157,7 @@ _REFUSED: Final = {
 }
 
 _NO_CLUSTER: Final = (b"cluster", b"readonly", b"readwrite")
-"""Clients probe with these, as with subcommands of CLIENT, and look for Redis's own error."""
+"""Clients probe for Redis Cluster with these commands, and expect Redis's exact error."""
 
 _BY_NAME: Final = {command.name.encode(): command for command in COMMANDS}
 _FAMILIES: Final = {name.partition(b"|")[0] for name in _BY_NAME if b"|" in name}

@@ -19,7 +19,7 @@ _ACROSS_KEYS = "since this store has no transactions across keys"
 
 
 async def watch(client: RedisClient, words: Words) -> Reply:
-    """WATCH key. If it fails, so does the next EXEC: its client may not have waited for this."""
+    """WATCH key. If it fails, the next EXEC fails too, since the client may have pipelined both."""
     key, before = client.key(words[1]), client.watched
     kept = before if before and before.version is not None else None
     client.watched = WatchedKey(key, None)
@@ -40,13 +40,13 @@ def unwatch(client: RedisClient, _: Words) -> CommandPlan:
 
 
 def in_order(plan: CommandPlan, watched: WatchedKey) -> CommandPlan:
-    """Order the reads of the watched key. A plain one may show a write that follows the EXEC."""
+    """Make reads of the watched key ordered. A plain read could see a write ordered after EXEC."""
     reads = any(key == watched.key and type(one) is Look for key, one in plan.steps)
     return _checking(plan, watched.key, None) if reads and watched.version is not None else plan
 
 
 def if_unchanged(plan: CommandPlan, watched: WatchedKey) -> CommandPlan:
-    """The plan of an EXEC after a WATCH. Raises a `Failure` if that cannot guard it."""
+    """The plan of an EXEC after a WATCH. Raises a `Failure` if the WATCH cannot protect it."""
     if watched.version is None:
         raise Failure("EXECABORT Transaction discarded because its WATCH has failed.")
     for key, operation in plan.steps:
