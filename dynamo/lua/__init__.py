@@ -1,1 +1,1 @@
-"""Runs the scripts of clients in Lua 5.1, as Redis has it, within bounds. Only this uses `lupa`."""
+"""Runs clients' Lua 5.1 scripts within time and memory limits. No other package uses `lupa`."""

@@ -29,18 +29,24 @@ from dynamo.core.datatypes.operations import Script
 from dynamo.core.steps import Steps
 
 BYTES_MAX: Final = 4 * 2**20
-"""A script can count on so much memory. Its arguments and each reply have at most so much."""
+"""The memory guaranteed to a script, and the size limit of its arguments and of each reply."""
 
 _KEPT_BYTES_MAX: Final = BYTES_MAX // 2
 _HEAP_BYTES_MAX: Final = 3 * BYTES_MAX
-"""A script's values, Lua's buffer for joining them, and what is kept of earlier scripts."""
+"""The heap limit: a script's values, Lua's concatenation buffer, and earlier scripts' remains."""
 
 _ALLOCATED_BYTES_MAX: Final = 2 * _HEAP_BYTES_MAX + 2 * BYTES_MAX
-"""Garbage is collected when the heap has doubled, and one instruction comes before that."""
+"""The hard limit.
 
-_ELEMENT_BYTES: Final = 40  # in Lua, besides those of a string
+The heap may double, and one more instruction run, before garbage is collected.
+"""
+
+_ELEMENT_BYTES: Final = 40  # Lua's memory overhead for each table element
 _ELEMENTS_AT_ONCE: Final = 64
-"""Lua 5.1 hashes only some bytes of a long string, so similar ones enter it in quadratic time."""
+"""The deadline is checked each time this many elements have been passed to Lua.
+
+Lua 5.1 hashes only some bytes of a long string, so interning similar strings takes quadratic time.
+"""
 
 _SCRIPT_STEPS: Final = 10
 _NEW_RUNTIME_STEPS: Final = 2000
@@ -64,8 +70,8 @@ _MANY_PARAMETERS: Final = re.compile(rb"\bfunction\b[\w\s.:]*+\((?:\s*+\w++\s*+,
 class Sandbox:
     """An `Interpreter`. One CPU clock covers all work for a script, in Lua and in Python.
 
-    Time becomes steps in whole hundredths of a second, so that usual scripts take the same steps
-    on every machine, and simulations repeat.
+    CPU time is converted to work steps in whole units of 10 ms, so that usual scripts take the same
+    steps on every machine, and simulations repeat.
 
     Attributes:
         uncounted_s: CPU time of earlier scripts that no steps cover yet; less than 10 ms.
@@ -88,7 +94,7 @@ class Sandbox:
             self._require_compiled(source)
 
     def run(self, script: Script, call: Call, seed: int, work: Steps) -> bytes:
-        """See `Interpreter`."""
+        """Run a script and return its encoded reply; see `Interpreter`."""
         with self._timed(work):
             self._require_compiled(script.source)
             self._given_bytes = 0
@@ -98,7 +104,7 @@ class Sandbox:
                 failure, reply = self._run(
                     script.source, keys, arguments, script.protocol, seed, left_s
                 )
-            except lua51.LuaError:  # it has no memory left to handle its error
+            except lua51.LuaError:  # Lua ran out of memory while handling an error
                 failure, reply, self._runtime = _TOO_LARGE.encode(), None, None
         self._call, bug, self._bug = None, self._bug, None
         if bug is not None:
@@ -112,7 +118,7 @@ class Sandbox:
 
     @contextmanager
     def _timed(self, work: Steps) -> Iterator[None]:
-        """Python's collector waits meanwhile, since its pause would count against the script."""
+        """Charge CPU time to `work`. Python's GC is off, so a script never pays for its pauses."""
         if work.steps >= STEPS_MAX:
             raise Failure(TOO_LONG)
         if self._runtime is None or self._runtime.get_memory_used() > _KEPT_BYTES_MAX:
@@ -166,7 +172,7 @@ class Sandbox:
         self._compiled.clear()
 
     def _answer(self, question: bytes, given: Any = None) -> tuple[object, bytes | None]:  # noqa: ANN401
-        """A value for the script, and a reason to end the script.
+        """Handle a call from Lua. Returns a value, and an error if the script must be aborted.
 
         `given` is the table of a command's words, or the text to hash.
         It raises nothing, since the script would get the exception as an object of Python.
