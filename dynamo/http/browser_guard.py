@@ -1,4 +1,4 @@
-"""Refuses requests that a web page of another site makes a browser send. Pure.
+"""Refuses cross-site requests from browsers (CSRF and DNS rebinding). Pure.
 
 A visitor's browser can reach the nodes in its network, and any page can make it send requests.
 Browsers add headers that a page cannot forge:
@@ -30,7 +30,7 @@ _NO_PAGE: Final = "none"
 _PORTS: Final = {"http": 80, "https": 443}
 
 _HOST_CHARS_MAX: Final = 300
-"""Host names have at most 253. Longer headers are not cached."""
+"""Host names have at most 253 characters. Longer headers are not cached."""
 
 _UNKNOWN_HOST: Final = (
     "Host must be an address, localhost, or a name that http_names in the node's settings lists"

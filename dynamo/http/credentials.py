@@ -7,7 +7,7 @@ from dynamo.http.request import Headers
 
 
 def credentials_in(headers: Headers) -> LoginCredentials | None:
-    """None without the header, or with a malformed one. The password may have colons."""
+    """The Basic credentials; None if missing or malformed. The password may contain colons."""
     scheme, _, encoded = headers.get("Authorization", "").partition(" ")
     try:
         user, colon, password = binascii.a2b_base64(encoded.strip(), strict_mode=True).partition(

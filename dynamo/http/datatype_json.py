@@ -31,7 +31,7 @@ CHANGES_MAX: Final = 2 * MEMBERS_MAX
 """Members and fields that one request may name: enough to replace all of a key."""
 
 PATHS_BYTES_MAX: Final = 32 * 2**20
-"""Each operation is sent to its coordinator with the names of all maps around its field."""
+"""The limit on all field paths of an update, since each operation is sent with its full path."""
 
 _SIGNS: Final = {"increment": 1, "decrement": -1}
 _QUOTED_CHARS_MAX: Final = 200
@@ -56,7 +56,7 @@ def parse_update(body: bytes, kind: Kind, precision: int) -> Update:
     parser = _Parser(kind, precision, has_context=context is not None)
     try:
         operations = parser.operations(kind, (), said)
-    except RecursionError:  # while a wrong part is quoted
+    except RecursionError:  # raised while quoting invalid JSON for an error message
         raise BadRequest("Couldn't decode JSON: it is nested too deeply") from None
     if kind is Kind.MAP and sum(map(_path_bytes, operations)) > PATHS_BYTES_MAX:
         raise BadRequest(
@@ -71,7 +71,7 @@ def _path_bytes(operation: Operation) -> int:
 
 
 class _Parser:
-    """Translates the JSON for one key. Each method gets the path of a field and its part."""
+    """Translates the JSON update of one key. Each method gets a field's path and its JSON."""
 
     def __init__(self, kind: Kind, precision: int, *, has_context: bool) -> None:
         self._kind = kind
@@ -97,7 +97,7 @@ class _Parser:
                     added = [name for _, names in self._steps(said, ("add",)) for name in names]
                     return [Observe(tuple(added), self._precision)]
             return self._set(path, said, ("add", "remove") if kind is Kind.SET else ("add",))
-        except ValueError:  # also a lone surrogate
+        except ValueError:  # includes text with a lone surrogate
             quoted = to_json(said).decode()[:_QUOTED_CHARS_MAX]
             raise BadRequest(f"Invalid operation on datatype '{kind}': {quoted}") from None
 
@@ -137,7 +137,7 @@ class _Parser:
                     raise ValueError
 
     def _map(self, path: Path, said: object) -> Iterator[Operation]:
-        """Removals come first, so a field that is removed and updated begins anew."""
+        """The operations on a map. Removals come first, so a removed and updated field is reset."""
         if not isinstance(said, dict) or said.keys() - {"update", "remove"}:
             raise ValueError
         if len(path) >= DEPTH_MAX:
@@ -162,7 +162,7 @@ class _Parser:
 
     def _count(self, changes: int) -> None:
         self._changes += changes
-        if self._changes > CHANGES_MAX + 1:  # the key itself is one
+        if self._changes > CHANGES_MAX + 1:  # the key itself counts as one change
             raise BadRequest(f"a request names at most {CHANGES_MAX} members and fields")
 
 
@@ -214,7 +214,7 @@ def _context(said: object) -> dict[Actor, int] | None:
 
 
 def _without_repeats(pairs: list[tuple[str, object]]) -> dict[str, object]:
-    """Of a name that is given twice, only one would have an effect."""
+    """Build a JSON object. Duplicate names are refused, since only one would take effect."""
     found = dict(pairs)
     if len(found) < len(pairs):
         raise ValueError("an object has the same name twice")

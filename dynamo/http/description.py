@@ -1,4 +1,4 @@
-"""The whole description, as `/openapi.json` has it. Pure."""
+"""The OpenAPI document that `/openapi.json` serves. Pure."""
 
 import json
 from collections.abc import Mapping
@@ -48,7 +48,7 @@ _SCHEMAS: Final[Mapping[str, Json]] = {
 
 
 def document(version: str) -> Json:
-    """The description as an object; `version` is that of this program."""
+    """The OpenAPI document, for this version of the program."""
     return {
         "openapi": "3.1.0",
         "info": {
@@ -82,5 +82,5 @@ def _paths() -> dict[str, dict[str, Json]]:
 
 @cache
 def document_bytes(version: str) -> bytes:
-    """The description as JSON; made at the first request."""
+    """The OpenAPI document as JSON, built on first use."""
     return json.dumps(document(version), separators=(",", ":")).encode()

@@ -1,8 +1,8 @@
 """What happens to every request: admission, handler, errors, limits.
 
 A connection reads a `HttpRequest`, calls `admit` and `handle`, awaits `answer`, and sends what that
-returns. If the request is one key request, it begins that instead, and calls `answer_now` at its
-end.
+returns. If the handler returns a single key request, the connection starts it without a task, and
+calls `answer_now` when it ends.
 """
 
 import logging
@@ -27,7 +27,7 @@ from dynamo.http.router import Router
 log = logging.getLogger(__name__)
 
 AT_ONCE_BYTES_MAX = 16 * 1024
-"""An answer of this size does not fill an empty buffer, so nobody has to wait until it is sent."""
+"""An answer up to this size fits an empty write buffer, so it is sent without waiting."""
 
 OnSent = Callable[[], None]
 """Called once an answer is sent, or never will be."""
@@ -113,9 +113,7 @@ class Dispatcher:
     def answer_now(
         self, request: HttpRequest, ended: PendingReply
     ) -> HttpReply | Awaitable[HttpReply]:
-        """The answer to a key request that has ended, if it is a small one; else what `answer`
-        takes.
-        """
+        """The reply to a finished key request if it is small; else an awaitable for `answer`."""
         key_request = ended.key_request
         if key_request.size_bytes > AT_ONCE_BYTES_MAX or key_request.return_state:
             return ended
@@ -130,14 +128,14 @@ class Dispatcher:
 
     def _failed(self, request: HttpRequest, error: Exception) -> HttpReply:
         reply = self.error_reply(error, request.method)
-        error.__traceback__ = None  # its frames hold the value, and the future of the error
+        error.__traceback__ = None  # the traceback keeps the value and the error's future alive
         is_script = reply.status == 401 and request.headers.get("X-Requested-With")
         return without_challenge(reply) if is_script else reply
 
     async def answer(
         self, request: HttpRequest, handled: Awaitable[HttpReply | Stream]
     ) -> tuple[HttpReply | Stream, OnSent | None]:
-        """The answer that `handle` has promised, and what to call once it is sent."""
+        """Await the result of `handle`. Returns the reply, and a callback for after it is sent."""
         try:
             try:
                 reply = await handled
@@ -219,7 +217,7 @@ class Dispatcher:
         return self._api.epoch
 
     def common_lines(self, request: HttpRequest | None) -> str:
-        """The header lines that any answer to this request has; None for one that was not read."""
+        """The header lines of every answer. `request` is None if it could not be read."""
         now_s = self._api.wall_ms() // 1000
         if now_s != self._date_s:
             self._date_s = now_s
@@ -234,7 +232,7 @@ class Dispatcher:
     # -- admission -------------------------------------------------------------------------------
 
     def admit(self, request: HttpRequest) -> HttpReply | None:
-        """Refuse a request; or return None, and then `admission.end` must follow in the end."""
+        """The refusal of a request, or None if it is admitted; then `admission.end` must follow."""
         admission = self.admission
         if admission.is_closed and (admission.is_full or is_data_path(request.raw_path)):
             return self.refuse(request.method)

@@ -51,7 +51,7 @@ _UNTYPED: Final = frozenset({"PW", "node_confirms"})
 """Riak answers these errors to a DELETE as `text/html`."""
 
 _BEYOND_N_HEADS: Final = {"PUT": PLAIN, "POST": PLAIN, "DELETE": HTML}
-"""Riak's content types for a quorum above `n_val`; that of a read has none."""
+"""Riak's content types for the error "quorum above `n_val`", by method. A read has none."""
 
 _CHALLENGE: Final = 'WWW-Authenticate: Basic realm="Riak"\r\n'
 
@@ -94,7 +94,7 @@ def reply_to(error: DynamoError, method: str) -> HttpReply:
 
 
 def _access_refused(error: AccessRefused) -> HttpReply:
-    """The answer in Riak's status and words; it has no rate limits."""
+    """The refusal with Riak's status and text. Riak has no rate limits, and so no 429."""
     match error:
         case InsecureConnection():
             return text(426, _NEEDS_TLS)
@@ -108,7 +108,7 @@ def _access_refused(error: AccessRefused) -> HttpReply:
 
 
 def without_challenge(reply: HttpReply) -> HttpReply:
-    """A 401 for a page that asks for the login itself: a browser shows no dialog for it."""
+    """A 401 without `WWW-Authenticate`, so that the browser shows no login dialog of its own."""
     return reply._replace(head=reply.head.replace(_CHALLENGE, ""))
 
 

@@ -148,9 +148,7 @@ def _coding_of(accept_encoding: str) -> str | None:
 
 def _coding(accept_encoding: str) -> str | None:
     """The preferred one of gzip and identity, None if neither; for `*` alone it is identity."""
-    ranked = dict(
-        reversed(_ranked(accept_encoding))
-    )  # of entries with the same name the first counts
+    ranked = dict(reversed(_ranked(accept_encoding)))  # the first duplicate wins
     others = ranked.get("*")
     identity = ranked.get("identity", 1.0 if others is None else others)
     gzip = ranked.get("gzip", 0.0 if others is None or identity else others)
@@ -232,7 +230,7 @@ def _matching(tags: str, tag: str, *, weak: bool) -> str | None:
 
 
 def cached_tag(headers: Headers, tag: str) -> str | None:
-    """The form of `tag` under which the client has an answer already; None if it names none."""
+    """The plain or gzip form of `tag` that `If-None-Match` lists; None if it lists neither."""
     return _matching(headers.get("If-None-Match", ""), tag, weak=True)
 
 
@@ -251,7 +249,7 @@ def seconds_of(date: str | None) -> int | None:
 
 
 def wanted_range(headers: Headers, tag: str) -> str | None:
-    """The header `Range`, unless `If-Range` says that the client has parts of other bytes.
+    """The `Range` header, unless `If-Range` names another version of the value.
 
     Only the tag of the plain value matches. A date never does: two writes can share a second.
     """

@@ -37,7 +37,7 @@ _BAD_SYNC = (
     + " " * 67
     + "one,all]"
 )
-"""With Riak's line breaks."""
+"""Riak's error text, including its line breaks."""
 
 _CACHED_CHARS_MAX = 128  # longer queries are not cached
 
@@ -196,8 +196,8 @@ def _flag(name: str, given: Mapping[str, str], wrong: list[str]) -> bool | None:
 
 
 def _lifetime(given: Mapping[str, str], wrong: list[str]) -> dict[str, float]:
-    """`ttl_s` and `ttl_jitter`, as far as they are given."""
-    if "ttl" in given:  # ignored, it would keep for ever what its client wants gone
+    """The parameters `ttl_s` and `ttl_jitter`, if given."""
+    if "ttl" in given:  # ignoring it would store forever a value that is meant to expire
         wrong.append("there is no query parameter ttl: use ttl_s, in seconds")
     numbers = {
         name: float(given[name]) if _NUMBER.fullmatch(given[name]) else math.nan

@@ -29,7 +29,7 @@ class Style(enum.IntEnum):
 
 
 class PathNames(msgspec.Struct, frozen=True):
-    """The names in a path; those that it lacks are empty."""
+    """The names in a path. A name that the path lacks is empty."""
 
     style: Style = Style.BUCKETS
     bucket_type: bytes = DEFAULT_BUCKET_TYPE
@@ -59,16 +59,16 @@ _T = TypeVar("_T")
 
 
 class Paths(Generic[_T]):
-    """Finds what belongs to the template that a path fits, such as `/buckets/{bucket}/props`."""
+    """Maps a path to the entry of the template that it matches, e.g. `/buckets/{bucket}/props`."""
 
     def __init__(self, templates: Mapping[str, _T]) -> None:
         self._templates = [(path.split("/")[1:], found) for path, found in templates.items()]
         self._templates.sort(key=lambda entry: [part in _FIELDS for part in entry[0]])
-        # All keys of a bucket have one parent, which is so matched and decoded only once.
+        # All keys of a bucket share a parent path, so the cache matches and decodes it only once.
         self._cached_below = lru_cache(maxsize=1024)(self._below)
 
     def resolve(self, path: str) -> tuple[_T, PathNames] | None:
-        """What belongs to a path, and the names in it; None if no template fits.
+        """The entry for a path, and the names in the path; None if no template matches.
 
         Args:
             path: as it was sent, without the query.
@@ -89,7 +89,7 @@ class Paths(Generic[_T]):
         return None
 
     def _below(self, parent: str) -> list[tuple[str, _T, PathNames]]:
-        """The templates with one part more than a path: that part, and the names so far."""
+        """For each template one segment below `parent`: that segment, its entry, and the names."""
         given = [part for part in parent.split("/") if part]
         fitting = []
         for parts, found in self._templates:

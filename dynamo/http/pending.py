@@ -1,4 +1,4 @@
-"""The answer to a request that is one key request, for which a connection needs no task."""
+"""A reply that waits for a single key request, so that the connection needs no task for it."""
 
 from collections.abc import Awaitable, Callable, Generator
 from typing import Any, TypeVar
@@ -12,9 +12,7 @@ _T = TypeVar("_T")
 
 
 class PendingReply(Struct):
-    """A key request that has not begun, and what makes the answer of its result. It can be
-    awaited too.
-    """
+    """An unstarted key request, and the function that renders its result. It is awaitable."""
 
     key_request: KeyRequest[Any]
     render: Callable[[Any], HttpReply]

@@ -14,7 +14,7 @@ from dynamo.http.paths import PathNames, Style
 
 _DIGITS: Final = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 DRAWN_BITS: Final = 161
-"""Random bits in a drawn name; they fit into 27 digits of base 62."""
+"""Random bits in a generated name; they fit into 27 digits of base 62."""
 
 _DRAWN_DIGITS: Final = 27
 _TWO_DIGITS: Final = tuple(f"{number:02}" for number in range(60))

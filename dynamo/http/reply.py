@@ -55,7 +55,7 @@ def page(status: int, head: str = "") -> HttpReply:
 
 
 async def at_once(reply: HttpReply) -> HttpReply:
-    """An answer that is known already, for a caller that awaits one."""
+    """Wrap a finished reply in an awaitable."""
     return reply
 
 
@@ -83,6 +83,6 @@ NOT_IMPLEMENTED = page(501)
 
 NOT_FOUND = text(404, "not found\n")
 
-# They have a content type without a body, because Riak's clients read that header always.
+# These have no body but a Content-Type, because Riak's clients always read that header.
 DELETED = HttpReply(204, HTML + VARY)
 CHANGED = HttpReply(204, JSON + VARY)

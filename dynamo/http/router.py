@@ -1,4 +1,4 @@
-"""Finds the handler for a request in the table of routes, and refuses what no handler may see."""
+"""Finds a request's handler in the route table, after checking origin, readiness and grants."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial

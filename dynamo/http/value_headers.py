@@ -32,7 +32,7 @@ _LINK = re.compile(
 _LINK_UP = re.compile(r"\s*<(?:/buckets|/riak)/([^/>]+)>\s*;\s*rel=\"up\"\s*")
 
 FIELDS_CHARS_MAX = 2**20
-"""A header names a field once, and a value stores it with each of its terms."""
+"""The limit on index field names in total: a value repeats the field name for each term."""
 
 _WRONG_TERMS_MAX = 16  # each line of the error repeats its field, which may be long
 
@@ -63,7 +63,7 @@ def context_of(headers: Headers, name: str = VCLOCK) -> Context | None:
 
 
 def is_media_type(content_type: str) -> bool:
-    """Whether it has the form `type/subtype`, whatever follows."""
+    """Whether a content type begins with `type/subtype`."""
     return _MEDIA_TYPE.match(content_type) is not None
 
 

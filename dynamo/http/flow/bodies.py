@@ -1,4 +1,4 @@
-"""Bodies of requests: read whole, within a time, a size, and a total size of all of them."""
+"""Reads request bodies, with limits on time, on each body's size, and on their total size."""
 
 import asyncio
 from io import BytesIO
@@ -12,7 +12,7 @@ BODY_S_MAX = 120.0
 """How long a body may take to arrive: enough for 50 MiB at 3.5 Mbit/s."""
 
 _PARTIAL = text(400, "Content-Range is not supported: send the whole value in one request\n")
-"""RFC 9110, 14.5. `curl -C` resumes an upload with it, and the part would replace the value."""
+"""Refuses partial uploads (`curl -C`), whose part would replace the value (RFC 9110, 14.5)."""
 
 
 class BodyReader:
@@ -42,7 +42,7 @@ class BodyReader:
         """The whole body, or the answer to a body that is partial, too large, slow or broken.
 
         Args:
-            request: whose body.
+            request: the request whose body is read.
             within_s: how long it may take to arrive, if less than `BODY_S_MAX`.
 
         Raises:

@@ -17,13 +17,13 @@ from dynamo.http.negotiation import GZIP_TAG
 from dynamo.http.reply import VARY, VARY_SIBLINGS, HttpReply, Stream
 
 LEVEL: Final = 1
-"""Of 9. Levels 2 to 4 take up to three times as long and save a tenth."""
+"""The zlib level, from 1 to 9. Levels 2 to 4 take up to three times as long and save a tenth."""
 
 LOOP_BYTES_MAX: Final = 64 * 1024
 """Longer answers are compressed in a thread; this much blocks the event loop for about 1 ms."""
 
 AT_ONCE_MAX: Final = 2
-"""Threads. Each holds one answer twice, plain and compressed."""
+"""The number of threads. Each holds one answer twice, plain and compressed."""
 
 # A stream takes 48 KiB, and 2 us to begin. zlib's defaults, 15 and 8, take 256 KiB and 45 us, and
 # make text a sixth smaller.
@@ -65,7 +65,7 @@ class Compressor:
         return reply._replace(head=_packed_head(reply.head), body=body)
 
     async def _pieces(self, chunks: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
-        """Compress each chunk to its end, so that a client can decode it as soon as it arrives."""
+        """Flush after each chunk, so that a client can decode it as soon as it arrives."""
         packer = _packer()
         async with aclosing(chunks):
             async for chunk in chunks:

@@ -1,4 +1,4 @@
-"""Answers: status, headers and body. Pure."""
+"""OpenAPI descriptions of responses: status, headers and body. Pure."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -64,7 +64,7 @@ VERSION: Final = (*SIBLINGS, "Link", "Content-Encoding")
 
 
 def bodies(**schemas: str) -> Json:
-    """Media types (their slash written as `_`) and the names of what they hold."""
+    """An OpenAPI content map, from media types (with `_` for the slash) and schema names."""
     return {
         kind.replace("_", "/", 1): {"schema": named(schema)} for kind, schema in schemas.items()
     }
@@ -88,7 +88,7 @@ def answer(
     headers: Sequence[str] = (),
     links: Json | None = None,
 ) -> Json:
-    """One answer.
+    """An OpenAPI response.
 
     Raises:
         KeyError: there is no description of one of the headers.
@@ -104,7 +104,7 @@ def answer(
 
 
 def in_json(description: str, schema: str) -> Json:
-    """One answer in JSON, in forms that `Accept` chooses between."""
+    """A JSON response with a `Vary` header."""
     return answer(description, json_of(schema), ("Vary",))
 
 
@@ -185,7 +185,7 @@ RESPONSES: Final[Mapping[str, Json]] = {
 
 
 def shared(name: str) -> Json:
-    """A reference to one of them.
+    """A reference to an entry of `RESPONSES`.
 
     Raises:
         KeyError: there is none of that name.
@@ -201,7 +201,7 @@ ALWAYS: Final[Answers] = {
 """The answers that every operation has."""
 
 WITH_FORMS: Final[Answers] = {**ALWAYS, "406": shared("NotAcceptable")}
-"""Those of reads whose format depends on `Accept`."""
+"""The responses of reads whose format depends on `Accept`."""
 
 WHEN_WRITING: Final[Answers] = {
     **ALWAYS,
@@ -217,7 +217,7 @@ WITH_BODY: Final[Answers] = {
 
 
 def with_empty(answers: Answers) -> Answers:
-    """The same answers to HEAD: status and headers without a body."""
+    """These responses without their bodies, for HEAD."""
     return {status: _without_body(said) for status, said in answers.items()}
 
 

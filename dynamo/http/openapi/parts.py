@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Final
 
 Json = Mapping[str, object]
-"""A part of the description."""
+"""A part of the OpenAPI document."""
 
 TEXT: Final[Json] = {"type": "string"}
 WHOLE: Final[Json] = {"type": "integer", "minimum": 0}

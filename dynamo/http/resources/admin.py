@@ -24,12 +24,12 @@ _Handler = Callable[[HttpRequest, PathNames, str], Awaitable[HttpReply]]
 
 
 def sending(make: Callable[[], object]) -> _Handler:
-    """The handler for GET of a report, which `make` returns or lets the caller await."""
+    """A GET handler that sends the report from `make`, which may be sync or async."""
     return sending_of_key(lambda _: make())
 
 
 def sending_of_key(make: Callable[[Key], object]) -> _Handler:
-    """The same for a report about the key in the path."""
+    """A GET handler that sends a report about the key in the path."""
 
     async def send(request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         report = make(_key(target))

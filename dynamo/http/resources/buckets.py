@@ -33,17 +33,17 @@ KEYS_TIMEOUT_MS = 480_000
 BUCKETS_TIMEOUT_MS = 300_000
 
 LIST_BYTES_MAX = 64 * 2**20
-"""Size of a list that is sent whole, as it takes that much memory; longer ones need a stream."""
+"""The most bytes of a listing that is buffered in memory. Longer listings must be streamed."""
 
 ALL_LISTS_BYTES_MAX = 4 * LIST_BYTES_MAX
-"""Of all such lists together, while they are collected."""
+"""The most bytes of all buffered listings together."""
 
 _BAD_BODY = """PUT must be a JSON object of the form:
 {"props":{...bucket properties...}}"""
 
 
 class WholeLists:
-    """Collects the lists that are sent whole, within the limits for their memory."""
+    """Buffers listings that are not streamed, within memory limits."""
 
     def __init__(self) -> None:
         self._bytes = 0
@@ -53,7 +53,7 @@ class WholeLists:
 
         Raises:
             BadRequest: the list is too long.
-            Overloaded: all lists together are.
+            Overloaded: all lists together use too much memory.
         """
         # Each page is encoded as it arrives; all at once would block the event loop.
         parts: list[bytes] = []
@@ -134,7 +134,7 @@ class BucketHandlers:
 
     async def flush(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """POST that removes all keys of a bucket."""
-        # Such as a prefix, by which its sender means to keep the other keys.
+        # Refuse parameters such as `prefix`, whose sender would expect other keys to be kept.
         if parse_query(query).keys() - {"", "timeout"}:
             raise BadRequest(
                 "a flush removes all keys of the bucket, and nothing selects among them"

@@ -60,11 +60,11 @@ _Done = TypeVar("_Done")
 
 
 class _Kind(NamedTuple, Generic[_Item, _Job, _Done]):
-    """How the three requests differ.
+    """The parts that differ between bulk get, put and delete.
 
     Attributes:
-        method: of the same request for one key.
-        job: makes the argument for `run` of an item and the wall clock, or raises `BadRequest`.
+        method: the HTTP method of the equivalent single-key request.
+        job: builds the argument for `run` from an item and the time, or raises `BadRequest`.
         show: fills in the result of a key that did not fail.
     """
 
@@ -147,7 +147,8 @@ def show_failure(api: Api, result: BulkResult, error: DynamoError, *, is_read: b
     """Fill in the result of a key that has failed."""
     if isinstance(error, QuorumError):
         api.cluster.explain(error)
-    reply = reply_to(error, "GET")  # without the words for what the fields say
+    # as for a GET, since `definite` and `acks` have their own fields
+    reply = reply_to(error, "GET")
     result.status = reply.status
     result.error = reply.body.decode("utf-8", "replace").strip()
     result.definite = is_read or error.definite

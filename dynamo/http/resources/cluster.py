@@ -1,9 +1,9 @@
 """The handlers for `/admin/cluster`, which change the members.
 
-/admin/cluster          GET tells how far the current move is
+/admin/cluster          GET shows the progress of the current move
 /admin/cluster/plans    POST shows what some changes would do, such as {"leave":["n2"]}
 /admin/cluster/commit   POST begins a plan: {"plan":"8f3a02c1"}
-/admin/cluster/abort    POST gives up what still moves
+/admin/cluster/abort    POST cancels the unfinished moves
 /admin/cluster/upgrade  GET tells whether the level can be raised; POST raises it
 """
 
@@ -35,25 +35,25 @@ class ClusterChanges:
         return _reply(await self._plans.status())
 
     async def plan(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-        """Show what some changes would do."""
+        """Preview a change of the members."""
         body = await self._bodies.read(request)
         if isinstance(body, HttpReply):
             return body
         return _reply(await self._plans.plan(decoded(body, Changes)))
 
     async def commit(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-        """Begin a plan."""
+        """Commit a plan, which starts its moves."""
         body = await self._bodies.read(request)
         if isinstance(body, HttpReply):
             return body
         return _reply(await self._plans.commit(decoded(body, Commit).plan))
 
     async def abort(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-        """Give up what still moves."""
+        """Cancel the unfinished moves."""
         return _reply(await self._plans.abort())
 
     async def check_upgrade(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-        """GET of the level, and of what keeps it from rising."""
+        """GET of the cluster's level, and of the obstacles to an upgrade."""
         return _reply(await self._cluster.check_upgrade())
 
     async def upgrade(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
@@ -62,7 +62,7 @@ class ClusterChanges:
 
 
 def decoded(body: bytes, wanted: type[_T]) -> _T:
-    """A body in JSON as a struct; `BadRequest` if it does not fit."""
+    """Decode a JSON body into a struct. Raises `BadRequest` if it does not match."""
     try:
         return msgspec.json.decode(body, type=wanted)
     except (msgspec.DecodeError, RecursionError, UnicodeError) as error:

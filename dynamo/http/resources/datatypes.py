@@ -28,7 +28,7 @@ from dynamo.http.resources.members import continuation_of, members_in, require_m
 from dynamo.http.resources.objects import ObjectHandlers
 
 OPERATIONS_BYTES_MAX: Final = 4 * 2**20
-"""Size of a body with operations, which are parsed on the event loop."""
+"""The size limit of a body with operations, since it is parsed on the event loop."""
 
 _KINDS: Final = {name: Kind(name) for name in DATATYPES}
 _NOT_JSON: Final = text(406, "an operation needs Content-Type: application/json\n")
@@ -76,7 +76,8 @@ class DatatypeHandlers:
     ) -> HttpReply:
         kind = _kind_in(target, self._property(target, "datatype"))
         if isinstance(kind, HttpReply):
-            # Riak says 403. Programs for earlier releases expect 404 of any type without datatype.
+            # Riak answers 403, but clients of earlier releases expect 404 if the bucket type has no
+            # datatype.
             return kind._replace(status=404) if kind.status == 403 else kind
         members = members_in(query) if kind in (Kind.SET, Kind.GSET, Kind.MAP) else EVERY_MEMBER
         require_members(found := await self._found(target, wanted, trace, members))
@@ -162,13 +163,13 @@ class DatatypeHandlers:
         )
 
     def _within_s(self, wanted: Parameters) -> float:
-        """Here, unlike for objects, Riak takes a timeout of 0 for none."""
+        """The timeout. For data types, unlike objects, Riak treats 0 as "use the default"."""
         usual_s = self._api.config.request_timeout_s
         return wanted.within_s(usual_s) if wanted.timeout_ms else usual_s
 
 
 def _kind_in(target: PathNames, datatype: object) -> Kind | HttpReply:
-    """The data type of a bucket with this property, or the answer if it has none."""
+    """The data type that a bucket's `datatype` names, or the error reply if there is none."""
     if target.bucket_type == DEFAULT_BUCKET_TYPE:
         moved = text(301, "Counters in the default bucket-type should use the legacy URL\n")
         path = f"/buckets/{quote(target.bucket)}/counters/{quote(target.key)}"
@@ -183,7 +184,7 @@ def _is_json(headers: Headers) -> bool:
 
 
 def _value_as(kind: Kind, found: DatatypeView) -> Shown:
-    """A key that holds something else, such as a plain object, reads as empty, as in Riak."""
+    """The value as this data type. As in Riak, a key that holds anything else reads as empty."""
     content = found.content
     return (content.root if content and content.kind is kind else ContentNode()).shown(kind)
 
@@ -195,7 +196,8 @@ def _shown(
         return HttpReply(404, JSON + VARY, to_json({"type": kind, "error": "notfound"}))
     said: dict[str, object] = {"type": kind}
     selected = found.selected if found.content.kind is kind else None
-    if selected is None or not selected.is_too_large:  # an update has succeeded either way
+    # A value that is too large is omitted, since an error would hide that the update succeeded.
+    if selected is None or not selected.is_too_large:
         said["value"] = as_texts(_value_as(kind, found))
     if is_part or "value" not in said:
         said["count"] = selected.size if selected else 0

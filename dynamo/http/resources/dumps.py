@@ -23,7 +23,8 @@ _T = TypeVar("_T")
 
 MEDIA_TYPE: Final = "application/octet-stream"
 
-_BODY_BYTES_MAX: Final = ENCODED_BYTES_MAX + 2**20  # a page or a header, and what goes with it
+# one page or header, plus the request's other fields
+_BODY_BYTES_MAX: Final = ENCODED_BYTES_MAX + 2**20
 _HEAD: Final = f"Content-Type: {MEDIA_TYPE}\r\n{VARY}Cache-Control: no-store\r\n"
 
 

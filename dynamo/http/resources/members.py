@@ -39,7 +39,7 @@ def members_in(query: str) -> MemberQuery:
 
 
 def require_members(found: DatatypeView) -> None:
-    """Raise `BadRequest` if a read has asked for more members than an answer has."""
+    """Raise `BadRequest` if a read selected more members than one answer may hold."""
     if found.selected is not None and found.selected.is_too_large:
         raise BadRequest(
             f"the key has {found.selected.size} members, and {TOO_MANY}; read it in pages with"
@@ -48,5 +48,5 @@ def require_members(found: DatatypeView) -> None:
 
 
 def continuation_of(found: DatatypeView) -> str | None:
-    """What asks for the next page; None if there is none."""
+    """The continuation token for the next page; None after the last page."""
     return str(found.selected.cursor) if found.selected and found.selected.cursor else None

@@ -51,7 +51,7 @@ class Metrics:
         Args:
             metrics: what is shown.
             node_id: of the node that they are about.
-            health: asks the cluster for its verdict; None if there is none now.
+            health: returns the cluster's health, or None if it is unknown.
         """
         self._health = health
         self._metrics = _NodeCollector(metrics, node_id)
@@ -95,7 +95,7 @@ def _legible(accept: str) -> str:
 
 
 class _NodeCollector(Collector):
-    """Gives the metrics to the library."""
+    """Exposes the node's metrics to the Prometheus client library."""
 
     def __init__(self, metrics: Sequence[Metric], node_id: str) -> None:
         self.health: Health | None = None

@@ -137,7 +137,7 @@ class ObjectReads:
 
 
 def _takes_any_value(headers: Headers) -> bool:
-    """Whether a read is answered with the whole value, whatever that is."""
+    """Whether a read has no condition, range or `Accept` restriction to check."""
     return accepts_anything(headers) and not has_read_conditions(headers) and "Range" not in headers
 
 

@@ -25,7 +25,7 @@ _INERT_TYPES = frozenset(
 )
 
 _SANDBOX = "Content-Security-Policy: sandbox\r\n"
-"""A stored page has the node's origin. Its scripts could do all that the console does."""
+"""Sandboxes stored HTML, which has the node's origin and could otherwise act as the console."""
 
 
 def with_datatype_rendered(view: ObjectView) -> ObjectView:
@@ -48,7 +48,7 @@ def current_of(view: ObjectView) -> Current:
         dot, value = view.values[0]
         return Current(True, vtag(dot), value.modified_at_ms)
     newest_ms = max(value.modified_at_ms for _, value in view.values)
-    # An expiry changes what is shown, but not the context.
+    # The ETag includes the expired count, since expiry changes the answer but not the context.
     return Current(True, siblings_tag(view.context + bytes(view.expired)), newest_ms)
 
 

@@ -145,7 +145,7 @@ class ObjectWrites:
         return reply._replace(status=201, head=f"Location: {location(target)}\r\n{reply.head}")
 
     def _stored(self, request: HttpRequest, target: PathNames, view: ObjectView) -> HttpReply:
-        """The answer to a write with `returnbody`, which is that of a read after it."""
+        """The answer to a write with `returnbody`: the same as a read would get afterwards."""
         view = with_datatype_rendered(view)
         if len(view.values) > 1:
             form = choose(request.headers.get("Accept"), _PARTS_OR_TEXT) or "text/plain"
@@ -195,7 +195,7 @@ class ObjectWrites:
         timeout_s: float,
         trace: Trace | None,
     ) -> tuple[HttpReply | None, float]:
-        """The refusal if a condition of a write does not hold, else None; and the seconds left."""
+        """Check a write's conditions. Returns the refusal or None, and the seconds left."""
         key, now_ms = Key(target.bucket_type, target.bucket, target.key), self._api.wall_ms
 
         def holds(view: ObjectView) -> bool:
@@ -228,7 +228,7 @@ class ObjectWrites:
 
 
 def _conditional_methods(headers: Headers) -> tuple[str, ...]:
-    """The methods for which these headers are conditions."""
+    """The methods that these headers make conditional."""
     if guards_write(headers):
         return ("PUT", "POST", "DELETE")
     return ("PUT",) if IF_NOT_MODIFIED in headers else ()

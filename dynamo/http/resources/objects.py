@@ -71,7 +71,7 @@ class ObjectHandlers:
         query: str,
         takes_ttl: bool = True,
     ) -> Awaitable[HttpReply]:
-        """Call `handle` with the query, a trace and a session. No coroutine, which costs more."""
+        """Call `handle` with the query, a trace and a session. Not a coroutine, for speed."""
         wanted = NO_PARAMETERS
         if query:
             wanted = parse_parameters(query)
@@ -93,7 +93,7 @@ class ObjectHandlers:
         wanted: Parameters,
         trace: Trace | None,
     ) -> HttpReply:
-        """Call `handle` with the session of the request's token, and answer with the next."""
+        """Call `handle` with the request's session, and add the updated token to the reply."""
         session = self._api.objects.session(request.headers[SESSION])
         reply = await handle(request, target, replace(wanted, session=session), trace)
         return reply._replace(head=f"{reply.head}{SESSION}: {session.token()}\r\n")

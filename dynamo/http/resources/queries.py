@@ -27,7 +27,7 @@ from dynamo.http.request import HttpRequest
 from dynamo.http.resources.buckets import KEYS_TIMEOUT_MS, WholeLists, as_text, failure, json_bytes
 
 _BOUNDARY: Final = "PartsOfTheResultsOfAQuery"
-"""JSON in ASCII has no line break, so no part can hold a line with it."""
+"""A fixed multipart boundary is safe, because the JSON parts contain no line break."""
 
 _MULTIPART: Final = f"Content-Type: multipart/mixed;boundary={_BOUNDARY}\r\n"
 _PART: Final = f"\r\n--{_BOUNDARY}\r\nContent-Type: application/json\r\n\r\n".encode()
@@ -67,7 +67,7 @@ class QueryHandlers:
     async def query(
         self, request: HttpRequest, target: PathNames, query: str
     ) -> HttpReply | Stream:
-        """GET of the keys with a term, or with one in a range."""
+        """GET of the keys whose index term equals a value, or lies in a range."""
         bucket, given = Bucket(target.bucket_type, target.bucket), parse_query(query)
         if not self._api.buckets.exists(bucket):
             return NO_PATH

@@ -21,7 +21,7 @@ _T = TypeVar("_T")
 
 
 class RegionRequests:
-    """Handlers that link regions, and show how they stand."""
+    """Handlers that link regions and report their status."""
 
     def __init__(self, api: Api, bodies: BodyReader) -> None:
         self._regions = regions = api.regions

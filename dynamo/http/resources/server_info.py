@@ -58,7 +58,7 @@ class ServerInfo:
 
     async def root(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of the list of resources. A browser that opens it is led to the console."""
-        # `Accept` does not tell: Java's HTTP client asks for HTML first, too.
+        # `Accept` cannot identify a browser: Java's HTTP client also asks for HTML first.
         if request.headers.get("Upgrade-Insecure-Requests") is not None:
             return page(303, "Location: console\r\n")
         form = form_for(request.headers, ("text/html", "application/json"))
@@ -76,8 +76,8 @@ class ServerInfo:
     async def ready(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET: the node serves, and has its data; with `quorum`, it also reaches enough replicas.
 
-        That is a parameter and no path, because earlier releases ignore it: during an upgrade they
-        stay in a load balancer that asks so.
+        `quorum` is a query parameter, which earlier releases ignore. With a new path, their nodes
+        would fail the load balancer's check during an upgrade.
         """
         front_end = parse_query(query).get("quorum")
         if front_end not in (None, *FrontEnd):

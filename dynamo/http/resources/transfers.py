@@ -47,7 +47,7 @@ class TransferRequests:
         self._bodies = bodies
 
     async def limits(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-        """GET of what the bucket takes."""
+        """GET of the bucket's limits, against which an import checks its file."""
         api, config = self._api, self._api.config
         is_sloppy = (
             api.buckets.properties(target.bucket_type, target.bucket)
@@ -69,7 +69,7 @@ class TransferRequests:
         return HttpReply(200, JSON + VARY, msgspec.json.encode(limits))
 
     async def read(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-        """GET of a key of Redis clients, with all its bytes."""
+        """GET of a Redis key, byte for byte."""
         wanted, timeout_s = self._parsed(target, query)
         key = Key(target.bucket_type, target.bucket, target.key)
         found = await self._api.datatypes.read(
@@ -88,7 +88,7 @@ class TransferRequests:
         )
 
     async def store(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-        """POST of keys of Redis clients. The value and the expiry of each are one write."""
+        """POST of a page of Redis keys. Each key's value and expiry are written atomically."""
         api, (wanted, timeout_s) = self._api, self._parsed(target, query)
         body = await self._bodies.read(request)
         if isinstance(body, HttpReply):
@@ -100,7 +100,7 @@ class TransferRequests:
         writes = [decode(bytes(write), RedisWrite) for _, write in page]
 
         def work(at: int, _left_s: float) -> Work[list[Result]]:
-            """A key that is begun gets all of the time, so that its outcome is known."""
+            """Each key gets the full timeout, so that a late start leaves no outcome unknown."""
             update = Update(writes[at].operations(now_ms), is_atomic=True, confirms=False)
             return api.datatypes.update(keys[at], update, wanted.asked, timeout_s)
 
@@ -117,7 +117,7 @@ class TransferRequests:
         return HttpReply(200, JSON + VARY, bulk.to_json(bulk.Results(failed, results)))
 
     async def edit(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-        """POST of one change of a key of Redis clients."""
+        """POST of one change to a Redis key."""
         wanted, timeout_s = self._parsed(target, query)
         key = Key(target.bucket_type, target.bucket, target.key)
         body = await self._bodies.read(request)

@@ -1,1 +1,1 @@
-"""The one table of routes (`table.py`), from which the router and `/openapi.json` follow."""
+"""The route table (`table.py`), from which the router and `/openapi.json` are built."""

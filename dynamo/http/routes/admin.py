@@ -108,7 +108,7 @@ def _reports() -> Iterator[HttpRoute]:
 
 
 def _needs(report: str) -> tuple[Permission, ...]:
-    if report == "placement":  # every client that goes to primaries directly reads it
+    if report == "placement":  # needs only a login, since clients read it to route requests
         return ()
     names_keys = report in ("traffic", "divergence", "tombstones", "each/tombstones")
     return (Permission.OBSERVE, Permission.LIST_KEYS) if names_keys else (Permission.OBSERVE,)

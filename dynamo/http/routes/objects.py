@@ -44,7 +44,7 @@ _SEVERAL: Final = answer(
 _READ: Final[Answers] = {
     **WITH_FORMS,
     "200": _ONE,
-    "400": shared("BadRead"),  # Riak leaves the type of one of its texts open
+    "400": shared("BadRead"),  # Riak has no fixed content type for one of these errors
     "206": answer(
         "The part that was asked for.", ANY, (*VERSION, "Content-Range", "Accept-Ranges")
     ),

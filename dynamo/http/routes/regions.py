@@ -16,7 +16,7 @@ _POSTS: Final = {
     "channels": ("shareChannels", "ChannelSharing", "Share channels; or change or end that."),
     "wait": ("waitForRegion", "Awaited", "Wait until a region has all that was acknowledged here."),
 }
-"""By the end of its path and the name of its handler: the operation, its body, and what it does."""
+"""By last path segment, which also names the handler: operation id, body schema and description."""
 
 
 def routes() -> Iterator[HttpRoute]:

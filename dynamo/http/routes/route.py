@@ -79,7 +79,7 @@ class HttpRoute:
 
     @property
     def methods(self) -> tuple[str, ...]:
-        """All methods that it answers."""
+        """The HTTP methods that the route answers."""
         return ("HEAD", "GET") if self.method == "GET" else (self.method,)
 
     @property
@@ -97,7 +97,7 @@ class HttpRoute:
         return [*needs, *(_SHOWING[name] for name in shown if name in self.parameters)]
 
     def operation(self, method: str) -> Json:
-        """One of its methods in OpenAPI."""
+        """The OpenAPI operation for one of the route's methods."""
         name, description, answers = self.name, self.description, {**_REFUSED, **self.answers}
         if method == "HEAD":
             name, description = f"{name}Head", f"{description} Headers only."
@@ -118,7 +118,7 @@ class HttpRoute:
 
 
 def names_in(path: str) -> list[str]:
-    """The names in a template."""
+    """The placeholder names in a path template."""
     return [part[1:-1] for part in path.split("/") if part.startswith("{")]
 
 

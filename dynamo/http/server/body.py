@@ -25,20 +25,20 @@ class ArrivingBody(msgspec.Struct, eq=False):
     _waiter: asyncio.Future[None] | None = None
 
     def add(self, piece: bytes) -> None:
-        """More has arrived."""
+        """Append a piece of the body, and wake the reader."""
         self._pieces.append(piece)
         self.unread_bytes += len(piece)
         if self._waiter is not None:
             self._wake(self._waiter)
 
     def end(self) -> None:
-        """All has arrived."""
+        """Mark the body as complete."""
         self._is_whole = True
         if self._waiter is not None:
             self._wake(self._waiter)
 
     def fail(self) -> None:
-        """The rest cannot be parsed."""
+        """Mark the body as broken, because the rest cannot be parsed."""
         self._is_broken = True
         if self._waiter is not None:
             self._wake(self._waiter)

@@ -1,4 +1,4 @@
-"""What the client connections of a server share: their bounds, and the stage of its shutdown."""
+"""The registry of a server's client connections: their limits, and graceful shutdown."""
 
 import asyncio
 import logging
@@ -17,11 +17,11 @@ GRACE_S = 0.25
 """How long a stopping node goes on serving connections that are open."""
 
 STOP_S_MAX = 4.0
-"""How long requests in flight may take to end after that."""
+"""How long requests in flight may take to end after `GRACE_S`."""
 
 
 class ClientConnection(Protocol):
-    """A connection, as far as a shutdown needs it."""
+    """The methods of a connection that shutdown uses."""
 
     def advance(self) -> None: ...
     def abort(self) -> None: ...
@@ -32,7 +32,7 @@ class ClientConnections:
 
     Attributes:
         open: the connections.
-        tasks: those of the connections, which end soon after them.
+        tasks: the connections' tasks, each of which ends soon after its connection.
         heads: the memory of their large heads.
         turned_away: connections that were closed at once, as there were too many.
         is_draining: the next answer on each connection is its last.
@@ -51,7 +51,7 @@ class ClientConnections:
         self._none_open = asyncio.Event()
 
     def add(self, client: ClientConnection) -> bool:
-        """Take a new connection. Returns False, and counts and logs it, if there is no room."""
+        """Register a new connection. At the limit, count and log it, and return False."""
         if len(self.open) < self._connections_max:
             self.open.add(client)
             self._none_open.clear()
@@ -67,7 +67,7 @@ class ClientConnections:
         return False
 
     def remove(self, client: ClientConnection) -> None:
-        """Forget a connection that has ended."""
+        """Unregister a closed connection."""
         self.open.discard(client)
         if not self.open:
             self._none_open.set()
@@ -75,8 +75,9 @@ class ClientConnections:
     async def drain(self) -> None:
         """End all connections, so that no client is left in doubt about a request.
 
-        A connection that is in use ends with an answer that says so. One that stays idle is sent a
-        definite 503 before it is closed, which answers a request that is on its way just then.
+        A connection that is in use ends with an answer with `Connection: close`. One that stays
+        idle is sent a definite 503 before it is closed, which answers a request that is on its way
+        just then.
         """
         self.is_draining = True
         await self._until_none_open(GRACE_S)

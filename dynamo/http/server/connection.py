@@ -4,6 +4,10 @@ A request is admitted or refused in the callback that reads it, so a refusal nee
 a request that is one key request with a small answer. All others run in one task that lives as long
 as the connection. Key request and task are cancelled when the client disconnects.
 One timer bounds all waits between two requests; a request only moves its deadline.
+
+For example, for the GET of a small value, `data_received` parses the request, and `advance` admits
+it and starts its key request. When the replicas have answered, a callback writes the reply. For a
+streamed listing, the task awaits the handler and sends the chunks instead.
 """
 
 import asyncio
@@ -32,10 +36,13 @@ IDLE_S_MAX = 75.0
 """How long a connection may be idle, or take to send the head of a request."""
 
 UNREAD_S_MAX = 1.0
-"""How long input that nobody wants may pause before the connection is closed."""
+"""While input is being discarded, a pause this long closes the connection."""
 
 LINGER_S_MAX = 30.0
-"""How long such input is read in all. Many clients read the answer only after sending the body."""
+"""How long input is discarded in total.
+
+Many clients read the answer only after sending the body.
+"""
 
 HALF_CLOSED_S_MAX = 1.0
 """How long requests are served after the end of input. The client may be waiting for the answers
@@ -66,14 +73,16 @@ class HttpConnection(asyncio.Protocol):
         self._shedding = shedding
         self._loop = asyncio.get_running_loop()
         self._reader = RequestReader(clients.heads, self._on_body_wanted)
-        self._admitted: HttpRequest | None = None  # until it is answered, or the task takes it
-        self._handled: list[Awaitable[HttpReply | Stream]] = []  # its answer, for as long
+        # the admitted request, until it is answered or passed to the task
+        self._admitted: HttpRequest | None = None
+        self._handled: list[Awaitable[HttpReply | Stream]] = []  # the pending answer to `_admitted`
         self._is_idle = True  # all input is answered, and the next byte begins a request
         self._is_busy = False  # from admission until the answer is sent
         self._is_ending = False  # the last answer has begun
         self._is_reading = True
         self._is_half_closed = False
-        self._unwanted: ArrivingBody | None = None  # of a request that is answered already
+        # the body of an answered request, to be discarded
+        self._unwanted: ArrivingBody | None = None
         self._linger_until_s: float | None = None  # set while input is dropped
         self._task: asyncio.Task[None] | None = None
         self._wake: asyncio.Future[None] | None = None
@@ -133,7 +142,7 @@ class HttpConnection(asyncio.Protocol):
     # -- requests --------------------------------------------------------------------------------
 
     def advance(self) -> None:
-        """Do whatever can be done now with the input that has arrived."""
+        """Start the next request, or close, as far as the buffered input allows."""
         reader = self._reader
         self._is_idle = False
         while not self._is_busy and not self._is_ending and self._sender.resumed is None:
@@ -144,7 +153,8 @@ class HttpConnection(asyncio.Protocol):
             elif reader.requests:
                 self._begin(reader.requests.pop(0))
             elif reader.unparsed:
-                # In the next turn, so that a long pipeline does not hold up other connections.
+                # Parse the rest in the next turn, so that a long pipeline does not hold up other
+                # connections.
                 self._loop.call_soon(self.data_received, b"")
                 break
             elif reader.error is not None:
@@ -231,7 +241,7 @@ class HttpConnection(asyncio.Protocol):
                     await sender.send_in_pieces(request.method, reply, lines)
                 else:
                     sender.send(request.method, reply, self._open_answer(request, reply.close))
-                del reply  # a connection that waits holds neither answer nor request
+                del reply  # frees the reply's memory before waiting for the client
                 if sender.resumed is not None:
                     await sender.drain()
             except Exception:
@@ -258,15 +268,17 @@ class HttpConnection(asyncio.Protocol):
         await self._sender.send_stream(request.method, stream, lines, chunked=chunked)
 
     def _open_answer(self, request: HttpRequest, closes: bool) -> str:
-        """Decide whether the connection goes on, and return the lines that end the answer's head.
+        """Decide whether to keep the connection alive, and return the answer's last header lines.
 
         A client that still waits for `100 Continue` gets that first, even before a refusal:
-        Java 17's client would wait for ever. Others see the refusal behind it, and stop sending.
+        Java 17's client would wait for ever. Other clients see the refusal after it, and stop
+        sending.
         """
         lines = self._dispatcher.common_lines(request)
         reader, body = self._reader, cast("ArrivingBody", request.content)
         if body is reader.arriving:
-            # Nobody knows where the next request begins if the body is broken or held back.
+            # Close if the body is broken or withheld: the start of the next request is then
+            # unknown.
             closes = closes or reader.error is not None or body.expects_continue
         if body.expects_continue:
             self._sender.send_continue()
@@ -278,7 +290,7 @@ class HttpConnection(asyncio.Protocol):
         return lines + _KEEP_ALIVE if request.is_http_1_0 else lines
 
     def _finish(self, request: HttpRequest) -> None:
-        """A request is over; wait for what has to come next."""
+        """Clean up after a request; then close, go idle, or discard the rest of its body."""
         if request.large_head_bytes:
             self._clients.heads.release(request.large_head_bytes)
         if self._is_ending:
@@ -306,7 +318,7 @@ class HttpConnection(asyncio.Protocol):
         self.data_received(b"")
 
     def _skip(self, body: ArrivingBody) -> bool:
-        """Drop what has arrived of a body that nobody wants. Returns whether that was all."""
+        """Discard the received part of an unneeded body. Returns whether the body has ended."""
         body.read_nowait()
         while self._reader.arriving is body and self._reader.unparsed:
             self._reader.feed(b"")
@@ -335,7 +347,8 @@ class HttpConnection(asyncio.Protocol):
         self._reader.close()
         if self._transport.is_closing():
             return
-        if self._is_half_closed or self._origin.is_encrypted:  # TLS lingers by itself
+        # the TLS shutdown waits for the client
+        if self._is_half_closed or self._origin.is_encrypted:
             self._close()
         else:
             self._regulate_reading()

@@ -1,4 +1,4 @@
-"""Heads of requests: what their header lines say, and the bounds on them. Pure."""
+"""Decodes request heads (request line and headers), and limits their size. Pure."""
 
 import re
 from collections.abc import Iterable
@@ -29,7 +29,7 @@ LINE_BYTES: Final = 256
 """Memory that a header line takes besides its own bytes."""
 
 _ONCE: Final = frozenset({"host", "content-type", "transfer-encoding"})
-"""Two of these make a request ambiguous. The parser refuses a second `Content-Length` itself."""
+"""Headers that may occur only once. The parser refuses a second `Content-Length` itself."""
 
 _HOST: Final = re.compile(r"(?:\[[\w.:%~-]+\]|[\w.~%!$&'()*+,;=-]*)(?::\d*)?", re.ASCII)
 """Host and port (RFC 3986, 3.2.2)."""
@@ -39,7 +39,7 @@ Line = tuple[bytes, bytes]
 
 
 class Unreadable(BadRequest):
-    """Bytes are no request, or too large for one.
+    """The input is not a valid HTTP request, or is too large.
 
     Attributes:
         status: of the answer.
@@ -51,14 +51,14 @@ class Unreadable(BadRequest):
 
 
 class UnknownMethod(Unreadable):
-    """A request begins with no method of HTTP."""
+    """The request's method is not an HTTP method."""
 
     def __init__(self) -> None:
         super().__init__("not a request: no such method", 501)
 
 
 class Fields(msgspec.Struct, frozen=True):
-    """What the header lines of a request say."""
+    """The decoded headers of a request."""
 
     headers: CIMultiDict[str]
     derived: Derived
@@ -72,7 +72,7 @@ class Fields(msgspec.Struct, frozen=True):
 def fields_of(lines: tuple[Line, ...], *, is_short: bool = False) -> Fields:
     """Decode lines that the parser has accepted, and join those of the same name.
 
-    Short heads share the work on all lines but the `VARYING` ones.
+    For a short head, the decoding of all lines but the `VARYING` ones is cached.
 
     Raises:
         Unreadable: a header that may occur once occurs twice, `Host` is invalid, or the body
@@ -180,12 +180,12 @@ def check_length(method: bytes, fields: Fields) -> None:
 
 
 def with_host_of(target: str, lines: list[Line]) -> tuple[Line, ...]:
-    """The lines of a request whose target is no plain path: a URL's host replaces `Host`.
+    """The header lines of a request whose target is a full URL, with the URL's host as `Host`.
 
     RFC 9112, 3.2.2.
 
     Raises:
-        Unreadable: the target is no URL either.
+        Unreadable: the target is neither a path nor a URL.
     """
     try:
         host = urlsplit(target).netloc.encode()
@@ -205,15 +205,15 @@ class LargeHeads:
         self.held_bytes = 0
 
     def hold(self, size_bytes: int) -> None:
-        """Count more.
+        """Reserve memory for a head.
 
         Raises:
-            Overloaded: there is no room; nothing was counted.
+            Overloaded: the limit would be exceeded; nothing was reserved.
         """
         if self.held_bytes + size_bytes > HEADS_BYTES_MAX:
             raise Overloaded(f"request heads take more than {HEADS_BYTES_MAX} bytes of memory")
         self.held_bytes += size_bytes
 
     def release(self, size_bytes: int) -> None:
-        """Count less."""
+        """Release the memory of a head."""
         self.held_bytes -= size_bytes

@@ -40,10 +40,11 @@ class RequestReader:
     """Parses the requests of one connection.
 
     Attributes:
-        requests: those with a whole head, in order. The connection takes them from here.
-        arriving: the body of the newest request, unless it is whole. With `error` it never is.
-        unparsed: bytes that have to wait; `feed` goes on with them.
-        error: why nothing behind `requests` can be read.
+        requests: the requests whose head is complete, in order. The connection takes them from
+            here.
+        arriving: the body of the newest request, while incomplete. After an `error` it stays so.
+        unparsed: buffered input, which the next `feed` parses first.
+        error: why nothing after `requests` can be read.
         is_between_requests: whether the parser has seen nothing of the next request.
     """
 
@@ -76,14 +77,14 @@ class RequestReader:
         self._parser: httptools.HttpRequestParser | None = httptools.HttpRequestParser(self)
         self._target = b""
         self._lines: list[Line] = []
-        # Parsed since the last head or piece of a body, so trailers of chunks are bounded as well.
+        # Bytes parsed since the last head or body piece. This also bounds chunk trailers.
         self._head_bytes = 0
-        self._held_bytes = 0  # counted in `heads` for these
-        self._body_left_bytes = 0  # if its length is announced
+        self._held_bytes = 0  # reserved in `heads` for the current head
+        self._body_left_bytes = 0  # 0 if the body has no Content-Length
         self._skipped_framing = b""
 
     def feed(self, data: bytes) -> None:
-        """Parse `unparsed` and then `data`, as far as there is demand."""
+        """Parse `unparsed` and then `data`, until a request or body waits for its handler."""
         data = self.unparsed + data
         at, end = 0, len(data)
         while at < end and not self.requests and self._parser is not None:
@@ -108,7 +109,7 @@ class RequestReader:
         self.unparsed = b"" if at >= end or self._parser is None else data[at:]
 
     def close(self) -> None:
-        """Drop all that was not taken, and ignore further input."""
+        """Drop the queued requests and buffered input, and ignore further input."""
         self._stop_parsing()
         self.arriving = None
         while self.requests:
@@ -124,7 +125,7 @@ class RequestReader:
         self.error = error
         if self.arriving is not None:
             self.arriving.fail()
-            if self.requests:  # no handler has its request yet
+            if self.requests:  # the request with the broken body is still queued, so drop it
                 self._heads.release(self.requests.pop().large_head_bytes)
         self._stop_parsing()
 
@@ -142,10 +143,10 @@ class RequestReader:
         self._head_bytes = self._held_bytes = 0
 
     def _decline_upgrade(self) -> None:
-        """Go on with HTTP/1.1 behind a head that offers another protocol.
+        """Ignore an `Upgrade` header, and continue with HTTP/1.1.
 
-        httptools skips the body of such a request, which Java's client and `curl --http2` send. A
-        head with nothing but the same framing makes it read that body.
+        httptools skips the body of such a request, which Java's client and `curl --http2` send. So
+        a new parser is fed a dummy head with the same framing headers, and then reads that body.
         """
         self._parser = httptools.HttpRequestParser(self)
         if framing := self._skipped_framing:
@@ -179,7 +180,7 @@ class RequestReader:
         if target[0] != "/":
             fields = fields_of(with_host_of(target, lines))
         keeps_alive = parser.should_keep_alive()
-        # Asking for the version is slow, and only HTTP/1.1 keeps a connection unasked.
+        # `get_http_version` is slow. Keep-alive without a Connection header implies HTTP/1.1.
         may_be_old = fields.names_connection or not keeps_alive
         is_http_1_0 = may_be_old and parser.get_http_version() < "1.1"
         if not fields.has_host and not is_http_1_0:
@@ -242,7 +243,7 @@ def _reason(error: BaseException) -> RequestError:
     if isinstance(error, httptools.HttpParserCallbackError):
         error = error.__context__ or error
     if isinstance(error, RequestError):
-        return error.with_traceback(None)  # its frames would keep the input in memory
+        return error.with_traceback(None)  # the traceback would keep the input in memory
     if isinstance(error, httptools.HttpParserInvalidMethodError):
         return UnknownMethod()
     return Unreadable(f"not a request: {error}")

@@ -12,16 +12,16 @@ log = logging.getLogger(__name__)
 SEND_S_MAX = 60.0
 """How long a client may take to read an answer, or a piece of a streamed one."""
 
-_COPIED_BYTES_MAX: Final = 64 * 1024  # up to here one write is cheaper than two
+_COPIED_BYTES_MAX: Final = 64 * 1024  # up to this size, copying is cheaper than a second write
 
 TLS_PIECE_BYTES: Final = 64 * 1024
-"""TLS takes any write at once, and keeps a buffer of that size for as long as its connection."""
+"""The size of writes over TLS, which keeps a buffer as large as its largest write."""
 
 _BODILESS: Final = frozenset({204, 304})
 
 
 class Sender:
-    """Writes to one transport. What is sent after that was closed is dropped.
+    """Writes to one transport. Data sent after the transport has closed is dropped.
 
     Attributes:
         resumed: None while the client keeps up; else it is set when the client has caught up.
@@ -56,11 +56,11 @@ class Sender:
             self._transport.abort()
 
     def send_continue(self) -> None:
-        """Ask the client for the body that it holds back."""
+        """Send `100 Continue`, so that the client sends its body."""
         self._write(b"HTTP/1.1 100 Continue\r\n\r\n")
 
     def send(self, method: str, reply: HttpReply, lines: str) -> None:
-        """Send a whole answer, with `lines` behind its own header lines."""
+        """Send a whole answer, with `lines` after its own header lines."""
         head, body = encoded(method, reply, lines)
         if len(body) > _COPIED_BYTES_MAX:
             self._write(head)
@@ -90,7 +90,7 @@ class Sender:
             async for chunk in stream.chunks:
                 if self._transport.is_closing():
                     return
-                if chunk:  # an empty one would end the answer
+                if chunk:  # an empty chunk would end the answer
                     self._write(b"%x\r\n%b\r\n" % (len(chunk), chunk) if chunked else chunk)
                 await self.drain()
             if chunked:
@@ -102,7 +102,7 @@ class Sender:
 
 
 def encoded(method: str, reply: HttpReply, lines: str) -> tuple[bytes, bytes]:
-    """The head and the body of an answer, with `lines` behind its own header lines."""
+    """The head and the body of an answer, with `lines` after its own header lines."""
     status, body = reply.status, reply.body
     if status in _BODILESS:
         head, body = f"{STATUS_LINES[status]}{reply.head}{lines}\r\n", b""

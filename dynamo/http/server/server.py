@@ -80,7 +80,7 @@ class HttpServer:
         return HttpConnection(self.dispatcher, self.connections, self._shedding)
 
     async def stop(self) -> None:
-        """Take no more connections, answer what was asked on those that are open, and end them."""
+        """Stop listening, finish the requests in flight, and close all connections."""
         await self._listener.close()
         await self.connections.drain()
         self.dispatcher.stop()

@@ -1,4 +1,4 @@
-"""Refuses the plainest requests of an overload without parsing them.
+"""Load shedding: refuses simple requests during an overload without parsing them.
 
 At three times its capacity a node refuses two requests for each one that it serves, so the cost of
 a refusal decides how much is left for serving. A read from a socket is refused here only if it is
@@ -32,7 +32,7 @@ _HEAD: Final = re.compile(
 
 
 def method_if_plain(data: bytes, epoch: int) -> str | None:
-    """The method, if this is one request for data whose refusal needs no line of its own."""
+    """The method, if `data` is exactly one data request that the standard refusal can answer."""
     if (head := _HEAD.match(data, 0, HEAD_BYTES_MAX)) is None:
         return None
     method, body_bytes, known_epoch = head.groups()
@@ -42,7 +42,7 @@ def method_if_plain(data: bytes, epoch: int) -> str | None:
 
 
 class OverloadReplies:
-    """The refusals of one server, ready to be sent."""
+    """A cache of one server's encoded overload refusals."""
 
     def __init__(self, dispatcher: Dispatcher) -> None:
         self._dispatcher = dispatcher
@@ -50,7 +50,7 @@ class OverloadReplies:
         self._encoded: dict[tuple[str, bytes], bytes] = {}
 
     def refusal_of(self, data: bytes) -> bytes | None:
-        """The answer to what came between two requests; None if it has to be parsed."""
+        """The refusal of `data`, which an idle connection has read; None if it must be parsed."""
         dispatcher = self._dispatcher
         if (method := method_if_plain(data, dispatcher.epoch)) is None:
             return None

@@ -10,7 +10,7 @@ _MS: Final = of("Milliseconds since it began.", NUMBER)
 
 
 def _asked(description: str) -> Json:
-    """Nodes that were asked for something, as a receipt tells it."""
+    """The schema of a receipt's list of the nodes that were asked."""
     of_a_node = record(
         "One node that was asked.",
         {

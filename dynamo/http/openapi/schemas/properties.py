@@ -28,7 +28,7 @@ def _whole_number(lowest: int, highest: int) -> Json:
 
 
 def _count_or_word(lowest: int) -> Json:
-    """How many of N: a number, or a word."""
+    """The schema of a quorum: a number, or a word such as "all"."""
     return {
         "oneOf": [
             _whole_number(lowest, COUNT_MAX),
