@@ -28,13 +28,14 @@ from dynamo.errors import DeadlineExceeded, QuorumError, RequestError, out_of_sp
 Json = None | bool | int | float | str | list["Json"] | dict[str, "Json"]
 JsonObject = dict[str, Json]
 
-_NOT_FOUND = re.compile(rb'not found|\{.*"error": ?"notfound".*\}')  # of objects, of data types
+# The body of a 404 for a missing object, or for a missing data type.
+_NOT_FOUND = re.compile(rb'not found|\{.*"error": ?"notfound".*\}')
 _TIMED_OUT = "request timed out"
 _UNSATISFIED = re.compile(r"(R|PR|W|PW|DW|node_confirms)-value unsatisfied: (\d+)/(\d+)")
 _COUNT = re.compile(r"\d{1,9}")
 _TEXT_MAX = 300  # characters of the server's text in an error
 
-_UNKNOWN_TYPE_REMEDY = (  # the server has Riak's words, which are the same for both causes
+_UNKNOWN_TYPE_REMEDY = (  # Riak's error text is the same for both causes
     "it is not created or not yet active: see `dynamo bucket-type list`, and use"
     " `dynamo bucket-type activate` after `create`"
 )
@@ -132,10 +133,10 @@ def only_stand_ins() -> QuorumError:
 
 
 def require_route(answer: Answer, feature: str) -> Answer:
-    """The answer, unless it is the page that a node sends for a path that it does not know.
+    """Return the answer, after checking that the node knows the request's path.
 
     Raises:
-        Unsupported: it is.
+        Unsupported: the node sent its 404 page for unknown paths.
     """
     if _is_unknown_path(answer):
         raise Unsupported(f"{feature} cannot be used", definite=True)
@@ -155,7 +156,7 @@ def reached_primary(answer: Answer) -> bool:
 
 
 def is_served(answer: Answer) -> bool:
-    """Whether a request for a key was done, also if it found nothing, and not rejected."""
+    """Whether the server carried out a request for a key. "Not found" counts as carried out."""
     return answer.status <= 300 or is_not_found(answer)
 
 

@@ -30,8 +30,8 @@ class ClientParts:
 
     Attributes:
         timeout_s: the default limit of a request.
-        endpoints: how many it was given.
-        checked: the buckets whose resolver was held against their properties.
+        endpoints: the number of endpoints.
+        checked: the buckets whose resolver was checked against their properties.
         warned: the buckets in which an update has dropped an expiry.
     """
 

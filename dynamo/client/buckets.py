@@ -60,7 +60,7 @@ class BucketClient(WholeBucket, Generic[T]):
         self._resolve = resolve
 
     async def get(self, key: Name, **options: Unpack[ReadOptions]) -> Found[T]:
-        """Read `key`. A missing key is no error, and its result is false.
+        """Read `key`. A missing key is not an error, and its result is falsy.
 
         With `pr=1`, the read fails if no primary answers. Otherwise see `Found.reached_primary`.
         """
@@ -86,7 +86,7 @@ class BucketClient(WholeBucket, Generic[T]):
         is, with its own content type. `indexes`, such as `{"user_bin": "ann"}`, are for `query`.
 
         With `if_none_match`, a key that has a value is left as it is. This is a check before the
-        write and no lock: two such writes at the same time can both succeed.
+        write and not a lock: two such writes at the same time can both succeed.
 
         Raises:
             Refused: with status 412, `if_none_match` was given and the key has a value.
@@ -157,7 +157,7 @@ class BucketClient(WholeBucket, Generic[T]):
     ) -> None:
         """`put` for a dict, or for pairs of key and value; a `Put` can add a context and a TTL.
 
-        Each write succeeds or fails by itself. Those of one key are made in order.
+        Each write succeeds or fails by itself. Writes to one key are made in order.
 
         Raises:
             BulkError: some failed; it tells which, and whether they may have had an effect.
@@ -218,7 +218,7 @@ class BucketClient(WholeBucket, Generic[T]):
             The written value; None if nothing was written.
         """
         check_options(options, UpdateOptions)
-        asked_at_s = time.monotonic()  # before the read, so that a slow answer extends no life
+        asked_at_s = time.monotonic()  # before the read, so a slow answer cannot extend the TTL
         seen = await self.get(key, **only(options, ReadOptions))
         before = seen.value
         kept = entries_beside(seen.siblings, before, self._codec)

@@ -74,8 +74,8 @@ class Client:
             rest_s: pause before an endpoint that failed is pinged again.
             direct: prefer endpoints that are primaries of a request's key; if False, use all in
                 turn.
-            all_members: also send requests to primaries that are no endpoints, at the addresses
-                that they advertise. They get the login too.
+            all_members: also send requests to primaries that are not in `endpoints`, at the
+                addresses that they advertise. They get the login too.
             user: for a cluster with logins. By default from the environment; "" for no login.
             password: the user's; by default DYNAMO_PASSWORD.
             login_file: a file with `user:password` that only its owner may read, instead of both.
@@ -213,19 +213,19 @@ class Client:
         return await self._report("/admin/health")
 
     async def cluster(self) -> JsonObject:
-        """The share of each node, what moves between them, and how far that is."""
+        """Each node's share of the data, and the progress of any rebalancing."""
         return await self._report("/admin/cluster")
 
     async def plan_changes(self, changes: Mapping[str, object]) -> JsonObject:
-        """What changes of the members would do, such as `{"leave": ["n2"]}`. Nothing happens yet.
+        """Preview a change of the members, such as `{"leave": ["n2"]}`. Nothing happens yet.
 
         Raises:
-            Refused: they cannot be done, or would cost data.
+            Refused: the change is impossible, or would lose data.
         """
         return await self._post("/admin/cluster/plans", changes, is_idempotent=True)
 
     async def commit_plan(self, plan: str) -> JsonObject:
-        """Begin the `"plan"` of `plan_changes`.
+        """Start the plan whose id `plan_changes` returned in its field `"plan"`.
 
         Raises:
             Refused: there is no such plan, or the members have changed since.
@@ -233,7 +233,7 @@ class Client:
         return await self._post("/admin/cluster/commit", {"plan": plan})
 
     async def abort_move(self) -> JsonObject:
-        """Give up what still moves. Returns the same as `cluster`.
+        """Cancel the unfinished moves. Returns the same as `cluster`.
 
         Raises:
             Refused: nothing moves, or no majority of the members answers.
@@ -241,7 +241,7 @@ class Client:
         return await self._post("/admin/cluster/abort", {})
 
     async def check_upgrade(self) -> JsonObject:
-        """The cluster's level, and what stands in the way of the next. Nothing happens yet."""
+        """The cluster's level, and the obstacles to an upgrade. Changes nothing."""
         return await self._report("/admin/cluster/upgrade")
 
     async def upgrade(self) -> JsonObject:

@@ -59,11 +59,11 @@ class Conflict(ClientError):
 class BulkError(ClientError):
     """At least one key of `get_many`, `put_many` or `delete_many` failed.
 
-    It is definite only if no key was written, or may have been.
+    It is definite only if it is certain that no key was written.
 
     Attributes:
         results: for each key in order, its result or its error.
-        errors: those errors, by their place in `results`.
+        errors: the errors, by their index in `results`.
     """
 
     def __init__(self, results: list[Any], *, is_read: bool) -> None:
@@ -76,7 +76,7 @@ class BulkError(ClientError):
         )
 
     def __reduce__(self) -> tuple[object, ...]:
-        # A lambda in the result of a read must not keep the error from another process.
+        # The error must stay picklable, even if a read's resolver or codec is a lambda.
         make, arguments, _ = super().__reduce__()
         return make, arguments, self.__dict__ | {"results": list(map(_picklable, self.results))}
 

@@ -29,7 +29,7 @@ class Page(NamedTuple):
 
     Attributes:
         keys: a key is there once for each of its terms that match.
-        terms: that of each key.
+        terms: the matching term of each key.
         continuation: asks for the next page, which may be empty; None after the last.
     """
 
@@ -39,7 +39,7 @@ class Page(NamedTuple):
 
 
 def indexed(value: Value, indexes: Indexes | None) -> Value:
-    """The value with these entries in place of its own of the same fields.
+    """The value with these index entries, which replace its entries for the same fields.
 
     Raises:
         BadRequest: a field has no known type, or a term would not be found again.
@@ -65,7 +65,7 @@ def indexed(value: Value, indexes: Indexes | None) -> Value:
 def entries_beside(
     siblings: Iterable[Value], value: T | None, codec: Codec[T]
 ) -> list[tuple[str, str]]:
-    """The index entries of what was read as `value`, without the fields that the codec fills."""
+    """The siblings' index entries, except for fields that the codec derives from `value`."""
     entries = [entry for sibling in siblings for entry in sibling.indexes]
     if entries and value is not None and codec is not NO_CODEC:
         own = {field for field, _ in encoded(value, codec).indexes}
@@ -99,7 +99,7 @@ class Query:
         self._path = query_path(bucket, name_bytes(field), *terms)
 
     async def page(self, size: int, continuation: str | None, timeout_s: float | None) -> Page:
-        """The first page, or that after a continuation."""
+        """The first page, or the page after `continuation`."""
         options = [("max_results", size), ("continuation", continuation), ("return_terms", True)]
         request = ClientRequest(method="GET", path=self._path, options=options)
         said = json_object(await self._shared.exchange(request, timeout_s))

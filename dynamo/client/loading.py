@@ -18,11 +18,11 @@ class Loads:
 
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
-        # By process too: a forked child has its parent's entries, but nobody who finishes them.
+        # Keyed by process id too: a forked child inherits entries that nothing in it will finish.
         self._running: dict[tuple[int, Key], Future[_Outcome]] = {}
 
     async def share(self, key: Key, load: Callable[[], Awaitable[Value]], wait_s: float) -> Value:
-        """The result or the error of the load of `key` that is in progress, or else of `load`.
+        """Wait for the load of `key` that is in progress, or run `load` if there is none.
 
         Raises:
             DeadlineExceeded: another caller's load took longer than `wait_s`.

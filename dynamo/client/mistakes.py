@@ -1,4 +1,4 @@
-"""Warnings of mistakes that the server accepts, as Riak does: they would pass in silence."""
+"""Warns of likely mistakes that the server accepts silently, as Riak does."""
 
 import difflib
 import inspect
@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from dynamo.core.buckets.property_rules import known_names
 
 _SIMILARITY_MIN = 0.8
-"""Reached by `n_vla` for `n_val`, and not by `s3_enabled` for `dvv_enabled`."""
+"""The typo threshold: `n_vla` matches `n_val`, but `s3_enabled` does not match `dvv_enabled`."""
 
 _SHORT_NAME_LETTERS = 2
 """Names such as `r` and `rw` are similar to too many words; only their case can be wrong."""
@@ -30,8 +30,8 @@ def suspected_name(name: str, known: Iterable[str]) -> str | None:
 
 
 def unknown_properties(names: Iterable[str]) -> dict[str, str | None]:
-    """The names that have no effect, each with the known one that it may stand for."""
-    known = known_names() | {"name"}  # a node adds it, and a user may write all properties back
+    """The unknown property names, each with the known name that was probably meant, or None."""
+    known = known_names() | {"name"}  # reads include "name", and a user may write it back
     return {name: suspected_name(str(name), known) for name in names if name not in known}
 
 

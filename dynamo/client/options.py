@@ -44,18 +44,18 @@ class WriteOptions(KeyOptions, total=False):
 
 
 class DeleteOptions(WriteOptions, total=False):
-    """A delete without a context reads first."""
+    """The options of a delete. `r` and `pr` apply to its read, if it has no context."""
 
     r: Quorum | None
     pr: Quorum | None
 
 
 class PutOptions(WriteOptions, total=False):
-    """A write may set an expiry.
+    """The options of a put: the write quorum and an expiry.
 
     Attributes:
         ttl_s: the value expires after this many seconds; 0 for never.
-        ttl_jitter: spreads `ttl_s` by this share in both directions: 0.1 makes 60 s 54 to 66 s.
+        ttl_jitter: varies `ttl_s` by this fraction: 0.1 turns 60 s into 54 to 66 s.
     """
 
     ttl_s: float | None
@@ -88,7 +88,7 @@ def check_options(options: KeyOptions, kind: type[KeyOptions]) -> None:
 
 
 def only(options: KeyOptions, kind: type[_O]) -> _O:
-    """Those of the `options` that are of this `kind`."""
+    """The subset of `options` that `kind` declares."""
     known = kind.__annotations__.keys()
     return cast("_O", {name: value for name, value in options.items() if name in known})
 
@@ -104,7 +104,7 @@ def parameters_of(options: KeyOptions, kind: type[KeyOptions]) -> list[Option]:
 
 
 def _sloppy_quorum(value: object) -> object:
-    """The server checks all values but this one, which it ignores unless it is true or false."""
+    """Warn of an invalid `sloppy_quorum`, the one option that the server would silently ignore."""
     if isinstance(value, int):
         return bool(value)
     if str(value).lower() not in ("true", "false", "default"):

@@ -64,7 +64,7 @@ def key_path(key: Key, resource: Literal["keys", "datatypes", "counters", "redis
 
 
 def query_path(bucket: str, field: bytes, first: bytes, last: bytes) -> str:
-    """The path of a query below that of its bucket.
+    """The path of an index query. `bucket` is the bucket's path.
 
     Raises:
         BadRequest: the last term is empty, which no path can say.

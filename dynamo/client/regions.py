@@ -33,15 +33,18 @@ class RegionAdmin:
         return await self._ask(ClientRequest(method="GET", path="/admin/regions"), Regions)
 
     async def card(self, name: str, addresses: Sequence[str] = ()) -> Card:
-        """The card of this region, for `add` in the others. The first call names the region."""
+        """This region's card: the details that other regions pass to `add` to link with it.
+
+        The first call names the region.
+        """
         return await self._ask(_post("card", CardRequest(name=name, addresses=[*addresses])), Card)
 
     async def add(self, card: Card) -> Regions:
-        """Link with another region, or take its new addresses and authority."""
+        """Link with another region, or update its addresses and certificate authority."""
         return await self._ask(_post("add", card), Regions)
 
     async def turn(self, region: str, state: State) -> Regions:
-        """Have another region "paused", "linked" again, or "removed" for good."""
+        """Set the link to another region to "paused", "linked", or (permanently) "removed"."""
         return await self._ask(_post("turn", Turn(region=region, state=state)), Regions)
 
     async def share(
@@ -54,14 +57,14 @@ class RegionAdmin:
         deletes: Deletes | None = None,
         even_if_paused: bool = False,
     ) -> Regions:
-        """Share a bucket type or one bucket among some regions; among none to end the share.
+        """Share a bucket type or one bucket among regions. An empty `among` ends the sharing.
 
-        With `deletes="win"`, a delete in this region also ends the concurrent updates of what it
-        deletes. None keeps what the share has. `even_if_paused` takes the claims over although a
-        paused region may still decide them.
+        With `deletes="win"`, a delete in this region also removes concurrent updates of what it
+        deletes; None keeps the current setting. `even_if_paused` takes over the conditional writes
+        (`claims`) although a paused region may still decide them.
 
-        To end a share or to leave a region out may not be undone. The `warning` of the status says
-        so.
+        Ending the sharing or leaving a region out can be irreversible. The `warning` of the status
+        says so.
         """
         asked = ShareRequest(
             bucket_type=bucket_type,
@@ -74,12 +77,12 @@ class RegionAdmin:
         return await self._ask(_post("share", asked), Regions)
 
     async def share_channels(self, prefix: str, *, among: Sequence[str]) -> Regions:
-        """Share the Redis channels that begin with a prefix; among none to end the share."""
+        """Share the Redis channels with this prefix. An empty `among` ends the sharing."""
         asked = ChannelShareRequest(prefix=prefix, among=[*among])
         return await self._ask(_post("channels", asked), Regions)
 
     async def wait(self, region: str, timeout_s: float = 60.0) -> Regions:
-        """Wait until another region has all that was acknowledged here before."""
+        """Wait until another region has all writes that were acknowledged here before the call."""
         request = _post("wait", Awaited(region=region, timeout_s=timeout_s), is_idempotent=False)
         return await self._ask(request, Regions, timeout_s + self._shared.timeout_s)
 

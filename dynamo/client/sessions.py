@@ -11,18 +11,18 @@ _BETWEEN = ":"
 
 
 class Session:
-    """Pass it to requests as `session=`: a read then shows at least what they wrote or read before.
+    """Gives read-your-writes and monotonic reads to the requests that pass it as `session=`.
 
     This holds for the last 16 keys, through any node and with any quorums. A read that cannot reach
-    such a replica fails. To go on in another process, send `session.token` along, in a cookie for
-    example, and make `Session(token)` there. Threads and tasks may share a session.
+    an up-to-date replica fails. To go on in another process, send `session.token` along, in a
+    cookie for example, and make `Session(token)` there. Threads and tasks may share a session.
     """
 
     def __init__(self, token: str | None = None) -> None:
         """Begin a session, or go on with the `token` of one.
 
         Raises:
-            BadRequest: it is no token.
+            BadRequest: the token is malformed.
         """
         # One token, or several after parallel requests. The next answer merges them.
         self._parts = token.split(_BETWEEN) if token else []

@@ -1,4 +1,4 @@
-"""The client for programs without asyncio: the methods of `Client`, run to their end.
+"""The client for programs without asyncio: blocking versions of the methods of `Client`.
 
     with SyncClient(["http://127.0.0.1:8098", "http://127.0.0.1:8099"]) as client:
         users = client.bucket("users", codec=JSON)

@@ -52,7 +52,7 @@ class Users:
         return await self._change(name, change)
 
     async def drop_old_password(self, name: str) -> UserChanged:
-        """End the password that `set_password` kept."""
+        """Revoke the old password that `set_password` kept."""
         return await self._change(name, UserChange(drop_old_password=True))
 
     async def limit(self, name: str, requests_per_s: int) -> UserChanged:

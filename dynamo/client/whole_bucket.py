@@ -1,4 +1,4 @@
-"""The requests of a bucket that read and write no value: listings, queries, properties, reports."""
+"""A bucket's listings, queries, properties and reports."""
 
 import json
 from collections.abc import AsyncIterator, Mapping
@@ -37,11 +37,12 @@ class WholeBucket:
         timeout_s: float = LISTING_S,
         sloppy_quorum: bool | None = None,
     ) -> AsyncIterator[str]:
-        """The keys that begin with `prefix`; without one all, which reads the whole bucket."""
+        """The keys that begin with `prefix`. Without a prefix, the whole bucket is read."""
         start = None if prefix is None else name_bytes(prefix)
         options = ("sloppy_quorum", sloppy_quorum), ("prefix", start)
         async for key in self._shared.names(self._path, "keys", timeout_s, *options):
-            if not start or name_bytes(key).startswith(start):  # nodes before 0.3.0 send all
+            # nodes before 0.3.0 ignore the prefix
+            if not start or name_bytes(key).startswith(start):
                 yield key
 
     async def count_keys(self, *, timeout_s: float = LISTING_S) -> int:
@@ -77,7 +78,7 @@ class WholeBucket:
         continuation: str | None = None,
         timeout_s: float | None = None,
     ) -> Page:
-        """One page of `query`, with the terms: the first, or that after a `continuation`."""
+        """One page of `query`, with its terms. Pass a page's `continuation` to get the next."""
         query = Query(self._shared, self._path, field, first, last)
         return await query.page(size, continuation, timeout_s)
 

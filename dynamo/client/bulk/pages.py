@@ -32,7 +32,7 @@ _Done = TypeVar("_Done")
 
 
 class BulkEntry(Struct, Generic[_Given], frozen=True):
-    """One key: its place among the caller's, what the caller gave, its name, and its JSON."""
+    """One key of a bulk call: its index, the caller's item, its name, and its JSON."""
 
     place: int
     given: _Given
@@ -107,7 +107,7 @@ class BulkCall(Generic[_Given, _Done]):
             Refused: the first request was rejected as a whole, so nothing was done.
         """
         page: list[BulkEntry[_Given]] = []
-        names: set[bytes] = set()  # of writes: a retry must not reorder those of one key
+        names: set[bytes] = set()  # a page writes each key once, so retries cannot reorder
         size_bytes = 0
         for place, given in enumerate(self._given):
             try:
@@ -129,7 +129,7 @@ class BulkCall(Generic[_Given, _Done]):
     async def _send(
         self, page: list[BulkEntry[_Given]]
     ) -> AsyncIterator[tuple[BulkEntry[_Given], _Done | DynamoError]]:
-        """The results of a page, which takes further requests if keys fail or do not fit."""
+        """Send a page and yield its results. Keys that fail or do not fit are sent again."""
         if page and len(page[0].item) >= _PAGE_BYTES_MAX:
             yield await self._alone(page.pop())
         left_s, endpoints = self._timeout_s, self._shared.endpoints
@@ -159,7 +159,7 @@ class BulkCall(Generic[_Given, _Done]):
             if len(left_out) == len(asked):
                 yield await self._alone(left_out.pop(0))
             page = failed + left_out + page[at_once:]
-            if len(page) > len(failed):  # large values: ask for little more than has just fitted
+            if len(page) > len(failed):  # large values: ask for twice as many keys as just fitted
                 left_s, at_once = self._timeout_s, 2 * (len(asked) - len(left_out))
 
     def _decoded(self, result: BulkResult) -> _Done | DynamoError:
@@ -208,7 +208,7 @@ class BulkCall(Generic[_Given, _Done]):
 
 
 def key_bytes(key: Name) -> bytes:
-    """A caller's key as bytes. Raises `BadRequest` if it is none."""
+    """A caller's key as bytes. Raises `BadRequest` if it is not a valid key."""
     return check_key(name_bytes(key))
 
 

@@ -24,7 +24,7 @@ class Put(NamedTuple):
     Attributes:
         value: as for `put`.
         context: of a read; the write replaces what that showed.
-        ttl_s: takes the place of the call's.
+        ttl_s: overrides the `ttl_s` of the call.
         indexes: as for `put`.
     """
 

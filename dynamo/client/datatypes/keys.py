@@ -48,7 +48,7 @@ from dynamo.errors import BadRequest, DynamoError
 _V = TypeVar("_V")
 
 _INVALID = re.compile(rb"Invalid operation on datatype '(?P<kind>\w+)': (?P<start>[^:\n]*)")
-"""Riak's words for an update that does not fit a data type. They quote the update."""
+"""Riak's error for an update that does not fit the data type. It quotes the update."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,7 +61,7 @@ class Fetched(Generic[_V]):
         context: of a set or map; pass it to a removal that follows from this read.
         ttl_s: the seconds until the key expires; None if it does not.
         reached_primary: see `Found`.
-        count: all members or fields of the key, if `value` has only some.
+        count: the key's total number of members or fields, if `value` has only some.
         continuation: pass it to `page` for the next one; None after the last.
     """
 
@@ -94,7 +94,7 @@ class DataTypeKey(Generic[_V]):
         self._path = key_path(self._key, "counters" if self._is_plain else "datatypes")
 
     async def get(self, **options: Unpack[ReadOptions]) -> Fetched[_V]:
-        """Read the key. A missing key is no error, and its result is false."""
+        """Read the key. A missing key is not an error, and its result is falsy."""
         return await self._get([], options)
 
     async def _get(self, query: list[Option], options: KeyOptions) -> Fetched[_V]:
@@ -144,7 +144,8 @@ class DataTypeKey(Generic[_V]):
         if answer.status == 409 and b"allow_mult" in answer.body:
             raise self._needs_type("the bucket has no type, and not allow_mult")
         invalid = _INVALID.match(answer.body) if answer.status == 400 else None
-        if invalid and (request.body or b"").startswith(invalid["start"]):  # not a map's field
+        # The error quotes the start of the update, so it is about the key and not a map's field.
+        if invalid and (request.body or b"").startswith(invalid["start"]):
             held = invalid["kind"].decode()
             if held not in self._kinds or (held == "gset" and b"remove" in invalid["start"]):
                 reason = f"the bucket's type has the datatype {held}, which cannot do this"
@@ -192,8 +193,8 @@ class CounterKey(DataTypeKey[int]):
     async def increment(self, by: int = 1, **options: Unpack[UpdateOptions]) -> int:
         """Add `by`, which may be negative, and return the sum.
 
-        The sum is no unique id: in a partition, two clients can get the same. After an error that
-        is not `definite`, the increment may have been counted.
+        The sum is not a unique id: during a network partition, two clients can get the same sum.
+        After an error that is not `definite`, the increment may have been counted.
         """
         answer = await self._update(counter_operation(by), options, returns=True)
         return self._fetched(answer, read=False).value
@@ -214,9 +215,9 @@ class CollectionKey(DataTypeKey[_V]):
         max_results: int = 1000,
         **options: Unpack[ReadOptions],
     ) -> Fetched[_V]:
-        """Some members or fields, in no order. A small key comes whole.
+        """One page of members or fields, in no order. A small key fits in one page.
 
-        Each that exists from the first page to the last is in one of them.
+        A member that exists throughout the paging appears on one of the pages.
         """
         return await self._get(
             [("max_results", max_results), ("continuation", continuation)], options
@@ -242,9 +243,10 @@ class SetKey(CollectionKey[frozenset[str]]):
     async def remove(
         self, *members: str, context: Context | None = None, **options: Unpack[UpdateOptions]
     ) -> None:
-        """Remove members as `context` has seen them, or as a read sees them now.
+        """Remove members, undoing the adds that `context` covers.
 
-        A member that is added again at the same time stays. One that is missing is no error.
+        Without a context, the client reads the key first. A member that is added again concurrently
+        stays. A missing member is not an error.
         """
         operation = set_operation(Members(remove=_singly("remove", members)))
         if context is None:
@@ -302,7 +304,7 @@ class MapKey(CollectionKey[dict[str, Any]]):
 
 
 def _singly(method: str, members: tuple[str, ...]) -> tuple[str, ...]:
-    """The arguments of `add` or `remove`. Raises `BadRequest` if one is no text."""
+    """Check that each argument of `method` is a string. Raises `BadRequest` otherwise."""
     for member in members:
         if not isinstance(member, str):
             raise BadRequest(

@@ -1,4 +1,4 @@
-"""Changes of data types as the JSON of Riak's API, and its values as Python's. Pure."""
+"""Encodes changes of data types as Riak's JSON, and decodes their values. Pure."""
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
@@ -103,7 +103,7 @@ def read_members(value: Json) -> frozenset[str]:
     """The value of a set.
 
     Raises:
-        TypeError: it is none.
+        TypeError: the JSON is not a list.
     """
     if not isinstance(value, list):
         raise TypeError("a set is no list")
@@ -114,7 +114,7 @@ def read_number(value: Json) -> int:
     """The value of a counter or HyperLogLog.
 
     Raises:
-        TypeError: it is none.
+        TypeError: the JSON is not an integer.
     """
     if type(value) is not int:
         raise TypeError("a count is no whole number")
@@ -125,7 +125,7 @@ def read_fields(value: Json) -> dict[str, Any]:
     """The value of a map. Fields of different types that share a name keep their suffix.
 
     Raises:
-        TypeError: it is none.
+        TypeError: the JSON is not an object.
     """
     if not isinstance(value, dict):
         raise TypeError("a map is no object")

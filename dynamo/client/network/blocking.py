@@ -56,7 +56,8 @@ class BlockingConnections:
     def __init__(self, connect: Callable[[], Transport]) -> None:
         self._connect = connect
         self._by_pid: dict[int, _Process] = {}
-        # Not at exit, so that the `atexit` functions of the application still have the thread.
+        # The finalizer is skipped at exit, so that the application's `atexit` functions can still
+        # use the client.
         weakref.finalize(self, _drop_own, self._by_pid).atexit = False
 
     def enter(self) -> None:
@@ -125,7 +126,7 @@ class _NoThread(Unreachable):
 
 
 class _Process:
-    """What the threads of one process share. A fork may copy the lock while it is held."""
+    """The state of one process. A forked child gets its own, as it may inherit a held lock."""
 
     def __init__(self, connect: Callable[[], Transport]) -> None:
         # Reentrant, because a signal handler or a `__del__` may use the client.

@@ -1,4 +1,4 @@
-"""Who may use a client's connections, and for how long.
+"""The ownership and lifetime of a client's connections.
 
 Connections belong to the event loop and the process that opened them. Two processes that read from
 one socket get each other's answers, so a client that was inherited through a fork must not use or
@@ -28,13 +28,13 @@ class Connections(Protocol):
         """Open nothing yet; `connect` must be called in a running event loop."""
 
     def enter(self) -> None:
-        """Add a user."""
+        """Count the start of a `with` block."""
 
     async def leave(self) -> None:
-        """Remove a user; the last one closes the connections."""
+        """Count the end of a `with` block; the last one closes the connections."""
 
     async def close(self) -> None:
-        """Close the connections, whoever uses them."""
+        """Close the connections, even inside a `with` block."""
 
     async def exchange(self, request: ClientRequest, timeout_s: float) -> Answer:
         """See `Transport.exchange`."""
@@ -67,7 +67,7 @@ class LoopConnections:
         self._opened().users += 1
 
     async def leave(self) -> None:
-        with suppress(BadRequest):  # closed already, or not this process's to close
+        with suppress(BadRequest):  # already closed, or owned by the parent process
             opened = self._opened()
             opened.users -= 1
             if opened.users == 0:
@@ -91,7 +91,7 @@ class LoopConnections:
     def _opened(self) -> _Opened:
         try:
             opened = self._by_loop[asyncio.get_running_loop()]
-        except (KeyError, RuntimeError):  # RuntimeError: a fork has left the running loop behind
+        except (KeyError, RuntimeError):  # RuntimeError: no loop is running, as after a fork
             raise BadRequest(
                 "the client is not open in this event loop: use it inside `async with client`"
             ) from None

@@ -69,7 +69,7 @@ class Endpoints:
         return [url for url, at_s in self._failed_at_s().items() if now_s - at_s >= self._rest_s]
 
     def answers(self, url: str, now_s: float) -> bool | None:
-        """Whether an endpoint answers, by a current observation; None if there is none."""
+        """Whether an endpoint answered within the last `SEEN_S`; None if it was not tried then."""
         seen = self._seen.get(url)
         return seen.answered if seen is not None and now_s - seen.at_s < SEEN_S else None
 
@@ -84,12 +84,12 @@ class Endpoints:
 
 def origin_of(url: str) -> str:
     """Check that a URL is only `http://host:port`, and normalize it."""
-    if "@" in str(url):  # the URL is not repeated, as it may have a password
+    if "@" in str(url):  # the error omits the URL, which may contain a password
         raise ConfigError("not an endpoint: give user and password separately, not in the URL")
     try:
         parts = urlsplit(url)
         wrong = parts.scheme not in ("http", "https") or not parts.hostname or parts.port == 0
-        (parts.hostname or "").encode("idna")  # as the resolver will: no empty or overlong label
+        (parts.hostname or "").encode("idna")  # rejects empty or overlong labels, as DNS would
     except ValueError:
         wrong = True
     if wrong or parts.path.strip("/") or parts.query or parts.fragment:

@@ -4,10 +4,10 @@ After a failure, a request is sent to the next endpoint only if it may be repeat
 if the failure is definite. A write of unknown outcome may have been applied, and sending it again
 would create a concurrent write. Nor is a write sent again for which the nodes have no free space.
 
-A slow endpoint pings like a dead one, so an endpoint that is silent for `PATIENCE_S` is pinged. If
-it does not answer the ping either, a read goes to the next endpoint. A write cannot do so once it
-is sent, so it is sent only to an endpoint that has just answered. With any number of silent
-endpoints, a request takes less than one second longer.
+A slow answer looks like a dead endpoint at first, so an endpoint that is silent for `PATIENCE_S` is
+pinged. If it does not answer the ping either, a read goes to the next endpoint. A write cannot do
+so once it is sent, so it is sent only to an endpoint that has just answered. With any number of
+silent endpoints, a request takes less than one second longer.
 """
 
 import asyncio
@@ -108,7 +108,7 @@ class Failover:
             return await ask(Attempt(url=url, dial_s=patience_s, answer_s=left_s))
         if self._endpoints.has_failed(url) and not await self._is_alive(urls, patience_s):
             raise NoAnswer(f"no answer from {url}", definite=request.is_read)
-        # Half the time, because an endpoint may answer pings and nothing else.
+        # Use only half of the time left, because an endpoint may answer pings and nothing else.
         attempt = Attempt(url=url, dial_s=left_s / 2, answer_s=left_s / 2)
         asking = asyncio.create_task(ask(attempt))
         try:

@@ -44,7 +44,8 @@ class ClientRouter:
         Args:
             endpoints: those that the client was given.
             fetch: gets the placement from an endpoint, within a time limit.
-            may_use: whether an advertised address that is no endpoint may be used; None for none.
+            may_use: whether an advertised address outside `endpoints` may be used; None allows no
+                such address.
         """
         self._endpoints = endpoints
         self._fetch = fetch
@@ -52,8 +53,8 @@ class ClientRouter:
         self._scheme = "https" if any(u.startswith("https:") for u in endpoints.urls) else "http"
         self._now_s = asyncio.get_running_loop().time
         self._table: RoutingTable | None = None
-        self._named: dict[str, str] = {}  # by endpoint, the node that it said it is
-        self._urls: dict[str, str] = {}  # by node
+        self._named: dict[str, str] = {}  # endpoint -> the node id that it reported
+        self._urls: dict[str, str] = {}  # node id -> URL
         self._unknown: set[str] = set()  # endpoints whose node is not known
         self._avoided_until_s: dict[str, float] = {}
         self._fetches: dict[str, asyncio.Task[None]] = {}
@@ -83,11 +84,11 @@ class ClientRouter:
         ]
 
     def failed(self, url: str) -> None:
-        """A request to this URL failed."""
+        """Avoid this URL for `AVOID_S`, because a request to it failed."""
         self._avoided_until_s[url] = self._now_s() + AVOID_S
 
     def answered(self, url: str, epoch: str) -> None:
-        """A request to this URL was answered, with this epoch in its header, or ""."""
+        """Fetch the placement if an answer's epoch header ("" if absent) is newer than ours."""
         is_number = epoch.isdecimal() and len(epoch) <= _EPOCH_DIGITS_MAX
         is_later = is_number and int(epoch) > self.epoch
         if is_later and url not in self._fetches and self._now_s() >= self._renews_at_s:
@@ -105,7 +106,7 @@ class ClientRouter:
         try:
             table = await self._fetch(url)
         except DynamoError:
-            await asyncio.sleep(FETCH_RETRY_S)  # it is not asked again while this task lives
+            await asyncio.sleep(FETCH_RETRY_S)  # while this task sleeps, the URL is not asked again
             return
         if self._table is None or table.epoch > self.epoch:
             self._table = table

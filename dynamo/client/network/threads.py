@@ -25,7 +25,7 @@ def unpatched(module: ModuleType, name: str) -> Any:  # noqa: ANN401 - whatever 
 
 
 def start_thread(run: Callable[[], None], name: str) -> Callable[[float], object]:
-    """Call `run` in a new thread. Returns a function that waits some seconds for its end.
+    """Call `run` in a new thread. Returns its `join` function, which takes a timeout.
 
     Raises:
         RuntimeError: no thread can be started.
@@ -65,7 +65,7 @@ class Wakeup:
             loop.run_callback_threadsafe(self._event.set)
 
     def wait(self, timeout_s: float) -> bool:
-        """Whether it is set in time."""
+        """Wait for the event. Returns False after `timeout_s`."""
         return bool(self._event.wait(min(timeout_s, threading.TIMEOUT_MAX)))
 
 

@@ -147,7 +147,7 @@ class Transport:
         try:
             async with self._pings.get(f"{url}/ping", allow_redirects=False):
                 return True
-        except (aiohttp.ClientError, OSError, RuntimeError):  # the last: the client was closed
+        except (aiohttp.ClientError, OSError, RuntimeError):  # RuntimeError: the client was closed
             return False
 
     async def _open(self, request: ClientRequest, attempt: Attempt) -> aiohttp.ClientResponse:
@@ -170,7 +170,7 @@ class Transport:
 
 
 def _time_left(request: ClientRequest) -> list[Option]:
-    """The options that let a value expire at the request's instant, if they are sent now."""
+    """The TTL options that make a value expire at `request.expires_at_s`, if sent now."""
     if request.expires_at_s is None:
         return []
     left_s = max(request.expires_at_s - time.monotonic(), TTL_S_MIN)  # 0 would mean never

@@ -104,7 +104,7 @@ class Worker:
         self._join = start_thread(lambda: self._run(connect), "dynamo-client")
         self._starting.acquire(timeout=_START_S_MAX)
         if not self.is_running:
-            self._stopping.set()  # in case it still starts
+            self._stopping.set()  # in case the thread starts late
             raise Unreachable(f"the client's background thread did not start: {self._failure}")
 
     def submit(self, work: Work[_R], timeout_s: float, *, is_read: bool) -> Call[_R]:
@@ -135,7 +135,8 @@ class Worker:
         """Close the connections and end the thread, once the work in progress has ended."""
         with suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(self._stopping.set)
-        if unpatched(_thread, "get_ident")() != self._ident:  # garbage is collected in any thread
+        # A finalizer may call this in the worker thread, which cannot join itself.
+        if unpatched(_thread, "get_ident")() != self._ident:
             self._join(GRACE_S)
 
     def _run(self, connect: Callable[[], Transport]) -> None:
@@ -159,7 +160,7 @@ class Worker:
         self._starting.release()
         await self._stopping.wait()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        await self._transport.close()  # in no `finally`, which a forked child could run as well
+        await self._transport.close()  # not in a `finally`, which a forked child could also run
 
     def _begin(self, call: Call[_R], work: Work[_R]) -> None:
         if (task := call.begin(work, self._transport)) is not None:
