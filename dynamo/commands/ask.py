@@ -113,7 +113,7 @@ async def get(
 
 
 def warn_of_stand_ins(*, has_value: bool) -> None:
-    """Say what it means that a read reached no primary."""
+    """Warn that a read reached no primary, so its result may be stale."""
     what = "there may be a newer value" if has_value else "the key may exist anyway"
     click.echo(f"no primary of the key could be reached, only stand-ins: {what}", err=True)
 
@@ -189,8 +189,8 @@ async def put(
 def write_options(
     w: Quorum | None, ttl_s: float | None, ttl_jitter: float | None = None
 ) -> PutOptions:
-    """The client's options for those of a command."""
-    # All acknowledgements are durable. Without `dw`, the bucket's own could ask for more than `w`.
+    """The client's write options for a command's flags."""
+    # Sets `dw` too, since the bucket's `dw` could exceed `w`. Every acknowledgement is durable.
     return PutOptions(w=w, dw=w, ttl_s=ttl_s, ttl_jitter=ttl_jitter)
 
 

@@ -66,7 +66,8 @@ def back_up(source: Path, copy: Path, console: Console, *, compact: bool) -> Non
         raise StorageError(f"{source} is neither a node's data directory nor a local cluster's")
     if any(is_own_pid_in_use(source / node / ENGINE) for node in _nodes_in(source)):
         options = ["--data-dir", source, *["--compact"] * compact, "--", copy]
-        # A child has another process id.
+        # Another container uses the store under this same process id, which LMDB cannot tell apart.
+        # A child process has a different id.
         sys.exit(subprocess.call([sys.executable, "-m", "dynamo", "backup", *map(str, options)]))
     try:
         copy.mkdir(DIRECTORY_MODE, exist_ok=True)
@@ -111,7 +112,7 @@ def _homes_in(source: Path) -> list[str]:
 
 
 def _copy(source: Path, copy: Path, console: Console, *, is_cluster: bool, compact: bool) -> None:
-    for home in _homes_in(source):  # also those without data, because `dynamo up` counts them
+    for home in _homes_in(source):  # including nodes without data, since `dynamo up` counts them
         (copy / home).mkdir(DIRECTORY_MODE)
     for node in _nodes_in(source):
         _require_current(source / node)
@@ -120,7 +121,7 @@ def _copy(source: Path, copy: Path, console: Console, *, is_cluster: bool, compa
     with ExitStack() as held:
         stores = {node: _snapshot(source / node, held, compact=compact) for node in in_doubt}
         _copy_nodes(source, copy, stores, console, made_at_ms)
-    for node, doubt in in_doubt.items():  # copying notices no damage
+    for node, doubt in in_doubt.items():  # verify each copy, since copying does not detect damage
         damaged = StorageError(f"the store in {source / node / ENGINE} is damaged")
         try:
             require_whole(copy / node / ENGINE)
@@ -137,7 +138,7 @@ def _copy(source: Path, copy: Path, console: Console, *, is_cluster: bool, compa
 
 
 def _require_current(node: Path) -> None:
-    """A backup is detached and bears today's date, so no restore would see that it is old."""
+    """Refuse a node that its cluster has rejected: its backup would make stale data look new."""
     lineage = LineageFile(node).read()
     if lineage is not None and lineage.shut_out:
         raise StorageError(
@@ -147,7 +148,7 @@ def _require_current(node: Path) -> None:
 
 
 def _snapshot(node: Path, held: ExitStack, *, compact: bool) -> Snapshot:
-    """The store of a data directory now, for as long as `held` lasts."""
+    """A snapshot of a data directory's store, valid until `held` is closed."""
     is_read_only = not os.access(node / ENGINE, os.W_OK)
     if is_read_only:
         try:

@@ -53,7 +53,7 @@ class BucketTypeStatus:
 
     Attributes:
         created: created while the cluster ran, not from the settings.
-        unaware: reasons by node for those that have not confirmed that they know the type.
+        unaware: the nodes that have not confirmed the type, each with the reason.
     """
 
     name: str

@@ -1,4 +1,4 @@
-"""`dynamo chaos`: the lab, for installations that offer only the command `dynamo`."""
+"""`dynamo chaos`: runs the fault-injection lab through the `dynamo` command."""
 
 import sys
 
@@ -13,6 +13,6 @@ def chaos(arguments: tuple[str, ...]) -> None:
     """Break a test cluster on this machine, and check its promises."""
     from chaos.__main__ import run
 
-    # The lab prints in colours, and cleans what it quotes.
+    # The lab needs unfiltered streams for its colours, and sanitises quoted text itself.
     sys.stdout, sys.stderr = unguarded(sys.stdout), unguarded(sys.stderr)
     run(arguments, prog_name="dynamo chaos")

@@ -1,4 +1,4 @@
-"""`dynamo cluster`: plans, begins, follows and gives up changes of the members."""
+"""`dynamo cluster`: plans, commits, watches and aborts changes of the members."""
 
 import asyncio
 import shlex
@@ -204,5 +204,5 @@ def _is_settled(now: MoveStatus) -> bool:
 
 
 def _command(*arguments: str) -> str:
-    """Another command that asks the same nodes."""
+    """A `dynamo cluster` command line to suggest, with this command's connection options."""
     return shlex.join(["dynamo", "cluster", *arguments, *repeated_options()])

@@ -40,14 +40,14 @@ from dynamo.terminal.options import STANDARD_OUTPUT, OutputPath, asks_nodes
 
 @dataclass(slots=True)
 class _Written:
-    """How far a dump is."""
+    """The progress of a dump."""
 
     header: DumpHeader | None = None
     frames: FrameWriter = field(default_factory=FrameWriter)
     cursor: DumpCursor = field(default_factory=DumpCursor)
     keys: int = 0
     may_lack: bool = False
-    has_stale_end: bool = False  # what an earlier run left behind the position of the file
+    has_stale_end: bool = False  # an earlier run may have left bytes after the write position
 
     def count(self, page: DumpPage) -> None:
         self.cursor = page.cursor
@@ -113,7 +113,7 @@ def dump(
 def _to_file(
     path: Path, write: Callable[[BinaryIO, _Written], None], *, resume: bool
 ) -> tuple[_Written, int]:
-    """Write the partial file, and name it. Returns what it holds, and its size."""
+    """Write FILE.partial and rename it to FILE. Returns the dump's totals and its size."""
     partial = partial_of(path)
     if os.path.lexists(path):
         raise click.ClickException(f"{path} exists already: remove it, or choose another name")
@@ -134,7 +134,7 @@ def _to_file(
 
 
 def _resumed(out: BinaryIO) -> _Written:
-    """Find the last sound frame of a partial file, and go there."""
+    """Seek to the end of a partial file's last valid frame, and return the progress so far."""
     written, end = _Written(), 0
     with suppress(CodecError):
         reader = FrameReader(out.read)
@@ -156,10 +156,10 @@ async def _dump(
     retry_s: float,
     best_effort: bool,
 ) -> None:
-    """Write what is missing of a dump."""
+    """Fetch and write the remaining pages of a dump."""
 
     async def next_page(has_failed: bool) -> DumpPage:
-        if has_failed:  # other nodes may be behind now, and those of before may have caught up
+        if has_failed:  # the set of lagging nodes may have changed since the failure
             behind[:] = (await client.post("/admin/dump", selection, DumpStart)).behind
         wanted = PageWanted(
             origin=header.origin,

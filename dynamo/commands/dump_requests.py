@@ -1,4 +1,4 @@
-"""What `dynamo dump` and `dynamo restore` share: options, requests that are repeated, progress."""
+"""What `dynamo dump` and `dynamo restore` share: options, retries, progress."""
 
 import asyncio
 import sys
@@ -26,7 +26,10 @@ _F = TypeVar("_F", bound=Callable[..., object])
 
 ANSWER_S_MAX: Final = 120.0
 PAUSES_S: Final = (0.05, 0.2, 1.0, 2.0)
-"""Before each repetition. The first two are not reported: a move causes them all the time."""
+"""The pause before each retry.
+
+The first two retries are silent, as rebalancing often causes them.
+"""
 
 _QUIET_PAUSES: Final = 2
 _PROBE_S: Final = 2.0
@@ -81,11 +84,11 @@ class DumpClient(Client):
     async def ask(
         self, request: ClientRequest, feature: str, timeout_s: float | None = None
     ) -> Answer:
-        """The answer of the first node that gives one. Raises `Unsupported` if it is too old."""
+        """Send a request, with failover. Raises `Unsupported` if the node's release is too old."""
         return require_route(await self._shared.exchange(request, timeout_s), feature)
 
     async def post(self, path: str, asked: object, shape: type[_T]) -> _T:
-        """The answer of the first node that gives one."""
+        """POST a MessagePack request, with failover, and decode the answer as `shape`."""
         request = ClientRequest(method="POST", path=path, body=encode(asked), is_idempotent=True)
         answer = await self.ask(request, "dump and restore")
         expect(answer, 200, read=False)
@@ -96,7 +99,7 @@ class DumpClient(Client):
 
 
 async def without_older_nodes(urls: list[str], path: str) -> list[str]:
-    """The nodes but those that do not know a path, as during an upgrade; all if none knows it."""
+    """Leave out nodes whose release lacks a path, as during an upgrade, unless all lack it."""
 
     async def is_older(url: str) -> bool:
         try:
@@ -113,7 +116,7 @@ async def without_older_nodes(urls: list[str], path: str) -> list[str]:
 
 
 async def retried(attempt: Callable[[bool], Awaitable[_T]], retry_s: float) -> _T:
-    """The result of the first attempt that succeeds. Each is told whether one has failed before.
+    """Retry `attempt` until it succeeds. Its argument says whether an earlier attempt failed.
 
     Raises:
         DynamoError: a node has refused it, or all attempts for `retry_s` have failed.
@@ -133,7 +136,7 @@ async def retried(attempt: Callable[[bool], Awaitable[_T]], retry_s: float) -> _
 
 
 class ProgressLine:
-    """Shows on standard error how far a command is: in one line of a terminal, or every 10 s."""
+    """Shows progress on standard error: in one updated line on a terminal, else every 10 s."""
 
     def __init__(self, what: str, partitions: int) -> None:
         self._what = what
@@ -143,7 +146,7 @@ class ProgressLine:
         self._next_s = time.monotonic() + self._every_s
 
     def at(self, partition: int, keys: int) -> None:
-        """It has come to this partition, after so many keys."""
+        """Report the current partition and the number of keys so far."""
         if time.monotonic() >= self._next_s:
             self._next_s = time.monotonic() + self._every_s
             line = f"{self._what}: {100 * partition // self._partitions} %, {many(keys, 'key')}"
@@ -152,7 +155,7 @@ class ProgressLine:
 
     @staticmethod
     def say(line: str, *, err: bool = True) -> None:
-        """Print a line in the place of the progress."""
+        """Clear the progress line, and print a message."""
         if sys.stderr.isatty():
             click.echo("\x1b[K", unguarded(sys.stderr), nl=False)
         click.echo(line, err=err)

@@ -19,7 +19,7 @@ from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import FiniteRange, asks_nodes, repeated_options
 
 OLD_AGE_S_MAX: Final = 2.8
-"""The age of an answer of version 0.1.0: it collects one for up to 1 s, and shares it for 1.8 s."""
+"""The greatest age of a report from 0.1.0, which collects for up to 1 s and caches for 1.8 s."""
 
 _Each = dict[str, Hints | None]
 _Counts = Mapping[NodeId, int]
@@ -63,7 +63,7 @@ def _print(each: _Each) -> None:
     silent = [node for node, of in each.items() if of is None]
     heard = each.keys() - silent
     none = "no hints are held"
-    if silent or len(heard) == 1:  # a node that has not joined knows no other
+    if silent or len(heard) == 1:  # name the nodes: one that has not joined reports only itself
         none = f"{subject(heard, 'holds', 'hold')} no hints" if heard else "no node answered"
     plain_console().print(table if table.row_count else none)
     warn_of_silence(silent)
@@ -99,7 +99,7 @@ def wait(urls: list[str], timeout_s: float) -> None:
 async def _wait(urls: Sequence[str], timeout_s: float) -> Mapping[str, _Counts | None]:
     """The nodes that are not done, with their hints by target; None if they do not answer.
 
-    A node is done with a target once it was seen without hints for it. Later ones do not count.
+    A node is done with a target once it was seen without hints for it. Later hints do not count.
     """
     clock_s = asyncio.get_running_loop().time
     began_s = clock_s()

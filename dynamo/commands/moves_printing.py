@@ -28,7 +28,7 @@ def print_preview(preview: Preview, commit: str) -> None:
 
 
 def print_status(status: MoveStatus) -> None:
-    """Print how far a move is, and what needs an operator."""
+    """Print the progress of a move, and any problems that need an operator."""
     notes = [
         ("waits", f"for {wait.node}{held_up if wait.partitions else ''}: it {wait.reason}")
         for wait in status.waits
@@ -54,7 +54,7 @@ def print_status(status: MoveStatus) -> None:
 
 
 def progress(status: MoveStatus) -> str:
-    """How far a move is, in one line."""
+    """The progress of a move, in one line."""
     if not status.moves:
         return "a new n_val is not placed yet" if status.resize_due else "nothing moves"
     if not status.copies_moving:

@@ -30,7 +30,7 @@ class OneNode(NamedTuple):
 
     @property
     def is_old(self) -> bool:
-        """Whether it runs version 0.1.0, which shares its reports of hints and tombstones."""
+        """Whether the node runs 0.1.0, whose reports of hints and tombstones may be cached."""
         return self.members.level is None
 
     async def each(self, report: Literal["stats", "hints", "tombstones"]) -> JsonObject:
@@ -45,7 +45,7 @@ class OneNode(NamedTuple):
 
 @asynccontextmanager
 async def one_node(urls: Sequence[str]) -> AsyncIterator[OneNode]:
-    """The first of some nodes that serves, or else any that answers.
+    """Connect to the first node that is serving, or else to any node that answers.
 
     Raises:
         DynamoError: none answers.
@@ -61,6 +61,6 @@ async def one_node(urls: Sequence[str]) -> AsyncIterator[OneNode]:
 
 
 def warn_of_silence(nodes: Sequence[str]) -> None:
-    """Say that a report lacks the parts of some nodes."""
+    """Warn that a report is incomplete because these nodes did not answer."""
     if nodes:
         click.echo(f"no answer from {', '.join(nodes)}: what is held there is not known", err=True)

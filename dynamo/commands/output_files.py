@@ -1,6 +1,7 @@
 """Where `dynamo dump` and `dynamo export` write: a stream, or a file that appears when it is whole.
 
-Such a file is first FILE.partial. The next run reuses that, so a killed one leaves no litter.
+The file is written as FILE.partial. The next run reuses it, so killed runs leave no pile of
+temporary files.
 """
 
 import contextlib
@@ -43,15 +44,15 @@ def partial_of(path: Path) -> Path:
 
 @contextlib.contextmanager
 def whole_file(path: Path) -> Iterator[BinaryIO]:
-    """The partial file as an earlier run left it. Without an error it then replaces `path`."""
+    """Open and lock FILE.partial without truncating it, and rename it to `path` on success."""
     partial, flags = partial_of(path), os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW
     with _errors_of(partial), open(os.open(partial, flags, 0o600), "r+b") as out:
         try:
             fcntl.flock(out, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise click.ClickException(f"another command is writing {partial}") from None
-        partial.stat()  # a command that held the lock until now has renamed it
-        os.fchmod(out.fileno(), 0o600)  # also if it was there before
+        partial.stat()  # raises if the previous holder of the lock has renamed the file
+        os.fchmod(out.fileno(), 0o600)  # an existing file may have a wider mode
         yield out
         out.flush()
         flush(out.fileno())

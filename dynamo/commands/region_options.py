@@ -7,7 +7,7 @@ from dynamo.core.regions.region_config import REGIONS_MAX
 
 
 def region_name(ctx: click.Context | None, param: click.Parameter | None, name: str) -> str:
-    """The name of one region."""
+    """Click callback that validates a region name."""
     if not is_node_id(name):
         raise click.BadParameter(
             f"{name!r:.80} is no name: 1 to 64 of a-z 0-9 . _ -, a letter or digit first"
@@ -16,7 +16,7 @@ def region_name(ctx: click.Context | None, param: click.Parameter | None, name: 
 
 
 def region_names(ctx: click.Context | None, param: click.Parameter | None, text: str) -> list[str]:
-    """The names of several, separated by commas."""
+    """Click callback that validates a comma-separated list of region names."""
     names = [region_name(ctx, param, name.strip()) for name in text.split(",")]
     if not 2 <= len(set(names)) == len(names) <= REGIONS_MAX:
         raise click.BadParameter(f"name 2 to {REGIONS_MAX} different regions, such as eu,us")

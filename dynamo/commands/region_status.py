@@ -56,7 +56,7 @@ def _described(slow: SlowKey) -> str:
 
 
 def problems_in(report: Regions) -> list[str]:
-    """What is not in order."""
+    """The problems in a status report, one message for each."""
     found = [*report.fenced]
     found += [f"{node} does not answer, so the lag is unknown" for node in report.silent]
     for one in report.regions:

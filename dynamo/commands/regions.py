@@ -28,7 +28,7 @@ _T = TypeVar("_T")
 
 
 def _not_empty(_ctx: click.Context, _param: click.Parameter, name: str | None) -> str:
-    """An unset variable of the shell must not share a whole type."""
+    """Refuse an empty name, so that an unset shell variable cannot share a whole bucket type."""
     if name == "":
         raise click.BadParameter("it is empty: give a name, or leave the option out")
     return name or ""
@@ -76,7 +76,7 @@ def _ask(urls: Sequence[str], request: Callable[[RegionAdmin], Awaitable[_T]]) -
 
 
 def _confirmed(urls: Sequence[str], name: str, among: Sequence[str], claims: str = "") -> set[str]:
-    """On a terminal, ask before a change of a share that may not be undone. Scripts are not asked.
+    """On a terminal, ask before a change of sharing that may be irreversible.
 
     Returns what was confirmed: "leaving", "takeover", both or nothing.
     """

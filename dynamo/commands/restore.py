@@ -99,7 +99,7 @@ def restore(
         if outcomes:
             ProgressLine.say(f"stopped after {many(outcomes.total(), 'key')}; it can be run again")
         raise
-    if may_lack and not file.seekable():  # of a file, the check has said so
+    if may_lack and not file.seekable():  # for a seekable file, the check has already warned
         ProgressLine.say(_MAY_LACK)
     ProgressLine.say(f"restored {many(outcomes['restored'], 'key')}", err=False)
     for outcome, words in _OTHER_OUTCOMES.items():
@@ -119,7 +119,7 @@ def _reading(file: BinaryIO, consequence: str) -> Iterator[None]:
 
 
 def _reader(file: BinaryIO) -> FrameReader:
-    """Raises `CodecError` if the file is no dump."""
+    """A reader for a dump. Raises `CodecError` if the file is not a dump."""
     start = b""
 
     def read(size: int) -> bytes:

@@ -1,4 +1,4 @@
-"""`dynamo status`: the nodes of a cluster, and the verdict on it."""
+"""`dynamo status`: the nodes of a cluster, and its health."""
 
 import asyncio
 from collections.abc import Iterator, Mapping, Sequence
@@ -28,7 +28,7 @@ _UNKNOWN: Final = "?"
 
 
 class _Seen(NamedTuple):
-    """What one node tells. It has no `health` while it starts or stops."""
+    """The reports of the node that was asked. `health` is None while it starts or stops."""
 
     members: Members
     health: Health | None
@@ -147,7 +147,7 @@ def _print(seen: _Seen) -> None:
     counts = many(len(members.present), "node")
     counts += f" on {many(len(machines), 'machine')}" * has_machines
     counts += f", {many(len(seen.vitals) or 1, 'answers', 'answer')}"
-    level = members.level or 1  # a node that names none cannot run at another
+    level = members.level or 1  # a release that reports no level supports only level 1
     console.print(f"cluster {members.cluster}, {counts}, level {level}, seen from {members.node}")
     nodes = {} if health is None else {one.node: one for one in health.nodes}
     table = table_of("node", *["machine"] * has_machines, *_COLUMNS, "HTTP", "peer address")
@@ -182,7 +182,7 @@ def _state(member: Member, one: NodeHealth | None, seen: _Seen) -> str:
 
 
 def _figures(vitals: Vitals | None, room: HintUsage | None) -> tuple[str, str, str]:
-    """Data, free space and hints."""
+    """The table cells for a node's data, free space and hints."""
     if vitals is None:
         return _UNKNOWN, _UNKNOWN, _UNKNOWN
     hints = [f"{sum(kept.hints for kept in vitals.hints):,}"]

@@ -48,7 +48,7 @@ async def _ask(urls: Sequence[str]) -> JsonObject:
 
 
 def _waits(report: Tombstones) -> Iterator[tuple[str, ...]]:
-    """One row for each reason to wait."""
+    """One table row for each reason why tombstones are not collected yet."""
     for wait in report.waits:
         more = f", {report.settling_s_max:.0f} s at most" if wait.reason == "settling" else ""
         example = [f"{key.bucket_type}/{key.bucket}/{key.key}" for key in wait.keys[:1]]

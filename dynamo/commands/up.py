@@ -77,7 +77,7 @@ class NodeView:
 
     @property
     def opinion(self) -> str:
-        """The opinion that the other nodes have of it, in a few words."""
+        """Whether the other nodes consider this node up or suspected, in a few words."""
         if self.asked == 0:
             return "seen by nobody"
         if self.up_by == self.asked:
@@ -170,7 +170,7 @@ async def _watch(cluster: LocalCluster, console: Console, stopping: asyncio.Even
         if console.is_terminal:
             live = open_here.enter_context(Live(console=console, auto_refresh=False))
         while True:
-            is_last = stopping.is_set()  # one more look, for nodes that have left just now
+            is_last = stopping.is_set()  # poll once more, to catch nodes that have just left
             now = await _observe(cluster, list(cluster.nodes.values()))
             for node in await cluster.drop({name for name in now if now[name].is_removed}):
                 del now[node.node_id]
@@ -204,7 +204,8 @@ async def _moved(moves: MoveLines, node: NodeProcess) -> list[str]:
 
 
 async def _observe(cluster: LocalCluster, nodes: Sequence[NodeProcess]) -> dict[NodeId, NodeView]:
-    # Before the nodes are asked: if one has ended because it left, their answers say so.
+    # Read the process states first: if a node has exited because it left the cluster, the later
+    # answers then show that.
     states = {node_id: node.state for node_id, node in cluster.nodes.items()}
     said = await asyncio.gather(*map(_ask, nodes))
     answers = {node.node_id: answer for node, answer in zip(nodes, said, strict=True)}
@@ -228,7 +229,7 @@ async def _observe(cluster: LocalCluster, nodes: Sequence[NodeProcess]) -> dict[
 
 
 class _Answer(NamedTuple):
-    """A node's report about itself; `pid` is 0 if it does not tell."""
+    """A node's report about itself; `pid` is 0 if it reports none."""
 
     members: Members
     load: Load
@@ -237,7 +238,8 @@ class _Answer(NamedTuple):
 
 async def _ask(node: NodeProcess) -> _Answer | None:
     try:
-        async with node.client(ASK_S_MAX) as client:  # anew, as each start has another login
+        # a new client, since each start changes the login
+        async with node.client(ASK_S_MAX) as client:
             members, stats = await members_of(client), await client.stats()
         pid = stats.get("os_pid")
         return _Answer(members, checked(stats, Load), pid if isinstance(pid, int) else 0)

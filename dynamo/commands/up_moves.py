@@ -1,4 +1,4 @@
-"""The lines in which `dynamo up` tells what moves between nodes, and how far that is. Pure."""
+"""The lines that `dynamo up` prints about rebalancing and its progress. Pure."""
 
 import math
 from collections import defaultdict
@@ -12,7 +12,7 @@ PROGRESS_S = 5.0
 
 
 class MoveLines:
-    """Tells each move once, then its progress, then its end."""
+    """Reports each move's plan once, then its progress, then its end."""
 
     def __init__(self) -> None:
         self._aim: dict[NodeId, int] | None = None

@@ -176,9 +176,9 @@ def revoke(urls: list[str], words: Sequence[str]) -> None:
 
 
 def _parsed(words: Sequence[str], preposition: str) -> tuple[str, list[str], list[str]]:
-    """The user, the permissions, and the bucket type and bucket in Riak's sentence."""
+    """Parse Riak's grant syntax into the user, the permissions, and the bucket type and bucket."""
     match words:
-        case [permissions, "on", place, word, name] if "/" in place:  # as refusals name a bucket
+        case [permissions, "on", place, word, name] if "/" in place:  # TYPE/BUCKET, as in errors
             return _parsed([permissions, "on", *place.split("/", 1), word, name], preposition)
         # An empty name, as from an unset variable of a shell, would widen the grant.
         case [permissions, "on", *scope, word, name] if (
@@ -201,7 +201,7 @@ def _users(urls: Sequence[str]) -> Iterator[SyncUsers]:
 
 
 def _prepare_password(choose: bool, save: Path | None) -> str | None:
-    """Check what could fail after the change. Returns the chosen password, if there is one."""
+    """Check the login file and password before the change. Returns the chosen password, if any."""
     if save is not None and save != STANDARD_OUTPUT:
         try:
             save.touch(0o600, exist_ok=False)
@@ -246,7 +246,7 @@ def _hand_over(name: str, changed: UserChanged, chosen: str | None, save: Path |
 
 
 def _finish(done: str, changed: UserChanged, save: Path | None = None) -> None:
-    # `$(...)` gets only the password or the login.
+    # Use stderr if stdout has the password or login, so that `$(...)` captures only that.
     click.echo(done, err=changed.password is not None or save == STANDARD_OUTPUT)
     for warning in changed.warnings:
         click.echo(f"Warning: {printable(warning)}", err=True)

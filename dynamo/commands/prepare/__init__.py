@@ -1,1 +1,1 @@
-"""`dynamo prepare`: the files of a locked cluster, from the addresses of its machines."""
+"""`dynamo prepare`: generates the files of a cluster with TLS and logins, from its addresses."""

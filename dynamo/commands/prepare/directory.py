@@ -1,7 +1,8 @@
-"""The directory of a prepared cluster, which is also that of its certificate authority.
+"""The directory of a prepared cluster, which also holds its certificate authority.
 
-A run writes all its files to a draft, and then moves them into place, while signals are held back.
-So an error leaves the directory as it was, and Ctrl-C either so or complete.
+A run writes all its files to a temporary draft directory and then moves them into place, with
+signals blocked. So an error changes nothing, and after Ctrl-C the directory is unchanged or
+complete.
 """
 
 import fcntl
@@ -43,9 +44,9 @@ class WrittenFiles:
     """What a run has written.
 
     Attributes:
-        nodes: those that got their folder.
+        nodes: the nodes whose folders were created.
         files: the shared files that are new or changed.
-        edited: those that would have changed, but a user had edited. Each has a FILE.new beside it.
+        edited: files left unchanged because a user edited them. Each has a FILE.new beside it.
     """
 
     nodes: list[str]
@@ -84,7 +85,9 @@ def _read_site(directory: Path) -> Deployment:
 def create(directory: Path, site: Deployment) -> WrittenFiles:
     """Make the directory of a new cluster. Raises `ConfigError` and `OSError`."""
     cluster = ClusterConfig(name=site.name, partitions=site.fixed["partitions"])
-    is_there = directory.exists()  # it may be a mount point, a link or the shell's own
+    # An existing directory is filled, not replaced: it may be a mount point, a symlink or the
+    # shell's working directory.
+    is_there = directory.exists()
     with _draft(directory if is_there else directory.parent) as draft:
         for user in USERS:
             password = generated(secrets.token_bytes(GENERATED_BYTES))
@@ -111,7 +114,7 @@ def update(directory: Path, before: Deployment, site: Deployment) -> WrittenFile
     with _draft(directory) as draft:
         for name in (CA_FILE, CA_KEY_FILE):
             shutil.copy(directory / name, draft)
-        # A node that is no seed of its own never founds a cluster.
+        # Only existing nodes are seeds, so a new node cannot found a separate cluster.
         written = _fill(draft, directory, site, cluster, new=new, seeds=old)
         beside = [f"{path}.new" for path in written.edited]
         _move_all([*written.files, *beside, *new, SITE_FILE], draft, directory)
@@ -144,7 +147,7 @@ def _cluster_of(directory: Path, nodes: list[str], site: Deployment) -> ClusterC
 
 
 def _require_balancers(directory: Path, site: Deployment, nodes: list[str]) -> None:
-    """Clients check the address of a load balancer against the certificate of whichever node."""
+    """Raise unless each node's certificate names all load balancers, as clients verify that."""
     lacking = []
     for node in nodes:
         named = hosts_in(directory / node) or [site.nodes[node].host]
@@ -167,11 +170,11 @@ def _fill(
     new: list[str],
     seeds: list[str],
 ) -> WrittenFiles:
-    """Write to a draft what the directory lacks."""
+    """Write the new and changed files to the draft directory."""
     written = WrittenFiles(new)
     try:
         authority = Authority(draft, site.name, datetime.now(UTC))
-    except ConfigError as error:  # the user knows the originals of its files
+    except ConfigError as error:  # name the user's files, not their copies in the draft
         raise ConfigError(str(error).replace(str(draft), str(directory))) from error
     for node in new:
         authority.issue(node, [site.nodes[node].host, *site.balancers])
@@ -202,7 +205,7 @@ def _write(path: Path, text: str) -> None:
 
 @contextmanager
 def _draft(parent: Path) -> Iterator[Path]:
-    """A private directory for a moment. A signal that ends the process takes effect afterwards."""
+    """A temporary directory. Termination signals are blocked until it is removed."""
     with ExitStack() as stack:
         held = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP}
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, held)

@@ -13,7 +13,7 @@ from dynamo.core.ids import is_node_id
 from dynamo.errors import ConfigError
 
 MACHINES_MIN: Final = 3
-"""Of a new cluster: one for each replica of a key."""
+"""The fewest machines in a new cluster: one for each replica of a key."""
 
 PORTS: Final = {"http_port": 8098, "redis_port": 6379, "rpc_port": 9098, "link_port": 9198}
 
@@ -29,7 +29,7 @@ class Machine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Deployment(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """All that the runs so far were told.
+    """The accumulated arguments of all runs of `dynamo prepare`.
 
     Attributes:
         name: of the cluster.
@@ -54,7 +54,7 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
 
 
 class Wish(NamedTuple):
-    """What one run is told. `fixed` has only what was given."""
+    """The arguments of one run. `fixed` has only the options that were given."""
 
     machines: Sequence[Machine] = ()
     balancers: Sequence[str] = ()
@@ -63,7 +63,7 @@ class Wish(NamedTuple):
 
 
 def parse_host(text: str) -> str:
-    """A host in its one spelling, which is safe in every file. Raises `ConfigError`."""
+    """A host in canonical form, safe to put into any generated file. Raises `ConfigError`."""
     with suppress(ValueError):
         in_brackets = re.fullmatch(r"\[(.*:.*)\]", text)  # IPv6, as URLs and scp have it
         address = ipaddress.ip_address(in_brackets[1] if in_brackets else text)
@@ -89,7 +89,7 @@ def parse_machine(text: str) -> Machine:
 
 
 def checked(site: Deployment) -> Deployment:
-    """A site from a file, which a user may have edited. Raises `ConfigError`."""
+    """Validate a deployment from a file that a user may have edited. Raises `ConfigError`."""
     if not site.nodes or site.fixed.keys() != {"partitions", *PORTS}:
         raise ConfigError("it lacks nodes, ports or partitions")
     if (highest := max(site.fixed[port] for port in PORTS)) > 65535:
@@ -106,7 +106,7 @@ def checked(site: Deployment) -> Deployment:
 
 
 def founded(name: str, wish: Wish, partitions: int) -> Deployment:
-    """A new cluster; `partitions` counts unless the wish has them. Raises `ConfigError`."""
+    """A new deployment. `partitions` applies unless `wish` sets it. Raises `ConfigError`."""
     if not is_node_id(name) or re.fullmatch(r"[\d.]+", name):
         raise ConfigError(
             f"{name!r:.80} is no name for a cluster. That comes first, and has 1 to 64 of"
@@ -124,10 +124,10 @@ def founded(name: str, wish: Wish, partitions: int) -> Deployment:
 
 
 def changed(site: Deployment, wish: Wish) -> Deployment:
-    """A cluster after a wish. What it has already may be repeated or left out.
+    """Apply one run's arguments to a deployment. Existing machines may be repeated or omitted.
 
     Raises:
-        ConfigError: the wish contradicts the cluster, or itself.
+        ConfigError: the arguments contradict the deployment or each other.
     """
     if kept := {key: site.fixed[key] for key, it in wish.fixed.items() if it != site.fixed[key]}:
         raise ConfigError(f"{site.name} was prepared with {_options(kept)}, and keeps that")

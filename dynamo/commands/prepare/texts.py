@@ -1,4 +1,4 @@
-"""The text of each file of a prepared cluster. Most are those of `config/`, with its addresses."""
+"""Generates the files of a prepared cluster, mostly from the samples in `config/`."""
 
 import re
 import shlex
@@ -26,7 +26,7 @@ USERS: Final = ("admin", "app", "prometheus", "dump")
 def node_files(
     site: Deployment, node: str, cluster: ClusterConfig, seeds: Sequence[str]
 ) -> dict[str, str]:
-    """By name, the files in the folder of a node, besides its certificates."""
+    """The files in a node's folder, by name, except for its certificates."""
     machine, defaults = site.nodes[node], ClusterConfig()
     shared = {
         f.name: value
@@ -56,7 +56,7 @@ def node_files(
 
 
 def shared_files(site: Deployment, directory: Path) -> dict[str, str]:
-    """By path in the absolute `directory`, the files that belong to no node and hold no secret."""
+    """The non-secret files that belong to no node, by path within `directory` (absolute)."""
     addresses = [str(_address(site, node, "http_port")) for node in site.nodes]
     variables = {
         "DYNAMO_NODES": ",".join(f"https://{address}" for address in addresses),
@@ -87,7 +87,7 @@ def _address(site: Deployment, node: str, port: str) -> Address:
 
 
 def _haproxy(site: Deployment) -> str:
-    """The sample, with each of its lines for n1 once for every node."""
+    """The sample haproxy.cfg, with each server line for n1 repeated for every node."""
     ports = {str(default): site.fixed[port] for port, default in PORTS.items()}
     has_ipv6 = any(":" in host for host in site.balancers)
     text = _titled(sample("haproxy.cfg"), site)
@@ -107,7 +107,10 @@ def _haproxy(site: Deployment) -> str:
 
 
 def _prometheus(site: Deployment) -> str:
-    """The sample, with the nodes in a file of their own, so that this one can be edited freely."""
+    """The sample prometheus.yml.
+
+    Nodes are listed in a separate file, so users can edit this one.
+    """
     start = _titled(sample("prometheus.yml"), site).partition("static_configs:")[0]
     return f"{start}file_sd_configs:\n      - files: [dynamo-nodes.yml]\n"
 

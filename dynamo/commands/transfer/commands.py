@@ -1,4 +1,4 @@
-"""The arguments and help of `dynamo import` and `dynamo export`, and their course."""
+"""The arguments, help and main steps of `dynamo import` and `dynamo export`."""
 
 import codecs
 import importlib.util
@@ -44,7 +44,7 @@ _bucket = click.argument("name", metavar="BUCKET")
 
 
 class _InputPath(click.Path):
-    """Does not repeat a URL in its error, because that may have a password."""
+    """A path argument whose error never echoes a URL, which may contain a password."""
 
     def fail(
         self, message: str, param: click.Parameter | None = None, ctx: click.Context | None = None
@@ -212,7 +212,7 @@ def _import(
         goes_on = summary.add(page)
         if total is not None:
             progress.at(summary.total, summary.total)
-        elif before // _PIPE_STEP < summary.total // _PIPE_STEP:  # its end is not known
+        elif before // _PIPE_STEP < summary.total // _PIPE_STEP:  # a pipe's length is unknown
             ProgressLine.say(f"importing: {many(summary.total, 'key')}")
         return goes_on
 
@@ -277,7 +277,7 @@ def export(
     render: Callable[[Record], bytes] = line_of
     if (form or _FORMATS.get(suffix)) == "csv":
         between = (separator or ("tab" if suffix == ".tsv" else ",")).replace("tab", "\t")
-        # Without the mark Excel does not read UTF-8; the programs of a pipe do not expect it.
+        # Excel needs a byte order mark to read UTF-8, but programs in a pipe do not expect one.
         head = (b"" if is_stream(path) else codecs.BOM_UTF8) + header_row(between)
         render = partial(row_of, separator=between)
     elif separator is not None:
@@ -310,7 +310,7 @@ def export(
 
 
 def _database(urls: list[str], bucket: Bucket) -> Requests | None:
-    """The requests for a bucket of Redis clients; None for any other."""
+    """The request helper if the bucket is a Redis database; else None."""
     if bucket.bucket_type != REDIS_TYPE:
         return None
     requests = Requests(urls, bucket)

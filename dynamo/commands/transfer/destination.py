@@ -1,4 +1,4 @@
-"""What a bucket takes. Entries are checked by it before any is written, whatever their source."""
+"""Checks entries against the limits of the target bucket before they are written."""
 
 import time
 from collections.abc import Iterable, Iterator

@@ -23,13 +23,13 @@ from dynamo.core.reports.wording import many
 from dynamo.errors import DynamoError
 
 LISTING_S: Final = 3600.0
-_EXACT_KEYS_MAX: Final = 32  # held at once, and each may be large
+_EXACT_KEYS_MAX: Final = 32  # keys held in memory at once; each may be large
 
 _T = TypeVar("_T")
 
 
 def list_into(spool: IO[bytes], bucket: SyncBucketClient, prefix: str | None = None) -> int:
-    """Keep the keys of a bucket in a file, and count them. A list cannot wait for a slow reader."""
+    """Spool a bucket's keys to a file and count them. A listing times out if it is read slowly."""
     count = 0
     for key in bucket.list_keys(prefix=prefix, timeout_s=LISTING_S, sloppy_quorum=False):
         spool.write(f"{name_bytes(key).hex()}\n".encode())
@@ -47,7 +47,7 @@ def listed(spool: IO[bytes]) -> Iterator[list[bytes]]:
 
 
 def may_have_ttl(bucket: SyncBucketClient) -> bool:
-    """Whether values expire by a property of the bucket; True if that may not be read."""
+    """Whether the bucket has a default TTL; True if the user may not read its properties."""
     try:
         return bool(lifetime_of(bucket.properties()).ttl_s)
     except Denied:
@@ -89,7 +89,7 @@ def all_of(
     keys: Sequence[bytes],
     retry_s: float,
 ) -> Iterator[tuple[bytes, _T]]:
-    """Each key with what `read` finds. Raises the error of one that cannot be read."""
+    """Each key with the result of `read`. Raises if a key still fails after retries."""
     for key, found in patiently(read, keys, retry_s):
         if isinstance(found, DynamoError):
             found.add_note(

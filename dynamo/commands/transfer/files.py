@@ -46,12 +46,12 @@ def read_entries(
 
 @contextlib.contextmanager
 def created(path: Path) -> Iterator[IO[bytes]]:
-    """A stream, or a file that takes the place of `path` unless there is an error."""
+    """Open the output: a stream, or a temporary file that replaces `path` on success."""
     if is_stream(path):
         with stream(path) as out:
             yield out
         return
-    path = Path(os.path.realpath(path))  # a link stays one
+    path = Path(os.path.realpath(path))  # replace a symlink's target, not the link
     with whole_file(path) as out:
         out.truncate()
         try:
@@ -70,7 +70,7 @@ def opened(path: Path) -> contextlib.AbstractContextManager[io.BufferedReader]:
 
 @contextlib.contextmanager
 def errors_of(path: Path) -> Iterator[None]:
-    """Name the file in an error of the system. Those of standard output are left to `cli.py`."""
+    """Add the file name to an `OSError`. Errors of standard output are left to `cli.py`."""
     try:
         yield
     except OSError as error:

@@ -16,7 +16,7 @@ TITLE_LINES_MAX: Final = 50
 
 _AHEAD_LINES_MAX: Final = 200
 _AHEAD_CHARS_MAX: Final = 4 * 2**20
-"""The search keeps its lines, so it ends when it has this much."""
+"""The search for the header buffers its lines, so it stops after this many characters."""
 
 _QUOTED: Final = re.compile('"[^"]*"')
 
@@ -39,7 +39,10 @@ def plain(name: str) -> str:
 
 
 def labels(names: Sequence[str]) -> list[str]:
-    """The names, with `column_N` for a missing one before the last, as pandas and R leave it."""
+    """The column names, with `column_N` for unnamed columns, which pandas and R write.
+
+    Unnamed columns at the end are dropped.
+    """
     last = max((place for place, name in enumerate(names) if name), default=0)
     return [name or f"column_{place + 1}" for place, name in enumerate(names[: last + 1])]
 
@@ -107,7 +110,7 @@ class _Ahead:
             yield self._kept[place]
 
     def rows(self, start: int) -> Iterator[tuple[TableRow, Dialect, int]]:
-        """The row that begins here by each separator that gives one, and its number of lines."""
+        """Parse the row at `start` with each separator. Yields row, dialect and line count."""
         for separator in SEPARATORS:
             lines = self.lines(start)
             try:

@@ -35,7 +35,7 @@ from dynamo.errors import DynamoError
 PAGE_KEYS: Final = 500
 PAGE_BYTES: Final = 2**20
 PAGES_AT_ONCE: Final = 4
-"""Their keys take about half of a node's default `requests_in_flight_max`."""
+"""Pages in flight. Their keys use about half of a node's default `requests_in_flight_max`."""
 
 _NOTHING_SEEN: Final = Context(encode_context({}))
 
@@ -69,7 +69,7 @@ class Importer:
         # Stand-ins alone cannot tell whether a key exists.
         self._get = partial(bucket.get_each, pr=1)
         self._put = each_of(partial(bucket.put_many, **options))
-        # A bucket's jitter would move an instant.
+        # The bucket's TTL jitter must not shift an absolute expiry time.
         self._put_exactly = each_of(partial(bucket.put_many, **options | PutOptions(ttl_jitter=0)))
         self._requests, self._options = requests, options
         self._delete = each_of(
@@ -80,9 +80,9 @@ class Importer:
         self._retry_s = retry_s
 
     def run(self, entries: Iterable[ImportEntry], tell: Callable[[list[Done]], bool]) -> None:
-        """Import, and `tell` the outcomes of each page, in order, until that returns False.
+        """Import, and pass each page's outcomes to `tell`, in order, until it returns False.
 
-        All pages that were begun are told, also if `entries` raises.
+        Every page that was started is reported, even if `entries` raises.
         """
         at_work: deque[tuple[Sequence[bytes], Future[list[Done]]]] = deque()
         with ThreadPoolExecutor(PAGES_AT_ONCE) as threads:
@@ -120,7 +120,8 @@ class Importer:
                 ImportOutcome.RESOLVED,
             ):
                 continue
-            for turn, sibling in enumerate(siblings):  # one context for all keeps them concurrent
+            # All siblings are written with the same context, so they stay concurrent.
+            for turn, sibling in enumerate(siblings):
                 if sibling.value.deleted:
                     deletes.append((key, found.context or _NOTHING_SEEN))
                 elif sibling.redis is not None:
@@ -188,7 +189,10 @@ class Importer:
 
 
 def pages_of(entries: Iterable[ImportEntry]) -> Iterator[dict[bytes, ImportEntry]]:
-    """Pages with distinct keys. If `entries` raises, the entries before that are in one too."""
+    """Group entries into pages of distinct keys.
+
+    If `entries` raises, the partial page is yielded before the error.
+    """
     page: dict[bytes, ImportEntry] = {}
     size_bytes = 0
     try:

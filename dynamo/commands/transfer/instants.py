@@ -1,7 +1,7 @@
-"""The instant at which a value expires, as a file has it.
+"""Formats and parses the expiry times in import and export files.
 
-Redis clients can set one some 285,000 years ahead, and `datetime` ends with the year 9999. The
-calendar repeats every 400 years, so a later instant is moved by whole cycles.
+Redis clients can set an expiry some 285,000 years ahead, and `datetime` ends with the year 9999.
+The calendar repeats every 400 years, so a later instant is moved by whole cycles.
 """
 
 import math
@@ -12,9 +12,12 @@ from typing import Final
 _CYCLE_YEARS: Final = 400
 _CYCLE_MS: Final = 146_097 * 86_400_000
 
-_NEVER: Final = ("never", "infinity")  # the second is PostgreSQL's
+_NEVER: Final = ("never", "infinity")  # PostgreSQL writes "infinity"
 _UNIX_TIME: Final = re.compile(r"[1-9][0-9]{9}(\.[0-9]+)?")
-"""From 2001 to 2286. Other numbers may mean "never", a date as 20300131, or a spreadsheet's day."""
+"""Unix times from 2001 to 2286.
+
+Other numbers may mean "never", a date such as 20300131, or a spreadsheet's day.
+"""
 
 _TIME: Final = re.compile(
     r"\+?([0-9]{4,6})(-\d\d-\d\d[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(Z|UTC|[+-]\d\d(?::?\d\d)?)"

@@ -19,7 +19,7 @@ from dynamo.core.bulk import from_json, to_json
 from dynamo.process.text_files import MARK
 
 SHORT_CHARS_MAX: Final = 2**20
-"""Of what is decoded whole: a short line, or all of a record but its value."""
+"""The most text that is decoded in full: a short line, or a record without its value."""
 
 _RECORD: Final = Decoder(Record)
 _FIELDS: Final = Decoder(dict[str, Raw])
@@ -68,14 +68,14 @@ def read_json_lines(
 
 
 def record_fields(text: str) -> dict[str, Raw]:
-    """The fields of a `Record`, as they are written. All but a value are short.
+    """The raw JSON fields of a `Record`. All fields except the value must be short.
 
     Raises:
-        ValueError: it has others, or is no JSON object.
+        ValueError: the text has unknown fields, or is not a JSON object.
     """
     if "\\ud" not in text:
         fields = _fields(text, Record.__struct_fields__, forbids_others=True)
-    else:  # msgspec refuses the lone surrogates of metadata. No UTF-8 has the byte that hides them.
+    else:  # msgspec rejects metadata's lone surrogates, so mask them with 0xff, never in UTF-8
         hidden = Raw(text.encode().replace(b"\\ud", b"\\n\xff"))
         fields = {
             name: Raw(bytes(field).replace(b"\\n\xff", b"\\ud"))
@@ -96,7 +96,7 @@ def record_fields(text: str) -> dict[str, Raw]:
 def _record(text: str) -> Record:
     try:
         record = from_json(text, _RECORD) if len(text) <= SHORT_CHARS_MAX else None
-    except ValueError:  # most often, its value is no string
+    except ValueError:  # usually because the value is not a string
         record = None
     if record is not None and (record.value is not None or record.value_base64 or record.deleted):
         return record
@@ -140,7 +140,10 @@ def _field_at(text: str, path: str, option: str) -> Raw:
 def _fields(
     text: str | Raw, names: tuple[str, ...], *, forbids_others: bool = False
 ) -> dict[str, Raw]:
-    """Fields as they are written, so that no number is rounded. Of a long object, only these."""
+    """An object's fields as raw JSON, so no number is rounded.
+
+    A long object yields only `names`.
+    """
     try:
         if len(text) <= SHORT_CHARS_MAX:
             return _FIELDS.decode(text)
@@ -175,7 +178,10 @@ def _is_object(field: Raw) -> bool:
 
 
 def _first_path(fields: dict[str, Raw]) -> str:
-    """The first field, or the first within it if there is no other, as in DynamoDB's export."""
+    """A path to suggest for `--key`: the first field, or the first inside a lone wrapper object.
+
+    DynamoDB's export has such a wrapper.
+    """
     name, field = next(iter(fields.items()))
     inner = _fields(field, ()) if len(fields) == 1 and _is_object(field) else {}
     return f"{name}.{next(iter(inner))}" if inner else name

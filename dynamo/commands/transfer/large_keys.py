@@ -52,7 +52,7 @@ def is_large(found: Found) -> bool:
 
 
 class LargeKeyTransfer:
-    """Of one bucket. Each request is repeated for up to `retry_s`."""
+    """Transfers the large collections of one bucket. Requests are retried for up to `retry_s`."""
 
     def __init__(self, requests: Requests, retry_s: float) -> None:
         self._requests = requests
@@ -67,13 +67,14 @@ class LargeKeyTransfer:
         return held is not None and held.equals(collection)
 
     def parts(self, key: bytes, *, is_redis: bool) -> Iterator[tuple[int, Value]]:
-        """The pages of a key, each with the number of all; none if it is deleted meanwhile."""
+        """A key's pages, each with the total page count; nothing if it is deleted meanwhile."""
         pages = map(as_value, filter(None, self._redis_pages(key)))
         written: list[tuple[str, int]] = []
         with tempfile.TemporaryFile() as spool:
             try:
                 for page in pages if is_redis else self._datatype_pages(key):
-                    if written and page.content_type != written[0][0]:  # it was replaced
+                    # The key was replaced by another type, so drop the earlier pages.
+                    if written and page.content_type != written[0][0]:
                         written.clear()
                         spool.seek(0)
                     written.append((page.content_type, spool.write(page.body)))
@@ -86,7 +87,7 @@ class LargeKeyTransfer:
     def store(
         self, key: bytes, collection: SpooledCollection, found: Found, ttl_s: float | None
     ) -> None:
-        """Replace what a read has found. It is one write of an actor that never writes again."""
+        """Store a collection in place of `found`, as a single write by a new, single-use actor."""
         dot, now_ms = Dot(Actor(secrets.token_bytes(ACTOR_BYTES)), 1), self._requests.cluster_ms()
         members = ChunkedMembers(collection.kind, collection.build(dot, now_ms))
         incarnation = Content(collection.kind, ContentNode((), members), now_ms)
@@ -126,7 +127,7 @@ class LargeKeyTransfer:
     def _pages(
         self, key: bytes, resource: Literal["redis", "datatypes"], parse: Callable[[bytes], _P]
     ) -> Iterator[_P]:
-        """Raises `NotPresent` if the key is gone."""
+        """Read a collection page by page. Raises `NotPresent` if the key is gone."""
         client = self._requests.client()
         path = key_path(Key(*self._requests.bucket, key), resource)
 

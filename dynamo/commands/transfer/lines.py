@@ -26,7 +26,7 @@ _NO_TEXT: Final = {
 }
 
 _UNDECODABLE: Final = "\udfff"
-"""Stands for bytes that are not of the encoding. No decoder yields it, so its line is known."""
+"""Replaces undecodable bytes. No valid text decodes to it, so it identifies the faulty line."""
 
 codecs.register_error("dynamo.mark", lambda error: (_UNDECODABLE, getattr(error, "end", 0)))
 
@@ -39,7 +39,7 @@ class BadLine(BadRequest):
 
 
 def lines_of(file: io.BufferedReader, encoding: str | None) -> Iterator[Line]:
-    """The lines of a file that stays open. A byte order mark goes before `encoding`.
+    """The numbered lines of a file, which is left open. A byte order mark overrides `encoding`.
 
     Raises:
         BadLine: one is too long, or not of the encoding.
@@ -75,7 +75,7 @@ def _decoded(file: io.BufferedReader | gzip.GzipFile, encoding: str | None) -> I
             if number == 1:
                 line = line.lstrip(MARK)
             yield number, line.rstrip(END_OF_FILE)
-    except UnicodeError as error:  # of a codec such as idna, which takes no error handler
+    except UnicodeError as error:  # from a codec such as idna, which takes no error handler
         raise BadLine(1, f"a file cannot be read as {encoding} ({error})") from None
     finally:
         if not file.closed:

@@ -1,4 +1,4 @@
-"""What a file says of one value, in either format, and the writes that follow from it."""
+"""The records of JSON Lines and CSV files, and their conversion to and from stored values."""
 
 import math
 from collections.abc import Iterable, Iterator
@@ -24,7 +24,7 @@ from dynamo.errors import BadRequest
 JSON_TYPE: Final = "application/json"
 SIBLINGS_MAX: Final = 10_000
 ENTRY_BYTES_MAX: Final = 512 * 2**20
-"""Of all siblings of a key, which are held together."""
+"""The size limit of all siblings of a key, which are held in memory together."""
 
 OTHER_LAYOUT: Final = "To store each record as JSON under one of its fields, give --key FIELD"
 
@@ -62,7 +62,7 @@ class Layout(NamedTuple):
 
 
 class ImportedValue(msgspec.Struct, frozen=True):
-    """A value to import, or a tombstone. It expires by at most one of the two times.
+    """A value to import, or a tombstone. At most one of `expires_at_s` and `ttl_s` is set.
 
     Attributes:
         ttl_s: 0 if it never expires.
@@ -79,7 +79,7 @@ class ImportedValue(msgspec.Struct, frozen=True):
 
 
 class ImportEntry(msgspec.Struct, frozen=True):
-    """All that a file has for a key, from this line on. The line is 0 for a key of a server."""
+    """A key with all its siblings. `line` is its first line in the file; 0 if it is from Redis."""
 
     line: int
     key: bytes

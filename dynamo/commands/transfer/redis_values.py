@@ -28,7 +28,7 @@ COLLECTIONS: Final = {
     SORTED_SET_TYPE: 'a sorted set is a JSON object of numbers, "inf" or "-inf"',
     LIST_TYPE: "a list is a JSON array of strings or numbers",
 }
-"""Their content types, each with its form."""
+"""The content types of collections, each with a description of its JSON for error messages."""
 
 _BYTE_OR_TEXT: Final = re.compile(rb"\\\\(?=x[89a-f][0-9a-f])")
 _KEY_BYTES: Final = 128
@@ -37,17 +37,17 @@ _MEMBER_BYTES: Final = 40
 
 
 def is_of_redis(value: Value) -> bool:
-    """Whether HTTP shows a key of Redis clients so."""
+    """Whether a value looks like the HTTP form of a Redis key."""
     return value.content_type in (BINARY_TYPE, *COLLECTIONS) and not _has_metadata(value)
 
 
 def may_be_inexact(value: Value) -> bool:
-    """Whether this is a collection whose bytes cannot be told from its JSON."""
+    """Whether a collection's JSON has an escape that could mean a raw byte or literal text."""
     return value.content_type in COLLECTIONS and bool(_BYTE_OR_TEXT.search(value.body))
 
 
 def as_value(held: RedisValue) -> Value:
-    """The value of a record for what a key holds."""
+    """Convert a Redis value to the value of an exported record."""
     if isinstance(held, bytes):
         return Value(body=held, content_type=BINARY_TYPE)
     if isinstance(held, list):
@@ -59,7 +59,7 @@ def as_value(held: RedisValue) -> Value:
 
 
 def as_shown(held: RedisValue) -> tuple[str, bytes]:
-    """The content type and the body that a read by HTTP has."""
+    """The content type and body with which HTTP returns this Redis value."""
     body = held if isinstance(held, bytes) else to_json(as_texts(cast("Shown", held)))
     return _type_of(held), body
 
@@ -96,7 +96,7 @@ def as_redis_value(value: Value) -> RedisValue:
 
 
 def stored_bytes(held: RedisValue) -> int:
-    """The most that a node counts against `object_bytes_max`."""
+    """An upper bound on the size that a node counts against `object_bytes_max`."""
     if isinstance(held, bytes):
         return _KEY_BYTES + len(held)
     texts = [*held, *held.values()] if isinstance(held, dict) else held
@@ -122,7 +122,7 @@ def _score(text: object) -> float:
 
 
 def _decoded(body: bytes) -> object:
-    """JSON with numbers as they are written. Its members are counted first."""
+    """Parse JSON, keeping numbers as text. Too many members raise `ValueError` before parsing."""
     parts = body.replace(b"\\\\", b"").replace(b'\\"', b"").split(b'"', 4 * MEMBERS_MAX + 1)
     if sum(part.count(b",") for part in parts[::2]) >= MEMBERS_MAX:
         raise ValueError

@@ -29,11 +29,11 @@ _Done = TypeVar("_Done")
 
 _FEATURE: Final = "import and export of Redis keys"
 _NOT_SENT: Final = "not sent, because an earlier request failed"
-_FRAMING_BYTES: Final = 16  # of a page, and of each key in it
+_FRAMING_BYTES: Final = 16  # encoding overhead of a page, and of each key in it
 
 
 class Requests:
-    """For one bucket, at those of the nodes that know these requests."""
+    """Sends one bucket's import and export requests to the nodes whose release supports them."""
 
     def __init__(self, urls: list[str], bucket: Bucket) -> None:
         self.bucket = bucket
@@ -42,7 +42,7 @@ class Requests:
         self._urls = asyncio.run(without_older_nodes(urls, self._limits_path))
 
     def client(self) -> DumpClient:
-        """A new one, for the event loop of any thread."""
+        """A new client, for use in the calling thread's event loop."""
         return DumpClient(self._urls, self._login)
 
     def cluster_ms(self) -> int:
@@ -52,7 +52,7 @@ class Requests:
         return limits.time_ms
 
     def limits(self) -> Limits | None:
-        """What the bucket takes; None if the nodes are too old to tell."""
+        """The bucket's limits; None if the nodes are too old to report them."""
 
         async def ask() -> Limits:
             async with self.client() as client:
@@ -68,7 +68,7 @@ class Requests:
             raise BadAnswer(f"not the limits of a bucket: {error}", definite=True) from None
 
     def read(self, keys: Sequence[bytes]) -> list[tuple[bytes, RedisKey | DynamoError | None]]:
-        """What each key holds; None if it is no key of Redis clients."""
+        """The value of each key; None if it is missing or not a Redis key."""
 
         async def read(client: DumpClient, key: bytes) -> RedisKey | None:
             options = [("sloppy_quorum", False)]
@@ -87,7 +87,10 @@ class Requests:
     def store(
         self, keys: Sequence[bytes], given: Callable[[bytes], RedisWrite], w: Quorum | None
     ) -> list[tuple[bytes, bool | DynamoError]]:
-        """Whether each key was stored. `given` is asked just before, so that no TTL grows."""
+        """Store keys, and return whether each was stored.
+
+        `given` is called just before a key is sent, so that a delay does not extend its TTL.
+        """
         done: list[tuple[bytes, bool | DynamoError]] = []
 
         async def run() -> None:
@@ -128,7 +131,7 @@ class Requests:
     def _each(
         self, ask: Callable[[DumpClient, bytes], Awaitable[_Done]], keys: Sequence[bytes]
     ) -> list[tuple[bytes, _Done | DynamoError]]:
-        """After a key that got no answer no further one is sent, since each would wait."""
+        """Call `ask` for each key. After one gets no answer, the rest fail without being sent."""
         done: list[tuple[bytes, _Done | DynamoError]] = []
         left, is_silent = iter(keys), False
 
@@ -152,7 +155,7 @@ class Requests:
 
 
 def _pages(writes: Iterable[tuple[bytes, bytes]]) -> Iterator[list[tuple[bytes, Raw]]]:
-    """Keys with their encoded writes, for one request each. A large one is alone."""
+    """Group encoded writes into pages, one for each request. A large write gets its own page."""
     page: list[tuple[bytes, Raw]] = []
     page_bytes = _FRAMING_BYTES
     for key, write in writes:

@@ -1,4 +1,4 @@
-"""Repeats the keys of a bulk request that surely had no effect, while the cause may pass."""
+"""Retries the keys of a bulk request whose errors are definite and may be temporary."""
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence

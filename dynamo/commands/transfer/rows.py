@@ -20,7 +20,7 @@ _QUOTING: Final = 'a quote is not closed, or one within a cell is not doubled as
 
 
 class BadRow(Exception):
-    """The lines are no row with this separator."""
+    """The lines do not form a valid row with this separator."""
 
 
 class Dialect(NamedTuple):
@@ -66,7 +66,8 @@ def row_from(first: Line, more: Iterator[Line], dialect: Dialect) -> TableRow:
                 raise BadRow(_QUOTING)
             at += 1
             continue
-        # All cells before the one with the next quote, or else just that one, have no quotes.
+        # Split all cells before the cell with the next quote at once. If that quote is inside the
+        # current unquoted cell, take only this cell.
         quote = text.find('"', at)
         end = -1 if quote < 0 else text.rfind(separator, at, quote)
         if end < 0 <= quote:
@@ -82,7 +83,7 @@ def row_from(first: Line, more: Iterator[Line], dialect: Dialect) -> TableRow:
 
 
 def _quoted(line: Line, at: int, more: Iterator[Line], chars_max: int) -> tuple[str, Line, int]:
-    """The cell that begins behind a quote, the line in which it ends, and the place behind it."""
+    """Parse a quoted cell. Returns its text, its last line, and the offset after the end quote."""
     earlier = None
     while True:
         text = line[1]

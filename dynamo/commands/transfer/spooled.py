@@ -45,10 +45,12 @@ def _on_disk() -> Iterator[None]:
 
 
 class SpooledCollection:
-    """One thread uses it at a time. Methods raise `StorageError` if the temporary disk is full.
+    """A collection in a temporary SQLite database, for use by one thread at a time.
+
+    Methods raise `StorageError` if the temporary disk is full.
 
     Attributes:
-        kind: that of its first page.
+        kind: the data type, taken from the first page.
         member_bytes_max: the size of its largest member.
     """
 
@@ -64,7 +66,7 @@ class SpooledCollection:
 
     @_on_disk()
     def add(self, page: RedisValue) -> None:
-        """Add members; of two with one name the later counts. Raises `BadRequest`."""
+        """Add members, replacing earlier members of the same name. Raises `BadRequest`."""
         if isinstance(page, bytes) or _kind_of(page) is not self.kind:
             raise BadRequest("all parts of a key are hashes, or sets, or sorted sets, or lists")
         if isinstance(page, Elements):
@@ -80,12 +82,12 @@ class SpooledCollection:
     @property
     @_on_disk()
     def count(self) -> int:
-        """Of its members."""
+        """The number of members."""
         return int(self._database.execute("SELECT count(*) FROM members").fetchone()[0])
 
     @_on_disk()
     def equals(self, other: "SpooledCollection") -> bool:
-        """Whether another has the same kind and members."""
+        """Whether `other` has the same kind and members."""
         pairs = zip_longest(self._members(), other._members())
         return self.kind is other.kind and all(ours == theirs for ours, theirs in pairs)
 
@@ -119,7 +121,7 @@ class SpooledCollection:
                 waiting += children_of(data)
 
     def load(self, chunk_id: ChunkId) -> TrieChunk:
-        """See `ChunkSource`."""
+        """A chunk that `build` has made, by its id."""
         return decode_chunk(self._encoded(chunk_id))
 
     def _encoded(self, chunk_id: ChunkId) -> bytes:

@@ -1,4 +1,4 @@
-"""What `dynamo import` tells of the entries that it has stored, left alone, or could not store."""
+"""The summary that `dynamo import` prints: the entries stored, skipped and failed."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -98,5 +98,5 @@ class TransferSummary:
 
 
 def key_text(key: bytes) -> str:
-    """A key for a message."""
+    """A key as one short line of text, for a message."""
     return f"{one_line(key.decode(errors='surrogateescape')):.80}" or '""'

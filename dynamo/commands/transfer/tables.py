@@ -26,7 +26,10 @@ from dynamo.commands.transfer.rows import BadRow, TableRow, row_from
 from dynamo.core.bulk import from_json, to_json
 
 COLUMNS: Final = ("key", "value", "content_type", "expires_at", "siblings", "more")
-"""Of an export. `more` is a JSON object with the other fields, and texts that no cell keeps."""
+"""The columns of an export.
+
+`more` is a JSON object with the other fields, and with any text that a cell would not preserve.
+"""
 
 _KNOWN: Final = (*COLUMNS, "ttl_s")
 _TEXTS: Final = ("key", "value", "content_type")
@@ -99,7 +102,7 @@ def read_table(
     for number, _, cells, _ in _without_totals(_data_rows(lines, header, len(names), note)):
         try:
             row = _by_column(cells, names, header.dialect.separator)
-            row[key] = row[key].strip()  # nobody sees such blanks, and nobody would find the key
+            row[key] = row[key].strip()  # invisible blanks would make the key hard to find
             if not row[key] and not row.get("more" if layout is None else key):
                 raise ValueError(f"it has no key: its cell in the column {key!r:.80} is empty")
             for name in unnamed - {key, value}:
@@ -135,7 +138,7 @@ def _column_names(header: HeaderRow, layout: Layout | None, wanted: Sequence[str
 def _data_rows(
     lines: Iterator[Line], header: HeaderRow, width: int, note: Note
 ) -> Iterator[TableRow]:
-    """The rows but empty ones, repeated headers, and what a database's shell prints around them."""
+    """The data rows, without empty rows, repeated headers, and a SQL shell's rules and counts."""
     is_first, has_rule, repeats = True, False, 0
     for line in lines:
         try:
@@ -180,7 +183,10 @@ def _is_rule(texts: list[str]) -> bool:
 
 
 def _without_totals(rows: Iterable[TableRow]) -> Iterator[TableRow]:
-    """The rows, unless the last has a label such as "Total", empty cells, and else only numbers."""
+    """Yield the rows, and raise `BadLine` if the last one looks like a row of totals.
+
+    Such a row has a label like "Total", some empty cells, and otherwise only numbers.
+    """
     held = None
     for row in rows:
         if held is not None:
@@ -197,7 +203,7 @@ def _without_totals(rows: Iterable[TableRow]) -> Iterator[TableRow]:
 
 
 def _by_column(cells: list[str], names: Sequence[str], separator: str) -> dict[str, str]:
-    """Some programs leave out empty cells at the end of a row, and some add them."""
+    """A row's cells by column name. Missing or extra empty cells at the end are tolerated."""
     row = {}
     for place, (name, cell) in enumerate(itertools.zip_longest(names, cells, fillvalue="")):
         if name:
@@ -214,7 +220,7 @@ def _by_column(cells: list[str], names: Sequence[str], separator: str) -> dict[s
 
 def _record(row: dict[str, str], separator: str) -> Record:
     """The inverse of `row_of`."""
-    # Spreadsheets separate by semicolons where a point separates thousands.
+    # Spreadsheets use semicolons in locales where "1.000" means one thousand.
     if separator == ";" and _THOUSANDS.fullmatch(ttl := row.get("ttl_s", "").strip()):
         raise ValueError(
             f"ttl_s is {ttl}, whose point may separate thousands: write {ttl.replace('.', '')},"
@@ -270,20 +276,23 @@ _HIDDEN: Final = re.compile(rf'([,;|\t\n][ "]*)({_FORMULA})')
 
 
 def hides_formula(text: str, separator: str) -> bool:
-    """Whether a formula begins within the text, for a reader that splits at another separator.
+    """Whether a spreadsheet that splits at another separator would find a formula in the text.
 
-    Quotes count only at the start of a cell, so for that reader they hold nothing together.
+    Quoting does not prevent this, because quotes count only at the start of a cell.
     """
     return any(found[1][0] != separator for found in _HIDDEN.finditer(text))
 
 
 def without_formulas(json: str) -> str:
-    """The same JSON, which has no negative number, with the start of each such formula escaped."""
+    """Escape each formula that `hides_formula` would find.
+
+    The JSON must have no negative number.
+    """
     return _HIDDEN.sub(lambda found: f"{found[1]}\\u{ord(found[2]):04x}", json)
 
 
 def guarded(text: str) -> str:
-    """The cell for a text."""
+    """The text, prefixed with an apostrophe if a spreadsheet would evaluate or convert it."""
     return f"'{text}" if _CONVERTED.match(text) else text
 
 

@@ -27,7 +27,7 @@ CATCH_UP_S: Final = 3.0
 """How long a replica may take to reach the offset that its master had."""
 
 _POLL_S: Final = 0.05
-_CHAIN_MAX: Final = 8  # of replicas of replicas
+_CHAIN_MAX: Final = 8  # the longest chain of replicas that is followed
 
 Info = dict[str, str]
 
@@ -58,7 +58,7 @@ class Topology:
 
 
 class _Node(msgspec.Struct, array_like=True):
-    """In the reply to CLUSTER SLOTS. A node that does not know its own host leaves it empty."""
+    """A node in the reply to CLUSTER SLOTS. `host` is empty if the node does not know its own."""
 
     host: bytes | None
     port: int
@@ -79,7 +79,7 @@ class Discovery:
         self._servers: dict[tuple[Address | str, Login | None], SourceServer] = {}
 
     def topology(self) -> Topology:
-        """The source as it is now. Raises `SourceError`."""
+        """Discover the source's current servers. Raises `SourceError`."""
         first, info = self._enter()
         found = Topology(str(first.address))
         if _mode(info) == "sentinel":
@@ -130,7 +130,7 @@ class Discovery:
         self._check_replica(found, shard.server, info)
 
     def _check_replica(self, found: Topology, server: SourceServer, info: Info) -> None:
-        """Follow the replication from a server to its master."""
+        """Follow a replica's chain to its master, and record a gap if it is behind or cut off."""
         for _ in range(_CHAIN_MAX):
             if info.get("role", "master") == "master":
                 return
@@ -145,7 +145,7 @@ class Discovery:
                 master = self._server(Address(info["master_host"], int(info["master_port"])))
                 theirs = info_of(master)
                 if theirs.get("master_replid") != info.get("master_replid"):
-                    break  # from here, that address leads to another server
+                    break  # from this machine, the master's address reaches another server
                 behind_bytes = _lag_bytes(server, int(theirs["master_repl_offset"]))
             except (SourceError, KeyError, ValueError):
                 break
@@ -193,7 +193,7 @@ class Discovery:
                 found.gaps.append(f"the keys of one master are missing: {error}")
                 continue
             is_agreed = own[0] == node_id in their_view and their_view[node_id][1] == slots
-            # A slot on its way is written [SLOT->-NODE]. Each of the two has some of its keys.
+            # A migrating slot is shown as [SLOT->-NODE]. Its keys are split between two masters.
             if not is_agreed or any(word.startswith("[") for word in own[8:]):
                 found.gaps.append(
                     f"hash slots of the master {address} are moving, or its cluster disagrees about"
@@ -203,12 +203,12 @@ class Discovery:
 
 
 def info_of(server: SourceServer) -> Info:
-    """The fields of INFO. For a user who may not ask that, HELLO has `mode` and `role`."""
+    """The fields of INFO. If INFO is refused, the fields of HELLO, which has `mode` and `role`."""
     try:
         lines = _text(server.ask(("INFO",), bytes)).splitlines()
         return dict(line.split(":", 1) for line in lines if ":" in line)
     except CommandRefused as refusal:
-        if refusal.code == "DENIED":  # protected mode, after which it closes the connection
+        if refusal.code == "DENIED":  # protected mode; the server then closes the connection
             raise
     with suppress(CommandRefused):
         return _fields(server.ask(("HELLO", 2), list[Any]))
@@ -222,7 +222,7 @@ def _mode(info: Info) -> str | None:
 
 
 def _lag_bytes(replica: SourceServer, offset: int) -> int:
-    """How far a replica is from an offset of its master, after `CATCH_UP_S` at most."""
+    """The bytes by which a replica still trails `offset`, after waiting up to `CATCH_UP_S`."""
     deadline_s = time.monotonic() + CATCH_UP_S
     while (lag := offset - int(info_of(replica)["slave_repl_offset"])) > 0:
         if time.monotonic() > deadline_s:
@@ -249,7 +249,7 @@ def _masters(node: SourceServer) -> dict[str, tuple[Address, frozenset[int]]]:
 
 
 def _own_line(node: SourceServer) -> list[str]:
-    """The words of a node about itself in CLUSTER NODES: its id first, its slots from the 9th."""
+    """A node's own line of CLUSTER NODES, split into words. Its slots begin at the ninth word."""
     for words in map(str.split, _text(_ask_cluster(node, "NODES", bytes)).splitlines()):
         if len(words) > 2 and "myself" in words[2].split(","):
             return words
@@ -265,7 +265,7 @@ def _ask_cluster(node: SourceServer, what: str, shape: object) -> Any:  # noqa: 
 
 
 def _fields(reply: list[object]) -> Info:
-    """The texts in a list of names and values."""
+    """A flat list of names and values as a dict. Values that are not strings are skipped."""
     return {
         _text(name): _text(value)
         for name, value in zip(reply[::2], reply[1::2], strict=False)

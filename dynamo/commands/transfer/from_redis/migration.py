@@ -1,6 +1,6 @@
-"""The course of `dynamo import --from`: a dry run, the import, and a comparison.
+"""The three passes of `dynamo import --from`: a dry run, the import, and a comparison.
 
-Each of the three reads all keys of the source anew, so none of them keeps any. The source is
+Each pass reads all keys of the source again, so no keys are kept between passes. The source is
 examined before and after them, because a comparison cannot notice keys that it never reads.
 """
 
@@ -39,7 +39,7 @@ from dynamo.core.reports.wording import many
 from dynamo.core.transfers import Elements, Limits, is_sorted_set
 
 EXPIRY_SLACK_S: Final = 5.0
-"""A TTL starts anew when its request arrives, so a key lives a little longer than it would have."""
+"""The tolerance when expiries are compared. A TTL starts on arrival, so keys expire a bit later."""
 
 _NAMED_MAX: Final = 5
 _REASONS_MAX: Final = 50
@@ -47,14 +47,14 @@ _EXPIRING_FIELDS: Final = "a hash with expiring fields"
 
 
 class TargetDatabase(NamedTuple):
-    """The database that gets the keys of one of the server's."""
+    """The database that receives the keys of one source database."""
 
     bucket: SyncBucketClient
     importer: Importer
 
 
 class Findings:
-    """Keys, counted by what is to be said of them, with the first few names."""
+    """Counts keys by reason, and keeps the first few names for each reason."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -72,7 +72,7 @@ class Findings:
         self._by_reason[reason] = count + 1, names
 
     def say(self, heading: str) -> None:
-        """Print them, if there are any."""
+        """Print the findings, if there are any."""
         if self.count:
             _say(f"{heading}:")
         for reason, (count, names) in self._by_reason.items():
@@ -91,7 +91,7 @@ class Migration:
         limits: Limits,
         retry_s: float,
     ) -> None:
-        """`sizes` and `targets` are by the server's databases; one with no target cannot move."""
+        """`sizes` and `targets` are keyed by source database. One without a target is skipped."""
         self._source = source
         self._sizes, self._total = sizes, sum(sizes.values())
         self._targets = targets
@@ -99,7 +99,7 @@ class Migration:
         self._retry_s = retry_s
 
     def check(self, name: str) -> int:
-        """The dry run. Returns how many keys cannot move, or not whole."""
+        """The dry run. Returns how many keys cannot be imported, or only in part."""
         unfit, sketches, partly, count = Findings(), Findings(), Findings(), 0
         for database, entries in self._databases("checking", unfit, partly):
             for entry in entries:
@@ -213,7 +213,7 @@ def _difference(
     began_s: float,
     ended_s: float,
 ) -> str | None:
-    """How a key here differs from the server's, by a read between these two instants."""
+    """How an imported key differs from its source, or None. The two times bracket the read."""
     at_s = theirs.expires_at_s
     if not found.exists:
         return None if at_s is not None and at_s < ended_s + EXPIRY_SLACK_S else "missing here"
@@ -240,7 +240,7 @@ def _warn(text: str) -> None:
 
 
 def _warn_of_others(source: Source, named: int) -> None:
-    with suppress(SourceError):  # its user may be allowed only one database
+    with suppress(SourceError):  # the login may be restricted to one database
         if used := ", ".join(map(str, source.sizes(None))):
             _warn(f"database {named} is empty. These have keys: {used}")
 
@@ -266,7 +266,7 @@ def import_from(
     allows_gaps: bool,
     retry_s: float,
 ) -> None:
-    """Import the databases of a URL into those with their numbers, or one into `database`."""
+    """Import each database of a URL under its own number, or a single one into `database`."""
     url = parse_url(text)
     for warning in url.warnings:
         _warn(warning)

@@ -32,7 +32,7 @@ class SourceError(DynamoError):
 
 
 class LoginRefused(SourceError):
-    """A server needs a login, or another one."""
+    """A server requires a login, or has rejected the one given."""
 
 
 class CommandRefused(SourceError):
@@ -47,13 +47,13 @@ class CommandRefused(SourceError):
 
 
 class SourceServer:
-    """Connects when it is first asked, and again after a connection that worked is lost."""
+    """A connection that opens on first use, and reconnects if it is lost."""
 
     def __init__(self, url: RedisUrl, address: Address | str, logins: Sequence[Login]) -> None:
         """`url` has the options for TLS, and `logins` are tried in turn."""
         self.address = address
         self._url, self._logins = url, logins
-        self._connection: Any = None  # its methods have no types
+        self._connection: Any = None  # redis-py's connection methods are untyped
         self._database = 0
 
     def ask(self, command: Command, shape: object, database: int | None = None) -> Any:  # noqa: ANN401
@@ -83,7 +83,8 @@ class SourceServer:
                 replies = attempt()
             else:
                 replies = _RETRY.call_with_retry(attempt, lambda _: self.close())
-        # OpenSSL and redis-py raise the last three for a host name or an option of TLS.
+        # OpenSSL and redis-py raise ValueError, TypeError and ImportError for a bad host name or
+        # TLS option.
         except (redis.RedisError, RecursionError, ValueError, TypeError, ImportError) as error:
             self.close()
             raise self._explained(error) from None
@@ -93,7 +94,7 @@ class SourceServer:
             raise self.error(f"its reply to {commands[0][0]} is not that of Redis") from None
 
     def error(self, cause: str) -> SourceError:
-        """The error for a cause that lies with this server."""
+        """A `SourceError` that names this server."""
         return SourceError(f"cannot read from Redis at {self.address}: {printable(cause[:400])}")
 
     def close(self) -> None:

@@ -23,20 +23,20 @@ from dynamo.core.transfers import Elements, Limits, RedisValue
 TOO_LARGE: Final = "larger than the nodes' object_bytes_max"
 
 DATABASES_MAX: Final = 1024
-"""So many are looked for with SELECT. INFO names any beyond them."""
+"""How many databases are probed with SELECT. Higher ones are found through INFO."""
 
 EMPTY_PAGES_MAX: Final = 100_000
-"""Of SCAN, in a row. Redis searches 500 million buckets of its table with so many."""
+"""The most empty SCAN pages in a row. Redis covers 500 million hash buckets with this many."""
 
 _NO_DATABASE: Final = 2**31 - 1
-"""No server has it, so one that selects it ignores SELECT, as Kvrocks does."""
+"""A database number that no server has. A server that accepts it ignores SELECT, like Kvrocks."""
 
 _PAGE: Final = tuple[bytes, list[bytes]]
 _SCANS: Final = {b"hash": "HSCAN", b"set": "SSCAN", b"zset": "ZSCAN"}
 _SCAN_KEYS: Final = 500
 _READ_BYTES: Final = 2**20
 _MEMBER_BYTES: Final = 256
-"""More than Redis keeps for a member besides its texts. Those take up to twice their size."""
+"""An upper bound on Redis's overhead for each member. Its strings take up to twice their size."""
 
 
 class _Type(NamedTuple):
@@ -59,7 +59,7 @@ _TYPES: Final = {
 class SourceKey(NamedTuple):
     """A key with its value. `expires_at_s` is by this machine's clock, whatever the server's is.
 
-    If it is `large`, that has its members, and `value` has only the first of them.
+    For a large collection, `large` holds all members, and `value` only the first page.
     """
 
     key: bytes
@@ -70,7 +70,7 @@ class SourceKey(NamedTuple):
 
 
 class Unfit(NamedTuple):
-    """A key that cannot move."""
+    """A key that cannot be imported, and why."""
 
     key: bytes
     why: str
@@ -84,9 +84,9 @@ class Source:
         self._without_hpttl: set[SourceServer] = set()
 
     def sizes(self, named: int | None) -> dict[int, int]:
-        """About how many keys the named database has, or each that has any.
+        """The approximate key count of database `named`, or if None of each non-empty database.
 
-        SCAN says whether one has any, since the DBSIZE of some servers is 0 until they count.
+        SCAN decides whether a database is empty, since some servers' DBSIZE is 0 until they count.
         """
         sizes = {} if named is None else {named: 0}
         for server, _ in self._shards:
@@ -99,7 +99,7 @@ class Source:
         return dict(sorted(sizes.items()))
 
     def keys(self, database: int, limits: Limits) -> Iterator[SourceKey | Unfit]:
-        """All keys that exist throughout, a few perhaps twice."""
+        """All keys that exist throughout the scan. As with SCAN, a key may appear twice."""
         for shard in self._shards:
             for keys in _scan(shard.server, database):
                 some: list[tuple[bytes, bytes]] = []
@@ -119,14 +119,14 @@ class Source:
                 yield from self._read(shard.server, database, some)
 
     def lacks(self, database: int, keys: Sequence[bytes]) -> Iterator[bytes]:
-        """Those of these keys that a database does not have. A shard is asked only for its own."""
+        """The given keys that a database lacks. Each shard is asked only for the keys it owns."""
         for shard in self._shards:
             own = _of_shard(shard, keys)
             exist = shard.server.ask_all([("EXISTS", key) for key in own], int, database)
             yield from (key for key, exists in zip(own, exist, strict=True) if not exists)
 
     def _databases(self, server: SourceServer) -> list[int]:
-        """Those that a server has. One that refuses or ignores SELECT has only database 0."""
+        """A server's database numbers. A server that refuses or ignores SELECT has only 0."""
         with suppress(CommandRefused):
             server.ask_all([], None, _NO_DATABASE)
             return [0]
@@ -148,7 +148,7 @@ class Source:
     def _read(
         self, server: SourceServer, database: int, keys: list[tuple[bytes, bytes]]
     ) -> Iterator[SourceKey]:
-        """A key that has gone, or has another type by now, is left out."""
+        """Read values and TTLs. Keys that were deleted or changed type meanwhile are skipped."""
         asked: list[Command] = []
         for key, kind in keys:
             asked += (_TYPES[kind].read, key, *_TYPES[kind].options), ("PTTL", key)
@@ -175,7 +175,7 @@ class Source:
     def _read_large(
         self, server: SourceServer, database: int, key: bytes, kind: bytes
     ) -> Iterator[SourceKey]:
-        """A key that has gone is left out."""
+        """Scan a large collection into a temporary file. Yields nothing if it was deleted."""
         held, expires = None, False
         for reply in filter(None, _pages(server, database, key, kind)):
             try:
@@ -197,7 +197,7 @@ class Source:
     def _with_expiring_fields(
         self, server: SourceServer, database: int, hashes: list[SourceKey]
     ) -> set[bytes]:
-        """The keys of those that have a field with an expiry (Redis 7.4, Valkey 9)."""
+        """The keys of the hashes that have an expiring field (Redis 7.4, Valkey 9)."""
         if server in self._without_hpttl:
             return set()
         asked: list[Command] = [
@@ -251,7 +251,10 @@ def _scan(
 def _measured(
     server: SourceServer, database: int, keys: Sequence[bytes], limits: Limits
 ) -> Iterator[tuple[bytes, bytes, int | str | None]]:
-    """Each key and type, with about its bytes or why it cannot move; None if it needs pages."""
+    """Each key with its type and approximate size in bytes.
+
+    The size is replaced by a reason if the key cannot be imported, or by None if it needs paging.
+    """
     bytes_max = limits.object_bytes_max
     types = server.ask_all([("TYPE", key) for key in keys], bytes, database)
     kinds = dict(zip(keys, types, strict=True))
@@ -260,7 +263,7 @@ def _measured(
     lengths = dict(zip(known, server.ask_all(asked, int | None, database), strict=True))
     several = [k for k in known if kinds[k] != b"string" and (lengths[k] or 0) <= MEMBERS_MAX]
     used: dict[bytes, int | None] = {}
-    with suppress(CommandRefused):  # some providers refuse it
+    with suppress(CommandRefused):  # some providers refuse MEMORY USAGE
         asked = [("MEMORY", "USAGE", key, "SAMPLES", 0) for key in several]
         used = dict(zip(several, server.ask_all(asked, int | None, database), strict=True))
     for key, kind in kinds.items():
@@ -278,7 +281,7 @@ def _measured(
 
 
 def _value_of(kind: bytes, reply: object) -> RedisValue:
-    """In the order in which a node shows it. Raises `ValueError` for a reply of another form."""
+    """A reply as a value, sorted as a node returns it. Raises `ValueError` if it is malformed."""
     if kind == b"string" and isinstance(reply, bytes):
         return reply
     if kind == b"string" or not isinstance(reply, list):

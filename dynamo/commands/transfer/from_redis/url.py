@@ -31,7 +31,7 @@ _USAGE: Final = (
 )
 _TIMEOUT_S_MAX: Final = 86_400
 
-# Messages show the address, so it must not take in an option or a login that is misplaced.
+# Error messages show the address, so it must never include a misplaced option or password.
 _HOST: Final = re.compile(r"[\w.-]+|[0-9a-f:.]+(%[\w.-]+)?", re.IGNORECASE)
 _OPTION_IN_PATH: Final = re.compile(r"[&,;\s]\w+=")
 
@@ -68,7 +68,7 @@ class RedisUrl:
 
 
 class _Option(NamedTuple):
-    """`parse` raises `ValueError` or `KeyError` unless a value is as `wanted` says."""
+    """A URL option. `parse` raises `ValueError` or `KeyError`; `wanted` describes valid values."""
 
     parse: Callable[[str], object] = str
     wanted: str = ""
@@ -179,14 +179,15 @@ def parse_url(text: str) -> RedisUrl:
     except (ValueError, KeyError):
         raise click.UsageError(_USAGE) from None
     user, colon, password = login.partition(":")
-    # As in redis-py, the login goes before an option, and an option before the path.
+    # Precedence is as in redis-py: the URL's login, then query options, then the path.
     pairs = [("username", unquote(user)), ("password", unquote(password)), *pairs, *named]
     warnings: list[str] = []
     options = dict(_parsed(pairs, warnings))
     given = Login(
         options.pop("username", ""), options.pop("password", os.environ.get(PASSWORD_VARIABLE, ""))
     )
-    is_lone = given.user and not (colon or given.password)  # redis-cli takes it for a password
+    # redis-cli reads `redis://word@host` as a password without a user.
+    is_lone = given.user and not (colon or given.password)
     sentinel = Login(options.pop("sentinel_username", ""), options.pop("sentinel_password", ""))
     return RedisUrl(
         address=address,
@@ -225,7 +226,7 @@ def _parsed(pairs: list[tuple[str, str]], warnings: list[str]) -> Iterator[tuple
         if _OF_APPLICATIONS.fullmatch(name):
             warnings.append(f"the option {name} is for applications, and has no effect here")
         elif name not in _OPTIONS:
-            shown = re.sub(r"(?s)([^\w-]).+", r"\1...", name[:40])  # a value may follow
+            shown = re.sub(r"(?s)([^\w-]).+", r"\1...", name[:40])  # the rest may be a secret value
             which = "an option after the password" if follows_password else repr(shown)
             raise click.UsageError(
                 f"--from does not know {which}: remove it from the URL"
@@ -244,7 +245,7 @@ def _parsed(pairs: list[tuple[str, str]], warnings: list[str]) -> Iterator[tuple
 
 
 def _take_tls(scheme: str, options: dict[str, Any]) -> bool:
-    """Whether to use TLS. Leaves only those of its options that redis-py knows."""
+    """Whether to use TLS. Removes the TLS options that redis-py does not know from `options`."""
     is_tls: bool = options.pop("ssl", scheme in _TLS_SCHEMES)
     if scheme in (_SOCKET_SCHEMES if is_tls else _TLS_SCHEMES):
         raise click.UsageError(f"--from: the option ssl contradicts {scheme}://")
