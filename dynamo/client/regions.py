@@ -9,8 +9,8 @@ from dynamo.client.answers import expect, require_route
 from dynamo.client.bucket_requests import ClientParts
 from dynamo.client.errors import BadAnswer
 from dynamo.client.requests import ClientRequest
-from dynamo.core.regions.changes import Awaited, CardRequest, ShareRequest, Turn
-from dynamo.core.regions.channels import ChannelShareRequest
+from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
+from dynamo.core.regions.channels import ChannelSharing
 from dynamo.core.regions.region_config import Card, Deletes, State
 from dynamo.core.reports.regions import Regions
 from dynamo.errors import BadRequest
@@ -37,7 +37,7 @@ class RegionAdmin:
 
         The first call names the region.
         """
-        return await self._ask(_post("card", CardRequest(name=name, addresses=[*addresses])), Card)
+        return await self._ask(_post("card", Naming(name=name, addresses=[*addresses])), Card)
 
     async def add(self, card: Card) -> Regions:
         """Link with another region, or update its addresses and certificate authority."""
@@ -66,7 +66,7 @@ class RegionAdmin:
         Ending the sharing or leaving a region out can be irreversible. The `warning` of the status
         says so.
         """
-        asked = ShareRequest(
+        asked = Sharing(
             bucket_type=bucket_type,
             bucket=bucket,
             among=[*among],
@@ -78,7 +78,7 @@ class RegionAdmin:
 
     async def share_channels(self, prefix: str, *, among: Sequence[str]) -> Regions:
         """Share the Redis channels with this prefix. An empty `among` ends the sharing."""
-        asked = ChannelShareRequest(prefix=prefix, among=[*among])
+        asked = ChannelSharing(prefix=prefix, among=[*among])
         return await self._ask(_post("channels", asked), Regions)
 
     async def wait(self, region: str, timeout_s: float = 60.0) -> Regions:

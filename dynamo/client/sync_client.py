@@ -135,6 +135,7 @@ class SyncRegions(_Wrapper[RegionAdmin]):
     add = _blocking(RegionAdmin.add)
     turn = _blocking(RegionAdmin.turn)
     share = _blocking(RegionAdmin.share)
+    share_channels = _blocking(RegionAdmin.share_channels)
     wait = _blocking(RegionAdmin.wait)
 
 

@@ -185,6 +185,6 @@ class Stores(Part):
 
     def _n_of(self, bucket: Bucket) -> int:
         """The number of replicas of a bucket's keys."""
-        region_config = self._view.properties
-        properties = region_config.known(bucket) or region_config.of(_DEFAULT_BUCKET)
+        registry = self._view.properties
+        properties = registry.known(bucket) or registry.of(_DEFAULT_BUCKET)
         return properties.n_val if properties is not None else 1

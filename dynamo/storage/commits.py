@@ -20,7 +20,7 @@ _OPERATION_BYTES = 256
 _KEY, _VALUE = attrgetter("key"), attrgetter("value")
 
 
-def has_free_space(queued_bytes: int, size: int, bytes_max: int) -> bool:
+def fits_in_queue(queued_bytes: int, size: int, bytes_max: int) -> bool:
     """Whether a queue that holds `queued_bytes` takes a commit of this size.
 
     A queue that is at most half full takes any size. Otherwise a busy node would never take a
@@ -54,7 +54,7 @@ class CommitQueue:
     """
 
     def __init__(self, bytes_max: int) -> None:
-        """Take commits as `has_free_space` allows for `bytes_max`."""
+        """Take commits as `fits_in_queue` allows for `bytes_max`."""
         self.queued_bytes = 0
         self._groups = 0
         self._batches = 0
@@ -81,7 +81,7 @@ class CommitQueue:
         assert max(key_sizes, default=0) <= KEY_BYTES_MAX, "a key is too long"
         size = _OPERATION_BYTES * len(batch) + sum(key_sizes)
         size += sum(map(len, filter(None, map(_VALUE, batch))))
-        if not has_free_space(self.queued_bytes, size, self._bytes_max):
+        if not fits_in_queue(self.queued_bytes, size, self._bytes_max):
             raise Overloaded(
                 f"{self.queued_bytes} bytes wait for the disk, the most is {self._bytes_max}"
             )

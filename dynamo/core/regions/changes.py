@@ -35,7 +35,7 @@ _POLICIES: Final = {
 }
 
 
-class CardRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class Naming(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Asks for the card of this region, and names the region if it has no name yet.
 
     Attributes:
@@ -61,7 +61,7 @@ class Awaited(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     timeout_s: Annotated[float, msgspec.Meta(gt=0, le=3600)] = 60.0
 
 
-class ShareRequest(
+class Sharing(
     msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True
 ):
     """Shares a bucket type, or one of its buckets.
@@ -178,7 +178,7 @@ def with_state(region_config: RegionConfig, name: str, state: State) -> RegionCo
     return region_config.with_region(replace(region, turns=region.turns + (region.state != state)))
 
 
-def without_share(region_config: RegionConfig, asked: ShareRequest) -> RegionConfig:
+def without_share(region_config: RegionConfig, asked: Sharing) -> RegionConfig:
     """Stop sharing a bucket. Data that was already replicated stays."""
     share = region_config.entries.get(asked.prefix.hex())
     if share is None or share.stage is Stage.ENDED:
@@ -190,7 +190,7 @@ def without_share(region_config: RegionConfig, asked: ShareRequest) -> RegionCon
 
 
 def drafted(
-    region_config: RegionConfig, asked: ShareRequest, properties: Properties, origin: bytes
+    region_config: RegionConfig, asked: Sharing, properties: Properties, origin: bytes
 ) -> Share:
     """The requested share, validated against this region's config only."""
     if region_config.name not in asked.among or len(set(asked.among)) < 2:
@@ -278,7 +278,7 @@ def with_share(
     return region_config.with_share(share)
 
 
-def check_takeover(region_config: RegionConfig, share: Share, asked: ShareRequest) -> None:
+def check_takeover(region_config: RegionConfig, share: Share, asked: Sharing) -> None:
     """Refuse to take over deciding claims while a region is paused, unless that was confirmed."""
     before = region_config.shares.get(share.origin)
     paused = [

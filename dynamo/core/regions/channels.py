@@ -24,7 +24,7 @@ CHANNELS: Final = REGIONS + b"channels/"
 _KNOWN_MAX: Final = 256  # includes ended shares, whose facts are kept
 
 
-class ChannelShareRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class ChannelSharing(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Shares the channels of publish and subscribe that begin alike.
 
     Attributes:
@@ -59,7 +59,7 @@ class SharedChannels:
         """The prefixes of the channels that are shared with a region."""
         return tuple(prefix for prefix, others in self._others.items() if region in others)
 
-    def change(self, region_config: RegionConfig, asked: ChannelShareRequest) -> Fact:
+    def change(self, region_config: RegionConfig, asked: ChannelSharing) -> Fact:
         """The fact that begins, changes or ends a share. Raises `BadRequest` for a mistake."""
         prefix, shares = asked.prefix.encode(), self.shares(region_config)
         if not asked.among and prefix not in shares:

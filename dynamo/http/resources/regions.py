@@ -4,8 +4,8 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from dynamo.api.api import Api
-from dynamo.core.regions.changes import Awaited, CardRequest, ShareRequest, Turn
-from dynamo.core.regions.channels import ChannelShareRequest
+from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
+from dynamo.core.regions.channels import ChannelSharing
 from dynamo.core.regions.region_config import Card
 from dynamo.core.reports.fields import encode_report
 from dynamo.core.reports.regions import Regions
@@ -27,11 +27,11 @@ class RegionRequests:
         self._regions = regions = api.regions
         self._logins = api.logins
         self._bodies = bodies
-        self.card = self._posting(CardRequest, regions.card)
+        self.card = self._posting(Naming, regions.card)
         self.add = self._posting(Card, regions.add)
         self.turn = self._posting(Turn, regions.turn)
-        self.share = self._posting(ShareRequest, regions.share)
-        self.channels = self._posting(ChannelShareRequest, regions.share_channels)
+        self.share = self._posting(Sharing, regions.share)
+        self.channels = self._posting(ChannelSharing, regions.share_channels)
         self.wait = self._posting(Awaited, regions.wait)
 
     async def status(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:

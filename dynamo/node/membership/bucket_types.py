@@ -103,9 +103,9 @@ class BucketTypes(Part):
             OutcomeUnknown: the type was created again, but another node may be activating the old
                 version; or the type is not on this node's disk yet.
         """
-        region_config = self._view.properties
-        is_anew = region_config.is_created(name)
-        fact = region_config.creation(name, {**self._type_defaults, **given}, self._view.me)
+        registry = self._view.properties
+        is_anew = registry.is_created(name)
+        fact = registry.creation(name, {**self._type_defaults, **given}, self._view.me)
         if lifetime_of(given).ttl_s:
             self._view.require(Feature.EXPIRY)
         self._check_not_activating(fact)
@@ -131,10 +131,10 @@ class BucketTypes(Part):
             BadRequest: there is no such type, or a node has not confirmed it.
             StorageError: it could not be stored on this node's disk.
         """
-        region_config = self._view.properties
+        registry = self._view.properties
         if self._is_active(name):
             return False
-        fact = region_config.awaits_activation(name)
+        fact = registry.awaits_activation(name)
         await self._memory.save_durably(fact.name)
         unconfirmed = await self._unconfirmed(fact)
         if self._is_activated_meanwhile(fact):
@@ -146,7 +146,7 @@ class BucketTypes(Part):
                 " Start these nodes, or remove those that are gone for good"
             )
         # Stored before it is used: after a crash, a used type could be created again differently.
-        activation = region_config.activation(name, self._view.me)
+        activation = registry.activation(name, self._view.me)
         self._activating.add(fact.name)
         try:
             await self._memory.write(activation)
@@ -175,17 +175,17 @@ class BucketTypes(Part):
 
     async def status(self, name: bytes) -> TypeStatus | None:
         """The status of a type; None if it does not exist. Nodes without the type receive it."""
-        region_config = self._view.properties
+        registry = self._view.properties
         unconfirmed: Mapping[NodeId, str] = {}
-        if not self._is_active(name) and region_config.is_created(name):
-            unconfirmed = await self._unconfirmed(region_config.awaits_activation(name))
-        properties = region_config.known(Bucket(name, b""))
+        if not self._is_active(name) and registry.is_created(name):
+            unconfirmed = await self._unconfirmed(registry.awaits_activation(name))
+        properties = registry.known(Bucket(name, b""))
         if properties is None:
             return None
         return TypeStatus(
             name=name.decode("utf-8", "surrogateescape"),
             active=self._is_active(name),
-            created=region_config.is_created(name),
+            created=registry.is_created(name),
             unaware=unconfirmed,
             props=properties.everything,
         )

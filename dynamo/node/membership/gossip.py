@@ -142,10 +142,10 @@ class Gossip(Part):
 
     def on_offer(self, offer: GossipOffer) -> GossipDigest:
         """Answer the offer of a peer."""
-        region_config = self._view.facts
-        if offer.view_hash == region_config.hash:
+        facts = self._view.facts
+        if offer.view_hash == facts.hash:
             return GossipDigest([], [])
-        return GossipDigest(*region_config.digest())
+        return GossipDigest(*facts.digest())
 
     def on_exchange(self, exchange: GossipExchange, peer: NodeId) -> GossipFacts:
         """Learn the facts in a piece, and answer with those that the peer wants.
@@ -158,8 +158,8 @@ class Gossip(Part):
                 f"facts are exchanged in pieces of {PIECE_FACTS_MAX} and {PIECE_BYTES_MAX} bytes"
             )
         self._learn(exchange.facts, peer)
-        region_config = self._view.facts
-        known = (region_config.get(name) for name in exchange.wanted)
+        facts = self._view.facts
+        known = (facts.get(name) for name in exchange.wanted)
         return GossipFacts(first_piece(fact for fact in known if fact is not None))
 
     def _learn(self, facts: list[bytes], peer: NodeId) -> tuple[list[bytes], Overloaded | None]:

@@ -153,8 +153,8 @@ class Victims:
 
     async def _copies_to_draw(self) -> AsyncIterator[bytes]:
         """The keys of buckets with `ALLKEYS_RANDOM` that are not deleted."""
-        region_config, objects = self._view.properties, self._stores.objects
-        in_use = (*region_config.in_use().values(), region_config.of((REDIS_TYPE, b"")))
+        registry, objects = self._view.properties, self._stores.objects
+        in_use = (*registry.in_use().values(), registry.of((REDIS_TYPE, b"")))
         if not any(one and one.eviction is Eviction.ALLKEYS_RANDOM for one in in_use):
             return
         for partition in range(self._view.ring.partitions):

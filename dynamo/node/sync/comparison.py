@@ -332,10 +332,7 @@ def bits_of(partitions: Sequence[int], partitions_in_all: int) -> bytes:
 def partitions_of(bits: bytes) -> tuple[int, ...]:
     """The partitions whose bits are set, in order."""
     return tuple(
-        8 * storage_key + bit
-        for storage_key, byte in enumerate(bits)
-        for bit in range(8)
-        if byte >> bit & 1
+        8 * index + bit for index, byte in enumerate(bits) for bit in range(8) if byte >> bit & 1
     )
 
 

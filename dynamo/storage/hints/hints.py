@@ -21,7 +21,7 @@ from dynamo.core.chunks.heads import roots_of
 from dynamo.core.codec import clock_of, decode_siblings
 from dynamo.core.ids import NodeId, decode_key
 from dynamo.errors import BadRequest, Corrupted, DynamoError, Overloaded, StorageError
-from dynamo.storage.commits import has_free_space
+from dynamo.storage.commits import fits_in_queue
 from dynamo.storage.engine import Engine, Operation, PutRow, Table
 from dynamo.storage.hints.hint_format import (
     LEDGER_STORAGE_KEY,
@@ -199,7 +199,7 @@ class HintStore(HintReader):
         decode_siblings(incoming)
         decode_key(key)
         queued_bytes = self._engine.queued_bytes + self._waiting_bytes
-        if not has_free_space(queued_bytes, len(key) + len(incoming), self._queued_bytes_max):
+        if not fits_in_queue(queued_bytes, len(key) + len(incoming), self._queued_bytes_max):
             raise Overloaded(
                 f"{queued_bytes} bytes wait for the disk, the most for hints is"
                 f" {self._queued_bytes_max}"

@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import count
 
-from dynamo.core.regions.channels import ChannelShareRequest
+from dynamo.core.regions.channels import ChannelSharing
 from tests.simulation.regions.clients import MARKER
 from tests.simulation.support.process import ProcessDied
 from tests.simulation.support.sockets import RedisSocket
@@ -28,7 +28,7 @@ class ChannelClients:
         self._rng = globe.worlds["eu"].rng("channels")
 
     async def prepare(self):
-        asked = ChannelShareRequest(prefix=SHARED, among=[*AMONG])
+        asked = ChannelSharing(prefix=SHARED, among=[*AMONG])
         for name in AMONG:
             await self._globe.operate(name, lambda it: it.share_channels(asked))
         for world in self._globe.worlds.values():

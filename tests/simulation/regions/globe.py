@@ -11,7 +11,7 @@ from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.operations import Update
 from dynamo.core.ids import Key, encode_key
-from dynamo.core.regions.changes import Awaited, CardRequest, ShareRequest, Turn
+from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
 from dynamo.core.values import Value
 from dynamo.rpc.regions.wire import PlainRegionWire
 from tests.simulation.support.links import Bottleneck, Cut, Weather
@@ -111,7 +111,7 @@ class Globe:
         self.spread()
         await world.start_all()
         await until(lambda: all(node.view.level >= 3 for node in world.running()), within_s=30)
-        self.cards[name] = await self.operate(name, lambda it: it.card(CardRequest(name=name)))
+        self.cards[name] = await self.operate(name, lambda it: it.card(Naming(name=name)))
 
     def spread(self):
         """Put the delay between the machines of different regions."""
@@ -127,7 +127,7 @@ class Globe:
 
     async def share(self, *among, at=None, bucket_type=CARTS, bucket="", **options):
         """Share in these regions, and wait until they serve; or only run the command `at` some."""
-        asked = ShareRequest(bucket_type=bucket_type, bucket=bucket, among=[*among], **options)
+        asked = Sharing(bucket_type=bucket_type, bucket=bucket, among=[*among], **options)
         for name in at or among:
             await self.operate(name, lambda it: it.share(asked))
         if not at:

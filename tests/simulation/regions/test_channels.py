@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from dynamo.commands.region_status import problems_in
-from dynamo.core.regions.channels import ChannelShareRequest
+from dynamo.core.regions.channels import ChannelSharing
 from dynamo.errors import BadRequest
 from tests.simulation.regions.globe import on_globe
 from tests.simulation.support.links import Cut
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 
 async def share(globe, *at, prefix="c", among=("eu", "us")):
-    asked = ChannelShareRequest(prefix=prefix, among=[*among])
+    asked = ChannelSharing(prefix=prefix, among=[*among])
     for name in at:
         await globe.operate(name, lambda it: it.share_channels(asked))
     await asyncio.sleep(3)

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from dynamo.core.regions.changes import ShareRequest
+from dynamo.core.regions.changes import Sharing
 from tests.simulation.regions.globe import Tap, on_globe, options_of
 from tests.simulation.support.world import until
 
@@ -41,7 +41,7 @@ def test_the_status_says_that_deletes_differ_and_does_not_call_it_a_problem():
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us", bucket_type="redis", claims="each")
-        asked = ShareRequest(bucket_type="redis", among=["eu", "us"], claims="each", deletes="win")
+        asked = Sharing(bucket_type="redis", among=["eu", "us"], claims="each", deletes="win")
         for name, others in (("eu", (["us"], ["eu"])), ("us", ([], []))):
             await globe.operate(name, lambda it: it.share(asked))
             await asyncio.sleep(3)

@@ -10,7 +10,7 @@ from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Delete, Increment, Script, SetText, Touch
 from dynamo.core.dumps.contents import Selection
 from dynamo.core.ids import Bucket, Key, encode_key
-from dynamo.core.regions.changes import ShareRequest
+from dynamo.core.regions.changes import Sharing
 from dynamo.core.session_tokens import SessionState
 from dynamo.core.users.changes import UserChange
 from dynamo.errors import BadRequest, DeadlineExceeded, NotReady
@@ -323,11 +323,9 @@ def test_mistakes_are_refused_and_change_nothing():
             "is shared already": globe.share("eu", "us", at=["eu"], bucket="b"),
             "--claims": globe.share("eu", "us", at=["eu"], bucket_type="redis", bucket="0"),
             "card of eu itself": globe.operate("eu", lambda it: it.add(globe.cards["eu"])),
-            "is not shared": globe.operate(
-                "us", lambda it: it.share(ShareRequest(bucket_type=CARTS))
-            ),
+            "is not shared": globe.operate("us", lambda it: it.share(Sharing(bucket_type=CARTS))),
             "carts is shared as a whole": globe.operate(
-                "eu", lambda it: it.share(ShareRequest(bucket_type=CARTS, bucket="b"))
+                "eu", lambda it: it.share(Sharing(bucket_type=CARTS, bucket="b"))
             ),
             "cannot change": eu.ask(
                 "eu1", lambda api: api.buckets.change(bucket, {"allow_mult": True})

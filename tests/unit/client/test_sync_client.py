@@ -15,6 +15,8 @@ from dynamo.client import sync_client
 from dynamo.client.buckets import BucketClient
 from dynamo.client.datatypes.keys import DataTypeKey
 from dynamo.client.errors import Unreachable
+from dynamo.client.regions import RegionAdmin
+from dynamo.client.users import Users
 from dynamo.errors import BadRequest
 from tests.unit.client.scripted import MISSING, STORED, VCLOCK, node, refusing_url, says
 
@@ -40,9 +42,13 @@ def leaves(kind):
     return [leaf for below in kind.__subclasses__() for leaf in leaves(below)] or [kind]
 
 
-@pytest.mark.parametrize("awaited", [Client, BucketClient, *leaves(DataTypeKey)])
+@pytest.mark.parametrize("awaited", [Client, BucketClient, Users, *leaves(DataTypeKey)])
 def test_it_has_the_methods_and_arguments_of_the_asynchronous_client(awaited):
     assert surface(getattr(sync_client, f"Sync{awaited.__name__}")) == surface(awaited)
+
+
+def test_it_administers_regions_as_the_asynchronous_client_does():
+    assert surface(sync_client.SyncRegions) == surface(RegionAdmin)
 
 
 def test_it_is_created_like_the_asynchronous_client_and_raises_the_same_errors():

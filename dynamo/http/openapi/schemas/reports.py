@@ -11,8 +11,8 @@ from dynamo.core.cluster.levels import UpgradeStatus
 from dynamo.core.cluster.routing_table import RoutingTable
 from dynamo.core.moves.changes import Changes, Commit
 from dynamo.core.moves.report import MoveStatus, Preview
-from dynamo.core.regions.changes import Awaited, CardRequest, ShareRequest, Turn
-from dynamo.core.regions.channels import ChannelShareRequest
+from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
+from dynamo.core.regions.channels import ChannelSharing
 from dynamo.core.regions.region_config import Card
 from dynamo.core.reports.bucket_types import TypeActivated, TypeList, TypeStatus
 from dynamo.core.reports.divergence import Comparison, Divergence
@@ -32,11 +32,11 @@ _REQUESTS: Final = (
     Changes,
     Commit,
     UserChange,
-    CardRequest,
+    Naming,
     Card,
     Turn,
-    ShareRequest,
-    ChannelShareRequest,
+    Sharing,
+    ChannelSharing,
     Awaited,
 )
 _REPORTS: Final = (

@@ -3,7 +3,7 @@
 from contextlib import suppress
 
 from dynamo.core.features import Feature
-from dynamo.core.regions.channels import ChannelShareRequest
+from dynamo.core.regions.channels import ChannelSharing
 from dynamo.core.regions.region_config import RegionId
 from dynamo.core.reports.regions import ChannelShareStatus
 from dynamo.errors import DynamoError
@@ -12,7 +12,7 @@ from dynamo.node.regions.surroundings import Surroundings
 from dynamo.rpc.messages.pubsub import RegionChannels
 
 
-async def change(around: Surroundings, asked: ChannelShareRequest) -> None:
+async def change(around: Surroundings, asked: ChannelSharing) -> None:
     """Begin, change or end a share. Raises `BadRequest` for a mistake."""
     around.view.require(Feature.PUBSUB, "sharing channels")
     fact = around.view.regions.channels.change(around.region_config, asked)

@@ -11,8 +11,8 @@ from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.features import Feature
 from dynamo.core.ids import Address
 from dynamo.core.regions import changes
-from dynamo.core.regions.changes import Awaited, CardRequest, ShareRequest, Turn
-from dynamo.core.regions.channels import ChannelShareRequest
+from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
+from dynamo.core.regions.channels import ChannelSharing
 from dynamo.core.regions.region_config import (
     ADDRESSES_MAX,
     Card,
@@ -83,7 +83,7 @@ class RegionCommands(Part):
         report = of_all(self._report(), reports, silent)
         return replace(report, channels=await channel_shares.status(around))
 
-    async def card(self, asked: CardRequest) -> Card:
+    async def card(self, asked: Naming) -> Card:
         """This region's card, which others need to link with it.
 
         The first call names the region.
@@ -128,12 +128,12 @@ class RegionCommands(Part):
         )
         return await self.status()
 
-    async def share(self, asked: ShareRequest) -> Regions:
+    async def share(self, asked: Sharing) -> Regions:
         """Begin, change or end a share; see `ShareChanges.make`."""
         warning = await self._shares.make(asked)
         return replace(await self.status(), warning=warning)
 
-    async def share_channels(self, asked: ChannelShareRequest) -> Regions:
+    async def share_channels(self, asked: ChannelSharing) -> Regions:
         """Begin, change or end a share of channels."""
         await channel_shares.change(self._around, asked)
         return await self.status()

@@ -17,7 +17,7 @@ from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.features import Feature
 from dynamo.core.regions import changes
-from dynamo.core.regions.changes import ShareRequest
+from dynamo.core.regions.changes import Sharing
 from dynamo.core.regions.region_config import (
     RegionId,
     Share,
@@ -52,7 +52,7 @@ class ShareChanges:
         self._view = around.view
         self._rng = rng
 
-    async def make(self, asked: ShareRequest) -> str:
+    async def make(self, asked: Sharing) -> str:
         """Apply a change. Returns a warning if it may be irreversible.
 
         Raises:
@@ -75,7 +75,7 @@ class ShareChanges:
             log.warning("a share has lost a region", extra={"reason": warning})
         return warning
 
-    async def _share(self, asked: ShareRequest) -> None:
+    async def _share(self, asked: Sharing) -> None:
         if asked.deletes == "win":
             self._view.require(Feature.WINNING_DELETES)
         for _ in range(TRIES_MAX):
@@ -83,7 +83,7 @@ class ShareChanges:
                 return
         raise NotReady("the shares have changed meanwhile: try again")
 
-    async def _has_shared(self, asked: ShareRequest) -> bool:
+    async def _has_shared(self, asked: Sharing) -> bool:
         """Try once to apply a share.
 
         Returns False if the region config changed while other nodes were asked, as when another
@@ -160,16 +160,16 @@ class ShareChanges:
         except DynamoError:
             return False
 
-    def _properties(self, asked: ShareRequest) -> Properties:
-        region_config, names = self._view.properties, asked.names
-        if (properties := region_config.of(names)) is None:
+    def _properties(self, asked: Sharing) -> Properties:
+        registry, names = self._view.properties, asked.names
+        if (properties := registry.of(names)) is None:
             raise UnknownBucketType(names.bucket_type)
         if names.bucket_type == REDIS_TYPE and not asked.claims:
             raise BadRequest(
                 "say who decides SET NX and the like: `--claims REGION` for one winner, which other"
                 " regions then refuse, or `--claims each` for one winner in each region"
             )
-        for bucket, own in region_config.in_use().items():
+        for bucket, own in registry.in_use().items():
             is_part = changes.prefix_of(bucket).startswith(asked.prefix)
             if is_part and changes.fixed_in(own) != changes.fixed_in(properties):
                 name = bucket.bucket.decode(errors="replace")
