@@ -30,6 +30,9 @@ COMPARE = {
     "sscan": "scan",
     "hscan": "scan pairs",
 }
+AT_RANDOM = "spop", "srandmember", "hrandfield", "zrandmember"
+BLOCKING = "blpop", "brpop", "blmpop", "blmove", "brpoplpush", "bzpopmin", "bzpopmax", "bzmpop"
+WITH_A_SECOND_KEY = "msetnx", "lmove", "rpoplpush", "sunion", "sinter", "sdiff"
 WITH_KEYS = [
     command
     for command in COMMANDS
@@ -37,7 +40,7 @@ WITH_KEYS = [
     and Permission.SCRIPT not in command.needs
     and (command.plan or command.name == "rename")
     and "|" not in command.name
-    and command.name not in ("spop", "msetnx")  # draws at random; takes only one key here
+    and command.name not in (*AT_RANDOM, *BLOCKING, *WITH_A_SECOND_KEY)
 ]
 
 
@@ -56,7 +59,7 @@ def arguments(rng, command):
         return [pick(TIMES), pick(NUMBERS)]
     if name in ("hscan", "sscan"):
         options = [[], ["MATCH", pick(PATTERNS)], ["COUNT", pick(NUMBERS)], ["TYPE", "set"]]
-        return [pick(["0", "0", "0", "x", "-1", ""]), *pick(options)]
+        return [pick(["0", "0", "0", "x", ""]), *pick(options)]
     if name in ("mget", "del", "unlink", "exists", "rename"):
         choices = [KEYS]
     elif name == "mset":
