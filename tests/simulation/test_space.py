@@ -41,7 +41,7 @@ BODY = b"v" * 10_000
 TEXT = BODY.decode()
 
 
-def story(options=THREE, level=4, seed=1):
+def story(options=THREE, level=4):
     def run(told):
         async def scenario(world):
             for machine in world.machines.values():
@@ -51,7 +51,7 @@ def story(options=THREE, level=4, seed=1):
             await told(world)
             assert not wrong_ledgers(world)
 
-        in_world(seed, options, scenario, excused=["a write could not be stored"])
+        in_world(1, options, scenario, excused=["a write could not be stored"])
 
     return run
 
@@ -302,8 +302,7 @@ def test_a_write_that_one_node_has_stored_is_not_definite_and_names_the_full_one
     ("bucket_type", "ttl_s"), [("nearest", 3600), ("drawn", 3600), ("drawn", 0)]
 )
 def test_a_bucket_with_eviction_refuses_no_write_and_spares_the_others(bucket_type, ttl_s, running):
-    # With a node down, a burst can overrun so small a disk: some seeds fail a commit, but no write.
-    @story(seed=2)
+    @story()
     async def _(world):
         kept = [key("plain"), key("carts"), key("nearest", "without a TTL")]
         for one in kept:

@@ -47,6 +47,9 @@ FREED_S_MAX: Final = 5.0
 KEYS_AT_ONCE: Final = 64
 BYTES_AT_ONCE: Final = 4 * 2**20
 
+CHOICES_MAX: Final = 3
+"""How often victims are chosen in vain. Another replica may just have evicted the same ones."""
+
 
 class SpaceReclaimer(Part):
     """Frees the space of one node."""
@@ -101,13 +104,16 @@ class SpaceReclaimer(Part):
         """Free space until there is enough. Returns False if new victims have freed nothing."""
         if self._clock_s() >= self._chosen_until_s:
             self._chosen.clear()
+        choices = 0
         while self._is_needed() or self._has_many_hints:
-            is_fresh = not self._chosen
-            if is_fresh:
+            if not self._chosen and choices < CHOICES_MAX:
+                choices += 1
                 await self._choose()
-            if not await self._replace_chosen() and is_fresh:
+            if not self._chosen:
                 self._space.refresh()
                 return not (self._space.is_short or self._has_many_hints)
+            if await self._replace_chosen():
+                choices = 0
         self._space.refresh()
         return True
 
