@@ -379,3 +379,16 @@ def test_a_write_that_the_free_space_is_too_scattered_for_is_stored_after_more_e
         disk.store = store_in_one_piece
         await put(world, "n1", key("drawn", "large"))
         assert world.counted()["commits_failed"]
+
+
+@pytest.mark.parametrize("has_term", [False, True])
+@pytest.mark.parametrize("full", ["n1", "n2", "n3"])
+def test_a_primary_that_cannot_store_a_promise_leaves_its_keys_to_the_next(full, has_term):
+    @story()
+    async def _(world):
+        await say(world, "n1", "INCRBY k 0" if has_term else "SET k 0")
+        disk = world.machines[full].disk
+        disk.full = disk.exhausted = True
+        assert [await say(world, at, "INCR k") for at in [*world.names] * 2] == [*range(1, 7)]
+        disk.full = disk.exhausted = False
+        assert [await say(world, at, "INCR k") for at in world.names] == [7, 8, 9]

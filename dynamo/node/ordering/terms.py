@@ -15,6 +15,7 @@ from typing import Final
 from dynamo.core import stamps
 from dynamo.core.ids import NodeId
 from dynamo.core.metrics import Count, Gauge, Metric
+from dynamo.errors import NotReady, StorageError
 from dynamo.node.calls import Send, call_all, committed
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.ordering.acceptor import Acceptor
@@ -25,6 +26,10 @@ FLOOR_LAG_US: Final = 10_000_000
 """The floor rises in steps of this size, and lags the cluster's time by one or two steps."""
 
 HANDOVER_S_MAX: Final = 0.5
+
+
+class CannotCoordinate(NotReady):
+    """This node cannot store its own promise, so the next primary has to coordinate."""
 
 
 class Term:
@@ -97,6 +102,7 @@ class Terms(Part):
         self._terms: dict[int, Term] = {}
         self._locks: dict[int, asyncio.Lock] = {}
         self._begun = 0
+        self._has_disk_failed = False
         view.on_placement.append(self._on_placement)
 
     def handlers(self) -> Handlers:
@@ -171,19 +177,30 @@ class Terms(Part):
         """Begin a term for a key unless this node holds one, and store this node's promise.
 
         Raises:
-            DynamoError: the disk failed.
+            CannotCoordinate: the disk takes no promise.
+            Overloaded: too much waits for the disk.
         """
         partition = self._partition_of(key)
         async with self._locks.setdefault(partition, asyncio.Lock()):
             floor_us = 0
             if (term := self.held(key)) is None:
+                if self._has_disk_failed:  # try the disk before another node's term is ended
+                    await self._promise({}, 0)
                 highest, floor_us = await self._end_others(key, partition)
                 term = Term(partition, stamps.term_after(highest, self._process))
                 self._terms[partition] = term
                 self._begun += 1
             if not self.ballot_in(term):
                 floor_us = max(floor_us, self._floor_us())
-                await committed(partial(self._promises.promise, {partition: term.name}, floor_us))
+                await self._promise({partition: term.name}, floor_us)
+
+    async def _promise(self, terms: dict[int, bytes], floor_us: int) -> None:
+        try:
+            await committed(partial(self._promises.promise, terms, floor_us))
+        except StorageError as error:
+            self._has_disk_failed = True
+            raise CannotCoordinate(f"{self._view.me} cannot coordinate: {error}") from error
+        self._has_disk_failed = False
 
     async def _end_others(self, key: bytes, partition: int) -> tuple[bytes, int]:
         """Ask reachable nodes to end their terms. Returns the highest promised term and floor."""

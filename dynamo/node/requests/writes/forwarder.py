@@ -11,7 +11,7 @@ begins a term itself only if nobody can pass the update on. Each step leads to a
 
 from contextlib import suppress
 from functools import partial
-from itertools import takewhile
+from itertools import dropwhile, takewhile
 from typing import Any
 
 from dynamo.core.cluster.ring import Route
@@ -125,6 +125,18 @@ class WriteForwarder:
         except PlacementPassed:
             await env.catch_up(route, key_request.deadline_s)
             raise Outranked from None
+        return False
+
+    async def pass_on(self, key_request: AnyKeyRequest, route: Route) -> bool:
+        """Offer an update that this node cannot coordinate to the later primaries.
+
+        Only the client's node may do so, or the update could go round in a circle. Returns False if
+        certainly no primary has tried the update.
+        """
+        later = [*dropwhile(self._env.me.__ne__, route.preference.primaries)][1:]
+        nodes = [node for node in later if node in self._env.view.reachable]
+        with suppress(PlacementPassed):
+            return await self._to_one_of(key_request, nodes, route.epoch)
         return False
 
     async def relay(self, key_request: AnyKeyRequest, route: Route, sender: NodeId) -> None:

@@ -25,6 +25,7 @@ from dynamo.errors import (
     Outranked,
     QuorumError,
 )
+from dynamo.node.ordering.terms import CannotCoordinate
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.key_request import AnyKeyRequest
 from dynamo.node.requests.reads.reader import Reader
@@ -84,6 +85,11 @@ class Writer:
             try:
                 if not (may_forward and await self._forward(request)):
                     await self._coordinate(request)
+                return
+            except CannotCoordinate:
+                route = self._batches.route_of(request)
+                if request.forwarded or not await self._forwarding.pass_on(request, route):
+                    raise
                 return
             except Outranked as error:
                 await ordered.begin_again(self._env, request, error, pause_s)
