@@ -130,10 +130,11 @@ def test_a_node_that_returns_is_sent_only_what_differs():
         world.crash("n3")
         await asyncio.sleep(5)
         assert await redis(world, "n1", "HSET h f7 1") == [0]
-        before = chunks_copied(world)
+        for name in ("n1", "n2"):  # they forget which chunks they have not sent yet
+            world.crash(name)
         await world.start_all()
         await settled(world)
-        assert 0 < chunks_copied(world) - before < 12
+        assert 0 < chunks_copied(world) < 12
 
 
 @pytest.mark.parametrize("rank", [0, 2])
