@@ -54,4 +54,4 @@ def requests(command, size_bytes):
 
 def in_database(number, request):
     """A request for a new connection, whose answer ends with `END`."""
-    return encoded("SELECT", number) + request + encoded("DISCARD") + encoded("ECHO", "the end")
+    return encoded("SELECT", number) + request + encoded("RESET") + encoded("ECHO", "the end")

@@ -78,7 +78,7 @@ async def redis_costs(commands, size_bytes, settings, only=None):
         for command in commands:
             for database, fill in enumerate(contents):  # the first of a kind that it takes
                 await at.talk.pipeline(("SELECT", database), ("DEL", 1), fill)
-                if not command.needs:
+                if not command.needs or "subscribe" in command.name:
                     break
                 reply = await at.talk.ask(*redis_requests.example(command))
                 if getattr(reply, "code", None) != "WRONGTYPE":
