@@ -493,6 +493,37 @@ def test_divergence_names_the_keys_that_differ_and_who_holds_what(seed: int) -> 
     in_world(seed, replace(THREE, settings=still), scenario)
 
 
+def test_divergence_does_not_count_a_write_that_a_full_disk_is_about_to_refuse() -> None:
+    async def scenario(world: World) -> None:
+        await world.start_all()
+        await told_equal(world)
+        world.machines[NodeId("n3")].disk.full = True
+        writing = asyncio.ensure_future(put_all(world, keys(1), "x", SOME))
+        await until(lambda: world.node("n3").stores.trees.keys(), within_s=1, every_s=0.001)
+        assert not (await report(world)).equal
+        await writing
+
+    in_world(1, replace(THREE, commit_s=(0.2, 0.2)), scenario, excused=FULL_DISK)
+
+
+def test_divergence_names_a_replica_that_cannot_read_a_differing_key() -> None:
+    async def scenario(world: World) -> None:
+        await world.start_all()
+        await put_all(world, keys(1), "x")
+        world.crash("n3")
+        await put_all(world, keys(1), "y", SOME)
+        await world.start_all()
+        await asyncio.sleep(1)
+        disk = world.machines[NodeId("n3")].disk
+        [(storage_key, _)] = disk.scan(Table.OBJECTS, b"", None, 10)
+        disk.corrupt(Table.OBJECTS, storage_key, world.rng("rot"))
+        found = await report(world)
+        assert not found.equal
+        assert [one.silent for one in found.partitions if one.silent] == [["n3"]]
+
+    in_world(1, replace(THREE, settings=replace(ALONE, anti_entropy=False)), scenario)
+
+
 @pytest.mark.slow
 def test_divergence_does_not_take_writes_under_way_for_differences() -> None:
     async def scenario(world: World) -> None:

@@ -14,9 +14,9 @@ from typing import NamedTuple
 from dynamo.core.ids import NodeId
 from dynamo.core.merkle import ROOT, Descent, SharedTree, leaves_of
 from dynamo.core.quorum import N_MAX
-from dynamo.errors import BadRequest, NotReady, ProtocolError
+from dynamo.errors import BadRequest, NotReady, ProtocolError, StorageError
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.node.part import Asked, Handlers, Part, answered_by
 from dynamo.node.stats import Counters
 from dynamo.node.sync.inflow import Inflow
 from dynamo.rpc.messages.base import ANY_EPOCH, Reply
@@ -57,7 +57,25 @@ class TreeAnswers(Part):
         self._counters = counters
 
     def handlers(self) -> Handlers:
-        return {ReadTrees: answered_by(self.read), ListTreeKeys: answered_by(self.list_keys)}
+        return {ReadTrees: self._on_read, ListTreeKeys: answered_by(self.list_keys)}
+
+    def _on_read(self, request: ReadTrees, asked: Asked) -> None:
+        """Answer anti-entropy at once, and a report (no epoch) when the digests are durable.
+
+        The trees count changes that wait for the disk. If one fails, its trees are dropped.
+        """
+        answer = self.read(request)
+        if request.epoch != ANY_EPOCH or not answer.digests:
+            asked.respond(answer)
+            return
+        counted = {p: self._trees.trees_of(p) for p in self._partitions(request)}
+
+        def respond(_error: StorageError | None) -> None:
+            dropped = [p for p, trees in counted.items() if self._trees.trees_of(p) is not trees]
+            absent = bits_of(dropped, self._view.ring.partitions)
+            asked.respond(TreeDigests([], absent, answer.ns) if dropped else answer)
+
+        self._trees.barrier(respond)
 
     def read(self, request: ReadTrees) -> TreeDigests:
         """The digests that a peer asks for.

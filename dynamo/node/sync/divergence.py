@@ -89,7 +89,7 @@ class DivergenceChecker:
         for n in await self._ns():
             roots = await self._roots(n)
             suspects, unfinished = await self._suspects(n, roots)
-            divergent = await self._read_twice(n, suspects)
+            divergent = await self._read_twice(n, suspects, roots)
             keys += divergent
             left_out |= bool(unfinished)
             unequal = unfinished | {found.partition for found in divergent}
@@ -216,7 +216,10 @@ class DivergenceChecker:
 
         return ask
 
-    async def _read_twice(self, n: int, suspects: Sequence[bytes]) -> list[DivergentKey]:
+    async def _read_twice(
+        self, n: int, suspects: Sequence[bytes], roots: _Roots
+    ) -> list[DivergentKey]:
+        """The suspects that differ. A replica that fails a read is removed from `roots`."""
         if not suspects:
             return []
         before = await self._read_clocks(n, suspects)
@@ -224,6 +227,9 @@ class DivergenceChecker:
         now = await self._read_clocks(n, suspects)
         found = []
         for key in suspects:
+            partition = self._view.ring.partition_of(key)
+            for silent in roots[partition].keys() - (before[key].keys() & now[key].keys()):
+                del roots[partition][silent]
             known = Clock(entries={})
             for clock in before[key].values():
                 known = known.merge(held_clock(clock))
@@ -232,7 +238,6 @@ class DivergenceChecker:
                     node: f"{digest_of(key, clock):016x}" if clock != MISSING else None
                     for node, clock in now[key].items()
                 }
-                partition = self._view.ring.partition_of(key)
                 found.append(DivergentKey(*name_of(decode_key(key)), partition, digests))
         return found
 
