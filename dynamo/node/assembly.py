@@ -1,7 +1,6 @@
 """Builds the parts of a node and connects them.
 
-Only this file, `stores.py`, `maintenance.py`, `elasticity.py` and `peers/links.py` read the
-settings; all other parts get plain values.
+The services that many parts use go into the `NodeContext` as they are built.
 
     coordinator, listing        maintenance (handoff, anti-entropy, ...)
         |                           |
@@ -10,23 +9,18 @@ settings; all other parts get plain values.
     stores (objects, hints, trees) -- engine -- disk
 """
 
-import asyncio
-import random
 from abc import ABC, abstractmethod
-from collections.abc import Callable
 
-from dynamo.config import ClusterConfig, NodeConfig, with_safe_timeout
 from dynamo.core.backups import Backup, window_s
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.cluster.lineage import START_BYTES
 from dynamo.core.cluster.ring import Ring
-from dynamo.core.ids import NodeId
 from dynamo.core.reports.holdings import Hints
-from dynamo.node.calls import Send
 from dynamo.node.chunks.answers import ChunkAnswers
 from dynamo.node.chunks.chunked_puts import ChunkedPuts
 from dynamo.node.chunks.copier import ChunkCopier
 from dynamo.node.chunks.dumps import DumpedChunks
+from dynamo.node.context import NodeContext
 from dynamo.node.coverage.bulk_replica_client import BulkReplicaClient
 from dynamo.node.coverage.dump_reader import DumpReader
 from dynamo.node.coverage.dump_restorer import DumpRestorer
@@ -39,7 +33,6 @@ from dynamo.node.generations.flusher import Flusher
 from dynamo.node.generations.guard import GenerationGuard
 from dynamo.node.generations.quorum import FlushQuorum
 from dynamo.node.generations.sweeper import GenerationSweeper
-from dynamo.node.host import Host
 from dynamo.node.maintenance import Maintenance
 from dynamo.node.membership.bucket_properties import BucketProperties
 from dynamo.node.membership.bucket_types import BucketTypes
@@ -65,15 +58,14 @@ from dynamo.node.peers.dispatch import Dispatch
 from dynamo.node.peers.epochs import Epochs
 from dynamo.node.peers.large_states import LargeStateTransfer
 from dynamo.node.peers.links import Links
-from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, PutBatches
+from dynamo.node.peers.put_batches import PutBatches
 from dynamo.node.placement.planner import Planner
 from dynamo.node.pubsub.broker import Broker
 from dynamo.node.regions.link import RegionLink
+from dynamo.node.regions.local_region import LocalRegion
 from dynamo.node.regions.regions import RegionReplication
-from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.replica.batches import BatchAnswers
 from dynamo.node.replica.replica import Replica
-from dynamo.node.reports.keyspace import KeySampler
 from dynamo.node.reports.own import OwnReports
 from dynamo.node.reports.recorder import Recorder
 from dynamo.node.reports.reports import Reports
@@ -81,33 +73,23 @@ from dynamo.node.reports.request_log import RequestLog
 from dynamo.node.reports.statistics import Statistics
 from dynamo.node.requests.collections.forests import KeyForests
 from dynamo.node.requests.coordinator import Coordinator
-from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.observers import Observers
 from dynamo.node.requests.reads.session_search import SessionSearch
 from dynamo.node.requests.updates.script_runner import ScriptRunner
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
-from dynamo.node.stats import Stats
 from dynamo.node.stores import Stores
 from dynamo.node.sync.divergence import DivergenceChecker
-from dynamo.node.tasks import Tasks
 from dynamo.node.waiting.wait_queues import WaitQueues
 from dynamo.node.waiting.waiters import Waiters
-from dynamo.rpc.handshake import HANDSHAKE_S_MAX
-from dynamo.rpc.regions.wire import RegionWire
-from dynamo.rpc.wire import Wire
 from dynamo.storage.disk.lineage import LineageStore, begin
-from dynamo.storage.engine import Engine
-from dynamo.storage.level_lock import LevelLock
-
-TASKS_MAX = 10_000
-"""Limits the work that peers can cause at the same time, mostly forwarded writes."""
 
 
 class Assembly(ABC):
     """The parts of a node. `Node` starts and stops them, and describes the arguments.
 
     Attributes:
+        ctx: what the parts share.
         cluster: the settings that all nodes have in common.
         config: the settings of this node.
         rng: the source of all randomness.
@@ -153,188 +135,30 @@ class Assembly(ABC):
 
     def __init__(
         self,
-        cluster: ClusterConfig,
-        config: NodeConfig,
-        *,
-        engine: Engine,
+        ctx: NodeContext,
         lineage: LineageStore,
-        level_lock: LevelLock,
-        wire: Wire,
-        rng: random.Random,
-        wall_ms: Callable[[], int],
-        stopwatch_s: Callable[[], float] | None,
-        frame_bytes_max: int,
         level_max: int,
         backup: Backup | None,
         planner: Planner,
-        region_wire: RegionWire,
     ) -> None:
-        config = with_safe_timeout(config, cluster)
-        self._loop = asyncio.get_running_loop()
-        self.cluster = cluster
-        self.config = config
-        self.rng = rng
-        self.wall_ms = wall_ms
-        self.stopwatch_s = stopwatch_s or self._loop.time
-        self.stats = Stats(self._loop.time)
-        self._engine = engine
-        self._tasks = Tasks(tasks_max=TASKS_MAX)
-        started = begin(lineage, rng.randbytes(START_BYTES))
-
+        self.ctx = ctx
+        self.cluster, self.config = ctx.cluster, ctx.config
+        self.rng, self.stats = ctx.rng, ctx.stats
+        self.wall_ms, self.stopwatch_s = ctx.wall_ms, ctx.stopwatch_s
         # The order matters: later parts use earlier ones, and some draw from `rng`.
-        self.view = self._make_view()
-        self.time = ClusterTime(
-            self.view, lambda *request: self.dispatch.send(*request), self.stopwatch_s, wall_ms
-        )
-        self.cluster_ms = self.time.now_ms
-        self._memory = FactStore(engine, self.view.facts)
-        self.stores = Stores(self.view, engine, rng, self._loop.time, wall_ms, config)
-        self.modes = UpdateModes(self.view, level_lock, self.stores.objects.minter.renew)
-        self.terms = self._make_terms(level_lock, lambda *request: self.dispatch.send(*request))
-        self.replica = self._make_replica()
+        started = begin(lineage, ctx.rng.randbytes(START_BYTES))
+        ctx.send = lambda *request: self.dispatch.send(*request)  # `dispatch` is built later
+        self._build_replica()
         self._marks = LineageTracker(
-            self.view,
-            engine,
-            lineage,
-            started,
-            lambda *request: self.dispatch.send(*request),
-            is_accepted=lambda: self._restore.is_accepted,
+            ctx, lineage, started, is_accepted=lambda: self._restore.is_accepted
         )
-        self.gate = MembershipGate(
-            self.view,
-            engine,
-            level_lock,
-            self._marks,
-            self.stores.refill,
-            self._loop.time,
-            disk=lambda: self.elasticity.voter.id,
-        )
-        self.witnesses = Witnesses(self.view, self.gate, self.stores.refill)
-        self.links = self._make_links(wire, frame_bytes_max)
-        self._epochs = Epochs(self.view, self._memory, self.links.peers)
-        self._transfer = self._make_transfer()
-        self._own = self._make_own_record()
-        self._restore = self._make_restore(backup)
-        guard = GenerationGuard(
-            self.view, self._memory, self.links.gossip, self.stores.refill, self._tasks
-        )
-        self.dispatch: Dispatch = Dispatch(
-            self.view,
-            self._epochs,
-            self._transfer,
-            self._own,
-            self._restore,
-            self.witnesses,
-            self.replica.fetcher,
-            self.replica.space,
-            self.terms.acceptor,
-            guard,
-        )
-        self.chunks = self._make_chunk_copier()
-        self._send = ChunkedPuts(
-            self.view.me, self.stores.objects, self.chunks, self.dispatch.send, self._tasks
-        ).send
-        self._host = Host(
-            self._loop.time,
-            self.stopwatch_s,
-            wall_ms,
-            self.cluster_ms,
-            rng,
-            self._send,
-            self.stats.counters,
-        )
-        publisher = Publisher(self.view, self._memory, self.links.gossip)
-        self.upgrade = Upgrade(
-            self.view,
-            level_lock,
-            self.links.instances,
-            self._send,
-            publisher,
-            seeds=self.links.seeds.keys(),
-            level_max=level_max,
-        )
-        self._versions = self._make_version_generator()
-        self.maintenance = self._make_maintenance()
-        self.elasticity = self._make_elasticity(publisher, planner)
-        self._leaving = self.elasticity.leaving
-        self.plans = self.elasticity.plans
-        self._joining = self._make_joining()
-        self._searching = self._make_searching()
-        self._forests = KeyForests(self.chunks, self._tasks)
-        self.broker = Broker(
-            self.view, self._send, self._marks.lineage.last_start, self.links.instances.nodes
-        )
-        self.scripting = ScriptRunner(self.broker.audience)
-        self.coordinator = self._make_coordinator()
-        self.forwarded = self.coordinator.forwarded
-        self.request_log = RequestLog(self.view, self.replica, self._host)
-        self.coordinator.on_notable.append(self.request_log.on_notable)
-        self.waiters = Waiters(self.view, self._host)
-        self.listing = self._make_listing()
-        self.key_counter = KeyCounter(
-            self.view,
-            self.stores.objects,
-            self.stores.refill,
-            self.listing,
-            self._host,
-            config.replica_timeout_s,
-        )
-        self.dumping, self.restoring = self._make_dumps()
-        self.bucket_properties = BucketProperties(self.view, publisher)
-        self.bucket_types = self._make_bucket_types(publisher)
-        self.user_publisher = UserPublisher(self.view, publisher, self._send)
-        self.removal = Removal(self.view, publisher, self.links.peers, self.gate)
-        self.redis_addresses = RedisAddresses(self.view, self._send, config.advertised_redis)
-        self.regions = self._make_regions(region_wire, publisher, frame_bytes_max)
-
-        self._parts: list[Part] = [
-            self._tasks,
-            self._memory,
-            self._own,
-            self._marks,
-            self.gate,
-            self.removal,
-            self.time,
-            self.stores,
-            self.replica,
-            self._make_batch_answers(),
-            ChunkAnswers(self.replica),
-            self.chunks,
-            self._forests,
-            self.coordinator.batcher.members,
-            self.terms,
-            self.terms.acceptor,
-            self.links,
-            self._epochs,
-            *self.elasticity.parts,
-            self.upgrade,
-            self._searching,
-            self.forwarded,
-            self.coordinator.batcher,
-            self.request_log,
-            self.waiters,
-            WaitQueues(self.stores.objects, self._host),
-            self.listing,
-            self.key_counter,
-            guard,
-            self.flusher,
-            GenerationSweeper(
-                self.view, engine, self.stores.objects, self.stores.trees, self.maintenance.pacer
-            ),
-            *self._make_indexes(level_lock),
-            self.bucket_types,
-            self.redis_addresses,
-            *self.broker.parts,
-            *self.maintenance.parts,
-            *self.regions.parts,
-        ]
-        recorder = Recorder(self.stats, self._loop.time, wall_ms)
-        self.statistics = Statistics(self.view, self.links, self.stats, recorder, config.data_dir)
-        self.statistics.add([*self.stats.metrics, *(f for p in self._parts for f in p.metrics())])
-        self.metrics = self.statistics.metrics
-        self.reports = self._make_reports(recorder)
-        self.reports.inquiry.offers["term"] = self.terms.number_held
-        self._parts.append(self.reports)
+        self._build_messaging(backup)
+        self._build_background_work(level_max, planner)
+        self._build_requests()
+        self._build_administration()
+        self._build_regions()
+        self._parts = self._all_parts()
+        self._build_reports()
         self.dispatch.serve(self._parts)
 
     @property
@@ -357,342 +181,220 @@ class Assembly(ABC):
         """The ring as this node knows it."""
         return self.view.ring
 
-    # -- parts -----------------------------------------------------------------------------------
-
-    def _make_view(self) -> ClusterView:
-        me = NodeId(self.config.node_id)
-        # Types in the settings need the same claimant on all nodes, like all their facts.
-        claimant = min([me, *(seed.node_id for seed in self.config.seeds)])
-        properties = PropertyRegistry(
-            self.cluster.types,
-            self.cluster.bucket_defaults,
-            claimant=claimant,
-            shows_built_in=bool(self.config.redis_port),
-        )
-        return ClusterView(me, self.cluster.partitions, properties)
-
-    def _make_terms(self, level_lock: LevelLock, send: Send) -> Terms:
-        stores = self.stores
-        return Terms(
-            self.view,
-            Acceptor(self.view, stores.promises, stores.refill, level_lock, send),
-            send,
-            self.time.passed_ms,
-            cluster_name=self.cluster.name,
-            drawn=stores.objects.minter.actor,
-        )
-
-    def _make_replica(self) -> Replica:
-        return Replica(
-            self.stores.objects,
-            self.stores.hints,
-            self.stats.counters,
-            self.wall_ms,
-            self.cluster_ms,
-            partitions=self.cluster.partitions,
-            refill=self.stores.refill,
-            acceptor=self.terms.acceptor,
-        )
-
-    def _make_batch_answers(self) -> BatchAnswers:
-        return BatchAnswers(
-            self.replica,
-            self.stores.objects,
-            self.stats.counters,
-            state_bytes_max=self.config.siblings_bytes_max,
-            on_backlog=self.stores.inflow.note_hints,
-        )
-
-    def _make_links(self, wire: Wire, frame_bytes_max: int) -> Links:
-        return Links(
-            self.view,
-            wire,
-            self.rng,
-            self._loop.time,
-            self.cluster,
-            self.config,
-            self._marks.lineage,
-            self.gate,
-            handle=lambda *request: self.dispatch.handle(*request),
-            program=lambda: self.upgrade.program(),
-            frame_bytes_max=frame_bytes_max,
-        )
-
-    def _make_transfer(self) -> LargeStateTransfer:
-        return LargeStateTransfer(
-            self._epochs.send,
-            self.replica.get,
-            self.replica.put,
-            part_bytes_max=self.config.siblings_bytes_max,
-            timeout_s_max=self.cluster.stragglers_s_max,
-        )
-
-    def _make_chunk_copier(self) -> ChunkCopier:
-        return ChunkCopier(
-            self.view,
-            self.replica.chunks,
-            self.dispatch.send,
-            self._tasks,
-            call_timeout_s=self.config.replica_timeout_s,
-            message_bytes_max=self.config.siblings_bytes_max,
-        )
-
-    def _make_own_record(self) -> OwnRecord:
-        return OwnRecord(
-            self.view,
-            self.links.peers,
-            self.gate,
-            self.stores.refill,
-            self._loop.time,
-            rpc=self.config.advertised_rpc,
-            http=self.config.advertised_http,
-            weight=self.config.weight,
-            zone=self.config.zone,
-            start=self._marks.lineage.last_start,
-            data_dir=self.config.data_dir,
-            refused_s_max=self._name_taken_s_max,
-        )
-
     @property
     def _name_taken_s_max(self) -> float:
         """How long the previous process with this node's name may still seem to run."""
         return 3 * self.links.instances.silence_s
 
-    def _make_elasticity(self, publisher: Publisher, planner: Planner) -> Elasticity:
-        return Elasticity(
-            self.view,
-            self._engine,
-            self.stores,
-            self.maintenance,
-            publisher,
-            self._host,
-            self.config,
-            requests_at_work=lambda: self.stats.gets_at_work + self.stats.puts_at_work,
-            take_writes=self.replica.take_writes,
-            has_witnesses=lambda: self.witnesses.are_enough,
-            on_founding=self.upgrade.found,
-            planner=planner,
-            acceptor=self.terms.acceptor,
-        )
-
-    def _make_restore(self, backup: Backup | None) -> BackupCheck:
-        return BackupCheck(
-            self.view,
-            self.stores.refill,
-            self.links.gossip,
-            backup,
-            window_s=window_s(self.cluster.stragglers_s_max),
-            copied=lambda: self.elasticity.copying.copied,
-        )
-
-    def _make_joining(self) -> ClusterJoiner:
-        return ClusterJoiner(
-            self.view,
-            self._own,
-            self.links.gossip,
-            self.links.peers,
-            self._loop.time,
-            seeds=frozenset(self.links.seeds),
-            callers=self.links.instances.nodes,
-            found=self.elasticity.found,
-        )
-
-    def _make_version_generator(self) -> VersionGenerator:
-        return VersionGenerator(
-            self.stores.objects,
-            self.rng.randbytes,
-            self._loop.time,
-            self.time.sure_ms,
-            known=self.stores.known,
-            siblings_max=self.config.siblings_max,
-            siblings_bytes_max=self.config.siblings_bytes_max,
-            on_detached=self._on_detached,
-            is_hinted=self.stores.hints.has_hint,
-            settled_ms=lambda key: self.view.regions.settled_ms(key, self.time.settled_ms()),
-        )
-
     def _on_detached(self, key: bytes) -> None:
         self.stores.watch.removed_key(key)
         self.regions.channels.note_detached(key)
 
-    def _make_maintenance(self) -> Maintenance:
-        return Maintenance(
-            self.view,
-            self.stores,
-            self._host,
-            self._tasks,
-            self.time.passed_ms,
-            self.config,
-            is_serving=lambda: self.serving,
-            versions=self._versions,
-            chunks=self.chunks,
-            keep_moved_s=window_s(self.cluster.stragglers_s_max),
-            settle_s=3 * self.cluster.stragglers_s_max + HANDSHAKE_S_MAX,
+    # -- parts -----------------------------------------------------------------------------------
+
+    def _build_replica(self) -> None:
+        ctx = self.ctx
+        properties = PropertyRegistry(
+            ctx.cluster.types,
+            ctx.cluster.bucket_defaults,
+            # Types in the settings need the same claimant on all nodes, like all their facts.
+            claimant=min([ctx.me, *(seed.node_id for seed in ctx.config.seeds)]),
+            shows_built_in=bool(ctx.config.redis_port),
+        )
+        self.view = ctx.view = ClusterView(ctx.me, ctx.cluster.partitions, properties)
+        self.time = ctx.time = ClusterTime(ctx.view, ctx.send, ctx.stopwatch_s, ctx.wall_ms)
+        self.cluster_ms = self.time.now_ms
+        ctx.facts = FactStore(ctx.engine, ctx.view.facts)
+        self.stores = ctx.stores = Stores(ctx)
+        self.modes = ctx.modes = UpdateModes(ctx)
+        self.terms = ctx.terms = Terms(ctx, Acceptor(ctx))
+        self.replica = ctx.replica = Replica(ctx)
+
+    def _build_messaging(self, backup: Backup | None) -> None:
+        ctx, state_bytes_max = self.ctx, self.config.siblings_bytes_max
+        self.gate = ctx.gate = MembershipGate(
+            ctx, self._marks, disk=lambda: self.elasticity.voter.id
+        )
+        self.witnesses = ctx.witnesses = Witnesses(ctx)
+        self.links: Links = Links(
+            ctx,
+            self._marks.lineage,
+            handle=lambda *request: self.dispatch.handle(*request),
+            program=lambda: self.upgrade.program(),
+        )
+        ctx.epochs = Epochs(ctx.view, ctx.facts, ctx.peers)
+        self._transfer = LargeStateTransfer(
+            ctx.epochs.send,
+            ctx.replica.get,
+            ctx.replica.put,
+            part_bytes_max=state_bytes_max,
+            timeout_s_max=ctx.cluster.stragglers_s_max,
+        )
+        self._own = OwnRecord(
+            ctx, start=self._marks.lineage.last_start, refused_s_max=self._name_taken_s_max
+        )
+        self._restore: BackupCheck = BackupCheck(
+            ctx,
+            backup,
+            window_s=window_s(ctx.cluster.stragglers_s_max),
+            copied=lambda: self.elasticity.copying.copied,
+        )
+        self._guard = GenerationGuard(ctx)
+        self.dispatch: Dispatch = Dispatch(
+            ctx, self._transfer, self._own, self._restore, self._guard
+        )
+        # Each layer wraps the `send` below it. Only the parts that are built later send states.
+        ctx.send = self.dispatch.send
+        self.chunks = ctx.chunks = ChunkCopier(ctx)
+        ctx.send = ChunkedPuts(ctx).send
+        ctx.send_batched = PutBatches(ctx.me, ctx.send, state_bytes_max=state_bytes_max).send
+        ctx.publisher = Publisher(ctx.view, ctx.facts, ctx.gossip)
+
+    def _build_background_work(self, level_max: int, planner: Planner) -> None:
+        ctx, links = self.ctx, self.links
+        self.upgrade: Upgrade = Upgrade(
+            ctx, links.instances, seeds=links.seeds.keys(), level_max=level_max
+        )
+        self._versions = VersionGenerator(
+            ctx,
+            on_detached=self._on_detached,
+            settled_ms=lambda key: ctx.view.regions.settled_ms(key, ctx.time.settled_ms()),
+        )
+        self.maintenance: Maintenance = Maintenance(ctx, self._versions)
+        self.elasticity: Elasticity = Elasticity(
+            ctx, self.maintenance, on_founding=self.upgrade.found, planner=planner
+        )
+        self._leaving = self.elasticity.leaving
+        self.plans = self.elasticity.plans
+        self._joining = ClusterJoiner(
+            ctx,
+            self._own,
+            seeds=frozenset(links.seeds),
+            callers=links.instances.nodes,
+            found=self.elasticity.found,
         )
 
-    def _make_searching(self) -> SessionSearch:
-        return SessionSearch(
-            self.view,
-            self._send,
-            self.replica,
-            self.stores.hints.targets,
-            replica_timeout_s=self.config.replica_timeout_s,
-        )
-
-    def _make_coordinator(self) -> Coordinator:
-        batches = PutBatches(
-            self.view.me, self._send, state_bytes_max=self.config.siblings_bytes_max
-        )
-        env = Environment(
-            me=self.view.me,
-            view=self.view,
-            time=self.time,
-            replica=self.replica,
-            epochs=self._epochs,
-            modes=self.modes,
-            terms=self.terms,
-            send=batches.send,
-            chunks=self.chunks,
-            forests=self._forests,
-            counters=self.stats.counters,
-            stopwatch_s=self.stopwatch_s,
-            cluster_ms=self.cluster_ms,
-            replica_timeout_s=self.config.replica_timeout_s,
-            stragglers_s_max=self.cluster.stragglers_s_max,
-            read_repair=self.config.read_repair,
-            run_script=self.scripting.run,
-            state_bytes_max=self.config.siblings_bytes_max,
-        )
-        return Coordinator(
-            env,
+    def _build_requests(self) -> None:
+        ctx = self.ctx
+        self._searching = SessionSearch(ctx)
+        ctx.forests = KeyForests(ctx.chunks, ctx.tasks)
+        self.broker = Broker(ctx, self._marks.lineage.last_start, self.links.instances.nodes)
+        self.scripting = ScriptRunner(self.broker.audience)
+        ctx.run_script = self.scripting.run
+        self.coordinator = Coordinator(
+            ctx,
             self._versions,
-            WholeContexts(self.view.me, self.stores.known, self._send),
+            WholeContexts(ctx.me, ctx.stores.known, ctx.send),
             self._searching,
-            Observers(self.stats, self.maintenance.pacer, self._loop.time, self.stopwatch_s),
-            self.wall_ms,
-            is_serving=lambda: self.serving,
+            Observers(ctx.stats, ctx.pacer, ctx.clock_s, ctx.stopwatch_s),
         )
+        self.forwarded = self.coordinator.forwarded
+        self.request_log = RequestLog(ctx)
+        self.coordinator.on_notable.append(self.request_log.on_notable)
+        self.waiters = Waiters(ctx)
+        self.listing = KeyLister(ctx, self.coordinator.get)
+        self.key_counter = KeyCounter(ctx, self.listing)
 
-    def _make_listing(self) -> KeyLister:
-        return KeyLister(
-            self.view,
-            self._send,
-            self.coordinator.get,
-            self._loop.time,
-            self.time.sure_ms,
-            replica_timeout_s=self.config.replica_timeout_s,
+    def _build_administration(self) -> None:
+        ctx = self.ctx
+        replicas = BulkReplicaClient(
+            ctx.me, ctx.send, replica_timeout_s=ctx.config.replica_timeout_s
         )
-
-    def _make_indexes(self, level_lock: LevelLock) -> tuple[Part, Part]:
-        view, objects, terms = self.view, self.stores.objects, self.stores.terms
-        indexing = IndexBuilder(view, level_lock, objects, terms, self.maintenance.pacer)
-        self.maintenance.scrubbing.on_object.append(indexing.check)
-        refill, now_ms = self.stores.refill, self.time.sure_ms
-        return indexing, QueryAnswers(view, self._engine, objects, terms, refill, now_ms)
-
-    def _make_dumps(self) -> tuple[DumpReader, DumpRestorer]:
-        view, config = self.view, self.config
-        gathering = BulkReplicaClient(
-            view.me, self._send, replica_timeout_s=config.replica_timeout_s
-        )
-        dumping = DumpReader(
-            view,
-            gathering,
-            DumpedChunks(view, self.chunks),
+        self.dumping = DumpReader(
+            ctx,
+            replicas,
+            DumpedChunks(ctx.view, ctx.chunks),
             lambda: self.reports.inquiry.ask("hints", Hints),
-            self.time.passed_ms,
         )
-        return dumping, DumpRestorer(
-            view,
-            gathering,
-            self.time.passed_ms,
-            stragglers_s_max=self.cluster.stragglers_s_max,
-            state_bytes_max=config.siblings_bytes_max,
-        )
+        self.restoring = DumpRestorer(ctx, replicas)
+        self.bucket_properties = BucketProperties(ctx)
+        self.bucket_types = BucketTypes(ctx)
+        self.user_publisher = UserPublisher(ctx)
+        self.removal = Removal(ctx)
+        self.redis_addresses = RedisAddresses(ctx)
 
-    def _make_bucket_types(self, publisher: Publisher) -> BucketTypes:
-        return BucketTypes(
-            self.view,
-            publisher,
-            self._memory,
-            self.links.gossip,
-            self.links.peers,
-            self._tasks,
-            type_defaults=self.cluster.type_defaults,
-        )
-
-    def _make_regions(
-        self, wire: RegionWire, publisher: Publisher, frame_bytes_max: int
-    ) -> RegionReplication:
+    def _build_regions(self) -> None:
         def unfit() -> str:
             # Without witnesses, this node's disk may have been rolled back.
             is_fit = self.serving and self.witnesses.are_enough
-            return "" if is_fit else f"{self.view.me} is starting or stopping"
+            return "" if is_fit else f"{ctx.me} is starting or stopping"
 
-        config = self.config
-        link = RegionLink(
-            self.view,
-            wire,
-            self.rng,
-            self.upgrade.program,
-            unfit,
-            frame_bytes_max=frame_bytes_max,
-            stragglers_s_max=self.cluster.stragglers_s_max,
-        )
-        quorum = FlushQuorum(self.view, self._send, self.links.gossip)
-        self.flusher = Flusher(self.view, quorum, link.call)
-        around = Surroundings(
-            view=self.view,
-            stores=self.stores,
-            link=link,
-            flusher=self.flusher,
-            send=self._send,
-            chunks=self.chunks,
-            publisher=publisher,
-            pacer=self.maintenance.pacer,
-            clock_s=self._loop.time,
-            cluster_ms=self.cluster_ms,
-            stragglers_s_max=self.cluster.stragglers_s_max,
-            call_timeout_s=config.replica_timeout_s,
-            page_bytes_max=min(BATCH_BYTES_MAX, config.siblings_bytes_max // 2),
-            bytes_per_s_max=config.link_bytes_per_s_max,
-        )
-        self.upgrade.on_prepared.append(around.link.reconnect)
-        return RegionReplication(
-            around,
-            wire,
-            self._memory,
-            self.maintenance,
-            self._searching,
-            self.broker,
-            self.rng,
-            self.cluster,
-            config,
+        ctx = self.ctx
+        ctx.link = RegionLink(ctx, self.upgrade.program, unfit)
+        self.flusher = ctx.flusher = Flusher(ctx.view, FlushQuorum(ctx), ctx.link.call)
+        ctx.region = LocalRegion(ctx)
+        self.upgrade.on_prepared.append(ctx.link.reconnect)
+        self.regions: RegionReplication = RegionReplication(
+            ctx, self.maintenance, self._searching, self.broker
         )
 
-    def _make_reports(self, recorder: Recorder) -> Reports:
-        own = OwnReports(
-            self.view,
+    def _all_parts(self) -> list[Part]:
+        """The parts built so far, and those that no other part uses."""
+        ctx = self.ctx
+        parts = [
+            ctx.tasks,
+            ctx.facts,
+            self._own,
+            self._marks,
+            ctx.gate,
+            self.removal,
+            ctx.time,
+            ctx.stores,
+            ctx.replica,
+            BatchAnswers(
+                ctx.replica,
+                ctx.stores.objects,
+                ctx.counters,
+                state_bytes_max=ctx.config.siblings_bytes_max,
+                on_backlog=ctx.stores.inflow.note_hints,
+            ),
+            ChunkAnswers(ctx.replica),
+            ctx.chunks,
+            ctx.forests,
+            self.coordinator.batcher.members,
+            ctx.terms,
+            ctx.terms.acceptor,
             self.links,
-            self.stores,
-            self.maintenance,
-            self.gate,
-            self.witnesses,
-            recorder,
-            self._host,
-            is_serving=lambda: self.serving,
-            regions=self.regions.report,
-        )
-        return Reports(
-            self.view,
-            self.links.heartbeats,
-            own,
-            recorder,
-            KeySampler(self.view, self._engine, self.stores, self._host),
+            ctx.epochs,
+            *self.elasticity.parts,
+            self.upgrade,
+            self._searching,
+            self.forwarded,
+            self.coordinator.batcher,
+            self.request_log,
+            self.waiters,
+            WaitQueues(ctx),
+            self.listing,
+            self.key_counter,
+            self._guard,
+            ctx.flusher,
+            GenerationSweeper(ctx),
+            index_builder := IndexBuilder(ctx),
+            QueryAnswers(ctx),
+            self.bucket_types,
+            self.redis_addresses,
+            *self.broker.parts,
+            *self.maintenance.parts,
+            *self.regions.parts,
+        ]
+        self.maintenance.scrubbing.on_object.append(index_builder.check)
+        return parts
+
+    def _build_reports(self) -> None:
+        ctx = self.ctx
+        recorder = Recorder(ctx.stats, ctx.clock_s, ctx.wall_ms)
+        self.statistics = Statistics(ctx, self.links, recorder)
+        self.statistics.add([*ctx.stats.metrics, *(m for p in self._parts for m in p.metrics())])
+        self.metrics = self.statistics.metrics
+        self.reports: Reports = Reports(
+            ctx,
+            OwnReports(ctx, self.links, self.maintenance, recorder, regions=self.regions.report),
             self.coordinator,
-            self._host,
-            cluster_name=self.cluster.name,
-            statistics=self.statistics.read,
             programs=self.upgrade.programs,
             move_status=self.plans.status,
         )
+        self.reports.inquiry.offers |= {
+            "stats": lambda _: self.statistics.read(),
+            "term": ctx.terms.number_held,
+        }
+        self._parts.append(self.reports)

@@ -13,16 +13,13 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from dynamo.config import NodeConfig
 from dynamo.core.cluster.placement import NAME, Seat, SeatState
 from dynamo.core.moves.survey import OBSTACLE_CHARS_MAX, MoveProgress
 from dynamo.core.moves.transitions import founded
 from dynamo.errors import OutcomeUnknown
-from dynamo.node.host import Host
+from dynamo.node.context import NodeContext
 from dynamo.node.maintenance import Maintenance
-from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
-from dynamo.node.membership.publisher import Publisher
-from dynamo.node.ordering.acceptor import Acceptor
+from dynamo.node.membership.cluster_view import FACTS_MAX
 from dynamo.node.part import Part
 from dynamo.node.placement.decommissioner import Decommissioner
 from dynamo.node.placement.move_driver import MoveDriver
@@ -31,7 +28,6 @@ from dynamo.node.placement.plans import Plans
 from dynamo.node.placement.proposer import Proposer
 from dynamo.node.placement.surveys import Surveys
 from dynamo.node.placement.voter import Voter
-from dynamo.node.stores import Stores
 from dynamo.node.sync.copy_budget import CopyBudget
 from dynamo.node.sync.new_replicas import IncomingMoves
 from dynamo.node.sync.pace import MoveMeter, RefillMeter
@@ -39,7 +35,6 @@ from dynamo.node.sync.partition_copier import PartitionCopier
 from dynamo.node.sync.partition_pages import Inventory
 from dynamo.node.sync.range_streamer import RangeStreamer
 from dynamo.node.sync.refiller import Refiller
-from dynamo.storage.engine import Engine
 
 log = logging.getLogger(__name__)
 
@@ -61,74 +56,37 @@ class Elasticity:
 
     def __init__(
         self,
-        view: ClusterView,
-        engine: Engine,
-        stores: Stores,
+        ctx: NodeContext,
         maintenance: Maintenance,
-        publisher: Publisher,
-        host: Host,
-        config: NodeConfig,
         *,
-        requests_at_work: Callable[[], int],
-        take_writes: Callable[[bool], None],
-        has_witnesses: Callable[[], bool],
         on_founding: Callable[[int, bool], Awaitable[None]],
         planner: Planner,
-        acceptor: Acceptor,
     ) -> None:
-        send, counters, rng, clock_s = host.send, host.counters, host.rng, host.clock_s
-        self._view = view
-        self._engine = engine
-        self._refill = stores.refill
-        self._publisher = publisher
-        self._wall_ms = host.wall_ms
+        self._view = ctx.view
+        self._engine = ctx.engine
+        self._refill = ctx.stores.refill
+        self._publisher = ctx.publisher
+        self._wall_ms = ctx.wall_ms
         self._on_founding = on_founding
         self._founding_tries = 0
         self._planner = planner
-        state = SeatState.WAITS if config.join == "ask" else SeatState.STAYS
-        self._seat = Seat(config.weight, config.zone, state=state, machine=config.machine)
-        pacer, pulling, timeout_s = maintenance.pacer, maintenance.pulling, config.replica_timeout_s
-        self.voter = Voter(
-            view,
-            engine,
-            rng,
-            disk_was_lost=stores.refill.disk_was_lost,
-            has_witnesses=has_witnesses,
+        state = SeatState.WAITS if ctx.config.join == "ask" else SeatState.STAYS
+        self._seat = Seat(
+            ctx.config.weight, ctx.config.zone, state=state, machine=ctx.config.machine
         )
-        budget = CopyBudget(view, pacer, refill_bytes_per_s_min=config.refill_bytes_per_s_min)
-        meter = RefillMeter(clock_s, lambda: pulling.pulled_bytes)
-        streaming = RangeStreamer(
-            view, stores.objects, pulling, budget, message_bytes_max=config.siblings_bytes_max
-        )
-        copier = PartitionCopier(
-            view,
-            stores.trees,
-            stores.objects,
-            pulling,
-            streaming,
-            budget,
-            acceptor,
-            send,
-            call_timeout_s=timeout_s,
-        )
-        self._pace = MoveMeter(engine, clock_s)
-        self.copying = IncomingMoves(view, copier, self._pace)
-        self.leaving = Decommissioner(
-            view,
-            stores.trees,
-            stores.hints,
-            send,
-            pacer,
-            requests_at_work=requests_at_work,
-            take_writes=take_writes,
-            call_timeout_s=timeout_s,
-        )
-        self.surveys = Surveys(view, send, self._progress, {seed.node_id for seed in config.seeds})
-        proposer = Proposer(view, self.voter, send, publisher, rng)
-        self.plans = Plans(view, self.surveys, proposer, planner, config.wave_bytes_max)
-        self._steering = MoveDriver(
-            view, self.surveys, proposer, planner, clock_s, config.wave_bytes_max
-        )
+        pulling = maintenance.pulling
+        self.voter = Voter(ctx)
+        budget = CopyBudget(ctx)
+        meter = RefillMeter(ctx.clock_s, lambda: pulling.pulled_bytes)
+        streaming = RangeStreamer(ctx, pulling, budget)
+        copier = PartitionCopier(ctx, pulling, streaming, budget)
+        self._pace = MoveMeter(ctx.engine, ctx.clock_s)
+        self.copying = IncomingMoves(ctx.view, copier, self._pace)
+        self.leaving = Decommissioner(ctx)
+        self.surveys = Surveys(ctx, self._progress, {seed.node_id for seed in ctx.config.seeds})
+        proposer = Proposer(ctx, self.voter)
+        self.plans = Plans(ctx, self.surveys, proposer, planner)
+        self._steering = MoveDriver(ctx, self.surveys, proposer, planner)
         self._orphans = maintenance.orphans
         self.parts: list[Part] = [
             self.voter,
@@ -138,13 +96,8 @@ class Elasticity:
             self.plans,
             self._steering,
             streaming,
-            Refiller(view, stores.refill, stores.inflow, copier, meter, counters),
-            Inventory(
-                stores.trees,
-                budget,
-                partitions=view.ring.partitions,
-                page_bytes_max=pulling.page_bytes_max,
-            ),
+            Refiller(ctx, copier, meter),
+            Inventory(ctx, budget, page_bytes_max=pulling.page_bytes_max),
         ]
 
     @property

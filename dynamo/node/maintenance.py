@@ -4,16 +4,13 @@ No client waits for them, so one pacer limits them all (`pacing.py`). They do no
 other, but work on the same stores, so some can be switched off while the others continue.
 """
 
-from collections.abc import Callable
 from functools import partial
 from typing import TypeVar
 
-from dynamo.config import NodeConfig
-from dynamo.node.chunks.copier import ChunkCopier
+from dynamo.core.backups import window_s
 from dynamo.node.chunks.upkeep import ChunkUpkeep
-from dynamo.node.host import Host
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.pacing import Allowance, Pacer
+from dynamo.node.context import NodeContext
+from dynamo.node.pacing import Allowance
 from dynamo.node.part import Part
 from dynamo.node.peers.put_batches import PutBatches
 from dynamo.node.repair.handoff import Handoff
@@ -23,18 +20,17 @@ from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.space.evictor import Evictor
 from dynamo.node.space.reclaimer import SpaceReclaimer
 from dynamo.node.space.victims import Victims
-from dynamo.node.stores import Stores
 from dynamo.node.sync.anti_entropy import AntiEntropy
 from dynamo.node.sync.comparison import TreeAnswers
 from dynamo.node.sync.divergence import DivergenceChecker
 from dynamo.node.sync.orphans import Orphans
 from dynamo.node.sync.state_puller import StatePuller
-from dynamo.node.tasks import Tasks
 from dynamo.node.tombstones.answers import TombstoneAnswers
 from dynamo.node.tombstones.collector import TombstoneCollector
 from dynamo.node.tombstones.expired import Expired
 from dynamo.node.tombstones.questions import Questions
 from dynamo.node.tombstones.rounds import ClockRounds
+from dynamo.rpc.handshake import HANDSHAKE_S_MAX
 from dynamo.storage.tombstones import KeyList
 
 _Collector = TypeVar("_Collector", bound=TombstoneCollector)
@@ -56,148 +52,51 @@ class Maintenance:
         divergence: reports whether all replicas are equal.
     """
 
-    def __init__(
-        self,
-        view: ClusterView,
-        stores: Stores,
-        host: Host,
-        tasks: Tasks,
-        passed_ms: Callable[[], int],
-        config: NodeConfig,
-        *,
-        is_serving: Callable[[], bool],
-        versions: VersionGenerator,
-        chunks: ChunkCopier,
-        keep_moved_s: float,
-        settle_s: float,
-    ) -> None:
-        """Create the jobs without starting them.
-
-        Args:
-            view: the cluster.
-            stores: the data on the node's disk.
-            host: clocks, randomness, messages and counters.
-            tasks: own the background tasks.
-            passed_ms: the cluster time that has surely passed; expired keys are collected by it.
-            config: switches and intervals.
-            is_serving: whether the node has joined and can serve.
-            versions: has the detached writes.
-            chunks: copies the chunks of large collections.
-            keep_moved_s: how long copies are kept after they have moved to other nodes.
-            settle_s: time after which nothing that was begun or sent can have an effect any more.
-        """
-        send, counters, rng = host.send, host.counters, host.rng
-        clock_s, wall_ms = host.clock_s, host.wall_ms
-        call_timeout_s = config.replica_timeout_s
-        self.pacer = Pacer(
-            clock_s,
-            p99_s_min=config.foreground_p99_ms_min / 1000,
-            p99_s_max=config.foreground_p99_ms_max / 1000,
-            wall_ms=wall_ms,
-        )
-        self.pulling = StatePuller(
-            stores.objects,
-            send,
-            self.pacer,
-            call_timeout_s=call_timeout_s,
-            message_bytes_max=config.siblings_bytes_max,
-            chunks=chunks,
-        )
+    def __init__(self, ctx: NodeContext, versions: VersionGenerator) -> None:
+        """Create the jobs without starting them. `versions` has the detached writes."""
+        view, stores, config = ctx.view, ctx.stores, ctx.config
+        keep_moved_s = window_s(ctx.cluster.stragglers_s_max)
+        # After this time, nothing that was begun or sent can have an effect any more.
+        settle_s = 3 * ctx.cluster.stragglers_s_max + HANDSHAKE_S_MAX
+        self.pacer = ctx.pacer
+        self.pulling = StatePuller(ctx)
         self.handoff = Handoff(
-            view,
-            stores.hints,
-            PutBatches(view.me, send, state_bytes_max=config.siblings_bytes_max).send,
-            self.pacer,
-            tasks,
-            counters,
-            serving=is_serving,
-            delivers=config.hinted_handoff,
-            interval_s=config.handoff_interval_s,
-            replica_timeout_s=call_timeout_s,
+            ctx, PutBatches(view.me, ctx.send, state_bytes_max=config.siblings_bytes_max).send
         )
-        hint_expiry = HintExpiry(
-            view,
-            stores.hints,
-            send,
-            self.pacer,
-            tasks,
-            clock_s,
-            wall_ms,
-            delivers=config.hinted_handoff,
-            interval_s=config.handoff_interval_s,
-            replica_timeout_s=call_timeout_s,
-            hint_age_s_max=config.hint_age_s_max,
-        )
-        tree_answers = TreeAnswers(view, stores.trees, counters, stores.inflow)
-        self.anti_entropy = AntiEntropy(
-            view,
-            stores.trees,
-            tree_answers,
-            stores.objects,
-            self.pulling,
-            send,
-            self.pacer,
-            counters,
-            rng,
-            is_serving=is_serving,
-            interval_s=config.anti_entropy_interval_s,
-            call_timeout_s=call_timeout_s,
-        )
-        self.orphans = Orphans(
-            view,
-            stores.trees,
-            stores.objects,
-            host,
-            self.pacer,
-            keep_s=keep_moved_s,
-            call_timeout_s=call_timeout_s,
-            page_bytes_max=self.pulling.page_bytes_max,
-        )
+        hint_expiry = HintExpiry(ctx)
+        tree_answers = TreeAnswers(ctx.view, stores.trees, ctx.counters, stores.inflow)
+        self.anti_entropy = AntiEntropy(ctx, tree_answers, self.pulling)
+        self.orphans = Orphans(ctx, keep_s=keep_moved_s, page_bytes_max=self.pulling.page_bytes_max)
         self.scrubbing = Scrubber(
             stores.trees, stores.objects, self.pacer, partitions=view.ring.partitions
         )
-        upkeep = ChunkUpkeep(view, stores.objects, send, self.pacer, call_timeout_s=call_timeout_s)
+        upkeep = ChunkUpkeep(ctx)
         self.scrubbing.on_object.append(upkeep.check)
         rounds = ClockRounds(
-            view,
-            send,
+            ctx,
             is_needed=lambda: stores.deleted.held > 0 or stores.deleted.expiring.held > 0,
             settle_s=settle_s,
-            call_timeout_s=call_timeout_s,
         )
 
         def collector(kind: type[_Collector], listed: KeyList) -> _Collector:
             return kind(
-                view,
+                ctx,
                 listed,
-                stores.objects,
-                stores.watch,
                 rounds,
-                partial(Questions, view, send, call_timeout_s=call_timeout_s),
-                self.pacer,
-                Allowance(clock_s, lambda: listed.stored, units_each=2.0, spread_s=3 * settle_s),
-                counters,
-                passed_ms,
-                collects=config.tombstone_collection,
+                partial(Questions, view, ctx.send, call_timeout_s=config.replica_timeout_s),
+                Allowance(
+                    ctx.clock_s, lambda: listed.stored, units_each=2.0, spread_s=3 * settle_s
+                ),
             )
 
         self.tombstones = collector(TombstoneCollector, stores.deleted)
         self.expired = collector(Expired, stores.deleted.expiring)
-        self.divergence = DivergenceChecker(
-            view, stores.trees, send, rng, call_timeout_s=call_timeout_s
-        )
+        self.divergence = DivergenceChecker(ctx)
         tombstone_answers = TombstoneAnswers(
-            view,
-            stores.objects,
-            stores.hints,
-            stores.trees,
-            stores.watch,
-            passed_ms,
-            forget_detached=versions.forget,
-            has_detached=versions.has_detached,
+            ctx, forget_detached=versions.forget, has_detached=versions.has_detached
         )
-        victims = Victims(view, stores, passed_ms, rng)
-        replacing = Evictor(view, stores, host, victims, call_timeout_s)
+        victims = Victims(ctx)
+        replacing = Evictor(ctx, victims)
         self.parts: list[Part] = [
             self.pacer,
             self.handoff,
@@ -209,7 +108,7 @@ class Maintenance:
             self.pulling,
             self.orphans,
             self.expired,
-            SpaceReclaimer(stores, host, hint_expiry, victims, replacing, is_serving),
+            SpaceReclaimer(ctx, hint_expiry, victims, replacing),
         ]
         if config.anti_entropy:
             self.parts.append(self.anti_entropy)

@@ -9,7 +9,7 @@ import logging
 import random
 from collections.abc import Callable
 
-from dynamo.config import ClusterConfig, NodeConfig
+from dynamo.config import ClusterConfig, NodeConfig, with_safe_timeout
 from dynamo.core.backups import Backup
 from dynamo.core.cluster.facts import MEMBER, PROPERTIES, TYPE, Fact
 from dynamo.core.cluster.levels import LEVEL_MAX
@@ -20,6 +20,7 @@ from dynamo.errors import (
     StartupError,
 )
 from dynamo.node.assembly import Assembly
+from dynamo.node.context import NodeContext
 from dynamo.node.membership.copies import check_old_address, forget_originals
 from dynamo.node.placement.planner import Planner
 from dynamo.node.tasks import woken
@@ -87,22 +88,20 @@ class Node(Assembly):
             StartupError: the lineage cannot be read or written.
             StorageError: the disk cannot be read.
         """
-        super().__init__(
-            cluster,
-            config,
+        ctx = NodeContext(
+            cluster=cluster,
+            config=with_safe_timeout(config, cluster),
             engine=engine,
-            lineage=lineage,
             level_lock=level_lock,
             wire=wire,
+            region_wire=region_wire or PlainRegionWire(wire),
+            frame_bytes_max=frame_bytes_max,
             rng=rng,
             wall_ms=wall_ms,
-            stopwatch_s=stopwatch_s,
-            frame_bytes_max=frame_bytes_max,
-            level_max=level_max,
-            backup=backup,
-            planner=planner or Planner(),
-            region_wire=region_wire or PlainRegionWire(wire),
+            stopwatch_s=stopwatch_s or asyncio.get_running_loop().time,
+            is_serving=lambda: self.serving,
         )
+        super().__init__(ctx, lineage, level_max, backup, planner or Planner())
         self._joined = asyncio.Event()
         self._join_failure: Exception | None = None
         self._serves = False
@@ -117,11 +116,11 @@ class Node(Assembly):
         """
         if self._own.displaced:
             raise StartupError(self._own.displaced)
-        await forget_originals(self._marks, self._memory)
-        for fact in self._memory.load():
+        await forget_originals(self._marks, self.ctx.facts)
+        for fact in self.ctx.facts.load():
             try:
                 self.view.learn(fact)
-                self._epochs.stored(fact)
+                self.ctx.epochs.stored(fact)
                 self.view.generations.stored(fact)
             except (CodecError, Overloaded) as error:  # gossip brings it again if it is valid
                 log.error("a stored fact is not valid", extra={"reason": str(error)})
@@ -130,7 +129,7 @@ class Node(Assembly):
         await check_old_address(
             self.view,
             self.links.peers,
-            self._loop.time,
+            self.ctx.clock_s,
             rpc=self.config.advertised_rpc,
             data_dir=self.config.data_dir,
             taken_s_max=self._name_taken_s_max,
@@ -145,8 +144,8 @@ class Node(Assembly):
             self.broker.polls.start()
         for part in self._parts:
             for name, job in part.jobs().items():
-                self._tasks.repeat(job, name)
-        self._tasks.spawn(self._join(), "join")
+                self.ctx.tasks.repeat(job, name)
+        self.ctx.tasks.spawn(self._join(), "join")
 
     async def _join(self) -> None:
         try:
@@ -173,7 +172,7 @@ class Node(Assembly):
         while True:
             try:
                 self.stores.refill.joined()
-                await self._memory.save_durably(member_name(self.view.me))
+                await self.ctx.facts.save_durably(member_name(self.view.me))
                 return
             except Overloaded:
                 await asyncio.sleep(JOIN_RETRY_S)
@@ -185,8 +184,8 @@ class Node(Assembly):
             StartupError: it cannot join.
         """
         while not self._joined.is_set():
-            if self._engine.failure is not None:  # the placement could never be stored
-                raise StartupError(f"{self.view.me} stops: {self._engine.failure}")
+            if self.ctx.engine.failure is not None:  # the placement could never be stored
+                raise StartupError(f"{self.view.me} stops: {self.ctx.engine.failure}")
             await woken(self._joined, CHECK_S)
         if self._join_failure is not None:
             raise StartupError(
@@ -208,8 +207,8 @@ class Node(Assembly):
             return self._own.displaced
         if self._restore.refusal:
             return self._restore.refusal
-        if self._engine.failure is not None:
-            return str(self._engine.failure)
+        if self.ctx.engine.failure is not None:
+            return str(self.ctx.engine.failure)
         return None
 
     async def until_unfit(self) -> None:
@@ -228,24 +227,24 @@ class Node(Assembly):
     async def drain(self) -> None:
         """Serve no more, and let forwarded writes end: `stop` would leave their outcome unknown."""
         self._serves = False
-        until_s = self._loop.time() + DRAIN_S_MAX
-        while self.forwarded.at_work and self._loop.time() < until_s:  # noqa: ASYNC110
+        until_s = self.ctx.clock_s() + DRAIN_S_MAX
+        while self.forwarded.at_work and self.ctx.clock_s() < until_s:  # noqa: ASYNC110
             await asyncio.sleep(DRAIN_CHECK_S)
 
     async def stop(self) -> None:
         """End all jobs and connections, then wait for pending commits."""
-        await self._tasks.close()
+        await self.ctx.tasks.close()
         await self.coordinator.batcher.close()
         await self.regions.close()
         self.broker.feed.close()
         await self.links.close()
         await self.stores.hints.close()
-        await self._engine.close()
+        await self.ctx.engine.close()
 
     def _on_fact(self, fact: Fact) -> None:
         if fact.name[:1] == MEMBER:
             self.links.keep()
         # By name, because another callback may have replaced `fact` by a newer one already.
-        self._memory.save(fact.name)
+        self.ctx.facts.save(fact.name)
         if fact.name[:1] in (PROPERTIES, TYPE):
             self.stores.trees.properties_changed()

@@ -4,22 +4,19 @@ They share one engine. Each write commits related changes in one batch: a copy, 
 trees, and its entry in the list of deleted keys (`storage/objects.py`).
 """
 
-import random
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
-from dynamo.config import NodeConfig
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.codec import decode_siblings
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId
 from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.errors import StorageError
-from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.context import NodeContext
 from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Part
 from dynamo.node.sync.inflow import Inflow
 from dynamo.node.tombstones.watch import Watch
-from dynamo.storage.engine import Engine
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.promises import PromiseStore
@@ -47,55 +44,41 @@ class Stores(Part):
         inflow: whether missing data is arriving in bulk.
     """
 
-    def __init__(
-        self,
-        view: ClusterView,
-        engine: Engine,
-        rng: random.Random,
-        clock_s: Callable[[], float],
-        wall_ms: Callable[[], int],
-        config: NodeConfig,
-    ) -> None:
+    def __init__(self, ctx: NodeContext) -> None:
         """Open the stores.
-
-        Args:
-            view: the cluster, for the partitions and replicas of keys.
-            engine: the disk.
-            rng: draws the number of this process and its actors.
-            clock_s: the loop's clock.
-            wall_ms: the wall clock, which stamps hints and tombstones.
-            config: limits.
 
         Raises:
             StorageError: the disk cannot be read.
         """
-        self._view = view
-        self.engine = engine
-        partition_of = view.ring.partition_of  # the same in every ring of a cluster
+        self._view = ctx.view
+        self.engine = ctx.engine
+        partition_of = ctx.view.ring.partition_of  # the same in every ring of a cluster
         self.watch = Watch(
-            clock_s,
+            ctx.clock_s,
             partition_of,
-            partitions=view.ring.partitions,
-            process=rng.getrandbits(63),
+            partitions=ctx.view.ring.partitions,
+            process=ctx.rng.getrandbits(63),
         )
-        self.deleted = TombstoneStore(engine, partition_of, wall_ms, on_gone=self.watch.removed)
-        self.trees = MerkleTrees(engine, view.ring.partitions, partition_of, self._n_of)
-        self.terms = TermIndex(engine)
-        self.promises = PromiseStore(engine, view.ring.partitions, _OF_REDIS)
+        self.deleted = TombstoneStore(
+            ctx.engine, partition_of, ctx.wall_ms, on_gone=self.watch.removed
+        )
+        self.trees = MerkleTrees(ctx.engine, ctx.view.ring.partitions, partition_of, self._n_of)
+        self.terms = TermIndex(ctx.engine)
+        self.promises = PromiseStore(ctx.engine, ctx.view.ring.partitions, _OF_REDIS)
         companions = self.deleted, self.trees, self.terms, self.promises
-        self.objects = ObjectStore(engine, partition_of, rng, companions)
-        self.objects.is_flushed = view.generations.is_flushed
+        self.objects = ObjectStore(ctx.engine, partition_of, ctx.rng, companions)
+        self.objects.is_flushed = ctx.view.generations.is_flushed
         self.hints = HintStore(
-            engine,
+            ctx.engine,
             partition_of,
-            bytes_max=config.hints_bytes_max,
-            siblings_max=config.siblings_max,
-            siblings_bytes_max=config.siblings_bytes_max,
-            queued_bytes_max=config.queued_bytes_max // 2,  # the other half is not for hints
+            bytes_max=ctx.config.hints_bytes_max,
+            siblings_max=ctx.config.siblings_max,
+            siblings_bytes_max=ctx.config.siblings_bytes_max,
+            queued_bytes_max=ctx.config.queued_bytes_max // 2,  # the other half is not for hints
             on_change=self.watch.hint_changed,
         )
-        self.refill = Refill(engine, view, has_anti_entropy=config.anti_entropy)
-        self.inflow = Inflow(clock_s)
+        self.refill = Refill(ctx.engine, ctx.view, has_anti_entropy=ctx.config.anti_entropy)
+        self.inflow = Inflow(ctx.clock_s)
         self.refill.on_begin = self.inflow.note
 
     def metrics(self) -> Sequence[Metric]:

@@ -27,6 +27,7 @@ from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.siblings import EMPTY, Context, Heads, Siblings
 from dynamo.errors import QuorumError
 from dynamo.node.calls import DONE
+from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.large_states import LargeStateTransfer
 from dynamo.node.repair import handoff
@@ -165,9 +166,9 @@ def reuses_dots_after_a_restart() -> Iterator[None]:
     """A node mints as the actor that it was before, whatever became of its disk."""
 
     def wrong(right: Wrong) -> Wrong:
-        def init(holdings: Stores, view: ClusterView, *args: Any, **options: Any) -> None:
-            right(holdings, view, *args, **options)
-            always = Random(f"the actor of {view.me}").randbytes(ACTOR_BYTES)
+        def init(holdings: Stores, ctx: NodeContext) -> None:
+            right(holdings, ctx)
+            always = Random(f"the actor of {ctx.me}").randbytes(ACTOR_BYTES)
             minter = holdings.objects.minter
             minter._draw = lambda: always
             minter.renew()

@@ -62,7 +62,7 @@ def counts_its_own_vote_twice() -> Iterator[None]:
 
     def wrong(right: Wrong) -> Wrong:
         def on_reply(write: Write, node: str, reply: object) -> None:
-            if node == write._env.me and type(reply) is Done:
+            if node == write._ctx.me and type(reply) is Done:
                 write._tally.asked("twin", node)
                 write._tally.succeeded("twin")
             right(write, node, reply)

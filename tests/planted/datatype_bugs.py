@@ -205,9 +205,9 @@ def updates_skip_the_read() -> Iterator[None]:
     """The coordinator of an update goes by its own copy."""
 
     def wrong(right):
-        def after(env, key_request, *rest):
+        def after(ctx, key_request, *rest):
             key_request.state = EMPTY
-            return right(env, key_request, *rest)
+            return right(ctx, key_request, *rest)
 
         return after
 

@@ -47,8 +47,8 @@ def _lifted_to(floor_us):
 def set_ignores_own_copy():
     """A SET is stamped above what it has read, but not above what its node has stored since."""
 
-    def stamping(right, env, key_request, found):
-        return right(env, key_request, found if key_request.term else key_request.state)
+    def stamping(right, ctx, key_request, found):
+        return right(ctx, key_request, found if key_request.term else key_request.state)
 
     return _instead(ordered, "stamping", stamping)
 
@@ -61,9 +61,9 @@ def update_takes_a_new_root():
 def read_skipped():
     """A coordinator takes its own copy for the latest."""
 
-    def apply(right, env, key_request, held, *rest):
+    def apply(right, ctx, key_request, held, *rest):
         key_request.state = key_request.state if held.is_empty else EMPTY
-        return right(env, key_request, held, *rest)
+        return right(ctx, key_request, held, *rest)
 
     return _instead(updater, "apply", apply)
 
@@ -72,9 +72,9 @@ def read_skipped():
 def own_copy_ignored():
     """An update is built on its read alone, without the updates of its term since then."""
 
-    def apply(right, env, key_request, held, actor, floor):
+    def apply(right, ctx, key_request, held, actor, floor):
         return held.merge(
-            right(env, key_request, EMPTY, actor, max(floor, held.seen().get(actor, 0)))
+            right(ctx, key_request, EMPTY, actor, max(floor, held.seen().get(actor, 0)))
         )
 
     with _instead(updater, "apply", apply), _always(ordered, "note_written", None):
@@ -261,8 +261,8 @@ def trusts_equal_answers():
 def write_back_passes_the_promise():
     """An update that changes nothing writes back as read repair does, without its stamp."""
 
-    def apply(right, env, key_request, *rest):
-        state = right(env, key_request, *rest)
+    def apply(right, ctx, key_request, *rest):
+        state = right(ctx, key_request, *rest)
         key_request.stamp = key_request.stamp if key_request.updated.is_changed else b""
         return state
 

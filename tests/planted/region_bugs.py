@@ -9,6 +9,7 @@ from dynamo.core.deaths import death_ms, is_dead
 from dynamo.core.regions import changes
 from dynamo.core.regions.facts import Inner, RegionFacts
 from dynamo.core.regions.region_config import Region, Stage
+from dynamo.node.regions.local_region import LocalRegion
 from dynamo.node.regions.pauses import Pauses
 from dynamo.node.regions.proof import SharedQuestions, SharedRounds
 from dynamo.node.regions.regions import RegionReplication
@@ -18,7 +19,6 @@ from dynamo.node.regions.sending.anti_entropy import RegionAntiEntropy
 from dynamo.node.regions.sending.outbox import Outbox
 from dynamo.node.regions.sending.pieces import PieceTransfer
 from dynamo.node.regions.sending.window import Lane
-from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.tombstones import answers
 from dynamo.node.tombstones.answers import digest_of
 from dynamo.node.tombstones.watch import Watch
@@ -50,7 +50,7 @@ def expired_locally():
 
     def wrong(right):
         def proof_of(regions, key):
-            state = regions._around.objects.newest(key)
+            state = regions._ctx.stores.objects.newest(key)
             return None if state and death_ms(state) else right(regions, key)
 
         return proof_of
@@ -63,9 +63,9 @@ def grace_period():
 
     def wrong(right):
         def round_of(rounds, linked):
-            now_s = rounds._around.clock_s()
+            now_s = rounds._ctx.clock_s()
             heard_s = vars(rounds).setdefault("heard_s", dict.fromkeys(linked, now_s))
-            heard_s |= dict.fromkeys(filter(rounds._around.link.is_up, linked), now_s)
+            heard_s |= dict.fromkeys(filter(rounds._ctx.link.is_up, linked), now_s)
             return right(rounds, [region for region in linked if now_s - heard_s[region] < 5])
 
         return round_of
@@ -77,15 +77,15 @@ def stored_there():
     """It is enough that one node of a region has the tombstone."""
 
     def only_reachable(right):
-        def ask_each(around, requests):
-            kept = around.view.reachable
+        def ask_each(region, requests):
+            kept = region._view.reachable
             is_round = TombstoneRound() in requests.values()
-            return right(around, {n: r for n, r in requests.items() if n in kept or not is_round})
+            return right(region, {n: r for n, r in requests.items() if n in kept or not is_round})
 
         return ask_each
 
     async def ask(relay, request):
-        held = (digest_of(relay._around.objects.newest(key)) for key in request.keys)
+        held = (digest_of(relay._ctx.stores.objects.newest(key)) for key in request.keys)
         return Obstacles(
             ["" if a == b else "other" for a, b in zip(held, request.digests, strict=True)]
         )
@@ -93,13 +93,13 @@ def stored_there():
     def collect_where_reachable(right):
         async def collect(relay, request):
             forget = TombstoneCollect(request.keys, request.digests)
-            await relay._around.ask_each(dict.fromkeys(sorted(relay._view.reachable), forget))
+            await relay._ctx.region.ask_each(dict.fromkeys(sorted(relay._view.reachable), forget))
             return replace(await right(relay, request), keys=[])
 
         return collect
 
     return _all(
-        replaced(Surroundings, "ask_each", only_reachable),
+        replaced(LocalRegion, "ask_each", only_reachable),
         _instead(Relay, "ask", ask),
         replaced(Relay, "collect", collect_where_reachable),
     )
@@ -123,7 +123,7 @@ def queue_of_states():
 
     def keeping(right):
         def note(outbox, key):
-            vars(outbox).setdefault("kept", {})[key] = outbox._around.objects.newest(key)
+            vars(outbox).setdefault("kept", {})[key] = outbox._ctx.stores.objects.newest(key)
             right(outbox, key)
 
         return note
@@ -181,14 +181,14 @@ def pause_unconfirmed():
     """In a pause, a node takes its inner actor without asking the others."""
 
     async def seal(pauses, _rounds):
-        around, view = pauses._around, pauses._around.view
+        ctx, view = pauses._ctx, pauses._ctx.view
         if (
-            len(around.region_config.linked) < len(around.region_config.regions)
+            len(ctx.region.config.linked) < len(ctx.region.config.regions)
             and view.me not in view.regions.inner
         ):
-            around.objects.minter.renew()
-            await around.publish(
-                Inner().with_actor(around.objects.minter.actor, ()).to_fact(view.me)
+            ctx.stores.objects.minter.renew()
+            await ctx.region.publish(
+                Inner().with_actor(ctx.stores.objects.minter.actor, ()).to_fact(view.me)
             )
 
     def sealed_by(facts, _seal):
@@ -202,10 +202,10 @@ def skips_expired():
 
     def wrong(right):
         def send(outbox, keys, **how):
-            around = outbox._around
-            states = {key: around.objects.newest(key) or b"" for key in keys}
+            ctx = outbox._ctx
+            states = {key: ctx.stores.objects.newest(key) or b"" for key in keys}
             expired = {
-                k for k, s in states.items() if death_ms(s) and is_dead(s, around.cluster_ms())
+                k for k, s in states.items() if death_ms(s) and is_dead(s, ctx.time.now_ms())
             }
             return right(outbox, [key for key in keys if key not in expired], **how)
 
@@ -238,7 +238,7 @@ def actor_per_region():
 
 def forgets_removed_nodes():
     """A region does not tell the others which nodes it has removed."""
-    return _instead(Surroundings, "gone", ())
+    return _instead(LocalRegion, "gone", ())
 
 
 def keeps_no_marks():
@@ -250,8 +250,6 @@ def pieces_of_any_age():
     """Each piece of a large state is in time, so the state is."""
 
     async def send(transfer, piece):
-        return await transfer._around.link.carry(
-            transfer._region, piece, Lane.LARGE, len(piece.data)
-        )
+        return await transfer._ctx.link.carry(transfer._region, piece, Lane.LARGE, len(piece.data))
 
     return _instead(PieceTransfer, "_send", send)

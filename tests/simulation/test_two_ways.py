@@ -83,7 +83,6 @@ def history(seed, *, declines):
         for node in world.running():
             batcher = node.coordinator.batcher
             # The ways differ in speed, and so in the time of a write and in the order of the keys.
-            object.__setattr__(batcher._env, "cluster_ms", lambda: now_ms)
             node.time.now_ms = node.time.passed_ms = lambda: now_ms
             minter = node.stores.objects.minter
             minter.mint = lambda minter=minter: (minter.actor, 0)

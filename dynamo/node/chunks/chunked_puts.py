@@ -17,16 +17,14 @@ from typing import Any, Final
 from dynamo.core.chunks.heads import roots_of
 from dynamo.core.ids import NodeId
 from dynamo.errors import ChunksMissing, DynamoError, Overloaded
-from dynamo.node.calls import DONE, Send, call_all
-from dynamo.node.chunks.copier import ChunkCopier
+from dynamo.node.calls import DONE, call_all
+from dynamo.node.context import NodeContext
 from dynamo.node.peers.put_batches import each_reply
-from dynamo.node.tasks import Tasks
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.failures import to_failed
 from dynamo.rpc.messages.base import Done, Reply, Request
 from dynamo.rpc.messages.chunks import OfferChunks
 from dynamo.rpc.messages.replicas import PutsFailed, ReplicaPut, ReplicaPuts
-from dynamo.storage.objects import ObjectStore
 
 WAITING_MAX: Final = 1024
 """How many requests may wait for chunks. Further ones fail with the replica's refusal."""
@@ -40,15 +38,13 @@ _Outcomes = list[Done | DynamoError]
 class ChunkedPuts:
     """The layer on the path of a message that supplies chunks."""
 
-    def __init__(
-        self, me: NodeId, objects: ObjectStore, copier: ChunkCopier, send: Send, tasks: Tasks
-    ) -> None:
-        self._me = me
-        self._objects = objects
-        self._cache = objects.chunks.cache
-        self._copier = copier
-        self._send = send
-        self._tasks = tasks
+    def __init__(self, ctx: NodeContext) -> None:
+        self._me = ctx.me
+        self._objects = ctx.stores.objects
+        self._cache = ctx.stores.objects.chunks.cache
+        self._copier = ctx.chunks
+        self._send = ctx.send
+        self._tasks = ctx.tasks
         self._clock_s = asyncio.get_running_loop().time
         self._waiting = 0
         self._followed: set[tuple[NodeId, bytes]] = set()

@@ -20,14 +20,13 @@ from dynamo.core.chunks.chunk import ChunkId, id_of
 from dynamo.core.ids import NodeId
 from dynamo.core.metrics import Count, Metric
 from dynamo.errors import ChunksMissing, DynamoError
-from dynamo.node.calls import Send, call, checked
+from dynamo.node.calls import call, checked
 from dynamo.node.chunks.answers import PAGE_BYTES_MAX, PIN_S_MAX, PIN_S_MIN, keep
-from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Part
-from dynamo.node.tasks import Tasks, woken
+from dynamo.node.tasks import woken
 from dynamo.rpc.messages.chunks import ChunksWanted, FillTries, ReadChunks
 from dynamo.storage.chunks.key_chunks import Roots
-from dynamo.storage.chunks.store import ChunkStore
 
 _T = TypeVar("_T")
 
@@ -51,22 +50,13 @@ class _RunningCopy:
 class ChunkCopier(Part):
     """Brings the chunks of encoded keys to where they are needed."""
 
-    def __init__(
-        self,
-        view: ClusterView,
-        store: ChunkStore,
-        send: Send,
-        tasks: Tasks,
-        *,
-        call_timeout_s: float,
-        message_bytes_max: int,
-    ) -> None:
-        self.store = store
-        self.page_bytes_max = min(PAGE_BYTES_MAX, message_bytes_max // 2)
-        self._view = view
-        self._send = send
-        self._tasks = tasks
-        self._call_timeout_s = call_timeout_s
+    def __init__(self, ctx: NodeContext) -> None:
+        self.store = ctx.stores.objects.chunks
+        self.page_bytes_max = min(PAGE_BYTES_MAX, ctx.config.siblings_bytes_max // 2)
+        self._view = ctx.view
+        self._send = ctx.send
+        self._tasks = ctx.tasks
+        self._call_timeout_s = ctx.config.replica_timeout_s
         self._clock_s = asyncio.get_running_loop().time
         self._running: dict[tuple[NodeId, bytes], _RunningCopy] = {}
         self.copied = 0

@@ -33,10 +33,10 @@ from dynamo.core.reports.holdings import Hints
 from dynamo.core.reports.wording import many, subject
 from dynamo.errors import NotReady, QuorumTooLarge, RequestError
 from dynamo.node.chunks.dumps import DumpedChunks, fill_a_page
+from dynamo.node.context import NodeContext
 from dynamo.node.coverage import scans
 from dynamo.node.coverage.bulk_replica_client import PAGE_BYTES, BulkReplicaClient
 from dynamo.node.coverage.replica_scans import ReplicaScan, order
-from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
 from dynamo.storage.records import CUT_BYTES, PARTITION_BYTES
 
@@ -52,18 +52,17 @@ class DumpReader:
 
     def __init__(
         self,
-        view: ClusterView,
+        ctx: NodeContext,
         gathering: BulkReplicaClient,
         chunks: DumpedChunks,
         hints: Callable[[], Awaitable[Mapping[NodeId, Hints | None]]],
-        cluster_ms: Callable[[], int],
     ) -> None:
         """`hints` asks all members which hints they hold."""
         self.chunks = chunks
-        self._view = view
+        self._view = ctx.view
         self._gathering = gathering
         self._hints = hints
-        self._cluster_ms = cluster_ms
+        self._cluster_ms = ctx.time.passed_ms
         self._clock_s = asyncio.get_running_loop().time
 
     async def behind(self) -> list[NodeId]:

@@ -7,7 +7,7 @@ be reached, so that the slowest does not fall behind.
 
 import asyncio
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -18,9 +18,9 @@ from dynamo.core.ids import NodeId, decode_key, prefixes_of
 from dynamo.core.quorum import Conflicts, WriteQuorum
 from dynamo.core.tally import QuorumVerdict, Tally
 from dynamo.errors import DeadlineExceeded, DynamoError, QuorumError, UnknownBucketType
+from dynamo.node.context import NodeContext
 from dynamo.node.coverage import scans
 from dynamo.node.coverage.bulk_replica_client import BulkReplicaClient
-from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, each_reply
 from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaPut, ReplicaPuts
 
@@ -40,21 +40,12 @@ class _RestoreGroup(NamedTuple):
 class DumpRestorer:
     """Restores dumps."""
 
-    def __init__(
-        self,
-        view: ClusterView,
-        gathering: BulkReplicaClient,
-        cluster_ms: Callable[[], int],
-        *,
-        stragglers_s_max: float,
-        state_bytes_max: int,
-    ) -> None:
-        """`state_bytes_max` is what fits into a message."""
-        self._view = view
+    def __init__(self, ctx: NodeContext, gathering: BulkReplicaClient) -> None:
+        self._view = ctx.view
         self._gathering = gathering
-        self._cluster_ms = cluster_ms
-        self._stragglers_s_max = stragglers_s_max
-        self._batch_bytes_max = min(state_bytes_max, BATCH_BYTES_MAX)
+        self._cluster_ms = ctx.time.passed_ms
+        self._stragglers_s_max = ctx.cluster.stragglers_s_max
+        self._batch_bytes_max = min(ctx.config.siblings_bytes_max, BATCH_BYTES_MAX)
         self._clock_s = asyncio.get_running_loop().time
 
     async def page(

@@ -15,13 +15,9 @@ from dynamo.core.codec import index_entries
 from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.errors import Corrupted, DynamoError, NotReady
 from dynamo.node.calls import committed
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.pacing import Pacer
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Job, Part
 from dynamo.rpc.messages.coverage import FindRows
-from dynamo.storage.level_lock import LevelLock
-from dynamo.storage.objects import ObjectStore
-from dynamo.storage.terms import TermIndex
 
 log = logging.getLogger(__name__)
 
@@ -37,22 +33,15 @@ RETRY_S: Final = 5.0
 class IndexBuilder(Part):
     """Makes the index of this node complete, and keeps it so."""
 
-    def __init__(
-        self,
-        view: ClusterView,
-        lock: LevelLock,
-        objects: ObjectStore,
-        terms: TermIndex,
-        pacer: Pacer,
-    ) -> None:
-        self._view = view
-        self._lock = lock
-        self._objects = objects
-        self._terms = terms
-        self._pacer = pacer
+    def __init__(self, ctx: NodeContext) -> None:
+        self._view = ctx.view
+        self._lock = ctx.level_lock
+        self._objects = ctx.stores.objects
+        self._terms = ctx.stores.terms
+        self._pacer = ctx.pacer
         self._repaired = 0
         self._due = asyncio.Event()
-        view.on_change.append(lambda _fact: self._notice())
+        ctx.view.on_change.append(lambda _fact: self._notice())
         self._notice()
 
     def jobs(self) -> Mapping[str, Job]:

@@ -19,14 +19,11 @@ from dynamo.core.ids import TAG_START, Bucket, NodeId, encode_bucket, has_bucket
 from dynamo.core.quorum import Conflicts
 from dynamo.errors import BadRequest, DynamoError, NotReady
 from dynamo.node.calls import call
+from dynamo.node.context import NodeContext
 from dynamo.node.coverage.key_lister import KeyLister
-from dynamo.node.host import Host
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.rpc.messages.coverage import CountKeys, KeysCounted
 from dynamo.storage.engine import KEY_BYTES_MAX
-from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import CUT_BYTES, after_prefix, partition_prefix
 
 PAGE_KEYS: Final = 1000
@@ -38,21 +35,13 @@ PARTITIONS_AT_ONCE: Final = 4
 class KeyCounter(Part):
     """Counts keys for clients, and its own copies for peers."""
 
-    def __init__(
-        self,
-        view: ClusterView,
-        objects: ObjectStore,
-        refill: Refill,
-        listing: KeyLister,
-        host: Host,
-        call_timeout_s: float,
-    ) -> None:
-        self._view = view
-        self._objects = objects
-        self._refill = refill
+    def __init__(self, ctx: NodeContext, listing: KeyLister) -> None:
+        self._view = ctx.view
+        self._objects = ctx.stores.objects
+        self._refill = ctx.stores.refill
         self._listing = listing
-        self._host = host
-        self._call_timeout_s = call_timeout_s
+        self._ctx = ctx
+        self._call_timeout_s = ctx.config.replica_timeout_s
 
     def handlers(self) -> Handlers:
         return {CountKeys: self._answer}
@@ -113,7 +102,7 @@ class KeyCounter(Part):
         keys = checksum = 0
         while True:
             try:
-                page = await call(self._host.send, node, request, self._call_timeout_s)
+                page = await call(self._ctx.send, node, request, self._call_timeout_s)
             except DynamoError:
                 failed.add(node)
                 return None
@@ -157,7 +146,7 @@ class KeyCounter(Part):
     def _counted(
         self, request: CountKeys, keys: list[bytes], states: list[bytes], rest: bytes
     ) -> KeysCounted:
-        policy, now_ms = Conflicts(request.policy), self._host.cluster_ms()
+        policy, now_ms = Conflicts(request.policy), self._ctx.time.now_ms()
         page = KeysCounted(0, 0, not self._objects.has_lost, rest)
         later = request.bucket + TAG_START
         for key, state in zip(keys, states, strict=True):

@@ -38,10 +38,9 @@ from dynamo.core.queries.rows import KEYS, shown_starts
 from dynamo.core.quorum import Conflicts, ReadQuorum
 from dynamo.core.siblings import Siblings
 from dynamo.errors import BadRequest, DeadlineExceeded, Overloaded, QuorumError
-from dynamo.node.calls import Send
+from dynamo.node.context import NodeContext
 from dynamo.node.coverage.queries import Search
 from dynamo.node.coverage.scans import Coverage, Scan
-from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part
 from dynamo.rpc.messages.coverage import FindRows
 
@@ -86,22 +85,13 @@ class Get(Protocol):
 class KeyLister(Part):
     """Lists the keys and buckets of a cluster."""
 
-    def __init__(
-        self,
-        view: ClusterView,
-        send: Send,
-        get: Get,
-        clock_s: Callable[[], float],
-        cluster_ms: Callable[[], int],
-        *,
-        replica_timeout_s: float,
-    ) -> None:
-        self._view = view
-        self._send = send
+    def __init__(self, ctx: NodeContext, get: Get) -> None:
+        self._view = ctx.view
+        self._send = ctx.send
         self._get = get
-        self._clock_s = clock_s
-        self._cluster_ms = cluster_ms
-        self._replica_timeout_s = replica_timeout_s
+        self._clock_s = ctx.clock_s
+        self._cluster_ms = ctx.time.sure_ms
+        self._replica_timeout_s = ctx.config.replica_timeout_s
         self._at_work = 0
 
     def metrics(self) -> Sequence[Metric]:

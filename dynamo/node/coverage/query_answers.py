@@ -1,7 +1,7 @@
 """Answers a query from this node's own copies: it reads the state of each candidate."""
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from itertools import groupby, islice
 from operator import attrgetter
@@ -19,17 +19,16 @@ from dynamo.errors import (
     Overloaded,
     PlacementPassed,
 )
+from dynamo.node.context import NodeContext
 from dynamo.node.coverage.value_rows import NO_ROWS, RowsCache, ValueRows
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.rpc.messages.coverage import PARTITIONS_MAX, ROWS_MAX, UNSURE, FindRows, RowsPage
 from dynamo.storage.candidates import Candidate, candidates
-from dynamo.storage.engine import KEY_BYTES_MAX, Engine
+from dynamo.storage.engine import KEY_BYTES_MAX
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.pages import PAGE_BYTES_MAX
 from dynamo.storage.records import PARTITION_BYTES, storage_key_of
-from dynamo.storage.terms import TermIndex, field_prefix
+from dynamo.storage.terms import field_prefix
 from dynamo.storage.tree_index import state_digest
 
 CANDIDATES_MAX: Final = 2 * ROWS_MAX
@@ -47,22 +46,13 @@ _POLICIES: Final = frozenset(Conflicts)
 class QueryAnswers(Part):
     """Finds the rows of a query in some partitions."""
 
-    def __init__(
-        self,
-        view: ClusterView,
-        engine: Engine,
-        objects: ObjectStore,
-        terms: TermIndex,
-        refill: Refill,
-        now_ms: Callable[[], int],
-    ) -> None:
-        """`now_ms` raises `NotReady` while the clock is not synchronised."""
-        self._view = view
-        self._engine = engine
-        self._objects = objects
-        self._terms = terms
-        self._refill = refill
-        self._cache = RowsCache(now_ms, lambda: asyncio.get_running_loop().time())
+    def __init__(self, ctx: NodeContext) -> None:
+        self._view = ctx.view
+        self._engine = ctx.engine
+        self._objects = ctx.stores.objects
+        self._terms = ctx.stores.terms
+        self._refill = ctx.stores.refill
+        self._cache = RowsCache(ctx.time.sure_ms, lambda: asyncio.get_running_loop().time())
 
     def handlers(self) -> Handlers:
         return {FindRows: self._find}

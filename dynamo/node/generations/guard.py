@@ -12,12 +12,8 @@ from dynamo.core.cluster.facts import GENERATION, decode_fact
 from dynamo.core.generations import decode_generation
 from dynamo.core.ids import TAG_BYTE, NodeId, has_bucket
 from dynamo.errors import DynamoError, OutcomeUnknown, Overloaded
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.fact_store import FactStore
-from dynamo.node.membership.gossip import Gossip
-from dynamo.node.membership.refill import Refill
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Asked, Handlers, Part
-from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.base import ANY_EPOCH, Awaits, EpochCheck, Reply, Request
 from dynamo.rpc.messages.generations import GenerationsStored, StoreGenerations
 from dynamo.rpc.server import Respond
@@ -33,17 +29,15 @@ _Outcome = Reply | DynamoError
 class GenerationGuard(Part):
     """The replica's side of flushes."""
 
-    def __init__(
-        self, view: ClusterView, memory: FactStore, gossip: Gossip, refill: Refill, tasks: Tasks
-    ) -> None:
-        self._view = view
-        self._generations = view.generations
-        self._memory = memory
-        self._gossip = gossip
-        self._refill = refill
-        self._tasks = tasks
+    def __init__(self, ctx: NodeContext) -> None:
+        self._view = ctx.view
+        self._generations = ctx.view.generations
+        self._memory = ctx.facts
+        self._gossip = ctx.gossip
+        self._refill = ctx.stores.refill
+        self._tasks = ctx.tasks
         self._held: dict[NodeId, list[tuple[Respond, _Outcome]]] = {}
-        memory.on_stored.append(view.generations.stored)
+        ctx.facts.on_stored.append(ctx.view.generations.stored)
 
     def handlers(self) -> Handlers:
         return {StoreGenerations: self._store}

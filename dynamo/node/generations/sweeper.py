@@ -17,14 +17,11 @@ from dynamo.core.ids import TAG_START, generation_tag
 from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.errors import DynamoError
 from dynamo.node.calls import committed
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.pacing import Pacer
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Job, Part
-from dynamo.storage.engine import Engine, Table
-from dynamo.storage.objects import ObjectStore
+from dynamo.storage.engine import Table
 from dynamo.storage.ranges import DroppedPage, Range, drop_page
 from dynamo.storage.records import after_prefix, partition_prefix
-from dynamo.storage.trees import MerkleTrees
 
 log = logging.getLogger(__name__)
 
@@ -39,25 +36,18 @@ KEYS_PER_S_MIN: Final = 4000
 class GenerationSweeper(Part):
     """Sweeps a bucket after its flush. Also rechecks one bucket per second, for late writes."""
 
-    def __init__(
-        self,
-        view: ClusterView,
-        engine: Engine,
-        objects: ObjectStore,
-        trees: MerkleTrees,
-        pacer: Pacer,
-    ) -> None:
-        self._generations = view.generations
-        self._partitions = view.ring.partitions
-        self._engine = engine
-        self._objects = objects
-        self._trees = trees
-        self._pacer = pacer
+    def __init__(self, ctx: NodeContext) -> None:
+        self._generations = ctx.view.generations
+        self._partitions = ctx.view.ring.partitions
+        self._engine = ctx.engine
+        self._objects = ctx.stores.objects
+        self._trees = ctx.stores.trees
+        self._pacer = ctx.pacer
         self._swept_below: dict[bytes, int] = {}
         self._to_check = deque[bytes]()
         self._is_needed = asyncio.Event()
         self._dropped = 0
-        view.on_change.append(self._on_fact)
+        ctx.view.on_change.append(self._on_fact)
 
     def jobs(self) -> Mapping[str, Job]:
         return {"flushed keys": self.step}

@@ -10,16 +10,15 @@ from dynamo.core.lifetimes import lifetime_of
 from dynamo.core.regions.changes import fixed_in, prefix_of
 from dynamo.core.regions.region_config import overlap
 from dynamo.errors import BadRequest
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.publisher import Publisher
+from dynamo.node.context import NodeContext
 
 
 class BucketProperties:
     """Changes the properties of buckets, and publishes the changes."""
 
-    def __init__(self, view: ClusterView, publisher: Publisher) -> None:
-        self._view = view
-        self._publisher = publisher
+    def __init__(self, ctx: NodeContext) -> None:
+        self._view = ctx.view
+        self._publisher = ctx.publisher
 
     async def change(self, bucket: Bucket, changes: Mapping[str, object]) -> None:
         """Change properties of a bucket.

@@ -28,14 +28,10 @@ from dynamo.core.ids import Bucket, NodeId
 from dynamo.core.lifetimes import lifetime_of
 from dynamo.core.reports.bucket_types import TypeStatus
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown, ProtocolError
-from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
-from dynamo.node.membership.fact_store import FactStore
-from dynamo.node.membership.gossip import Gossip
-from dynamo.node.membership.publisher import Publisher
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import FACTS_MAX
 from dynamo.node.part import Handlers, Part
-from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.membership import ConfirmType, TypeHeld
-from dynamo.rpc.peers import Peers
 from dynamo.rpc.server import Respond
 
 log = logging.getLogger(__name__)
@@ -50,35 +46,14 @@ ASK_S_MAX = 8.0
 class BucketTypes(Part):
     """Creates and activates bucket types, and confirms types of other nodes."""
 
-    def __init__(
-        self,
-        view: ClusterView,
-        publisher: Publisher,
-        memory: FactStore,
-        gossip: Gossip,
-        peers: Peers,
-        tasks: Tasks,
-        *,
-        type_defaults: Mapping[str, object],
-    ) -> None:
-        """Start with no activation in progress.
-
-        Args:
-            view: the cluster.
-            publisher: publishes the types.
-            memory: stores them on disk.
-            gossip: fetches the facts that other nodes know.
-            peers: the other nodes.
-            tasks: run the confirmations for other nodes.
-            type_defaults: default properties of new types.
-        """
-        self._type_defaults = type_defaults
-        self._view = view
-        self._publisher = publisher
-        self._memory = memory
-        self._gossip = gossip
-        self._peers = peers
-        self._tasks = tasks
+    def __init__(self, ctx: NodeContext) -> None:
+        self._type_defaults = ctx.cluster.type_defaults
+        self._view = ctx.view
+        self._publisher = ctx.publisher
+        self._memory = ctx.facts
+        self._gossip = ctx.gossip
+        self._peers = ctx.peers
+        self._tasks = ctx.tasks
         self._activating: set[bytes] = set()
 
     def handlers(self) -> Handlers:

@@ -20,11 +20,9 @@ from collections.abc import Awaitable, Callable, Set
 from dynamo.core.cluster.membership import MemberState, member_name
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError, StartupError
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.gossip import Gossip
+from dynamo.node.context import NodeContext
 from dynamo.node.membership.own_record import OwnRecord
 from dynamo.rpc.link import REDIAL_S_MAX
-from dynamo.rpc.peers import Peers
 
 log = logging.getLogger(__name__)
 
@@ -55,11 +53,8 @@ class ClusterJoiner:
 
     def __init__(
         self,
-        view: ClusterView,
+        ctx: NodeContext,
         own: OwnRecord,
-        gossip: Gossip,
-        peers: Peers,
-        clock_s: Callable[[], float],
         *,
         seeds: frozenset[NodeId],
         callers: Callable[[], Set[NodeId]],
@@ -71,11 +66,11 @@ class ClusterJoiner:
         first placement of a cluster.
         """
         self._callers = callers
-        self._view = view
+        self._view = ctx.view
         self._own = own
-        self._gossip = gossip
-        self._peers = peers
-        self._clock_s = clock_s
+        self._gossip = ctx.gossip
+        self._peers = ctx.peers
+        self._clock_s = ctx.clock_s
         self._seeds = seeds
         self._found = found
         self._exchange_error = ""

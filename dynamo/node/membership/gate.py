@@ -30,12 +30,10 @@ from dynamo.core.cluster.standing import (
 from dynamo.core.ids import NodeId
 from dynamo.core.metrics import Gauge, Metric
 from dynamo.errors import StorageError
-from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.context import NodeContext
 from dynamo.node.membership.marks import LineageTracker
-from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Part
-from dynamo.storage.engine import Engine, Table
-from dynamo.storage.level_lock import LevelLock
+from dynamo.storage.engine import Table
 
 log = logging.getLogger(__name__)
 
@@ -70,31 +68,23 @@ class MembershipGate(Part):
     """
 
     def __init__(
-        self,
-        view: ClusterView,
-        engine: Engine,
-        level_lock: LevelLock,
-        marks: LineageTracker,
-        refill: Refill,
-        clock_s: Callable[[], float],
-        *,
-        disk: Callable[[], bytes],
+        self, ctx: NodeContext, marks: LineageTracker, *, disk: Callable[[], bytes]
     ) -> None:
         """`disk` returns the id by which placements list this node's disk."""
         self.answers: dict[NodeId, MembershipStatement] = {}
         self.on_change: list[Callable[[], None]] = []
-        self._view = view
-        self._engine = engine
-        self._level_lock = level_lock
+        self._view = ctx.view
+        self._engine = ctx.engine
+        self._level_lock = ctx.level_lock
         self._marks = marks
-        self._refill = refill
-        self._clock_s = clock_s
+        self._refill = ctx.stores.refill
+        self._clock_s = ctx.clock_s
         self._disk = disk
         self._listed_in: int | None = None  # the `born_ms` of a cluster that has listed the disk
         self._strangers_s: dict[NodeId, float] = {}
         self._rivals_s: dict[NodeId, float] = {}
         self._smaller_since_s = self._smaller_s = -math.inf
-        view.on_change.append(self._on_fact)
+        ctx.view.on_change.append(self._on_fact)
 
     def metrics(self) -> Sequence[Metric]:
         return [

@@ -9,7 +9,6 @@ fact the next round begins at once. So a change reaches all nodes after a few ro
 import asyncio
 import contextlib
 import logging
-import random
 from collections.abc import Callable, Iterable, Mapping
 
 from dynamo.core.cluster.facts import (
@@ -26,12 +25,12 @@ from dynamo.core.cluster.facts import (
 from dynamo.core.cluster.membership import can_be_superseded, member_name
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, CodecError, DynamoError, Overloaded, ProtocolError
-from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import FACTS_MAX
 from dynamo.node.part import Job, Part
 from dynamo.rpc.connection import PeerWarnings
 from dynamo.rpc.messages.base import R, Reply, Request
 from dynamo.rpc.messages.membership import GossipDigest, GossipExchange, GossipFacts, GossipOffer
-from dynamo.rpc.peers import Peers
 
 log = logging.getLogger(__name__)
 
@@ -55,24 +54,16 @@ class Gossip(Part):
         heard: nodes that have told all their facts since the start.
     """
 
-    def __init__(
-        self,
-        view: ClusterView,
-        peers: Peers,
-        rng: random.Random,
-        *,
-        interval_s: float,
-        candidates: Callable[[], Iterable[NodeId]],
-    ) -> None:
-        self._view = view
-        self._peers = peers
-        self._rng = rng
-        self._interval_s = interval_s
+    def __init__(self, ctx: NodeContext, *, candidates: Callable[[], Iterable[NodeId]]) -> None:
+        self._view = ctx.view
+        self._peers = ctx.peers
+        self._rng = ctx.rng
+        self._interval_s = ctx.config.gossip_interval_s
         self._candidates = candidates
         self._news = asyncio.Event()
         self._complaints = PeerWarnings()
         self.heard: set[NodeId] = set()
-        view.on_change.append(lambda _fact: self._news.set())
+        ctx.view.on_change.append(lambda _fact: self._news.set())
 
     def jobs(self) -> Mapping[str, Job]:
         return {"gossip": self.step}

@@ -17,11 +17,10 @@ from dynamo.core.cluster.detector import Detector, Opinion
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
-from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Job, Part
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.membership import Heartbeat
-from dynamo.rpc.peers import Peers
 
 log = logging.getLogger(__name__)
 
@@ -41,26 +40,18 @@ class Heartbeats(Part):
         on_opinion: called with the node and the new opinion then.
     """
 
-    def __init__(
-        self,
-        view: ClusterView,
-        peers: Peers,
-        detector: Detector,
-        clock_s: Callable[[], float],
-        *,
-        interval_s: float,
-    ) -> None:
+    def __init__(self, ctx: NodeContext, detector: Detector) -> None:
         self.changes = 0
         self.on_opinion: list[Callable[[NodeId, Opinion], None]] = []
-        self._view = view
-        self._peers = peers
+        self._view = ctx.view
+        self._peers = ctx.peers
         self._detector = detector
-        self._clock_s = clock_s
-        self._interval_s = interval_s
+        self._clock_s = ctx.clock_s
+        self._interval_s = ctx.config.heartbeat_interval_s
         self._opinions: dict[NodeId, Opinion] = {}
         self._resting: set[NodeId] = set()  # peers that have answered and await their turn
         self._intervals = 0
-        view.on_change.append(self._on_fact)
+        ctx.view.on_change.append(self._on_fact)
 
     def jobs(self) -> Mapping[str, Job]:
         return {"heartbeats": self.step}

@@ -15,13 +15,12 @@ from typing import Final
 from dynamo.core.cluster.lineage import START_BYTES, Lineage, LineagePoint
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, DynamoError, StorageError
-from dynamo.node.calls import DONE, Send
-from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.calls import DONE
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Asked, Handlers, Job, Part
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.membership import ShowMark
 from dynamo.storage.disk.lineage import LineageStore
-from dynamo.storage.engine import Engine
 
 TICK_S: Final = 1.0
 
@@ -39,25 +38,25 @@ class LineageTracker(Part):
 
     def __init__(
         self,
-        view: ClusterView,
-        engine: Engine,
+        ctx: NodeContext,
         store: LineageStore,
         lineage: Lineage,
-        send: Send,
         *,
         is_accepted: Callable[[], bool],
     ) -> None:
         """No mark is sent until a backup `is_accepted`, so a wrong backup can still be replaced."""
         self.lineage = lineage
         self.seen = dict(lineage.seen)
-        self._view = view
-        self._engine = engine
+        self._view = ctx.view
+        self._engine = ctx.engine
         self._store = store
-        self._send = send
+        self._send = ctx.send
         self._is_accepted = is_accepted
         self._batches = 0
         self._shown: dict[NodeId, LineagePoint] = {}
-        view.on_return.append(self._shown.clear)  # the peer may have restarted and lost the mark
+        ctx.view.on_return.append(
+            self._shown.clear
+        )  # the peer may have restarted and lost the mark
 
     def handlers(self) -> Handlers:
         return {ShowMark: self._remember}

@@ -14,22 +14,18 @@ joined stops at once.
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
-from pathlib import Path
 
 from dynamo.core.backoff import next_pause_s
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.cluster.membership import MemberRecord, MemberState, member_name
 from dynamo.core.cluster.placement import Seat, SeatState
-from dynamo.core.ids import Address, NodeId
+from dynamo.core.ids import NodeId
 from dynamo.errors import HandshakeRefused, StartupError
-from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.context import NodeContext
 from dynamo.node.membership.copies import explain_copy
-from dynamo.node.membership.gate import MembershipGate
-from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Job, Part
-from dynamo.rpc.peers import Peers
 
 log = logging.getLogger(__name__)
 
@@ -57,60 +53,36 @@ class OwnRecord(Part):
         removed: an operator removed this node from the cluster; it must not serve.
     """
 
-    def __init__(
-        self,
-        view: ClusterView,
-        peers: Peers,
-        gate: MembershipGate,
-        refill: Refill,
-        clock_s: Callable[[], float],
-        *,
-        rpc: Address,
-        http: Address,
-        weight: int,
-        zone: str,
-        start: bytes,
-        data_dir: Path,
-        refused_s_max: float,
-    ) -> None:
+    def __init__(self, ctx: NodeContext, *, start: bytes, refused_s_max: float) -> None:
         """Prepare the record; `announce` publishes it.
 
         Args:
-            view: the cluster.
-            peers: the other nodes, which may refuse this process.
-            gate: finds out that this node's directory must not serve.
-            refill: told when the cluster has a newer record of this node than its disk.
-            clock_s: the loop's clock.
-            rpc: the address for other nodes.
-            http: the address for clients.
-            weight: the node's share of the load, relative to the others.
-            zone: the zone, whose nodes may fail together.
+            ctx: the node.
             start: random bytes of this process's start.
-            data_dir: the data directory, for messages.
             refused_s_max: how long the name may be taken by the previous process.
         """
         self.has_joined = False
         self.removed = False
         self._displaced = ""
-        self._gate = gate
-        self._view = view
-        self._peers = peers
-        self._refill = refill
-        self._clock_s = clock_s
-        self._rpc = rpc
-        self._http = http
-        self._weight = weight
-        self._zone = zone
+        self._gate = ctx.gate
+        self._view = ctx.view
+        self._peers = ctx.peers
+        self._refill = ctx.stores.refill
+        self._clock_s = ctx.clock_s
+        self._rpc = ctx.config.advertised_rpc
+        self._http = ctx.config.advertised_http
+        self._weight = ctx.config.weight
+        self._zone = ctx.config.zone
         self._start = start
-        self._data_dir = data_dir
+        self._data_dir = ctx.config.data_dir
         self._refused_s_max = refused_s_max
         self._refused_since_s = math.inf
         self._logged_s = -math.inf
         self._published: MemberRecord | None = None
         self._corrected_s = -math.inf
         self._correction_pause_s = CORRECTION_PAUSE_S_MIN
-        view.on_change.append(self._on_change)
-        view.on_placement.append(self._follow_placement)
+        ctx.view.on_change.append(self._on_change)
+        ctx.view.on_placement.append(self._follow_placement)
 
     def jobs(self) -> Mapping[str, Job]:
         return {"own record": self._check_again}

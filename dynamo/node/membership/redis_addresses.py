@@ -13,8 +13,8 @@ from dynamo.core.cluster.placement import SeatState
 from dynamo.core.features import Feature
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import DynamoError
-from dynamo.node.calls import Send, call_all
-from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.calls import call_all
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, Job, Part, answered_by
 from dynamo.rpc.messages.membership import AskRedisAddress, RedisAddress
 
@@ -39,12 +39,11 @@ class RedisAddresses(Part):
         is_ready: tells whether this node takes them; `api/readiness.py` sets it.
     """
 
-    def __init__(self, view: ClusterView, send: Send, own: Address | None) -> None:
-        """`own` is where clients reach this node; None if it has no Redis port."""
+    def __init__(self, ctx: NodeContext) -> None:
         self.is_ready: Callable[[], bool] = lambda: False
-        self._view = view
-        self._send = send
-        self._own = own
+        self._view = ctx.view
+        self._send = ctx.send
+        self._own = ctx.config.advertised_redis
         self._of_peers: dict[NodeId, Address] = {}
         self._asked_in: dict[NodeId, int] = {}
         self._rounds = 0

@@ -28,13 +28,12 @@ from dynamo.core.cluster.levels import Program, level_fact, listed, obstacles_in
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.core.metrics import Gauge, Metric
 from dynamo.errors import DynamoError, LevelTooLow, OutcomeUnknown, StorageError
-from dynamo.node.calls import Send, call_all
-from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
-from dynamo.node.membership.publisher import Publisher
+from dynamo.node.calls import call_all
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import FACTS_MAX
 from dynamo.node.part import Handlers, Job, Part, answered_by
 from dynamo.rpc.instances import Instances
 from dynamo.rpc.messages.membership import Heartbeat, LevelPrepared, PrepareLevel
-from dynamo.storage.level_lock import LevelLock
 from dynamo.version import VERSION
 
 log = logging.getLogger(__name__)
@@ -53,28 +52,20 @@ class Upgrade(Part):
     """
 
     def __init__(
-        self,
-        view: ClusterView,
-        lock: LevelLock,
-        instances: Instances,
-        send: Send,
-        publisher: Publisher,
-        *,
-        seeds: Set[NodeId],
-        level_max: int,
+        self, ctx: NodeContext, instances: Instances, *, seeds: Set[NodeId], level_max: int
     ) -> None:
         self.level_max = level_max
         self.on_prepared: list[Callable[[], None]] = []
-        self._view = view
-        self._lock = lock
+        self._view = ctx.view
+        self._lock = ctx.level_lock
         self._instances = instances
-        self._send = send
-        self._publisher = publisher
+        self._send = ctx.send
+        self._publisher = ctx.publisher
         self._seeds = seeds
         self._founded_ms = 0
         self._is_due = asyncio.Event()
         instances.on_enter.append(lambda program: self._follow(program.at))
-        view.on_change.append(self._on_fact)
+        ctx.view.on_change.append(self._on_fact)
 
     def handlers(self) -> Handlers:
         return {PrepareLevel: answered_by(self._on_prepare)}

@@ -9,14 +9,11 @@ from typing import Final
 from dynamo.core.ids import NodeId
 from dynamo.core.stamps import INSTANT_US_MAX, instant_of, term_of
 from dynamo.errors import BadRequest, DynamoError, NotReady, Outranked, ProtocolError, StorageError
-from dynamo.node.calls import Send, call, committed
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.refill import Refill
+from dynamo.node.calls import call, committed
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Asked, Handler, Handlers, Job, Part, answered_by
 from dynamo.rpc.messages.ordering import Promised, ReadPromises
 from dynamo.rpc.messages.replicas import ReplicaGet
-from dynamo.storage.level_lock import LevelLock
-from dynamo.storage.promises import PromiseStore
 
 FETCH_S_MAX: Final = 2.0
 RETRY_S: Final = 0.5
@@ -29,16 +26,14 @@ class Acceptor(Part):
         coordinators: by partition, the node that has last read under the promised term.
     """
 
-    def __init__(
-        self, view: ClusterView, promises: PromiseStore, refill: Refill, lock: LevelLock, send: Send
-    ) -> None:
-        self.promises = promises
+    def __init__(self, ctx: NodeContext) -> None:
+        self.promises = ctx.stores.promises
         self.coordinators: dict[int, NodeId] = {}
-        self._view = view
-        self._partition_of = view.ring.partition_of
-        self._refill = refill
-        self._lock = lock
-        self._send = send
+        self._view = ctx.view
+        self._partition_of = ctx.view.ring.partition_of
+        self._refill = ctx.stores.refill
+        self._lock = ctx.level_lock
+        self._send = ctx.send
         self._fetched: set[tuple[int, NodeId]] = set()  # whose promises were fetched in a refill
 
     def handlers(self) -> Handlers:

@@ -1,7 +1,6 @@
 """Decides whether an update is ordered, or merged with concurrent updates of its key."""
 
 import enum
-from collections.abc import Callable
 from typing import Final
 
 from dynamo.core.buckets.properties import Properties
@@ -12,8 +11,7 @@ from dynamo.core.features import Feature
 from dynamo.core.ids import Key, encode_bucket
 from dynamo.core.quorum import ReadQuorum, WriteQuorum, are_majorities
 from dynamo.errors import QuorumTooLarge
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.storage.level_lock import LevelLock
+from dynamo.node.context import NodeContext
 
 _DATABASES: Final = frozenset(DATABASES)
 
@@ -48,13 +46,13 @@ class UpdateModes:
         linearizable: the databases that have the property `linearizable_reads`.
     """
 
-    def __init__(self, view: ClusterView, lock: LevelLock, renew_actor: Callable[[], None]) -> None:
-        self._view = view
-        self._lock = lock
-        self._renew_actor = renew_actor
+    def __init__(self, ctx: NodeContext) -> None:
+        self._view = ctx.view
+        self._lock = ctx.level_lock
+        self._renew_actor = ctx.stores.objects.minter.renew
         self.strict: dict[tuple[bytes, bytes], Properties] = {}
         self.linearizable: set[tuple[bytes, bytes]] = set()
-        view.on_change.append(self._on_fact)
+        ctx.view.on_change.append(self._on_fact)
 
     def of(self, key: Key, update: Update, read: ReadQuorum, write: WriteQuorum) -> UpdateMode:
         """The mode of an update with these quorums."""

@@ -16,8 +16,8 @@ from dynamo.core import stamps
 from dynamo.core.ids import NodeId
 from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.errors import NotReady, StorageError
-from dynamo.node.calls import Send, call_all, committed
-from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.calls import call_all, committed
+from dynamo.node.context import NodeContext
 from dynamo.node.ordering.acceptor import Acceptor
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.rpc.messages.ordering import EndTerm, Promised
@@ -77,33 +77,23 @@ class Term:
 class Terms(Part):
     """The terms of one process. Keys are encoded."""
 
-    def __init__(
-        self,
-        view: ClusterView,
-        acceptor: Acceptor,
-        send: Send,
-        passed_ms: Callable[[], int],
-        *,
-        cluster_name: str,
-        drawn: bytes,
-    ) -> None:
-        """`drawn` are random bytes that distinguish this process from all others."""
+    def __init__(self, ctx: NodeContext, acceptor: Acceptor) -> None:
         self.acceptor = acceptor
-        self._view = view
+        self._view = ctx.view
         self._promises = acceptor.promises
-        self._partition_of = view.ring.partition_of
-        self._send = send
-        self._passed_ms = passed_ms
+        self._partition_of = ctx.view.ring.partition_of
+        self._send = ctx.send
+        self._passed_ms = ctx.time.passed_ms
         self._clock_s = asyncio.get_running_loop().time
-        self._cluster_name = cluster_name
+        self._cluster_name = ctx.cluster.name
         self._cluster = b""
-        self._process = self._serial = stamps.first_serial(drawn)
+        self._process = self._serial = stamps.first_serial(ctx.stores.objects.minter.actor)
         self._offset_us = 0
         self._terms: dict[int, Term] = {}
         self._locks: dict[int, asyncio.Lock] = {}
         self._begun = 0
         self._has_disk_failed = False
-        view.on_placement.append(self._on_placement)
+        ctx.view.on_placement.append(self._on_placement)
 
     def handlers(self) -> Handlers:
         return {EndTerm: self._end}

@@ -18,23 +18,18 @@ from typing import Any, Final
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError, NotReady
+from dynamo.node.context import NodeContext
 from dynamo.node.generations.guard import GenerationGuard
-from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.own_record import OwnRecord
 from dynamo.node.membership.restore import BackupCheck
-from dynamo.node.membership.witnesses import Witnesses
-from dynamo.node.ordering.acceptor import Acceptor
 from dynamo.node.part import Asked, Handlers, Part, merged
 from dynamo.node.peers.cold_reads import holds_back, waits_for_space
-from dynamo.node.peers.epochs import Epochs
 from dynamo.node.peers.large_states import LargeStateTransfer
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import EpochCheck, Request
 from dynamo.rpc.messages.membership import GossipExchange, GossipOffer, Heartbeat
 from dynamo.rpc.messages.replicas import ReplicaGet
 from dynamo.rpc.server import Respond
-from dynamo.storage.fetcher import Fetcher
-from dynamo.storage.free_space import FreeSpace
 
 _FOR_REMOVED: Final = frozenset({Heartbeat, GossipOffer, GossipExchange})
 """A removed node of release 0.1.0 passes the gate, and needs these to hear of its removal."""
@@ -45,26 +40,21 @@ class Dispatch:
 
     def __init__(
         self,
-        view: ClusterView,
-        epochs: Epochs,
+        ctx: NodeContext,
         transfer: LargeStateTransfer,
         own: OwnRecord,
         restore: BackupCheck,
-        witnesses: Witnesses,
-        fetcher: Fetcher,
-        space: FreeSpace,
-        acceptor: Acceptor,
         generations: GenerationGuard,
     ) -> None:
-        self._view = view
-        self._epochs = epochs
+        self._view = ctx.view
+        self._epochs = ctx.epochs
         self._transfer = transfer
         self._own = own
         self._restore = restore
-        self._witnesses = witnesses
-        self._fetcher = fetcher
-        self._space = space
-        self._acceptor = acceptor
+        self._witnesses = ctx.witnesses
+        self._fetcher = ctx.stores.objects.fetcher
+        self._space = ctx.stores.objects.space
+        self._acceptor = ctx.terms.acceptor
         self._guarded = generations.guarded
         self._loop = asyncio.get_running_loop()
         self._handlers: Handlers = {}

@@ -22,8 +22,16 @@ from typing import Any, TypeVar
 
 from dynamo.core.cluster.facts import PLACEMENT, Fact, decode_fact, encode_fact
 from dynamo.core.cluster.placement import NAME, decode_placement
+from dynamo.core.cluster.ring import Route
 from dynamo.core.ids import NodeId
-from dynamo.errors import CodecError, DynamoError, Overloaded, PlacementAhead, PlacementPassed
+from dynamo.errors import (
+    CodecError,
+    DeadlineExceeded,
+    DynamoError,
+    Overloaded,
+    PlacementAhead,
+    PlacementPassed,
+)
 from dynamo.node.calls import DONE
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
@@ -57,6 +65,14 @@ READINGS_MAX = 3
 def _settle(future: asyncio.Future[_T], result: _T) -> None:
     if not future.done():  # otherwise nobody waits any more
         future.set_result(result)
+
+
+CATCH_UP_S = 0.5
+"""How long a refused request waits for the newer placement.
+
+It is then retried with the old placement. Either it is refused again, which fetches the placement
+again, or the node that refused it is gone.
+"""
 
 
 class Epochs(Part):
@@ -155,6 +171,18 @@ class Epochs(Part):
             finally:
                 del self._waiting[changed]
         return self._view.ring.epoch > epoch
+
+    async def catch_up(self, refused: Route, until_s: float) -> None:
+        """Wait until a request that was refused because of its epoch can be retried.
+
+        Raises:
+            DeadlineExceeded: `until_s` came first; definite.
+        """
+        clock_s = asyncio.get_running_loop().time
+        again_s = clock_s() + CATCH_UP_S
+        has_changed = await self.after(refused.epoch, min(again_s, until_s))
+        if clock_s() >= until_s or (again_s >= until_s and not has_changed):
+            raise DeadlineExceeded(definite=True)
 
     # -- requests to others ----------------------------------------------------------------------
 

@@ -5,19 +5,16 @@ heartbeats, gossip            messages without a request of a client
 peers -- network -- server    requests to others, on own connections; requests of others, on theirs
 """
 
-import random
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 
-from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.cluster.detector import Detector
 from dynamo.core.cluster.levels import Program
 from dynamo.core.cluster.lineage import Lineage
 from dynamo.core.ids import Address, NodeId
 from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.node.calls import DONE
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.gate import MembershipGate
+from dynamo.node.context import NodeContext
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.membership.heartbeats import Heartbeats
 from dynamo.node.part import Handlers, Job, Part, answered_by
@@ -27,7 +24,6 @@ from dynamo.rpc.instances import Instances
 from dynamo.rpc.messages.membership import GossipExchange, GossipOffer, Heartbeat
 from dynamo.rpc.peers import Peers
 from dynamo.rpc.server import Handle, RpcServer, ServerLimits
-from dynamo.rpc.wire import Wire
 
 PAUSE_S = 1.0
 """A shorter silence can come from a busy machine or a pause of the interpreter."""
@@ -53,77 +49,59 @@ class Links(Part):
     """
 
     def __init__(
-        self,
-        view: ClusterView,
-        wire: Wire,
-        rng: random.Random,
-        clock_s: Callable[[], float],
-        cluster: ClusterConfig,
-        config: NodeConfig,
-        lineage: Lineage,
-        gate: MembershipGate,
-        *,
-        handle: Handle,
-        program: Callable[[], Program],
-        frame_bytes_max: int,
+        self, ctx: NodeContext, lineage: Lineage, *, handle: Handle, program: Callable[[], Program]
     ) -> None:
-        """`handle` answers the requests of other nodes."""
-        self._view = view
-        self._clock_s = clock_s
-        self._config = config
+        """Adds `peers` and `gossip` to the context. `handle` answers the requests of peers."""
+        self._view = ctx.view
+        self._clock_s = ctx.clock_s
+        self._config = ctx.config
         self._dials: Counter[NodeId] = Counter()
-        self.seeds = {seed.node_id: seed.address for seed in config.seeds}
+        self.seeds = {seed.node_id: seed.address for seed in ctx.config.seeds}
         identity = Identity(
-            node_id=view.me,
-            cluster=cluster.name,
-            cluster_fingerprint=cluster.fingerprint(),
+            node_id=ctx.view.me,
+            cluster=ctx.cluster.name,
+            cluster_fingerprint=ctx.cluster.fingerprint(),
             lineage=lineage,
-            address=str(config.advertised_rpc),
-            record_of=view.membership.get,
-            gate=gate,
+            address=str(ctx.config.advertised_rpc),
+            record_of=ctx.view.membership.get,
+            gate=ctx.gate,
             program=program,
-            requires_tls=config.requires_peer_tls,
+            requires_tls=ctx.config.requires_peer_tls,
         )
         self.instances = Instances(silence_s=self._silence_s(1))
-        gate.on_change.append(
-            lambda: self.instances.end(lambda one: gate.is_refused(one.node, one.process.standing))
+        ctx.gate.on_change.append(
+            lambda: self.instances.end(
+                lambda one: ctx.gate.is_refused(one.node, one.process.standing)
+            )
         )
-        self.peers = Peers(
-            wire,
+        self.peers = ctx.peers = Peers(
+            ctx.wire,
             identity,
             self.instances,
             resolve=self._resolve,
-            rng=rng,
+            rng=ctx.rng,
             on_outcome=self._on_outcome,
             on_connected=lambda node: self.heartbeats.on_connected(node),
             on_lost=lambda node: self.heartbeats.on_lost(node),
             limits=PeersLimits(
-                frame_bytes_max=frame_bytes_max,
-                dial_timeout_s=HANDSHAKE_S_MAX + (TLS_S_MAX if config.dials_with_tls else 0),
+                frame_bytes_max=ctx.frame_bytes_max,
+                dial_timeout_s=HANDSHAKE_S_MAX + (TLS_S_MAX if ctx.config.dials_with_tls else 0),
             ),
         )
         self.server = RpcServer(
-            wire,
+            ctx.wire,
             identity,
             self.instances,
             handle,
-            limits=ServerLimits(frame_bytes_max=frame_bytes_max),
+            limits=ServerLimits(frame_bytes_max=ctx.frame_bytes_max),
         )
         self.detector = Detector(
-            expected_s=config.heartbeat_interval_s,
-            suspect_phi=config.suspect_phi,
+            expected_s=ctx.config.heartbeat_interval_s,
+            suspect_phi=ctx.config.suspect_phi,
             pause_s=PAUSE_S,
         )
-        self.heartbeats = Heartbeats(
-            view, self.peers, self.detector, clock_s, interval_s=config.heartbeat_interval_s
-        )
-        self.gossip = Gossip(
-            view,
-            self.peers,
-            rng,
-            interval_s=config.gossip_interval_s,
-            candidates=self._wanted,
-        )
+        self.heartbeats = Heartbeats(ctx, self.detector)
+        self.gossip = ctx.gossip = Gossip(ctx, candidates=self._wanted)
 
     def handlers(self) -> Handlers:
         return {

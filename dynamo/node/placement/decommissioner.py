@@ -10,21 +10,18 @@
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Final
 
 from dynamo.core.cluster.placement import SeatState
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
-from dynamo.node.calls import Send, call, committed
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.pacing import Pacer
+from dynamo.node.calls import call, committed
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Job, Part
 from dynamo.node.sync.partition_pages import root_of
 from dynamo.rpc.messages.replicas import ReplicaPut
 from dynamo.storage.hints.hint_format import HintRow
-from dynamo.storage.hints.hints import HintStore
-from dynamo.storage.trees import MerkleTrees
 
 log = logging.getLogger(__name__)
 
@@ -46,31 +43,20 @@ class Decommissioner(Part):
         obstacle: why a hint could not be handed over; "" if none is left for that reason.
     """
 
-    def __init__(
-        self,
-        view: ClusterView,
-        trees: MerkleTrees,
-        hints: HintStore,
-        send: Send,
-        pacer: Pacer,
-        *,
-        requests_at_work: Callable[[], int],
-        take_writes: Callable[[bool], None],
-        call_timeout_s: float,
-    ) -> None:
+    def __init__(self, ctx: NodeContext) -> None:
         self.is_dismissed = self.is_closed = self.is_empty = False
         self.obstacle = ""
-        self._view = view
-        self._trees = trees
-        self._hints = hints
-        self._send = send
-        self._pacer = pacer
-        self._requests_at_work = requests_at_work
-        self._take_writes = take_writes
-        self._call_timeout_s = call_timeout_s
+        self._view = ctx.view
+        self._trees = ctx.stores.trees
+        self._hints = ctx.stores.hints
+        self._send = ctx.send
+        self._pacer = ctx.pacer
+        self._stats = ctx.stats
+        self._take_writes = ctx.replica.take_writes
+        self._call_timeout_s = ctx.config.replica_timeout_s
         self._is_hint_refused = False
         self._dismissed = asyncio.Event()
-        view.on_placement.append(self._on_placement)
+        ctx.view.on_placement.append(self._on_placement)
 
     def jobs(self) -> Mapping[str, Job]:
         return {"leaving": self.step}
@@ -103,7 +89,8 @@ class Decommissioner(Part):
                 and self.is_dismissed
                 and ring is self._view.ring
             ):
-                self.is_empty = self.is_closed and not self._requests_at_work()
+                in_flight = self._stats.gets_at_work + self._stats.puts_at_work
+                self.is_empty = self.is_closed and not in_flight
                 self.is_closed = True
         except DynamoError as error:
             log.debug("this node cannot leave yet", extra={"reason": str(error)})

@@ -8,7 +8,7 @@ since the first may have a full disk or reach too few nodes.
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Mapping, Set
 from functools import partial
 from typing import Final
 
@@ -16,9 +16,8 @@ from dynamo.core.cluster.placement import Placement, SeatState
 from dynamo.core.ids import NodeId
 from dynamo.core.moves.due import due
 from dynamo.core.moves.survey import Survey
-from dynamo.core.moves.waves import WAVE_BYTES_MAX
 from dynamo.errors import DynamoError
-from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Job, Part
 from dynamo.node.placement.planner import Planner
 from dynamo.node.placement.proposer import Proposer
@@ -54,30 +53,24 @@ class MoveDriver(Part):
     """
 
     def __init__(
-        self,
-        view: ClusterView,
-        surveys: Surveys,
-        proposer: Proposer,
-        planner: Planner,
-        clock_s: Callable[[], float],
-        wave_bytes_max: int = WAVE_BYTES_MAX,
+        self, ctx: NodeContext, surveys: Surveys, proposer: Proposer, planner: Planner
     ) -> None:
         self.obstacle = ""
-        self._view = view
+        self._view = ctx.view
         self._surveys = surveys
         self._proposer = proposer
         self._planner = planner
-        self._clock_s = clock_s
-        self._wave_bytes_max = wave_bytes_max
+        self._clock_s = ctx.clock_s
+        self._wave_bytes_max = ctx.config.wave_bytes_max
         self._strangers: Set[NodeId] = frozenset()
         self._stranger_came_s = -math.inf
         self._joiners_seen_s: dict[NodeId, float] = {}
-        self._changed_s = self._surveyed_s = clock_s()
+        self._changed_s = self._surveyed_s = ctx.clock_s()
         self._is_steering = False
         self._news = asyncio.Event()
-        view.on_placement.append(self._on_placement)
-        view.on_change.append(lambda _fact: self._news.set())
-        view.on_return.append(self._news.set)
+        ctx.view.on_placement.append(self._on_placement)
+        ctx.view.on_change.append(lambda _fact: self._news.set())
+        ctx.view.on_return.append(self._news.set)
 
     def jobs(self) -> Mapping[str, Job]:
         return {"steering": self.step}

@@ -18,9 +18,9 @@ from dynamo.core.moves.changes import Changes, check_can_decide, planned
 from dynamo.core.moves.due import lacks_counts
 from dynamo.core.moves.report import MoveStatus, Preview, preview_of, status_of
 from dynamo.core.moves.survey import Survey
-from dynamo.core.moves.waves import WAVE_BYTES_MAX, in_waves
+from dynamo.core.moves.waves import in_waves
 from dynamo.errors import BadRequest, Overloaded, PlacementPassed
-from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.placement.planner import Planner
 from dynamo.node.placement.proposer import Proposer
@@ -44,19 +44,14 @@ class Plans(Part):
     """
 
     def __init__(
-        self,
-        view: ClusterView,
-        surveys: Surveys,
-        proposer: Proposer,
-        planner: Planner,
-        wave_bytes_max: int = WAVE_BYTES_MAX,
+        self, ctx: NodeContext, surveys: Surveys, proposer: Proposer, planner: Planner
     ) -> None:
-        self._view = view
+        self._view = ctx.view
         self._surveys = surveys
         self._proposer = proposer
         self._planner = planner
         self._planning = 0
-        self._wave_bytes_max = wave_bytes_max
+        self._wave_bytes_max = ctx.config.wave_bytes_max
         self._plans: dict[str, bytes] = {}
 
     def handlers(self) -> Handlers:

@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import random
 from typing import Final
 
 from dynamo.core.cluster.facts import decode_fact, encode_fact
@@ -10,9 +9,9 @@ from dynamo.core.cluster.placement import Placement, decode_placement
 from dynamo.core.ids import NodeId
 from dynamo.core.moves.agreement import Ballot, Proposal, Vote
 from dynamo.errors import DynamoError, OutcomeUnknown, PlacementPassed
-from dynamo.node.calls import Send, committed
-from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
-from dynamo.node.membership.publisher import Publisher
+from dynamo.node.calls import committed
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import FACTS_MAX
 from dynamo.node.placement.voter import Voter
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.placement import AskVote, VoteGiven
@@ -34,14 +33,12 @@ _STEP_MAX: Final = 2**20
 class Proposer:
     """Proposes placements."""
 
-    def __init__(
-        self, view: ClusterView, voter: Voter, send: Send, publisher: Publisher, rng: random.Random
-    ) -> None:
-        self._view = view
+    def __init__(self, ctx: NodeContext, voter: Voter) -> None:
+        self._view = ctx.view
         self._voter = voter
-        self._send = send
-        self._publisher = publisher
-        self._rng = rng
+        self._send = ctx.send
+        self._publisher = ctx.publisher
+        self._rng = ctx.rng
 
     async def decide(self, now: Placement, wanted: Placement) -> None:
         """Run the vote on `wanted` as the placement after `now`, and tell all nodes.

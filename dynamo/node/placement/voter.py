@@ -7,8 +7,6 @@ it votes like one that lost its disk until it has enough witnesses (`membership/
 """
 
 import contextlib
-import random
-from collections.abc import Callable
 from typing import Final
 
 from dynamo.core.cluster.facts import decode_fact
@@ -23,10 +21,10 @@ from dynamo.core.moves.agreement import (
     encode_promises,
 )
 from dynamo.errors import CodecError, Overloaded, PlacementPassed, StorageError
-from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.rpc.messages.placement import AskVote, VoteGiven
-from dynamo.storage.engine import Engine, OnCommit, PutRow, Table
+from dynamo.storage.engine import OnCommit, PutRow, Table
 
 _KEY: Final = b"votes"
 """The row in `META` with the disk's id, the `born_ms` of the cluster, and the promises."""
@@ -43,34 +41,24 @@ class Voter(Part):
         promises: the newest promises, on disk or on their way there.
     """
 
-    def __init__(
-        self,
-        view: ClusterView,
-        engine: Engine,
-        rng: random.Random,
-        *,
-        disk_was_lost: Callable[[], None],
-        has_witnesses: Callable[[], bool],
-    ) -> None:
+    def __init__(self, ctx: NodeContext) -> None:
         """Load the votes of earlier starts. Damaged ones count as lost with the disk.
-
-        `disk_was_lost` is called with each placement that lists another id for this node.
 
         Raises:
             StorageError: the disk cannot be read.
         """
-        self._view = view
-        self._engine = engine
-        self._disk_was_lost = disk_was_lost
-        self._has_witnesses = has_witnesses
-        record = engine.get(Table.META, _KEY) or b""
+        self._view = ctx.view
+        self._engine = ctx.engine
+        self._disk_was_lost = ctx.stores.refill.disk_was_lost
+        self._witnesses = ctx.witnesses
+        record = ctx.engine.get(Table.META, _KEY) or b""
         try:
             self.id, self.promises = record[:_ID_BYTES], decode_promises(record[_HEAD_BYTES:])
         except CodecError:
             self.id, self.promises = b"", Promises()
         self._born_ms = int.from_bytes(record[_ID_BYTES:_HEAD_BYTES], "big")
-        self._drawn = self.id or rng.randbytes(_ID_BYTES)
-        view.on_placement.append(self._check_seat)
+        self._drawn = self.id or ctx.rng.randbytes(_ID_BYTES)
+        ctx.view.on_placement.append(self._check_seat)
 
     def handlers(self) -> Handlers:
         return {AskVote: self._on_ask}
@@ -83,7 +71,7 @@ class Voter(Part):
     @property
     def vouched_id(self) -> bytes:
         """The id that goes with a vote; b"" while earlier votes may have been forgotten."""
-        return self._drawn if self._has_witnesses() else b""
+        return self._drawn if self._witnesses.are_enough else b""
 
     def store_id(self) -> None:
         """Begin to store the id, unless it is on disk. The next call retries after a failure."""

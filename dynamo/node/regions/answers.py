@@ -15,6 +15,7 @@ from dynamo.core.ids import NodeId
 from dynamo.core.regions.region_config import RegionId
 from dynamo.core.session_tokens import SessionEntry
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Asked, Handler, Handlers, Part, answered_by
 from dynamo.node.regions.chunks import answer_fill, answer_read
 from dynamo.node.regions.quorums import quorum_digests, quorums_by_partition
@@ -23,7 +24,6 @@ from dynamo.node.regions.relay import Relay
 from dynamo.node.regions.sending.anti_entropy import LISTED_MAX, owner_of, tree_of
 from dynamo.node.regions.sending.channels import Channels
 from dynamo.node.regions.sending.pieces import PieceAssembler
-from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.requests.reads.session_search import SessionSearch
 from dynamo.node.sync.comparison import NODES_MAX, partitions_of
 from dynamo.node.tasks import Tasks
@@ -46,21 +46,20 @@ class RegionAnswers(Part):
 
     def __init__(
         self,
-        around: Surroundings,
+        ctx: NodeContext,
         channels: Channels,
         relay: Relay,
         searching: SessionSearch,
         assembling: PieceAssembler,
-        authority: Callable[[], str],
         tasks: Tasks,
     ) -> None:
-        self._around = around
-        self._view = around.view
+        self._ctx = ctx
+        self._view = ctx.view
         self._channels = channels
         self._relay = relay
         self._searching = searching
         self._assembling = assembling
-        self._authority = authority
+        self._authority = ctx.region_wire.authority
         self._tasks = tasks
         self._delivered_ms: dict[str, int] = {}
         self._asked_s: dict[str, float] = {}
@@ -86,15 +85,15 @@ class RegionAnswers(Part):
             messages.RegionInner: answered_by(
                 lambda asked: messages.InnerActors(self._view.regions.sealed_by(asked.seal))
             ),
-            messages.RegionPut: crossing(lambda page, asked: receive(self._around, page, asked)),
+            messages.RegionPut: crossing(lambda page, asked: receive(self._ctx, page, asked)),
             messages.RegionPiece: crossing(self._assembling.pass_on),
-            RegionFill: crossing(later(lambda request, _: answer_fill(self._around, request))),
-            RegionChunks: crossing(later(lambda request, _: answer_read(self._around, request))),
+            RegionFill: crossing(later(lambda request, _: answer_fill(self._ctx, request))),
+            RegionChunks: crossing(later(lambda request, _: answer_read(self._ctx, request))),
             messages.RegionTrees: crossing(later(self._trees_of_nodes)),
             messages.RegionDigests: crossing(later(self._digests_of_nodes)),
             messages.RegionSearch: crossing(later(self._search)),
             messages.RegionFlush: crossing(self._sync_barrier),
-            RegionGeneration: crossing(later(self._around.flusher.answer)),
+            RegionGeneration: crossing(later(self._ctx.flusher.answer)),
             messages.RegionAsk: crossing(later(lambda request, _: relay.ask(request))),
             messages.RegionCollect: crossing(later(lambda request, _: relay.collect(request))),
         }
@@ -110,19 +109,17 @@ class RegionAnswers(Part):
             keys = [request.key] if hasattr(request, "key") else getattr(request, "keys", ())
 
             def respond(reply: Reply | DynamoError) -> None:
-                may_cross = self._around.region_config.may_cross(origin, region, ())
+                may_cross = self._ctx.region.config.may_cross(origin, region, ())
                 asked.respond(reply if may_cross else self._not_shared())
 
-            if not self._around.region_config.may_cross(origin, region, keys):
+            if not self._ctx.region.config.may_cross(origin, region, keys):
                 raise self._not_shared()
             handler(request, asked._replace(respond=respond))
 
         return guarded
 
     def _not_shared(self) -> NotReady:
-        return NotReady(
-            f"{self._around.region_config.name} does not share that with this region now"
-        )
+        return NotReady(f"{self._ctx.region.config.name} does not share that with this region now")
 
     def _later(self, answer: Callable[[Any, Asked], Awaitable[Reply]]) -> Handler:
         async def respond(request: object, asked: Asked) -> None:
@@ -139,41 +136,41 @@ class RegionAnswers(Part):
     # -- how this region stands ------------------------------------------------------------------
 
     def _pong(self, region: RegionId) -> messages.Pong:
-        around, region_config = self._around, self._around.region_config
+        ctx, region_config = self._ctx, self._ctx.region.config
         shares = [share for share in region_config.shares.values() if region in share.among]
-        if shares and around.clock_s() >= self._asked_s.get(region, 0.0):
-            self._asked_s[region] = around.clock_s() + around.call_timeout_s
+        if shares and ctx.clock_s() >= self._asked_s.get(region, 0.0):
+            self._asked_s[region] = ctx.clock_s() + ctx.config.replica_timeout_s
             self._tasks.spawn(self._ask_outboxes(region), "outboxes for a region")
         return messages.Pong(
             [share.origin for share in shares],
-            [around.terms(share) for share in shares],
+            [ctx.region.terms(share) for share in shares],
             self._delivered_ms.get(region, 0),
             self._view.regions.marks.stored.get(region_config.me, 0),
             2 * len(self._view.reachable) <= len(self._view.peers()),
-            around.cluster_ms(),
+            ctx.time.now_ms(),
             blake2b(msgspec.msgpack.encode(self._shares(region)), digest_size=8).digest(),
         )
 
     async def _ask_outboxes(self, region: RegionId) -> None:
-        began_s = self._around.clock_s()
+        began_s = self._ctx.clock_s()
         try:
-            delivered = await self._around.ask_all(messages.ReadDelivered(region))
+            delivered = await self._ctx.region.ask_all(messages.ReadDelivered(region))
         except NotReady:
             return
         self._delivered_ms[region] = min(one.at_ms for one in delivered.values())
         self._asked_s[region] = began_s + FRESH_S
 
     def _shares(self, region: RegionId) -> messages.SharesHeld:
-        shares = (one for one in self._around.region_config.shares.values() if region in one.among)
+        shares = (one for one in self._ctx.region.config.shares.values() if region in one.among)
         return messages.SharesHeld(
-            [*map(msgspec.msgpack.encode, shares)], [*self._around.gone], self._authority()
+            [*map(msgspec.msgpack.encode, shares)], [*self._ctx.region.gone], self._authority()
         )
 
     def _owners(self, request: messages.RegionOwners, asked: Asked) -> messages.Owners:
         view = self._view
         if not request.origin:
             owners = [owner_of(view, partition) or "" for partition in range(view.ring.partitions)]
-        elif share := self._around.region_config.shared_with(request.origin, RegionId(asked.node)):
+        elif share := self._ctx.region.config.shared_with(request.origin, RegionId(asked.node)):
             owners = [*map("+".join, quorums_by_partition(view, share))]
         else:
             raise self._not_shared()
@@ -182,7 +179,7 @@ class RegionAnswers(Part):
         return replace(found, are_quorums=True, epoch=view.ring.epoch) if request.origin else found
 
     async def _round(self, request: messages.RegionRound, asked: Asked) -> messages.Clocks:
-        if self._around.region_config.shared_with(request.origin, RegionId(asked.node)) is None:
+        if self._ctx.region.config.shared_with(request.origin, RegionId(asked.node)) is None:
             raise self._not_shared()
         self._relay.is_asked = True
         return await self._relay.round(request.origin)
@@ -202,7 +199,7 @@ class RegionAnswers(Part):
     async def _trees_of_nodes(self, request: messages.RegionTrees, _asked: Asked) -> DigestsHeld:
         asked = {NodeId(node): replace(request, node=node) for node in request.node.split("+")}
         try:
-            held = await self._around.ask_each(asked)
+            held = await self._ctx.region.ask_each(asked)
         except NotReady:
             if len(asked) == 1:
                 raise
@@ -213,15 +210,15 @@ class RegionAnswers(Part):
     async def _digests_of_nodes(self, request: messages.RegionDigests, _: Asked) -> DigestsHeld:
         self._prefix(request.origin, request.keys, LISTED_MAX)
         if node := NodeId(request.node):
-            return (await self._around.ask_each({node: request}))[node]
-        return DigestsHeld(await quorum_digests(self._around, request.origin, request.keys))
+            return (await self._ctx.region.ask_each({node: request}))[node]
+        return DigestsHeld(await quorum_digests(self._ctx, request.origin, request.keys))
 
     def _prefix(self, origin: bytes, asked: Sequence[object], most: int) -> bytes:
         if len(asked) > most:
             raise BadRequest(f"at most {most} digests at once, got {len(asked)}")
-        if origin not in self._around.region_config.shares:
+        if origin not in self._ctx.region.config.shares:
             raise self._not_shared()
-        return self._around.region_config.shares[origin].prefix
+        return self._ctx.region.config.shares[origin].prefix
 
     def _trees(self, request: messages.RegionTrees) -> DigestsHeld:
         prefix, in_all = (
@@ -230,12 +227,12 @@ class RegionAnswers(Part):
         )
         if len(request.partitions) != in_all // 8:
             raise BadRequest(f"not a bit for each of {in_all} partitions")
-        tree = tree_of(self._around.stores.trees, partitions_of(request.partitions), prefix, in_all)
+        tree = tree_of(self._ctx.stores.trees, partitions_of(request.partitions), prefix, in_all)
         if not all(0 < node < tree.nodes for node in request.nodes):
             raise BadRequest(f"the tree has {tree.nodes} nodes")
         return DigestsHeld([tree.digest(node) for node in request.nodes])
 
     def _digests(self, request: messages.RegionDigests) -> DigestsHeld:
         self._prefix(request.origin, request.keys, LISTED_MAX)
-        index = self._around.stores.trees.index
+        index = self._ctx.stores.trees.index
         return DigestsHeld([index.digest(key) or 0 for key in request.keys])

@@ -6,9 +6,8 @@ handlers are not. So another region cannot ask for facts, reports or hints.
 """
 
 import asyncio
-import random
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -17,7 +16,7 @@ from dynamo.core.ids import Address, NodeId
 from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import BadRequest, DynamoError, NotReady, PeerLost, PeerUnreachable
 from dynamo.node.calls import call
-from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Asked, Handlers
 from dynamo.node.peers.links import TLS_S_MAX
 from dynamo.node.regions.sending.window import Lane, Window
@@ -28,7 +27,6 @@ from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.messages.regions import Pong, RegionPing
 from dynamo.rpc.peers import Peers
 from dynamo.rpc.regions.handshake import RegionGreeter, region_and_node
-from dynamo.rpc.regions.wire import RegionWire
 from dynamo.rpc.server import Respond, RpcServer, ServerLimits
 from dynamo.settings import parse_address
 
@@ -77,45 +75,41 @@ class RegionLink:
     """
 
     def __init__(
-        self,
-        view: ClusterView,
-        wire: RegionWire,
-        rng: random.Random,
-        program: Callable[[], Program],
-        unfit: Callable[[], str],
-        *,
-        frame_bytes_max: int,
-        stragglers_s_max: float,
+        self, ctx: NodeContext, program: Callable[[], Program], unfit: Callable[[], str]
     ) -> None:
         """`unfit` says why this node must not use the link now; "" if it may."""
         self.handlers: Handlers = {}
-        self._view = view
-        self._stragglers_s_max = stragglers_s_max
+        self._view = ctx.view
+        self._stragglers_s_max = ctx.cluster.stragglers_s_max
         self._clock_s = asyncio.get_running_loop().time
         self._contacts: dict[RegionId, Contact] = {}
         self._instances = Instances(silence_s=0)
-        self._greeter = RegionGreeter(view.me, view.regions, program, unfit, has_tls=wire.has_tls)
+        self._greeter = RegionGreeter(
+            ctx.view.me, ctx.view.regions, program, unfit, has_tls=ctx.region_wire.has_tls
+        )
         self.expulsions = self._greeter.expulsions
-        wire.trust(lambda: [one.card for one in view.regions.region_config.regions.values()])
+        ctx.region_wire.trust(
+            lambda: [one.card for one in ctx.view.regions.region_config.regions.values()]
+        )
         self._peers = Peers(
-            wire,
+            ctx.region_wire,
             self._greeter,
             self._instances,
             resolve=self._resolve,
-            rng=rng,
+            rng=ctx.rng,
             on_outcome=lambda _node, _ok: None,
             limits=PeersLimits(
-                frame_bytes_max=frame_bytes_max, dial_timeout_s=HANDSHAKE_S_MAX + TLS_S_MAX
+                frame_bytes_max=ctx.frame_bytes_max, dial_timeout_s=HANDSHAKE_S_MAX + TLS_S_MAX
             ),
         )
         self._server = RpcServer(
-            wire,
+            ctx.region_wire,
             self._greeter,
             self._instances,
             self._handle,
-            limits=ServerLimits(frame_bytes_max=frame_bytes_max),
+            limits=ServerLimits(frame_bytes_max=ctx.frame_bytes_max),
         )
-        self._peers.proven_by = self._server.proven_by = wire.proven_by
+        self._peers.proven_by = self._server.proven_by = ctx.region_wire.proven_by
         self.listen = self._server.start
 
     @property
@@ -157,6 +151,11 @@ class RegionLink:
         return (
             region in self._view.regions.region_config.linked and not self.contact(region).problem
         )
+
+    def is_open(self, origin: bytes, region: RegionId, keys: Sequence[bytes] = ()) -> bool:
+        """Whether a region can be reached, and may be told of these keys of a shared bucket."""
+        config = self._view.regions.region_config
+        return config.may_cross(origin, region, keys) and self.is_up(region)
 
     def keep(self) -> None:
         """Connect to the contacts of the linked regions, and to no others."""

@@ -17,8 +17,8 @@ from typing import Final
 
 from dynamo.core.features import Feature
 from dynamo.core.regions.facts import Inner
+from dynamo.node.context import NodeContext
 from dynamo.node.regions.proof import SharedRounds
-from dynamo.node.regions.surroundings import Surroundings
 
 SILENCE_S: Final = 10.0
 
@@ -29,24 +29,24 @@ RENEWAL_S_MIN: Final = 300.0
 class Pauses:
     """Renews the actor of this node."""
 
-    def __init__(self, around: Surroundings) -> None:
-        self._around = around
+    def __init__(self, ctx: NodeContext) -> None:
+        self._ctx = ctx
         self._renewed_s = -math.inf
         self._heard_s: dict[str, float] = {}
 
     def heard(self, region: str) -> None:
         """A region has answered."""
-        self._heard_s[region] = self._around.clock_s()
+        self._heard_s[region] = self._ctx.clock_s()
 
     def renew(self) -> None:
         """Use an actor of this region.
 
         Below level 4, renew it for each outage of another region.
         """
-        around, now_s = self._around, self._around.clock_s()
-        region_config = around.region_config
-        around.objects.minter.enter_region(region_config.me)
-        if around.view.level >= Feature.EXACT_RESETS.level:
+        ctx, now_s = self._ctx, self._ctx.clock_s()
+        region_config = ctx.region.config
+        ctx.stores.objects.minter.enter_region(region_config.me)
+        if ctx.view.level >= Feature.EXACT_RESETS.level:
             return
         sharing = {
             region
@@ -58,13 +58,13 @@ class Pauses:
             self._renewed_s < heard_s <= now_s - SILENCE_S for heard_s in last_s
         ):
             self._renewed_s = now_s
-            around.objects.minter.renew()
+            ctx.stores.objects.minter.renew()
 
     async def seal(self, rounds: Iterable[SharedRounds]) -> None:
         """Take an inner actor, unless the current one has the seals of all paused shares."""
-        around, view = self._around, self._around.view
+        ctx, view = self._ctx, self._ctx.view
         seals = tuple(sorted(one.seal for one in rounds if one.paused))
-        inner, minter = view.regions.inner.get(view.me, Inner()), around.objects.minter
+        inner, minter = view.regions.inner.get(view.me, Inner()), ctx.stores.objects.minter
         if seals and (minter.actor, seals) not in inner.actors[-1:]:
             minter.renew()
-            await around.publish(inner.with_actor(minter.actor, seals).to_fact(view.me))
+            await ctx.region.publish(inner.with_actor(minter.actor, seals).to_fact(view.me))

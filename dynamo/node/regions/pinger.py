@@ -16,10 +16,9 @@ from msgspec.structs import replace
 from dynamo.core.ids import is_node_id
 from dynamo.core.regions.region_config import RegionId, Share, decode_as
 from dynamo.errors import DynamoError, Overloaded
+from dynamo.node.context import NodeContext
 from dynamo.node.regions.rollback_guard import RollbackGuard
-from dynamo.node.regions.surroundings import Surroundings
 from dynamo.rpc.messages.regions import Pong, RegionShares
-from dynamo.rpc.regions.wire import RegionWire
 
 log = logging.getLogger(__name__)
 
@@ -53,56 +52,52 @@ class RegionPinger:
     """
 
     def __init__(
-        self,
-        around: Surroundings,
-        wire: RegionWire,
-        marking: RollbackGuard,
-        on_answer: Callable[[RegionId], None],
+        self, ctx: NodeContext, marking: RollbackGuard, on_answer: Callable[[RegionId], None]
     ) -> None:
         self.heard: dict[RegionId, Heard] = {}
-        self._around = around
-        self._wire = wire
+        self._ctx = ctx
+        self._wire = ctx.region_wire
         self._marking = marking
         self._on_answer = on_answer
 
     async def step(self, region: RegionId) -> None:
         """Ping a region if it is linked, and pause."""
-        around, sent_s = self._around, self._around.clock_s()
-        pong = await around.link.ping(region) if region in around.region_config.linked else None
+        ctx, sent_s = self._ctx, self._ctx.clock_s()
+        pong = await ctx.link.ping(region) if region in ctx.region.config.linked else None
         if pong is not None:
-            await self._take_up(region, pong, around.ms_since(sent_s))
+            await self._take_up(region, pong, ctx.ms_since(sent_s))
         await self._fence(region, has_answered=pong is not None)
         await asyncio.sleep(PING_S if pong else PING_S / 2)
 
     async def _fence(self, region: RegionId, *, has_answered: bool) -> None:
         """Record whether a region refuses this one for good (`core/regions/fences.py`)."""
-        around, facts = self._around, self._around.view.regions
-        facts.pinged(region, answers=around.link.is_up(region))
+        ctx, facts = self._ctx, self._ctx.view.regions
+        facts.pinged(region, answers=ctx.link.is_up(region))
         known = facts.fences.refusal_by(region)
-        refusal = around.link.expulsions.pop(region, known)
+        refusal = ctx.link.expulsions.pop(region, known)
         if (reason := "" if has_answered else refusal) != known:
             log.warning(
                 "a region %s this one",
                 "refuses" if reason else "accepts",
-                extra={"reason": reason, "region": around.region_config.name_of(region)},
+                extra={"reason": reason, "region": ctx.region.config.name_of(region)},
             )
             with suppress(Overloaded):  # the next dial is refused too
-                await around.publish(facts.fences.refused(region, reason))
+                await ctx.region.publish(facts.fences.refused(region, reason))
 
     async def _take_up(self, region: RegionId, pong: Pong, took_ms: int) -> None:
-        around, facts, heard = self._around, self._around.view.regions, self.heard[region]
+        ctx, facts, heard = self._ctx, self._ctx.view.regions, self.heard[region]
         self._on_answer(region)
         heard.terms = dict(zip(pong.origins, pong.terms, strict=False))
         # Its clock was read at some time during the ping, so a slow link shows no difference.
-        least_ms = pong.now_ms - around.cluster_ms()
+        least_ms = pong.now_ms - ctx.time.now_ms()
         heard.clock_ahead_ms = min(max(least_ms, 0), least_ms + took_ms) if pong.now_ms else None
         facts.clock_ahead_ms[region] = heard.clock_ahead_ms or 0
         facts.received_ms[region] = max(facts.received_ms.get(region, 0), pong.delivered_ms)
-        shares = (one for one in around.region_config.shares.values() if region in one.among)
-        is_agreed = all(heard.terms.get(one.origin) == around.terms(one) for one in shares)
+        shares = (one for one in ctx.region.config.shares.values() if region in one.among)
+        is_agreed = all(heard.terms.get(one.origin) == ctx.region.terms(one) for one in shares)
         try:
             self._marking.remember(region, pong.mark)
-            current = pong.offer, around.region_config.regions[region].version
+            current = pong.offer, ctx.region.config.regions[region].version
             if current != heard.fetched_for or not is_agreed:  # release 0.3.0 sends no hash
                 await self._fetch_offer(region)
                 heard.fetched_for = current
@@ -110,13 +105,13 @@ class RegionPinger:
             return
 
     async def _fetch_offer(self, region: RegionId) -> None:
-        around = self._around
-        held = await around.link.call(region, RegionShares())
+        ctx = self._ctx
+        held = await ctx.link.call(region, RegionShares())
         shares = (decode_as(encoded, Share) for encoded in held.shares)
         self.heard[region].shares = {share.origin: share for share in shares}
-        known = around.region_config.regions[region]
+        known = ctx.region.config.regions[region]
         known = replace(known, gone=tuple(filter(is_node_id, held.gone[:GONE_MAX])))
         card = replace(known.card, authority=self._wire.renewed(known.card, held.authority))
         if card != known.card:
             known = replace(known, card=card, version=known.version + 1)
-        around.view.learn(around.region_config.with_region(known).to_fact())
+        ctx.view.learn(ctx.region.config.with_region(known).to_fact())

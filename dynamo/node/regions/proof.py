@@ -32,8 +32,8 @@ from dynamo.core.regions.facts import are_inner
 from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import DynamoError, NotReady, ProtocolError
 from dynamo.node.calls import checked
+from dynamo.node.context import NodeContext
 from dynamo.node.regions.relay import Relay
-from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.tombstones.questions import Collectable
 from dynamo.node.tombstones.rounds import ClockRounds, Round
 from dynamo.node.tombstones.watch import Since
@@ -70,7 +70,7 @@ class SharedRounds(ClockRounds):
 
     def __init__(
         self,
-        around: Surroundings,
+        ctx: NodeContext,
         relay: Relay,
         origin: bytes,
         *,
@@ -78,24 +78,18 @@ class SharedRounds(ClockRounds):
         on_round: Callable[["SharedRounds"], Awaitable[None]],
     ) -> None:
         """`on_round` runs after each complete round during which the config did not change."""
-        super().__init__(
-            around.view,
-            around.send,
-            is_needed=is_needed,
-            settle_s=settle_s(around.stragglers_s_max),
-            call_timeout_s=around.call_timeout_s,
-        )
+        super().__init__(ctx, is_needed=is_needed, settle_s=settle_s(ctx.cluster.stragglers_s_max))
         self.origin = origin
         self.paused: list[str] = []
         self.seal = b""
         self.inner: list[bytes] = []
-        self._around = around
+        self._ctx = ctx
         self._relay = relay
         self._on_round = on_round
 
     async def ask(self) -> None:
         """Make one round of all linked regions."""
-        around, region_config = self._around, self._around.region_config
+        ctx, region_config = self._ctx, self._ctx.region.config
         if self.origin not in region_config.shares:
             return
         others = region_config.others(region_config.shares[self.origin])
@@ -106,7 +100,7 @@ class SharedRounds(ClockRounds):
             region_configs = b"".join(clocks.book for _, clocks in sorted(answers.items()))
             seal = blake2b(self.origin + region_configs, digest_size=16).digest()
             inner = await self._inner_of(linked, seal) if paused else []
-            if around.region_config is not region_config:
+            if ctx.region.config is not region_config:
                 raise NotReady("the regions changed meanwhile")
         except DynamoError as error:
             self.obstacle = str(error)
@@ -119,11 +113,11 @@ class SharedRounds(ClockRounds):
         await self._on_round(self)
 
     async def _round(self, linked: Sequence[RegionId]) -> dict[RegionId, Clocks]:
-        around, region_config = self._around, self._around.region_config
+        ctx, region_config = self._ctx, self._ctx.region.config
         for region in linked:
-            if not around.link.is_up(region):
+            if not ctx.link.is_up(region):
                 raise NotReady(f"the region {region_config.name_of(region)} cannot be reached")
-        asked = {region: around.link.call(region, RegionRound(self.origin)) for region in linked}
+        asked = {region: ctx.link.call(region, RegionRound(self.origin)) for region in linked}
         answers = await _of_each({region_config.me: self._relay.round(self.origin), **asked})
         for region, clocks in answers.items():
             if not 0 < len(clocks.nodes) == len(clocks.processes) == len(clocks.clocks_ms):
@@ -133,10 +127,10 @@ class SharedRounds(ClockRounds):
 
     def _check_terms(self, region: RegionId, theirs: bytes, ours: bytes) -> None:
         if theirs != ours:
-            raise NotReady(f"{self._around.region_config.name_of(region)} shares it on other terms")
+            raise NotReady(f"{self._ctx.region.config.name_of(region)} shares it on other terms")
 
     async def _inner_of(self, linked: Sequence[RegionId], seal: bytes) -> list[bytes]:
-        theirs = await _of_each({r: self._around.link.call(r, RegionInner(seal)) for r in linked})
+        theirs = await _of_each({r: self._ctx.link.call(r, RegionInner(seal)) for r in linked})
         own = self._view.regions.sealed_by(seal)
         return own + [actor for answer in theirs.values() for actor in answer.actors]
 
@@ -144,7 +138,7 @@ class SharedRounds(ClockRounds):
         """One round, in which the nodes of other regions are called `REGION/NODE`."""
         clocks = {}
         for region, one in answers.items():
-            prefix = "" if region == self._around.region_config.me else f"{region}/"
+            prefix = "" if region == self._ctx.region.config.me else f"{region}/"
             for node, process, at_ms in zip(one.nodes, one.processes, one.clocks_ms, strict=True):
                 clocks[NodeId(prefix + node)] = Since(process, at_ms)
         members = {region: one.members for region, one in answers.items()}
@@ -152,19 +146,19 @@ class SharedRounds(ClockRounds):
 
     def questions(self, _partitions: Sequence[int], settled: Round) -> "SharedQuestions":
         """The questions that follow from the settled round."""
-        return SharedQuestions(self._around, self._relay, self, settled)
+        return SharedQuestions(self._ctx, self._relay, self, settled)
 
 
 class SharedQuestions:
     """Collects dead keys of a share, if all its regions confirm that this is possible."""
 
     def __init__(
-        self, around: Surroundings, relay: Relay, rounds: SharedRounds, settled: Round
+        self, ctx: NodeContext, relay: Relay, rounds: SharedRounds, settled: Round
     ) -> None:
-        self._around = around
+        self._ctx = ctx
         self._relay = relay
         self._origin, self._paused, self._inner = rounds.origin, rounds.paused, rounds.inner
-        self._me = around.region_config.me
+        self._me = ctx.region.config.me
         self._members = msgspec.msgpack.decode(settled.members, type=dict[RegionId, bytes])
         self._clocks: dict[RegionId, dict[str, Since]] = {region: {} for region in self._members}
         for name, since in settled.clocks.items():
@@ -204,14 +198,14 @@ class SharedQuestions:
         self, region: RegionId, collectable: Sequence[Collectable]
     ) -> tuple[list[bytes], list[bytes]]:
         keys = [one.key for one in collectable]
-        if region != self._me and not self._around.is_open(self._origin, region, keys):
+        if region != self._me and not self._ctx.link.is_open(self._origin, region, keys):
             raise NotReady(
-                f"the region {self._around.region_config.name_of(region)} cannot be reached"
+                f"the region {self._ctx.region.config.name_of(region)} cannot be reached"
             )
         return keys, [one.digest for one in collectable]
 
     async def _ask(self, region: RegionId, collectable: Sequence[Collectable]) -> dict[bytes, str]:
-        clocks, around = self._clocks[region], self._around
+        clocks, ctx = self._clocks[region], self._ctx
         request = RegionAsk(
             self._origin,
             *self._columns(region, collectable),
@@ -220,8 +214,8 @@ class SharedQuestions:
             [since.process for since in clocks.values()],
             [since.clock_ms for since in clocks.values()],
         )
-        is_own, name = region == self._me, around.region_config.name_of(region)
-        answer = await (self._relay.ask(request) if is_own else around.link.call(region, request))
+        is_own, name = region == self._me, ctx.region.config.name_of(region)
+        answer = await (self._relay.ask(request) if is_own else ctx.link.call(region, request))
         if len(answer.reasons) != len(collectable):
             raise ProtocolError(f"{name} gave an invalid answer")
         reasons = zip(request.keys, answer.reasons, strict=True)
@@ -231,4 +225,4 @@ class SharedQuestions:
         request = RegionCollect(self._origin, *self._columns(region, collectable))
         if region == self._me:
             return {*(await self._relay.collect(request)).keys}
-        return {*(await self._around.link.call(region, request)).keys} & {*request.keys}
+        return {*(await self._ctx.link.call(region, request)).keys} & {*request.keys}

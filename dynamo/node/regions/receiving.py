@@ -12,16 +12,16 @@ from collections.abc import Callable
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, ChunksMissing, DynamoError
 from dynamo.node.calls import DONE
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Asked
 from dynamo.node.peers.put_batches import each_reply
 from dynamo.node.regions.quorums import Quorum, quorums_of, too_few
-from dynamo.node.regions.surroundings import Surroundings
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.regions import RegionPut, RegionStored
 from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaPut, ReplicaPuts
 
 
-def receive(around: Surroundings, page: RegionPut, asked: Asked) -> None:
+def receive(ctx: NodeContext, page: RegionPut, asked: Asked) -> None:
     """Answer once each key is stored by its quorum (`quorums.py`).
 
     The primaries that can be reached get the keys even if they are too few.
@@ -31,7 +31,7 @@ def receive(around: Surroundings, page: RegionPut, asked: Asked) -> None:
         CodecError: a key does not decode.
         NotReady: no primary can be reached.
     """
-    view = around.view
+    view = ctx.view
     if not 0 < len(page.keys) == len(page.states) <= KEYS_MAX:
         raise BadRequest(f"a page has 1 to {KEYS_MAX} keys, and a state for each")
     quorums = quorums_of(view, page.keys)
@@ -40,28 +40,26 @@ def receive(around: Surroundings, page: RegionPut, asked: Asked) -> None:
         for node in filter(view.reachable.__contains__, quorum.primaries):
             positions[node].append(position)
     if not positions:
-        raise too_few(around.region_config.name)
-    around.counts.received[page.origin] += len(page.keys)
-    began_s, is_timed = around.clock_s(), page.is_timed
+        raise too_few(ctx.region.config.name)
+    ctx.region.counts.received[page.origin] += len(page.keys)
+    began_s, is_timed = ctx.clock_s(), page.is_timed
 
     def on_end(unstored: list[int]) -> None:
         if is_timed and lack_chunks.issuperset(unstored):
-            asked.respond(RegionStored(around.ms_since(began_s), unstored))
+            asked.respond(RegionStored(ctx.ms_since(began_s), unstored))
         else:
-            asked.respond(too_few(around.region_config.name) if unstored else DONE)
+            asked.respond(too_few(ctx.region.config.name) if unstored else DONE)
 
     storing = _Confirmations(dict(positions), quorums, on_end)
     lack_chunks = storing.lack_chunks
-    around.objects.chunks.cache.receive(page.chunks, passes_on_from=asked.node)
+    ctx.stores.objects.chunks.cache.receive(page.chunks, passes_on_from=asked.node)
     timeout_s, epoch = asked.deadline_s - began_s, view.ring.epoch
     for node, those in positions.items():
         keys, states = [page.keys[at] for at in those], [page.states[at] for at in those]
         if len(those) == 1:  # it may be large
-            around.send(
-                node, ReplicaPut(keys[0], states[0], "", epoch), timeout_s, storing.on_reply
-            )
+            ctx.send(node, ReplicaPut(keys[0], states[0], "", epoch), timeout_s, storing.on_reply)
         else:
-            around.send(node, ReplicaPuts(keys, states, epoch), timeout_s, storing.on_reply)
+            ctx.send(node, ReplicaPuts(keys, states, epoch), timeout_s, storing.on_reply)
 
 
 class _Confirmations:

@@ -5,12 +5,10 @@ A node whose cluster is not a region runs none of their jobs, and its writes cal
 
 import asyncio
 import math
-import random
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Final
 
-from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.chunks.heads import roots_in
 from dynamo.core.cluster.facts import MEMBER, Fact
 from dynamo.core.cluster.membership import decode_member
@@ -20,8 +18,8 @@ from dynamo.core.regions.region_config import NAME, RegionId, Share, Stage
 from dynamo.core.session_tokens import SessionEntry
 from dynamo.core.siblings import Siblings
 from dynamo.errors import DynamoError, NotReady
+from dynamo.node.context import NodeContext
 from dynamo.node.maintenance import Maintenance
-from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.part import Part
 from dynamo.node.pubsub.broker import Broker
 from dynamo.node.regions.admin.region_commands import RegionCommands
@@ -37,11 +35,9 @@ from dynamo.node.regions.sending.channels import Channels
 from dynamo.node.regions.sending.messages import RegionBridge
 from dynamo.node.regions.sending.pieces import PieceAssembler
 from dynamo.node.regions.share_joiner import ShareJoiner
-from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.requests.reads.session_search import SessionSearch
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.regions import RegionSearch
-from dynamo.rpc.regions.wire import RegionWire
 
 TASKS_MAX: Final = 4096
 
@@ -57,43 +53,28 @@ class RegionReplication:
     """
 
     def __init__(
-        self,
-        around: Surroundings,
-        wire: RegionWire,
-        memory: FactStore,
-        maintenance: Maintenance,
-        searching: SessionSearch,
-        broker: Broker,
-        rng: random.Random,
-        cluster: ClusterConfig,
-        config: NodeConfig,
+        self, ctx: NodeContext, maintenance: Maintenance, searching: SessionSearch, broker: Broker
     ) -> None:
-        self._around = around
-        self._view = around.view
-        self._config = config
+        self._ctx = ctx
+        self._view = ctx.view
+        self._config = ctx.config
         self._collectors = maintenance.tombstones, maintenance.expired
         self._tasks = tasks = Tasks(tasks_max=TASKS_MAX)
-        self._relay = Relay(around)
-        self._joining = ShareJoiner(around, rng)
-        self._pauses = Pauses(around)
-        self._marking = RollbackGuard(around, self._relay, memory, tasks)
+        self._relay = Relay(ctx)
+        self._joining = ShareJoiner(ctx)
+        self._pauses = Pauses(ctx)
+        self._marking = RollbackGuard(ctx, self._relay, tasks)
         self._rounds: dict[bytes, SharedRounds] = {}
-        self._pinging = RegionPinger(around, wire, self._marking, self._pauses.heard)
+        self._pinging = RegionPinger(ctx, self._marking, self._pauses.heard)
         self._is_region = False
-        self.channels = Channels(around, rng, keys_max=config.link_queue_keys_max)
-        reporting = RegionReporter(
-            around, self.channels, self._pinging.heard, wire, self._dead_keys
-        )
+        self.channels = Channels(ctx)
+        reporting = RegionReporter(ctx, self.channels, self._pinging.heard, self._dead_keys)
         self.report = reporting.report
-        self.operating = RegionCommands(
-            around, self.channels, wire, rng, cluster, config, reporting
-        )
-        self._assembling = assembling = PieceAssembler(around)
-        answers = RegionAnswers(
-            around, self.channels, self._relay, searching, assembling, wire.authority, tasks
-        )
-        self._bridge = bridge = RegionBridge(around, broker)
-        around.link.handlers = {**answers.for_regions(), **bridge.for_regions()}
+        self.operating = RegionCommands(ctx, self.channels, reporting)
+        self._assembling = assembling = PieceAssembler(ctx)
+        answers = RegionAnswers(ctx, self.channels, self._relay, searching, assembling, tasks)
+        self._bridge = bridge = RegionBridge(ctx, broker)
+        ctx.link.handlers = {**answers.for_regions(), **bridge.for_regions()}
         searching.abroad = self._searches
         for collector in self._collectors:
             collector.proof_of = self._proof_of
@@ -116,7 +97,7 @@ class RegionReplication:
         self._view.on_change.append(self._on_fact)
         self._follow_config()
         if self._config.link_port:
-            await self._around.link.listen(self._config.link_address)
+            await self._ctx.link.listen(self._config.link_address)
 
     async def close(self) -> None:
         """End all jobs and connections."""
@@ -124,7 +105,7 @@ class RegionReplication:
         for tasks in (self._tasks, *(channel.tasks for channel in self.channels)):
             await tasks.close()
         await self._bridge.tasks.close()
-        await self._around.link.close()
+        await self._ctx.link.close()
 
     # -- the region config -------------------------------------------------------------------------
 
@@ -133,18 +114,18 @@ class RegionReplication:
             self._follow_config()
         elif fact.name[:1] == MEMBER and self._view.is_removed(decode_member(fact).node_id):
             for channel in self.channels:  # the removed node's outbox is lost
-                channel.outbox.require_resync(-math.inf, self._around.clock_s())
+                channel.outbox.require_resync(-math.inf, self._ctx.clock_s())
 
     def _follow_config(self) -> None:
-        around, region_config = self._around, self._around.region_config
-        around.stores.trees.share(region_config.prefixes)
-        around.objects.on_written = self.channels.note if region_config.shares else None
+        ctx, region_config = self._ctx, self._ctx.region.config
+        ctx.stores.trees.share(region_config.prefixes)
+        ctx.stores.objects.on_written = self.channels.note if region_config.shares else None
         for tasks in self.channels.follow_config():
             self._tasks.spawn(tasks.close(), "closing a channel")
         self._rounds = {
             one: self._rounds.get(one) or self._new_rounds(one) for one in region_config.shares
         }
-        around.link.keep()
+        ctx.link.keep()
         if region_config.me and not self._is_region:
             self._is_region = True
             self._tasks.repeat(self._marking.step, "marks of the region")
@@ -154,10 +135,10 @@ class RegionReplication:
             self._tasks.repeat(partial(self._pinging.step, region), "pinging a region")
 
     def _new_rounds(self, origin: bytes) -> SharedRounds:
-        around = self._around
+        ctx = self._ctx
 
         def is_needed() -> bool:
-            region_config = around.region_config
+            region_config = ctx.region.config
             share = region_config.shares[origin]
             is_paused = any(
                 region not in region_config.linked for region in region_config.others(share)
@@ -173,7 +154,7 @@ class RegionReplication:
                     await asyncio.sleep(PING_S)
 
         rounds = SharedRounds(
-            around,
+            ctx,
             self._relay,
             origin,
             is_needed=is_needed,
@@ -183,7 +164,7 @@ class RegionReplication:
         return rounds
 
     def _proof_of(self, key: bytes) -> SharedRounds | None:
-        share = self._around.region_config.share_of(key)
+        share = self._ctx.region.config.share_of(key)
         return None if share is None else self._rounds[share.origin]
 
     def _dead_keys(self, share: Share) -> int:
@@ -202,7 +183,7 @@ class RegionReplication:
         self, key: bytes, mark: SessionEntry
     ) -> Mapping[str, Callable[[], Awaitable[Siblings]]]:
         """A search for each other region that may hold a session entry's dots, by region name."""
-        region_config = self._around.region_config
+        region_config = self._ctx.region.config
         if (share := region_config.share_of(key)) is None:
             return {}
         is_inner = are_inner(mark.context, self._rounds[share.origin].inner)
@@ -214,9 +195,9 @@ class RegionReplication:
         }
 
     async def _search(self, region: RegionId, request: RegionSearch) -> Siblings:
-        if not self._around.is_open(request.origin, region, [request.key]):
+        if not self._ctx.link.is_open(request.origin, region, [request.key]):
             raise NotReady("the link is closed")
-        state = decode_siblings((await self._around.link.call(region, request)).data)
+        state = decode_siblings((await self._ctx.link.call(region, request)).data)
         if roots := roots_in(state):
-            await fetch_from(self._around, region, request.origin, request.key, roots)
+            await fetch_from(self._ctx, region, request.origin, request.key, roots)
         return state

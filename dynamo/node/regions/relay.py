@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dynamo.core.ids import NodeId
 from dynamo.core.regions.region_config import NAME
 from dynamo.errors import BadRequest, NotReady
-from dynamo.node.regions.surroundings import Surroundings
+from dynamo.node.context import NodeContext
 from dynamo.node.tombstones.answers import KEYS_MAX
 from dynamo.node.tombstones.questions import Collectable, Questions
 from dynamo.node.tombstones.rounds import Round
@@ -22,10 +22,10 @@ class Relay:
             (`rollback_guard.py`).
     """
 
-    def __init__(self, around: Surroundings) -> None:
+    def __init__(self, ctx: NodeContext) -> None:
         self.is_asked = False
-        self._around = around
-        self._view = around.view
+        self._ctx = ctx
+        self._view = ctx.view
 
     async def round(self, origin: bytes) -> Clocks:
         """Read the clocks of all nodes. This also shows that they have stored this region config.
@@ -33,12 +33,12 @@ class Relay:
         Raises:
             NotReady: a node has not answered, or knows other members or another region config.
         """
-        around, view, region_config = self._around, self._view, self._around.region_config
+        ctx, view, region_config = self._ctx, self._view, self._ctx.region.config
         if origin not in region_config.shares:
             raise NotReady(f"{region_config.name} does not share it any more")
-        terms, members = around.terms(region_config.shares[origin]), view.members_hash
+        terms, members = ctx.region.terms(region_config.shares[origin]), view.members_hash
         fingerprint = view.facts.fingerprint(NAME) or b""
-        clocks = await around.ask_all(TombstoneRound())
+        clocks = await ctx.region.ask_all(TombstoneRound())
         for node, clock in clocks.items():
             if clock.members != members:
                 raise NotReady(f"{node} of {region_config.name} knows other members or shares")
@@ -49,7 +49,7 @@ class Relay:
             [*clocks],
             [clock.process for clock in clocks.values()],
             [clock.clock_ms for clock in clocks.values()],
-            round(1000 * around.stragglers_s_max),
+            round(1000 * ctx.cluster.stragglers_s_max),
         )
 
     async def ask(self, request: RegionAsk) -> Obstacles:
@@ -57,7 +57,7 @@ class Relay:
         if not len(request.nodes) == len(request.processes) == len(request.clocks_ms):
             raise BadRequest("not a clock for each node")
         if {*request.nodes} != {self._view.me, *self._view.peers()}:
-            raise NotReady(f"the members of {self._around.region_config.name} changed meanwhile")
+            raise NotReady(f"the members of {self._ctx.region.config.name} changed meanwhile")
         moments = map(Since, request.processes, request.clocks_ms)
         settled = Round(
             request.members, dict(zip(map(NodeId, request.nodes), moments, strict=True))
@@ -83,7 +83,5 @@ class Relay:
 
     def _questions(self, collectable: Sequence[Collectable], settled: Round) -> Questions:
         partitions = sorted({one.partition for one in collectable})
-        timeout_s = self._around.call_timeout_s
-        return Questions(
-            self._view, self._around.send, partitions, settled, call_timeout_s=timeout_s
-        )
+        timeout_s = self._ctx.config.replica_timeout_s
+        return Questions(self._view, self._ctx.send, partitions, settled, call_timeout_s=timeout_s)

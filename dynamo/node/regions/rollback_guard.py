@@ -17,11 +17,10 @@ from dynamo.core.regions.facts import MARKS, RollbackCounters
 from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import DynamoError
 from dynamo.node.calls import DONE
-from dynamo.node.membership.fact_store import FactStore
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.node.regions.proof import settle_s
 from dynamo.node.regions.relay import Relay
-from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.regions import StoreMarks
 
@@ -29,11 +28,11 @@ from dynamo.rpc.messages.regions import StoreMarks
 class RollbackGuard(Part):
     """Raises the mark of this region, and remembers those of the others."""
 
-    def __init__(self, around: Surroundings, relay: Relay, memory: FactStore, tasks: Tasks) -> None:
-        self._around = around
-        self._view = around.view
+    def __init__(self, ctx: NodeContext, relay: Relay, tasks: Tasks) -> None:
+        self._ctx = ctx
+        self._view = ctx.view
         self._relay = relay
-        self._memory = memory
+        self._memory = ctx.facts
         self._tasks = tasks
 
     def handlers(self) -> Handlers:
@@ -55,14 +54,14 @@ class RollbackGuard(Part):
 
     async def step(self) -> None:
         """Pause, and raise the mark if there was a round and no other node has raised it."""
-        around, facts = self._around, self._view.regions
-        before = facts.marks.stored.get(around.region_config.me, 0)
-        await asyncio.sleep(settle_s(around.stragglers_s_max) / 4)
+        ctx, facts = self._ctx, self._view.regions
+        before = facts.marks.stored.get(ctx.region.config.me, 0)
+        await asyncio.sleep(settle_s(ctx.cluster.stragglers_s_max) / 4)
         is_asked, self._relay.is_asked = self._relay.is_asked, False
-        if is_asked and facts.marks.stored.get(around.region_config.me, 0) == before:
+        if is_asked and facts.marks.stored.get(ctx.region.config.me, 0) == before:
             mark = before + 1
             try:
-                await around.ask_all(StoreMarks(RollbackCounters(own=mark).to_fact().body))
+                await ctx.region.ask_all(StoreMarks(RollbackCounters(own=mark).to_fact().body))
             except DynamoError:  # nothing is collected without that node
                 return
-            self.remember(around.region_config.me, mark)
+            self.remember(ctx.region.config.me, mark)

@@ -9,14 +9,13 @@ serving    Clients get 503 before this. A delete with a context from elsewhere c
 """
 
 import logging
-import random
 
 from msgspec.structs import replace
 
 from dynamo.core.regions.region_config import Share, Stage
 from dynamo.errors import DynamoError
+from dynamo.node.context import NodeContext
 from dynamo.node.regions.proof import SharedRounds
-from dynamo.node.regions.surroundings import Surroundings
 from dynamo.rpc.messages.regions import RegionFlush
 
 log = logging.getLogger(__name__)
@@ -25,41 +24,39 @@ log = logging.getLogger(__name__)
 class ShareJoiner:
     """Advances the stages of this region's shares."""
 
-    def __init__(self, around: Surroundings, rng: random.Random) -> None:
-        self._around = around
-        self._rng = rng
+    def __init__(self, ctx: NodeContext) -> None:
+        self._ctx = ctx
+        self._rng = ctx.rng
         self._tickets: dict[Share, int] = {}
 
     async def on_round(self, rounds: SharedRounds) -> None:
         """All linked regions of a share have just shown the same terms."""
-        share = self._around.region_config.shares[rounds.origin]
+        share = self._ctx.region.config.shares[rounds.origin]
         if share.stage is Stage.JOINING and not rounds.paused:
             await self._advance(share, Stage.FILLING)
 
     async def ask_for_barriers(self) -> None:
         """Ask the other regions to fill this one, and serve when they have."""
-        around, region_config = self._around, self._around.region_config
+        ctx, region_config = self._ctx, self._ctx.region.config
         filling = [one for one in region_config.shares.values() if one.stage is Stage.FILLING]
         self._tickets = {
             one: self._tickets.get(one) or 1 + self._rng.getrandbits(62) for one in filling
         }
-        for share, ticket in self._tickets.items() if around.is_first else ():
+        for share, ticket in self._tickets.items() if ctx.region.is_first else ():
             barrier = RegionFlush(share.origin, ticket)
             try:
-                answers = [
-                    await around.link.call(one, barrier) for one in region_config.others(share)
-                ]
+                answers = [await ctx.link.call(one, barrier) for one in region_config.others(share)]
             except DynamoError:
                 continue
             if all(answer.is_done for answer in answers):
                 await self._advance(share, Stage.SERVING)
 
     async def _advance(self, share: Share, stage: Stage) -> None:
-        region_config = self._around.region_config
+        region_config = self._ctx.region.config
         if region_config.shares.get(share.origin) == share:
             log.info(
                 "a share has advanced", extra={"share": str(share), "stage": stage.name.lower()}
             )
-            await self._around.publish(
+            await self._ctx.region.publish(
                 region_config.with_share(replace(share, stage=stage)).to_fact()
             )

@@ -21,7 +21,7 @@ import contextlib
 import enum
 import logging
 from bisect import bisect_right
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from itertools import accumulate
 
 from dynamo.core.codec import clock_of
@@ -29,16 +29,13 @@ from dynamo.core.ids import NodeId
 from dynamo.core.reports.holdings import HintsWaited
 from dynamo.errors import DynamoError, Overloaded, PeerError
 from dynamo.node.calls import Send, has
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.pacing import Pacer
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Job, Part
-from dynamo.node.stats import Counters
 from dynamo.node.sync.state_puller import UNIT_BYTES
-from dynamo.node.tasks import Tasks, woken
+from dynamo.node.tasks import woken
 from dynamo.rpc.messages.base import Done, Reply
 from dynamo.rpc.messages.replicas import ReplicaPut
 from dynamo.storage.hints.hint_format import HintRow
-from dynamo.storage.hints.hints import HintStore
 
 log = logging.getLogger(__name__)
 
@@ -71,51 +68,29 @@ class _Outcome(enum.IntEnum):
 class Handoff(Part):
     """Delivers the hints of this node."""
 
-    def __init__(
-        self,
-        view: ClusterView,
-        hints: HintStore,
-        send: Send,
-        pacer: Pacer,
-        tasks: Tasks,
-        counters: Counters,
-        *,
-        serving: Callable[[], bool],
-        delivers: bool,
-        interval_s: float,
-        replica_timeout_s: float,
-    ) -> None:
+    def __init__(self, ctx: NodeContext, send: Send) -> None:
         """Prepare the deliveries; `step` starts them.
 
         Args:
-            view: the cluster.
-            hints: the hints of this node.
+            ctx: the node.
             send: sends a request to a node, and joins the writes of one turn of the loop.
-            pacer: limits background work.
-            tasks: own the deliveries; at most one per target.
-            counters: count hints that were sent to other nodes than their target.
-            serving: whether this node has current facts. Before that it does not know the primaries
-                that replace a removed node.
-            delivers: whether hints are delivered at all.
-            interval_s: time between rounds.
-            replica_timeout_s: time limit for an answer.
         """
-        self._view = view
-        self._hints = hints
+        self._view = ctx.view
+        self._hints = ctx.stores.hints
         self._send = send
-        self._pacer = pacer
-        self._tasks = tasks
-        self._counters = counters
-        self._serving = serving
-        self._delivers = delivers
-        self._interval_s = interval_s
-        self._replica_timeout_s = replica_timeout_s
+        self._pacer = ctx.pacer
+        self._tasks = ctx.tasks
+        self._counters = ctx.counters
+        self._serving = ctx.is_serving
+        self._delivers = ctx.config.hinted_handoff
+        self._interval_s = ctx.config.handoff_interval_s
+        self._replica_timeout_s = ctx.config.replica_timeout_s
         self._delivering: set[NodeId] = set()
         # The sequence number after which the next round for a target begins, if not at the start.
         self._next: dict[NodeId, int] = {}
         self._waiters = 0
         self._wake = asyncio.Event()
-        view.on_return.append(self._wake.set)
+        ctx.view.on_return.append(self._wake.set)
 
     def jobs(self) -> Mapping[str, Job]:
         return {"handoff": self.step}

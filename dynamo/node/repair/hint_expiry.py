@@ -26,14 +26,11 @@ from typing import Final
 from dynamo.core.codec import clock_of, decode_clock
 from dynamo.core.ids import NodeId
 from dynamo.errors import Corrupted, DynamoError, Overloaded
-from dynamo.node.calls import Send, call, give
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.pacing import Pacer
+from dynamo.node.calls import call, give
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Job, Part
-from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.replicas import MISSING, ReplicaGet
 from dynamo.storage.hints.hint_format import HintRow
-from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
 
 log = logging.getLogger(__name__)
@@ -96,47 +93,19 @@ class HintAge:
 class HintExpiry(Part):
     """Drops the hints of this node that are not needed any more."""
 
-    def __init__(
-        self,
-        view: ClusterView,
-        hints: HintStore,
-        send: Send,
-        pacer: Pacer,
-        tasks: Tasks,
-        clock_s: Callable[[], float],
-        wall_ms: Callable[[], int],
-        *,
-        delivers: bool,
-        interval_s: float,
-        replica_timeout_s: float,
-        hint_age_s_max: float,
-    ) -> None:
-        """Prepare the checks; `step` starts them.
-
-        Args:
-            view: the cluster.
-            hints: the hints of this node.
-            send: sends a request to a node, also to this one.
-            pacer: limits background work.
-            tasks: own the current run; there is at most one.
-            clock_s: the loop's clock.
-            wall_ms: the wall clock, which stamps hints.
-            delivers: whether writes in hints may be sent to other nodes.
-            interval_s: time between checks.
-            replica_timeout_s: time limit for an answer.
-            hint_age_s_max: age at which hints may be dropped, once this process is as old.
-        """
-        self._view = view
-        self._hints = hints
-        self._send = send
-        self._pacer = pacer
-        self._tasks = tasks
-        self._clock_s = clock_s
-        self._wall_ms = wall_ms
-        self._delivers = delivers
-        self._interval_s = interval_s
-        self._replica_timeout_s = replica_timeout_s
-        self._age = HintAge(hint_age_s_max)
+    def __init__(self, ctx: NodeContext) -> None:
+        """Prepare the checks; `step` starts them."""
+        self._view = ctx.view
+        self._hints = ctx.stores.hints
+        self._send = ctx.send
+        self._pacer = ctx.pacer
+        self._tasks = ctx.tasks
+        self._clock_s = ctx.clock_s
+        self._wall_ms = ctx.wall_ms
+        self._delivers = ctx.config.hinted_handoff
+        self._interval_s = ctx.config.handoff_interval_s
+        self._replica_timeout_s = ctx.config.replica_timeout_s
+        self._age = HintAge(ctx.config.hint_age_s_max)
         self._sending = asyncio.Lock()  # one state at a time, because they may be large
         self._is_running = False
         self._paused_until_s = 0.0

@@ -5,7 +5,7 @@ by the callback of a commit, without tasks, which keeps a replica cheap.
 """
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from dynamo.core.codec import clock_of
 from dynamo.core.conflicts import Liveness, liveness
@@ -21,16 +21,12 @@ from dynamo.errors import (
     StorageError,
 )
 from dynamo.node.calls import DONE
-from dynamo.node.membership.refill import Refill
-from dynamo.node.ordering.acceptor import Acceptor
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, Part, answered_by
-from dynamo.node.stats import Counters
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
 from dynamo.rpc.messages.replicas import MISSING, CopyHeld, ReplicaGet, ReplicaPut
 from dynamo.rpc.server import Respond
-from dynamo.storage.hints.hints import HintStore
-from dynamo.storage.objects import ObjectStore
 
 log = logging.getLogger(__name__)
 
@@ -45,29 +41,18 @@ LOG_EVERY = 1000
 class Replica(Part):
     """The copies of this node, and the hints that it keeps for others."""
 
-    def __init__(
-        self,
-        objects: ObjectStore,
-        hints: HintStore,
-        counters: Counters,
-        wall_ms: Callable[[], int],
-        cluster_ms: Callable[[], int] | None = None,
-        *,
-        partitions: int,
-        refill: Refill | None = None,
-        acceptor: Acceptor | None = None,
-    ) -> None:
-        self.acceptor = acceptor
-        self.fetcher = objects.fetcher
-        self.chunks = objects.chunks
-        self.space = objects.space
-        self._objects = objects
-        self._hints = hints
-        self._counters = counters
-        self._wall_ms = wall_ms
-        self._cluster_ms = cluster_ms or wall_ms
-        self._partitions = partitions
-        self._refill = refill
+    def __init__(self, ctx: NodeContext) -> None:
+        self.acceptor = ctx.terms.acceptor
+        self.fetcher = ctx.stores.objects.fetcher
+        self.chunks = ctx.stores.objects.chunks
+        self.space = ctx.stores.objects.space
+        self._objects = ctx.stores.objects
+        self._hints = ctx.stores.hints
+        self._counters = ctx.counters
+        self._wall_ms = ctx.wall_ms
+        self._cluster_ms = ctx.time.now_ms
+        self._partitions = ctx.cluster.partitions
+        self._refill = ctx.stores.refill
         self._takes_writes = True
 
     def handlers(self) -> Handlers:
@@ -130,12 +115,12 @@ class Replica(Part):
 
     def check_stamp(self, key: bytes, stamp: bytes) -> None:
         """As `Acceptor.check_write`, if a write has a stamp."""
-        if stamp and self.acceptor is not None:
+        if stamp:
             self.acceptor.check_write(key, stamp)
 
     def admits(self, key: bytes, ballot: bytes) -> bool:
         """As `Acceptor.admits`, if a read has a ballot."""
-        return not ballot or (self.acceptor is not None and self.acceptor.admits(key, ballot))
+        return not ballot or self.acceptor.admits(key, ballot)
 
     def check_free_space(self, stands_in_for: NodeId, key: bytes, state: bytes) -> None:
         """Check that there is space for a hint now.
@@ -182,8 +167,7 @@ class Replica(Part):
             raise Outranked
         key, hint_for = request.key, _primary_of(request) if request.stands_in_for else None
         data = self._held(key, hint_for, request.version_only)
-        refill = None if request.stands_in_for else self._refill
-        return CopyHeld(data, refill is not None and refill.may_lack(key))
+        return CopyHeld(data, not request.stands_in_for and self._refill.may_lack(key))
 
     def own_copy(self, key: bytes, version_only: bool = False) -> bytes | None:
         """The state or the clock of a key, or `MISSING`.
@@ -191,7 +175,7 @@ class Replica(Part):
         None if the key has to be asked for by `ReplicaGet`: the answer would not count for a read,
         or would have to wait for the disk.
         """
-        if self._refill is not None and self._refill.may_lack(key):
+        if self._refill.may_lack(key):
             return None
         if self.fetcher.would_wait(key, version_only):
             return None
@@ -202,7 +186,7 @@ class Replica(Part):
 
     def own_copies(self, keys: Sequence[bytes], version_only: Sequence[bool]) -> list[bytes | None]:
         """`own_copy` for each key. The conditions that all keys share are checked once."""
-        is_plain = not self.fetcher.is_needed and (self._refill is None or self._refill.is_over)
+        is_plain = not self.fetcher.is_needed and self._refill.is_over
         if not is_plain or (states := self._objects.get_page(keys)) is None:
             return [*map(self.own_copy, keys, version_only)]
         self._counters.vnode_gets += len(keys)
@@ -246,7 +230,7 @@ class Replica(Part):
             raise BadRequest(f"a page has 1 to {KEYS_PAGE_MAX} keys, got {request.limit}")
         if request.policy not in _POLICIES:
             raise BadRequest(f"{request.policy} is not a conflict policy")
-        if self._refill and not (request.stands_in_for or self._refill.is_over):
+        if not (request.stands_in_for or self._refill.is_over):
             raise Corrupted("some keys may have been lost with the disk")
         policy, now_ms = Conflicts(request.policy), self._cluster_ms()
         try:

@@ -16,10 +16,8 @@ from dynamo.core.buckets.property_settings import DATABASES
 from dynamo.core.cluster.replica_counts import ReplicaCount
 from dynamo.core.ids import encode_bucket
 from dynamo.core.reports.keyspace import KeySample
-from dynamo.node.host import Host
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.stores import Stores
-from dynamo.storage.engine import Engine, Table
+from dynamo.node.context import NodeContext
+from dynamo.storage.engine import Table
 from dynamo.storage.records import after_prefix, partition_prefix
 
 KEYS_MAX = 2048
@@ -38,12 +36,12 @@ _Hashed = Callable[[int], tuple[list[bytes], float]]
 class KeySampler:
     """Makes this node's part of the count of each database."""
 
-    def __init__(self, view: ClusterView, engine: Engine, stores: Stores, host: Host) -> None:
-        self._view = view
-        self._engine = engine
-        self._stores = stores
-        self._clock_s = host.clock_s
-        self._cluster_ms = host.cluster_ms
+    def __init__(self, ctx: NodeContext) -> None:
+        self._view = ctx.view
+        self._engine = ctx.engine
+        self._stores = ctx.stores
+        self._clock_s = ctx.clock_s
+        self._cluster_ms = ctx.time.now_ms
         self._made: tuple[float, object, list[KeySample]] = -math.inf, None, []
 
     def samples(self) -> list[KeySample]:

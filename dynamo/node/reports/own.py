@@ -10,14 +10,10 @@ from dynamo.core.reports.key_copies import Excerpt, excerpt_of
 from dynamo.core.reports.regions import Regions
 from dynamo.core.reports.tombstones import Tombstones
 from dynamo.core.reports.vitals import RECENT_MIN, Vitals
-from dynamo.node.host import Host
+from dynamo.node.context import NodeContext
 from dynamo.node.maintenance import Maintenance
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.gate import MembershipGate
-from dynamo.node.membership.witnesses import Witnesses
 from dynamo.node.peers.links import Links
 from dynamo.node.reports.recorder import Recorder
-from dynamo.node.stores import Stores
 
 
 class OwnReports:
@@ -25,35 +21,30 @@ class OwnReports:
 
     def __init__(
         self,
-        view: ClusterView,
+        ctx: NodeContext,
         links: Links,
-        stores: Stores,
         maintenance: Maintenance,
-        gate: MembershipGate,
-        witnesses: Witnesses,
         recorder: Recorder,
-        host: Host,
         *,
-        is_serving: Callable[[], bool],
         regions: Callable[[], Regions] = Regions,
     ) -> None:
-        self._view = view
-        self._links = links
-        self._stores = stores
+        self._view = ctx.view
+        self.links = links
+        self._stores = ctx.stores
         self._maintenance = maintenance
-        self._gate = gate
-        self._witnesses = witnesses
-        self._recorder = recorder
-        self._clock_s = host.clock_s
-        self._started_s = host.clock_s()
-        self._wall_ms = host.wall_ms
-        self._cluster_ms = host.cluster_ms
-        self._is_serving = is_serving
+        self._gate = ctx.gate
+        self._witnesses = ctx.witnesses
+        self.recorder = recorder
+        self._clock_s = ctx.clock_s
+        self._started_s = ctx.clock_s()
+        self._wall_ms = ctx.wall_ms
+        self._cluster_ms = ctx.time.now_ms
+        self._is_serving = ctx.is_serving
         self._regions = regions
 
     def vitals(self) -> Vitals:
         """This node's input to the cluster's health verdict."""
-        recorder, trees = self._recorder, self._stores.trees
+        recorder, trees = self.recorder, self._stores.trees
         minute, minute_s = recorder.counted(60)
         repairs = ("read_repairs", "exchange_keys_pulled", "exchange_keys_pushed")
         expiry, refused = "certificate_expires_seconds", "certificate_files_refused"
@@ -93,7 +84,7 @@ class OwnReports:
 
     def duplicates(self) -> Mapping[NodeId, str]:
         """The node ids that a second process was seen using, with that process's address."""
-        return self._links.instances.duplicates(self._clock_s())
+        return self.links.instances.duplicates(self._clock_s())
 
     def hints(self) -> Hints:
         """The hints that this node keeps, by target."""

@@ -32,14 +32,11 @@ from dynamo.core.reports.vitals import (
     Vitals,
 )
 from dynamo.errors import DynamoError
-from dynamo.node.host import Host
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.heartbeats import Heartbeats
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, Job, Part
 from dynamo.node.reports.journal import Journal
 from dynamo.node.reports.keyspace import KeySampler
 from dynamo.node.reports.own import OwnReports
-from dynamo.node.reports.recorder import Recorder
 from dynamo.node.reports.report_requests import ANSWER_S_MAX, Inquiry
 from dynamo.node.reports.shared import SingleFlight
 from dynamo.node.reports.traffic_log import TrafficLog
@@ -63,37 +60,31 @@ class Reports(Part):
 
     def __init__(
         self,
-        view: ClusterView,
-        heartbeats: Heartbeats,
+        ctx: NodeContext,
         own: OwnReports,
-        recorder: Recorder,
-        sampler: KeySampler,
         coordinator: Coordinator,
-        host: Host,
         *,
-        cluster_name: str,
-        statistics: Callable[[], object],
         programs: Callable[[], Mapping[NodeId, Program | None]],
         move_status: Callable[[], Awaitable[MoveStatus]],
     ) -> None:
+        heartbeats, recorder, sampler = own.links.heartbeats, own.recorder, KeySampler(ctx)
         self.own = own
         self.recorder = recorder
         self.moves = SingleFlight(move_status, MOVES_FRESH_S, self.stamp)
-        self._view = view
+        self._view = ctx.view
         self._heartbeats = heartbeats
-        self._wall_ms = host.wall_ms
-        self._cluster_name = cluster_name
+        self._wall_ms = ctx.wall_ms
+        self._cluster_name = ctx.cluster.name
         self._programs = programs
-        self._journal = Journal(view, heartbeats, host.wall_ms)
-        traffic = TrafficLog(host.clock_s)
+        self._journal = Journal(ctx.view, heartbeats, ctx.wall_ms)
+        traffic = TrafficLog(ctx.clock_s)
         coordinator.on_sample.append(traffic.on_sample)
         coordinator.on_notable.append(traffic.on_notable)
-        self.inquiry = Inquiry(view, host.send, host.clock_s)
+        self.inquiry = Inquiry(ctx.view, ctx.send, ctx.clock_s)
         self.inquiry.offers |= {
             "vitals": lambda _: own.vitals(),
             "hints": lambda _: own.hints(),
             "tombstones": lambda _: own.tombstones(),
-            "stats": lambda _: statistics(),
             "history": lambda _: recorder.steps(),
             "traffic": lambda _: traffic.report(),
             "copies": own.excerpts,

@@ -20,10 +20,8 @@ from dynamo.core.metrics import Count, Metric
 from dynamo.core.receipts import encode_receipt, version_tag
 from dynamo.errors import BadRequest, DynamoError
 from dynamo.node.calls import DONE
-from dynamo.node.host import Host
-from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Asked, Handlers, Part
-from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.observers import Notable
 from dynamo.rpc.messages.replicas import ReplicaGet
 from dynamo.rpc.messages.reports import REQUEST_ID_CHARS_MAX, LogRequest
@@ -53,17 +51,12 @@ class _RunningRequest:
 class RequestLog(Part):
     """Writes the lines about single requests into this node's log."""
 
-    def __init__(
-        self,
-        view: ClusterView,
-        replica: Replica,
-        host: Host,
-    ) -> None:
-        self._view = view
-        self._replica = replica
-        self._send = host.send
-        self._clock_s = host.clock_s
-        self._stopwatch_s = host.stopwatch_s
+    def __init__(self, ctx: NodeContext) -> None:
+        self._view = ctx.view
+        self._replica = ctx.replica
+        self._send = ctx.send
+        self._clock_s = ctx.clock_s
+        self._stopwatch_s = ctx.stopwatch_s
         # By task: a context variable would pass into the jobs and timers that a request starts.
         self._running: dict[object, _RunningRequest] = {}
         self._second = 0

@@ -5,17 +5,15 @@ import sys
 from collections import Counter
 from collections.abc import Sequence
 from importlib.metadata import version
-from pathlib import Path
 from typing import Final
 
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.metrics import Metric, named
-from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.context import NodeContext
 from dynamo.node.peers.links import Links
 from dynamo.node.reports.last_minute import LastMinute
 from dynamo.node.reports.machine import machine_metrics
 from dynamo.node.reports.recorder import Recorder
-from dynamo.node.stats import Stats
 from dynamo.version import VERSION
 
 RIAK_VERSION = "3.0.16"
@@ -70,16 +68,14 @@ class Statistics:
         last_minute: its `look` must be called at least once a second.
     """
 
-    def __init__(
-        self, view: ClusterView, links: Links, stats: Stats, recorder: Recorder, data_dir: Path
-    ) -> None:
+    def __init__(self, ctx: NodeContext, links: Links, recorder: Recorder) -> None:
         self.metrics: list[Metric] = []
         self.last_minute = LastMinute((), _RECENT)
-        self._view = view
+        self._view = ctx.view
         self._links = links
-        self._stats = stats
+        self._stats = ctx.stats
         self._recorder = recorder
-        self._data_dir = data_dir
+        self._data_dir = ctx.config.data_dir
         self._owned: tuple[Ring, str] | None = None
 
     def add(self, metrics: Sequence[Metric]) -> None:

@@ -30,9 +30,9 @@ from dynamo.core.metrics import Count, Metric
 from dynamo.core.quorum import WriteQuorum
 from dynamo.core.siblings import Heads
 from dynamo.errors import CodecError, DynamoError, OutcomeUnknown, QuorumError
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Part
 from dynamo.node.requests.collections.member_reads import MemberReads
-from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.flushed import retry_flushed
 from dynamo.node.requests.key_request import AnyKeyRequest, Reason
 from dynamo.node.requests.observers import Observers
@@ -66,21 +66,21 @@ class Batcher(Part):
 
     def __init__(
         self,
-        env: Environment,
+        ctx: NodeContext,
         versions: VersionGenerator,
         contexts: WholeContexts,
         searching: SessionSearch,
         observers: Observers,
     ) -> None:
-        self._env = env
+        self._ctx = ctx
         self._observers = observers
-        self._bytes_max = min(BATCHED_BYTES_MAX, env.state_bytes_max)
-        self._reads = ReadBatches(env, self._were_read, self._fall_back)
-        self._writes = WriteBatches(env, versions, self._accept, self._fall_back)
-        self._forwarding = WriteForwarder(env, self._accept, self._fall_back)
-        self._reader = Reader(env, searching)
-        self.members = MemberReads(env)
-        self.writer = Writer(env, self._reader, self._writes, self._forwarding, contexts)
+        self._bytes_max = min(BATCHED_BYTES_MAX, ctx.config.siblings_bytes_max)
+        self._reads = ReadBatches(ctx, self._were_read, self._fall_back)
+        self._writes = WriteBatches(ctx, versions, self._accept, self._fall_back)
+        self._forwarding = WriteForwarder(ctx, self._accept, self._fall_back)
+        self._reader = Reader(ctx, searching)
+        self.members = MemberReads(ctx)
+        self.writer = Writer(ctx, self._reader, self._writes, self._forwarding, contexts)
         self._open: list[AnyKeyRequest] = []
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_closed = False
@@ -100,9 +100,9 @@ class Batcher(Part):
 
     def begin(self, request: AnyKeyRequest) -> None:
         """Add a key request to the batch of this turn."""
-        request.began_s = self._env.stopwatch_s()
+        request.began_s = self._ctx.stopwatch_s()
         if not self._open:
-            self._env.loop.call_soon(self._begin_open)
+            self._ctx.loop.call_soon(self._begin_open)
         self._open.append(request)
 
     async def close(self) -> None:
@@ -116,14 +116,14 @@ class Batcher(Part):
     # -- batches -----------------------------------------------------------------------------------
 
     def _begin_open(self) -> None:
-        requests, self._open, fetcher = self._open, [], self._env.replica.fetcher
+        requests, self._open, fetcher = self._open, [], self._ctx.replica.fetcher
         self._observers.began(requests)
         for start in range(0, len(requests), BATCH_KEYS_MAX):
             batch = requests[start : start + BATCH_KEYS_MAX]
             if fetcher.is_cold:
                 keys, patient_s = (
                     [request.encoded for request in batch],
-                    self._env.loop.time() + COLD_S_MAX,
+                    self._ctx.loop.time() + COLD_S_MAX,
                 )
                 until_s = min(patient_s, *(request.deadline_s for request in batch))
                 writes = any(request.change is not None for request in batch)
@@ -148,9 +148,9 @@ class Batcher(Part):
 
     def _is_for_here(self, request: AnyKeyRequest, change: Store | Update) -> bool:
         """Whether a write stays in this batch. Otherwise it is forwarded or falls back."""
-        env, quorum = self._env, request.write
-        route = env.view.route(request.encoded, quorum.n, sloppy=quorum.sloppy)
-        is_coordinator, why = route.is_coordinator(env.me), None
+        ctx, quorum = self._ctx, request.write
+        route = ctx.view.route(request.encoded, quorum.n, sloppy=quorum.sloppy)
+        is_coordinator, why = route.is_coordinator(ctx.me), None
         if _size_bytes(change) > self._bytes_max:
             why = Reason.LARGE
         elif request.forwarded is not None and (
@@ -158,21 +158,21 @@ class Batcher(Part):
         ):
             why = Reason.PLACEMENT
         elif request.is_ordered or not is_coordinator:
-            if before := coordinators_before(env.me, route):
+            if before := coordinators_before(ctx.me, route):
                 self._forwarding.begin(request, route, before[0])
                 return False
             why = None if is_coordinator else Reason.PLACEMENT
         if why := why or _obstacle(route, quorum, change):
             self._fall_back(request, why)
             return False
-        if not ordered.take_ballot(env, request):
+        if not ordered.take_ballot(ctx, request):
             self._fall_back(request, Reason.TERM)
             return False
         request.route = route
         if isinstance(change, Store):
-            request.sends_until_s = env.loop.time() + env.stragglers_s_max
+            request.sends_until_s = ctx.loop.time() + ctx.cluster.stragglers_s_max
         else:
-            updater.begin_read(env, request)
+            updater.begin_read(ctx, request)
         return True
 
     def _were_read(self, requests: list[AnyKeyRequest]) -> None:
@@ -200,13 +200,13 @@ class Batcher(Part):
         if len(requests) > LARGE_UPDATES_MAX:
             large = (at for at, request in enumerate(requests) if roots_in(request.state))
             if stop := next(islice(large, LARGE_UPDATES_MAX, None), None):
-                self._env.loop.call_soon(self._begin_updates, requests[stop:])
+                self._ctx.loop.call_soon(self._begin_updates, requests[stop:])
                 requests = requests[:stop]
         self._writes.begin(requests)
 
     def _may_settle(self, request: AnyKeyRequest) -> bool:
         try:
-            return updater.may_settle(self._env, request)
+            return updater.may_settle(self._ctx, request)
         except CodecError:  # the slow path raises this error again
             return True
 
@@ -218,7 +218,7 @@ class Batcher(Part):
 
     def _fall_back(self, request: AnyKeyRequest, why: Reason) -> None:
         self._fallbacks[why] += 1
-        request.task = task = self._env.loop.create_task(self._slow_path(request), name="job")
+        request.task = task = self._ctx.loop.create_task(self._slow_path(request), name="job")
         self._tasks.add(task)
         task.add_done_callback(partial(self._ended_slow_path, request))
         if self._is_closed or request.on_done is None:
@@ -248,8 +248,8 @@ class Batcher(Part):
         self._end([request])
 
     def _end(self, requests: list[AnyKeyRequest]) -> None:
-        if self._env.view.generations.known:
-            retry_flushed(self._env.view.generations, requests)
+        if self._ctx.view.generations.known:
+            retry_flushed(self._ctx.view.generations, requests)
         for request in requests:
             if request.term is not None:
                 ordered.release(request)

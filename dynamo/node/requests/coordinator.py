@@ -9,7 +9,6 @@ says how. Arguments that all key requests have:
 """
 
 import asyncio
-from collections.abc import Callable
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
@@ -35,8 +34,8 @@ from dynamo.core.siblings import Context, Siblings
 from dynamo.core.touches import touch_until
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError, NotReady, QuorumError
+from dynamo.node.context import NodeContext
 from dynamo.node.requests.batcher import Batcher
-from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest
 from dynamo.node.requests.observers import Notable, Observers
 from dynamo.node.requests.reads.session_search import SessionSearch
@@ -97,28 +96,25 @@ class Coordinator:
 
     def __init__(
         self,
-        env: Environment,
+        ctx: NodeContext,
         versions: VersionGenerator,
         contexts: WholeContexts,
         searching: SessionSearch,
         observers: Observers,
-        wall_ms: Callable[[], int],
-        *,
-        is_serving: Callable[[], bool],
     ) -> None:
-        self._env = env
-        self._regions = env.view.regions
-        self._clock_s = env.loop.time
-        self._wall_ms = wall_ms
+        self._ctx = ctx
+        self._regions = ctx.view.regions
+        self._clock_s = ctx.loop.time
+        self._wall_ms = ctx.wall_ms
         self._observers = observers
         self.on_notable, self.on_sample = observers.on_notable, observers.on_sample
-        self.batcher = Batcher(env, versions, contexts, searching, observers)
+        self.batcher = Batcher(ctx, versions, contexts, searching, observers)
         self._begin = self.batcher.begin
-        self.forwarded = ForwardedWrites(env, self._begin, is_serving)
+        self.forwarded = ForwardedWrites(ctx, self._begin, ctx.is_serving)
 
     def _encoded(self, key: Key) -> bytes:
         """Encode a key. Raises `NotReady` while its bucket is being copied to this region."""
-        encoded = self._env.view.generations.encode(key)
+        encoded = self._ctx.view.generations.encode(key)
         if self._regions.region_config.closed:
             self._regions.check_serves(encoded)
         return encoded
@@ -203,18 +199,18 @@ class Coordinator:
             OutcomeUnknown: also if an operation with one winner was contested.
             RequestError: as for `get` and `put`, or no replica has seen the update's context.
         """
-        self._env.view.require(Feature.DATA_TYPES)
+        self._ctx.view.require(Feature.DATA_TYPES)
         encoded, until_s = self._encoded(key), self._clock_s() + timeout_s
         if self._regions.fenced and not all(
             type(one) is Script and one.is_read_only for one in update.operations
         ):
             self._regions.check_takes_writes(encoded)
-        level = self._env.view.level
+        level = self._ctx.view.level
         if self._regions.region_config.prefixes and any(
             is_claim(one, level) for one in update.operations
         ):
             self._regions.check_claims(encoded)
-        modes = self._env.modes
+        modes = self._ctx.modes
         if (strict := modes.strict.get(key[:2])) is not None and write.n != strict.n_val:
             read, write = strict.read_quorum(), strict.write_quorum()  # majorities of all replicas
         read, write = quorums_for(update, read, write)
@@ -246,7 +242,7 @@ class Coordinator:
             NotReady: no primary that can be reached holds the key's newest value; definite.
             RequestError: as for `get` and `put`.
         """
-        sure_ms, deadline_s = self._env.time.sure_ms, self._clock_s() + timeout_s
+        sure_ms, deadline_s = self._ctx.time.sure_ms, self._clock_s() + timeout_s
         pauses_s, update = list(TOUCH_PAUSES_S), Update((touch_from_now(expires_at_ms, sure_ms()),))
 
         def terms() -> dict[str, Any]:
@@ -298,7 +294,7 @@ class Coordinator:
         Raises:
             RequestError: as for `get` and `put`.
         """
-        env, writer, deadline_s = self._env, self.batcher.writer, self._clock_s() + timeout_s
+        ctx, writer, deadline_s = self._ctx, self.batcher.writer, self._clock_s() + timeout_s
         existed = has_primaries = True
         encoded = self._encoded(key)
 
@@ -316,7 +312,7 @@ class Coordinator:
             try:
                 writer.check_reachable(key, write, trace)
             except QuorumError as error:
-                env.counters.writes_unmet += 1
+                ctx.counters.writes_unmet += 1
                 if self._observers.allows(error):
                     task = asyncio.current_task()
                     self._observers.report(Notable(key, "delete", 0.0, error, Receipt(), task))
@@ -326,19 +322,19 @@ class Coordinator:
             if not (wins or is_live(state)):
                 return Deleted(False, not has_primaries)
             context = state.context()
-            existed = is_live(state) and not is_dead(encode_siblings(state), env.cluster_ms())
+            existed = is_live(state) and not is_dead(encode_siblings(state), ctx.time.now_ms())
             if holds_datatype(state):
                 seen, is_typed = state.seen(), True
-                existed = content_of(values_of(state), env.cluster_ms()) is not None
-        elif conflicts is Conflicts.SIBLINGS and env.view.level >= Feature.DATA_TYPES.level:
+                existed = content_of(values_of(state), ctx.time.now_ms()) is not None
+        elif conflicts is Conflicts.SIBLINGS and ctx.view.level >= Feature.DATA_TYPES.level:
             seen = await writer.whole(encoded, context, write, deadline_s)
         deleted = Deleted(existed, not (existed or has_primaries))
         update = Update((Delete(),), dict(seen) if seen else None)
         if wins:
             await self.update(key, update, read, write, **terms())
             return deleted
-        is_strict = key[:2] in env.modes.strict
-        if seen and (is_strict or (is_typed and keeps_resets(env, encoded, read, write))):
+        is_strict = key[:2] in ctx.modes.strict
+        if seen and (is_strict or (is_typed and keeps_resets(ctx, encoded, read, write))):
             try:
                 _, [result], _ = await self.update(key, update, read, write, **terms())
                 if result.refusal is None:

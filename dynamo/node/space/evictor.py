@@ -33,10 +33,8 @@ from dynamo.core.ids import ACTOR_BYTES, Actor, NodeId, decode_key
 from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.errors import DynamoError, PeerError
 from dynamo.node.calls import call, call_all, held_clock
-from dynamo.node.host import Host
-from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.context import NodeContext
 from dynamo.node.space.victims import SMALL_BYTES, Victim, Victims
-from dynamo.node.stores import Stores
 from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet, ReplicaPut
 
 ASK_S_MAX: Final = 0.5
@@ -65,14 +63,12 @@ class _Commits:
 class Evictor:
     """Replaces expired and evicted values by tombstones."""
 
-    def __init__(
-        self, view: ClusterView, stores: Stores, host: Host, victims: Victims, timeout_s: float
-    ) -> None:
-        self._view = view
-        self._stores = stores
-        self._host = host
+    def __init__(self, ctx: NodeContext, victims: Victims) -> None:
+        self._view = ctx.view
+        self._stores = ctx.stores
+        self._ctx = ctx
         self._victims = victims
-        self._timeout_s = timeout_s
+        self._timeout_s = ctx.config.replica_timeout_s
         self._silent_until_s: dict[NodeId, float] = {}
 
     async def replace(self, victims: Sequence[Victim], *, evicts_small: bool) -> bool:
@@ -95,7 +91,7 @@ class Evictor:
 
     async def _clocks_of(self, key: bytes) -> dict[NodeId, bytes] | None:
         """The other primaries' clocks of a key; None if too few of the reachable ones answer."""
-        now_s, others = self._host.clock_s(), self._others(key)
+        now_s, others = self._ctx.clock_s(), self._others(key)
         quick = [node for node in others if self._silent_until_s.get(node, 0) <= now_s]
         clocks = await self._ask(quick, key, min(self._timeout_s, ASK_S_MAX))
         if not self._are_enough(key, clocks.keys()):
@@ -114,23 +110,23 @@ class Evictor:
         return all(2 * len(nodes & {view.me, *told}) > len(nodes) for nodes in sets)
 
     async def _ask(self, nodes: list[NodeId], key: bytes, timeout_s: float) -> dict[NodeId, bytes]:
-        host, request = self._host, ReplicaGet(key, "", True)
-        replies = await call_all(host.send, dict.fromkeys(nodes, request), timeout_s)
+        ctx, request = self._ctx, ReplicaGet(key, "", True)
+        replies = await call_all(ctx.send, dict.fromkeys(nodes, request), timeout_s)
         for node, reply in replies.items():
             if isinstance(reply, PeerError):
-                self._silent_until_s[node] = host.clock_s() + SILENT_S
+                self._silent_until_s[node] = ctx.clock_s() + SILENT_S
         return {node: reply.data for node, reply in replies.items() if isinstance(reply, CopyHeld)}
 
     async def _merged(self, key: bytes, clocks: Mapping[NodeId, bytes]) -> Siblings:
         """The merge of what this node and the nodes in `clocks` hold of a key."""
         fetcher, theirs = self._stores.objects.fetcher, EMPTY
         if fetcher.would_wait(key):
-            await fetcher.fetched([key], self._host.clock_s() + self._timeout_s)
+            await fetcher.fetched([key], self._ctx.clock_s() + self._timeout_s)
         merged = self._stores.known(key)
         for node, clock in clocks.items():
             if not merged.clock().covers(held_clock(clock)):
                 request = ReplicaGet(key, "", False)
-                held = await call(self._host.send, node, request, self._timeout_s)
+                held = await call(self._ctx.send, node, request, self._timeout_s)
                 theirs = theirs.merge(decode_siblings(held.data))
                 merged = self._stores.known(key).merge(theirs)
         return merged
@@ -156,17 +152,17 @@ class Evictor:
         if not merged.clock().covers(own.clock()):
             return
         if is_live(merged):
-            counters, is_evicted = self._host.counters, not is_dead(state, self._host.cluster_ms())
+            counters, is_evicted = self._ctx.counters, not is_dead(state, self._ctx.time.now_ms())
             state = self._write(key, merged, commits, has_copy=not own.is_empty)
             counters.evicted_keys += is_evicted
             counters.expired_keys_replaced += not is_evicted
             for node in self._others(key):
-                self._host.send(node, ReplicaPut(key, state, ""), self._timeout_s, _ignore)
+                self._ctx.send(node, ReplicaPut(key, state, ""), self._timeout_s, _ignore)
         elif is_live(own):  # another node has written the tombstone
             commits.begin(partial(objects.merge, key, state))
         for target in sorted(hints.targets()):
             if is_live(decode_siblings(hints.get(target, key) or b"")):
-                commits.begin(partial(hints.merge, target, key, state, self._host.wall_ms()))
+                commits.begin(partial(hints.merge, target, key, state, self._ctx.wall_ms()))
 
     def _write(self, key: bytes, merged: Siblings, commits: _Commits, *, has_copy: bool) -> bytes:
         """Give the tombstone its dot. Returns the encoded state."""
@@ -182,7 +178,7 @@ class Evictor:
         if has_copy:
             return commits.begin(partial(self._stores.objects.write_batch, [(key, update)]))[0]
         # A hint may lack earlier dots of this node's actor (`core/actors.py`).
-        return encode_siblings(update(EMPTY, Actor(self._host.rng.randbytes(ACTOR_BYTES)), 0))
+        return encode_siblings(update(EMPTY, Actor(self._ctx.rng.randbytes(ACTOR_BYTES)), 0))
 
 
 def _ignore(_node: NodeId, _reply: object) -> None:

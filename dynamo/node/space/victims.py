@@ -9,8 +9,7 @@ not depend on the size of the store. Buckets of both policies lose the same frac
 
 import asyncio
 import math
-import random
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from typing import Final, NamedTuple
 
 from dynamo.core.buckets.eviction import Eviction
@@ -19,8 +18,7 @@ from dynamo.core.datatypes.updates import SETTLED_MS
 from dynamo.core.deaths import death_ms
 from dynamo.core.ids import decode_key, prefixes_of
 from dynamo.errors import CodecError, Corrupted
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.stores import Stores
+from dynamo.node.context import NodeContext
 from dynamo.storage.records import CUT_BYTES, after_prefix, partition_prefix
 
 SMALL_BYTES: Final = 192
@@ -68,13 +66,11 @@ class _Lowest:
 class Victims:
     """Finds the victims among the copies and hints of one node."""
 
-    def __init__(
-        self, view: ClusterView, stores: Stores, passed_ms: Callable[[], int], rng: random.Random
-    ) -> None:
-        self._view = view
-        self._stores = stores
-        self._passed_ms = passed_ms
-        self._rng = rng
+    def __init__(self, ctx: NodeContext) -> None:
+        self._view = ctx.view
+        self._stores = ctx.stores
+        self._passed_ms = ctx.time.passed_ms
+        self._rng = ctx.rng
 
     def expired_by_ms(self) -> int:
         """An instant whose expiries are final: no extension of them can still be acknowledged."""

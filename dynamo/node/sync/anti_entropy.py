@@ -13,8 +13,7 @@ which it arrives. Collecting deleted keys relies on this: no old state may be ke
 import asyncio
 import contextlib
 import logging
-import random
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 from dynamo.core.ids import NodeId
 from dynamo.core.siblings import Clock
@@ -27,11 +26,9 @@ from dynamo.errors import (
     PeerError,
     StorageError,
 )
-from dynamo.node.calls import Send, call, checked, give, held_clock
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.pacing import Pacer
+from dynamo.node.calls import call, checked, give, held_clock
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Job, Part
-from dynamo.node.stats import Counters
 from dynamo.node.sync.comparison import ANY_N, Ask, Difference, TreeAnswers, TreeComparison
 from dynamo.node.sync.inflow import QUIET_S
 from dynamo.node.sync.state_puller import StatePuller
@@ -39,8 +36,6 @@ from dynamo.node.tasks import woken
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.replicas import ReplicaGet
 from dynamo.rpc.messages.sync import ListTreeKeys, ReadTrees, TreeDigests
-from dynamo.storage.objects import ObjectStore
-from dynamo.storage.trees import MerkleTrees
 
 log = logging.getLogger(__name__)
 
@@ -57,40 +52,25 @@ EXCHANGE_S_MAX = 60.0
 class AntiEntropy(Part):
     """Compares this node with its peers."""
 
-    def __init__(
-        self,
-        view: ClusterView,
-        trees: MerkleTrees,
-        answers: TreeAnswers,
-        objects: ObjectStore,
-        pulling: StatePuller,
-        send: Send,
-        pacer: Pacer,
-        counters: Counters,
-        rng: random.Random,
-        *,
-        is_serving: Callable[[], bool],
-        interval_s: float,
-        call_timeout_s: float,
-    ) -> None:
-        self._view = view
-        self._trees = trees
+    def __init__(self, ctx: NodeContext, answers: TreeAnswers, pulling: StatePuller) -> None:
+        self._view = ctx.view
+        self._trees = ctx.stores.trees
         self._answers = answers
-        self._objects = objects
+        self._objects = ctx.stores.objects
         self._pulling = pulling
-        self._send = send
-        self._pacer = pacer
-        self._counters = counters
-        self._rng = rng
-        self._is_serving = is_serving
-        self._interval_s = interval_s
-        self._call_timeout_s = call_timeout_s
+        self._send = ctx.send
+        self._pacer = ctx.pacer
+        self._counters = ctx.counters
+        self._rng = ctx.rng
+        self._is_serving = ctx.is_serving
+        self._interval_s = ctx.config.anti_entropy_interval_s
+        self._call_timeout_s = ctx.config.replica_timeout_s
         self._wake = asyncio.Event()
         self._reachable: set[NodeId] = set()
         self._due: list[NodeId] = []
         self._last_peer = NodeId("")
-        view.on_return.append(self._wake.set)
-        view.on_placement.append(self._on_placement)
+        ctx.view.on_return.append(self._wake.set)
+        ctx.view.on_placement.append(self._on_placement)
 
     def jobs(self) -> Mapping[str, Job]:
         return {"anti-entropy": self.step}

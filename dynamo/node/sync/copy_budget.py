@@ -8,8 +8,7 @@ move, so a node is being refilled, or it has too few live replicas.
 import asyncio
 from typing import Final
 
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.pacing import Pacer
+from dynamo.node.context import NodeContext
 from dynamo.node.sync.state_puller import PAUSE_S_MAX, UNIT_BYTES
 
 PAGE_BYTES_MAX: Final = 2**20
@@ -25,10 +24,10 @@ PAGE_BYTES_MIN: Final = 64 * 1024
 class CopyBudget:
     """The pacer, as copies of partitions use it."""
 
-    def __init__(self, view: ClusterView, pacer: Pacer, *, refill_bytes_per_s_min: int) -> None:
-        self._view = view
-        self._pacer = pacer
-        self._refill_rate_min = refill_bytes_per_s_min / UNIT_BYTES
+    def __init__(self, ctx: NodeContext) -> None:
+        self._view = ctx.view
+        self._pacer = ctx.pacer
+        self._refill_rate_min = ctx.config.refill_bytes_per_s_min / UNIT_BYTES
 
     @property
     def has_clients(self) -> bool:

@@ -8,7 +8,6 @@ all replicas must have at the second.
 
 import asyncio
 import contextlib
-import random
 from collections.abc import Mapping, Sequence
 
 from dynamo.core.ids import NodeId, decode_key
@@ -19,8 +18,8 @@ from dynamo.core.reports.divergence import Divergence as DivergenceReport
 from dynamo.core.reports.fields import name_of
 from dynamo.core.siblings import Clock
 from dynamo.errors import DeadlineExceeded, DynamoError
-from dynamo.node.calls import Send, call, held_clock
-from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.calls import call, held_clock
+from dynamo.node.context import NodeContext
 from dynamo.node.sync.comparison import (
     ANY_N,
     NODES_MAX,
@@ -33,7 +32,6 @@ from dynamo.node.sync.comparison import (
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.replicas import MISSING, ReplicaGet
 from dynamo.rpc.messages.sync import ListTreeKeys, ReadTrees, TreeDigests
-from dynamo.storage.trees import MerkleTrees
 
 READ_AGAIN_S = 1.0
 
@@ -51,20 +49,12 @@ _Roots = dict[int, dict[NodeId, int]]
 class DivergenceChecker:
     """Compares all replicas on request."""
 
-    def __init__(
-        self,
-        view: ClusterView,
-        trees: MerkleTrees,
-        send: Send,
-        rng: random.Random,
-        *,
-        call_timeout_s: float,
-    ) -> None:
-        self._view = view
-        self._trees = trees
-        self._send = send
-        self._rng = rng
-        self._call_timeout_s = call_timeout_s
+    def __init__(self, ctx: NodeContext) -> None:
+        self._view = ctx.view
+        self._trees = ctx.stores.trees
+        self._send = ctx.send
+        self._rng = ctx.rng
+        self._call_timeout_s = ctx.config.replica_timeout_s
 
     async def report(self, *, keys_max: int, timeout_s: float) -> DivergenceReport:
         """Compare all partitions now.

@@ -26,17 +26,13 @@ from dynamo.core.ids import NodeId
 from dynamo.core.metrics import Gauge, Metric
 from dynamo.errors import DynamoError, NotReady, Overloaded, PeerError, ProtocolError, StorageError
 from dynamo.node.calls import call, committed, give
-from dynamo.node.host import Host
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.pacing import Pacer
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Asked, Handlers, Job, Part, answered_by
 from dynamo.node.sync.partition_pages import held_digests, root_of
 from dynamo.node.sync.primaries import primaries_of
 from dynamo.rpc.messages.sync import DigestsHeld, ReadDigests, ReadRoot
-from dynamo.storage.objects import ObjectStore
 from dynamo.storage.ranges import DROP_KEYS_MAX, Range, drop_page, range_of
 from dynamo.storage.records import partition_prefix
-from dynamo.storage.trees import MerkleTrees
 
 log = logging.getLogger(__name__)
 
@@ -56,34 +52,23 @@ class Orphans(Part):
         obstacle: why orphans that were due were kept in the last round; "" if none were.
     """
 
-    def __init__(
-        self,
-        view: ClusterView,
-        trees: MerkleTrees,
-        objects: ObjectStore,
-        host: Host,
-        pacer: Pacer,
-        *,
-        keep_s: float,
-        call_timeout_s: float,
-        page_bytes_max: int,
-    ) -> None:
+    def __init__(self, ctx: NodeContext, *, keep_s: float, page_bytes_max: int) -> None:
         self.obstacle = ""
-        self._view = view
-        self._trees = trees
-        self._objects = objects
-        self._send = host.send
-        self._pacer = pacer
-        self._counters = host.counters
-        self._call_timeout_s = call_timeout_s
+        self._view = ctx.view
+        self._trees = ctx.stores.trees
+        self._objects = ctx.stores.objects
+        self._send = ctx.send
+        self._pacer = ctx.pacer
+        self._counters = ctx.counters
+        self._call_timeout_s = ctx.config.replica_timeout_s
         self._bytes_max = page_bytes_max // 2
-        self._clock_s = host.clock_s
+        self._clock_s = ctx.clock_s
         self._dropping: set[int] = set()  # partitions whose drop is not committed yet
         self._refusal = ""
         self._aged_epoch = 1
         self._ageing: deque[tuple[float, int]] = deque()  # (orphans kept until, epoch)
-        view.on_placement.append(
-            lambda: self._ageing.append((host.clock_s() + keep_s, view.ring.epoch))
+        ctx.view.on_placement.append(
+            lambda: self._ageing.append((ctx.clock_s() + keep_s, ctx.view.ring.epoch))
         )
 
     def handlers(self) -> Handlers:

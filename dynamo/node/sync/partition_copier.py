@@ -16,19 +16,16 @@ from typing import Final
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import NotReady, ProtocolError
-from dynamo.node.calls import Send, call, committed
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.ordering.acceptor import Acceptor
+from dynamo.node.calls import call, committed
+from dynamo.node.context import NodeContext
 from dynamo.node.sync.copy_budget import CopyBudget
 from dynamo.node.sync.partition_pages import PAGE_KEYS_MAX, held_digests, root_of
 from dynamo.node.sync.primaries import are_held_here
 from dynamo.node.sync.range_streamer import RangeStreamer, range_to_stream
 from dynamo.node.sync.state_puller import StatePuller
 from dynamo.rpc.messages.sync import ListPartition, PartitionPage, ReadRange
-from dynamo.storage.objects import ObjectStore
 from dynamo.storage.ranges import Range, range_of
 from dynamo.storage.records import partition_prefix
-from dynamo.storage.trees import MerkleTrees
 
 PARTITIONS_AT_ONCE: Final = 3
 """How many partitions are copied concurrently. Each has one page in memory."""
@@ -55,27 +52,17 @@ class PartitionCopier:
     """Copies a partition page by page."""
 
     def __init__(
-        self,
-        view: ClusterView,
-        trees: MerkleTrees,
-        objects: ObjectStore,
-        pulling: StatePuller,
-        streaming: RangeStreamer,
-        budget: CopyBudget,
-        acceptor: Acceptor,
-        send: Send,
-        *,
-        call_timeout_s: float,
+        self, ctx: NodeContext, pulling: StatePuller, streaming: RangeStreamer, budget: CopyBudget
     ) -> None:
-        self._view = view
-        self._trees = trees
-        self._objects = objects
+        self._view = ctx.view
+        self._trees = ctx.stores.trees
+        self._objects = ctx.stores.objects
         self._pulling = pulling
         self._streaming = streaming
         self._budget = budget
-        self._acceptor = acceptor
-        self._send = send
-        self._call_timeout_s = call_timeout_s
+        self._acceptor = ctx.terms.acceptor
+        self._send = ctx.send
+        self._call_timeout_s = ctx.config.replica_timeout_s
 
     async def copy(
         self,

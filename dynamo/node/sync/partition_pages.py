@@ -6,6 +6,7 @@ from operator import xor
 from typing import Final
 
 from dynamo.errors import BadRequest, DynamoError, NotReady, StorageError
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.node.sync.copy_budget import CopyBudget
 from dynamo.rpc.messages.sync import ListPartition, PartitionPage
@@ -19,12 +20,10 @@ PAGE_KEYS_MAX: Final = 256
 class Inventory(Part):
     """Lists the keys of a partition with their digests."""
 
-    def __init__(
-        self, trees: MerkleTrees, budget: CopyBudget, *, partitions: int, page_bytes_max: int
-    ) -> None:
-        self._trees = trees
+    def __init__(self, ctx: NodeContext, budget: CopyBudget, *, page_bytes_max: int) -> None:
+        self._trees = ctx.stores.trees
         self._budget = budget
-        self._partitions = partitions
+        self._partitions = ctx.cluster.partitions
         self._page_bytes_max = page_bytes_max
 
     def handlers(self) -> Handlers:

@@ -13,7 +13,7 @@ from typing import Final
 
 from dynamo.core.ids import NodeId, prefixes_of
 from dynamo.errors import DynamoError, ProtocolError
-from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.node.sync.copy_budget import (
     BUSY_PAGE_BYTES_MAX,
@@ -26,7 +26,6 @@ from dynamo.node.sync.state_puller import StatePuller, state_units
 from dynamo.rpc.messages.replicas import MISSING
 from dynamo.rpc.messages.sync import RangePage, ReadRange
 from dynamo.storage.engine import KEY_BYTES_MAX
-from dynamo.storage.objects import ObjectStore
 from dynamo.storage.ranges import Range
 from dynamo.storage.records import (
     PARTITION_BYTES,
@@ -72,20 +71,12 @@ def range_to_stream(partition: int, sample: Iterable[tuple[bytes, bool]]) -> Ran
 class RangeStreamer(Part):
     """Fetches ranges from peers, and answers their requests for ranges."""
 
-    def __init__(
-        self,
-        view: ClusterView,
-        objects: ObjectStore,
-        pulling: StatePuller,
-        budget: CopyBudget,
-        *,
-        message_bytes_max: int,
-    ) -> None:
-        self._view = view
-        self._objects = objects
+    def __init__(self, ctx: NodeContext, pulling: StatePuller, budget: CopyBudget) -> None:
+        self._view = ctx.view
+        self._objects = ctx.stores.objects
         self._pulling = pulling
         self._budget = budget
-        self._page_bytes_max = min(PAGE_BYTES_MAX, message_bytes_max // 2)
+        self._page_bytes_max = min(PAGE_BYTES_MAX, ctx.config.siblings_bytes_max // 2)
         self._asked_bytes = PAGE_BYTES_MIN  # doubles with each page that arrives
 
     def handlers(self) -> Handlers:

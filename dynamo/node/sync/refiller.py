@@ -10,11 +10,8 @@ from typing import Final
 from dynamo.core.ids import NodeId
 from dynamo.core.metrics import Gauge, Metric
 from dynamo.errors import DynamoError
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.refill import Refill
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Job, Part
-from dynamo.node.stats import Counters
-from dynamo.node.sync.inflow import Inflow
 from dynamo.node.sync.pace import RefillMeter
 from dynamo.node.sync.partition_copier import PARTITIONS_AT_ONCE, CopyCursor, PartitionCopier
 
@@ -43,21 +40,13 @@ class _PartitionRefill:
 class Refiller(Part):
     """Copies from the remaining sources of a `Refill`, and reports each finished one to it."""
 
-    def __init__(
-        self,
-        view: ClusterView,
-        refill: Refill,
-        inflow: Inflow,
-        copier: PartitionCopier,
-        meter: RefillMeter,
-        counters: Counters,
-    ) -> None:
-        self._view = view
-        self._refill = refill
-        self._inflow = inflow
+    def __init__(self, ctx: NodeContext, copier: PartitionCopier, meter: RefillMeter) -> None:
+        self._view = ctx.view
+        self._refill = ctx.stores.refill
+        self._inflow = ctx.stores.inflow
         self._copier = copier
         self._meter = meter
-        self._counters = counters
+        self._counters = ctx.counters
         self._partitions: dict[int, _PartitionRefill] = {}
 
     def jobs(self) -> Mapping[str, Job]:

@@ -15,15 +15,13 @@ from typing import Final
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import ChunksMissing, Corrupted, DynamoError, ProtocolError
-from dynamo.node.calls import Send, checked
-from dynamo.node.chunks.copier import ChunkCopier
+from dynamo.node.calls import checked
 from dynamo.node.chunks.pulled_heads import PulledHeads
-from dynamo.node.pacing import Pacer
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.messages.replicas import MISSING, CopyHeld, ReplicaGet
 from dynamo.rpc.messages.sync import ReadStates, StatesHeld
-from dynamo.storage.objects import ObjectStore
 
 PAGE_KEYS_MAX: Final = 32
 PAGE_BYTES_MAX: Final = 64 * 1024
@@ -51,23 +49,16 @@ class StatePuller(Part):
         pulled_bytes: the size of all keys and states that have arrived.
     """
 
-    def __init__(
-        self,
-        objects: ObjectStore,
-        send: Send,
-        pacer: Pacer,
-        *,
-        call_timeout_s: float,
-        message_bytes_max: int = PAGE_BYTES_MAX,
-        chunks: ChunkCopier,
-    ) -> None:
-        self.page_bytes_max = min(PAGE_BYTES_MAX, message_bytes_max)
+    def __init__(self, ctx: NodeContext) -> None:
+        self.page_bytes_max = min(PAGE_BYTES_MAX, ctx.config.siblings_bytes_max)
         self.pulled_bytes = 0
-        self._objects = objects
-        self._send = send
-        self._pacer = pacer
-        self._call_timeout_s = call_timeout_s
-        self._heads = PulledHeads(objects, chunks, send, call_timeout_s)
+        self._objects = ctx.stores.objects
+        self._send = ctx.send
+        self._pacer = ctx.pacer
+        self._call_timeout_s = ctx.config.replica_timeout_s
+        self._heads = PulledHeads(
+            ctx.stores.objects, ctx.chunks, ctx.send, ctx.config.replica_timeout_s
+        )
 
     def handlers(self) -> Handlers:
         return {ReadStates: self._on_read}

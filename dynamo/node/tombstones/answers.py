@@ -9,9 +9,9 @@ from dynamo.core.codec import clock_of
 from dynamo.core.deaths import is_collectable
 from dynamo.core.ids import check_encoded_key
 from dynamo.errors import BadRequest, DynamoError, StorageError
-from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, Part, answered_by
-from dynamo.node.tombstones.watch import Since, Watch
+from dynamo.node.tombstones.watch import Since
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.tombstones import (
     HeldPartitions,
@@ -24,9 +24,6 @@ from dynamo.rpc.messages.tombstones import (
     TombstoneStands,
 )
 from dynamo.rpc.server import Respond
-from dynamo.storage.hints.hints import HintStore
-from dynamo.storage.objects import ObjectStore
-from dynamo.storage.trees import MerkleTrees
 
 KEYS_MAX = 200
 """Maximum per request. Checking a key takes about 10 us on the event loop, collecting it 20 us."""
@@ -74,12 +71,7 @@ class TombstoneAnswers(Part):
 
     def __init__(
         self,
-        view: ClusterView,
-        objects: ObjectStore,
-        hints: HintStore,
-        trees: MerkleTrees,
-        watch: Watch,
-        cluster_ms: Callable[[], int],
+        ctx: NodeContext,
         *,
         forget_detached: Callable[[bytes], None],
         has_detached: Callable[[], bool],
@@ -87,21 +79,16 @@ class TombstoneAnswers(Part):
         """Answer with what the node holds.
 
         Args:
-            view: the cluster.
-            objects: the own copies.
-            hints: the hints for other nodes.
-            trees: know the numbers of replicas, and when pending commits are done.
-            watch: records all removals of copies and hints.
-            cluster_ms: the time by which values expire.
+            ctx: the node.
             forget_detached: drops the detached writes of a key.
             has_detached: whether there are any detached writes.
         """
-        self._view = view
-        self._objects = objects
-        self._hints = hints
-        self._trees = trees
-        self._watch = watch
-        self._cluster_ms = cluster_ms
+        self._view = ctx.view
+        self._objects = ctx.stores.objects
+        self._hints = ctx.stores.hints
+        self._trees = ctx.stores.trees
+        self._watch = ctx.stores.watch
+        self._cluster_ms = ctx.time.passed_ms
         self._forget_detached = forget_detached
         self._has_detached = has_detached
 

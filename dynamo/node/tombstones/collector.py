@@ -93,15 +93,13 @@ from dynamo.core.expiry import NEVER_MS
 from dynamo.core.reports.tombstones import Tombstones as TombstoneReport
 from dynamo.core.reports.tombstones import TombstoneTally, WaitingKeys
 from dynamo.errors import DynamoError, StorageError
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.pacing import Allowance, Pacer
+from dynamo.node.context import NodeContext
+from dynamo.node.pacing import Allowance
 from dynamo.node.part import Job, Part
-from dynamo.node.stats import Counters
 from dynamo.node.tombstones.answers import KEYS_MAX, PARTITIONS_MAX, digest_of
 from dynamo.node.tombstones.questions import SETTLING, Collectable, Questions
 from dynamo.node.tombstones.rounds import ClockRounds, Round
-from dynamo.node.tombstones.watch import Since, Watch
-from dynamo.storage.objects import ObjectStore
+from dynamo.node.tombstones.watch import Since
 from dynamo.storage.tombstones import DuePage, KeyList
 
 log = logging.getLogger(__name__)
@@ -160,47 +158,34 @@ class TombstoneCollector(Part):
 
     def __init__(
         self,
-        view: ClusterView,
+        ctx: NodeContext,
         store: KeyList,
-        objects: ObjectStore,
-        watch: Watch,
         rounds: ClockRounds,
         questions: Callable[[Sequence[int], Round], Questions],
-        pacer: Pacer,
         allowance: Allowance,
-        counters: Counters,
-        cluster_ms: Callable[[], int],
-        *,
-        collects: bool,
     ) -> None:
         """Prepare the collector; `step` runs it.
 
         Args:
-            view: the cluster.
+            ctx: the node.
             store: the list of deleted keys.
-            objects: the states of keys.
-            watch: records when values were removed here.
             rounds: find the time before which nothing can have an effect any more.
             questions: makes the questions about keys of some partitions.
-            pacer: limits background work.
             allowance: the minimum rate, whatever the pacer allows.
-            counters: count collected tombstones.
-            cluster_ms: the time by which values expire.
-            collects: whether collection is switched on.
         """
         self.proof_of: Callable[[bytes], Proof | None] = lambda _key: None
         self.waiting_for = Counter[Proof | None]()
-        self._view = view
+        self._view = ctx.view
         self._store = store
-        self._objects = objects
-        self._watch = watch
+        self._objects = ctx.stores.objects
+        self._watch = ctx.stores.watch
         self._rounds = rounds
         self._questions = questions
-        self._pacer = pacer
+        self._pacer = ctx.pacer
         self._allowance = allowance
-        self._counters = counters
-        self._cluster_ms = cluster_ms
-        self._collects = collects
+        self._counters = ctx.counters
+        self._cluster_ms = ctx.time.passed_ms
+        self._collects = ctx.config.tombstone_collection
         self._waiting: TombstoneTally | None = None
 
     def jobs(self) -> Mapping[str, Job]:

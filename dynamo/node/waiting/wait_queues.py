@@ -20,13 +20,12 @@ from dynamo.core.ids import NodeId, check_encoded_key
 from dynamo.core.metrics import Count, Metric
 from dynamo.errors import DynamoError, NotReady, Overloaded
 from dynamo.node.calls import DONE
-from dynamo.node.host import Host
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Asked, Handlers, Job, Part
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.waiting import ChangeTickets, Ticket, WakeTickets
 from dynamo.storage.companions import ObjectChange
 from dynamo.storage.engine import Operation
-from dynamo.storage.objects import ObjectStore
 
 RENEWAL_S: Final = 1.0
 """How often a node renews the lease of its tickets. Also the time limit for an answer."""
@@ -79,16 +78,16 @@ class _TicketLease:
 class WaitQueues(Part):
     """Keeps tickets in memory, and follows the own copies as a `Companion`."""
 
-    def __init__(self, objects: ObjectStore, host: Host) -> None:
-        self._objects = objects
-        self._host = host
+    def __init__(self, ctx: NodeContext) -> None:
+        self._objects = ctx.stores.objects
+        self._ctx = ctx
         self._loop = asyncio.get_running_loop()
         self._queues = defaultdict[bytes, _WaitQueue](_WaitQueue)
         self._leases: dict[NodeId, _TicketLease] = {}
         self._has_leases = asyncio.Event()
         self._due: dict[bytes, None] = {}
         self._wake_ups = 0
-        objects.add_companion(self)
+        ctx.stores.objects.add_companion(self)
 
     def handlers(self) -> Handlers:
         return {ChangeTickets: self._change}
@@ -130,7 +129,7 @@ class WaitQueues(Part):
             self._has_leases.set()
         if (lease := self._leases.get(node)) is None:
             raise NotReady(f"the tickets of {node} are lost")
-        lease.until_s = self._host.clock_s() + LEASE_S
+        lease.until_s = self._ctx.clock_s() + LEASE_S
         for number in request.withdrawn:
             self._remove(node, lease, number)
         for ticket in request.issued:
@@ -167,7 +166,7 @@ class WaitQueues(Part):
         await self._has_leases.wait()
         await asyncio.sleep(RENEWAL_S)
         for node, lease in [*self._leases.items()]:
-            if lease.until_s < self._host.clock_s():
+            if lease.until_s < self._ctx.clock_s():
                 self._end_lease(node)
         if not self._leases:
             self._has_leases.clear()
@@ -189,14 +188,14 @@ class WaitQueues(Part):
             self._loop.call_soon(self._look)
         for node, some in numbers.items():
             self._wake_ups += len(some)
-            self._host.send(node, WakeTickets(some), RENEWAL_S, self._on_reply)
+            self._ctx.send(node, WakeTickets(some), RENEWAL_S, self._on_reply)
 
     def _to_wake(self, key: bytes, queue: _WaitQueue) -> list[_Turn]:
         try:
             state = self._objects.newest(key) or b""
             if (clock := state and clock_of(state)) != queue.clock:
                 queue.clock, queue.woken = clock, set()
-            content = content_now(values_of(decode_siblings(state)), self._host.cluster_ms)
+            content = content_now(values_of(decode_siblings(state)), self._ctx.time.now_ms)
         except DynamoError:  # the copy is damaged, and a pop asks the others
             first = queue.turns[:1]
         else:

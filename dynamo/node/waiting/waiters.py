@@ -26,8 +26,7 @@ from dynamo.core.ids import Bucket, Key, NodeId, encode_key
 from dynamo.core.metrics import Gauge, Metric
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.calls import DONE
-from dynamo.node.host import Host
-from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, Job, Part, answered_by
 from dynamo.node.tasks import woken
 from dynamo.node.waiting.wait_queues import RENEWAL_S, TICKETS_BYTES_MAX, ticket_bytes
@@ -96,9 +95,9 @@ class _TicketFeed:
 class Waiters(Part):
     """Issues tickets, keeps them at the right primaries, and takes their wake-ups."""
 
-    def __init__(self, view: ClusterView, host: Host) -> None:
-        self._view = view
-        self._host = host
+    def __init__(self, ctx: NodeContext) -> None:
+        self._view = ctx.view
+        self._ctx = ctx
         self._loop = asyncio.get_running_loop()
         self._numbers = count()
         self._issued: dict[int, _Issued] = {}
@@ -108,9 +107,9 @@ class Waiters(Part):
         self._reachable: set[NodeId] = set()
         self._view_changed = asyncio.Event()
         self._has_tickets = asyncio.Event()
-        view.on_change.append(self._on_view_change)
-        view.on_return.append(self._on_view_change)
-        view.on_placement.append(self._on_view_change)
+        ctx.view.on_change.append(self._on_view_change)
+        ctx.view.on_return.append(self._on_view_change)
+        ctx.view.on_placement.append(self._on_view_change)
 
     def __len__(self) -> int:
         return self._waiting
@@ -131,7 +130,7 @@ class Waiters(Part):
         Raises:
             Overloaded: too many wait.
         """
-        since_ms = self._host.cluster_ms()
+        since_ms = self._ctx.time.now_ms()
         tickets = [Ticket(next(self._numbers), encode_key(key), kind, since_ms) for key in keys]
         size_bytes = sum(ticket_bytes(ticket.key) for ticket in tickets)
         if self._size_bytes + size_bytes > TICKETS_BYTES_MAX // 2:
@@ -218,7 +217,7 @@ class Waiters(Part):
             self._loop.call_soon(self._send, node, feed)
 
     def _send(self, node: NodeId, feed: _TicketFeed) -> None:
-        self._host.send(node, feed.next_message(), RENEWAL_S, self._on_reply)
+        self._ctx.send(node, feed.next_message(), RENEWAL_S, self._on_reply)
 
     def _on_reply(self, node: NodeId, reply: Done | DynamoError) -> None:
         feed = self._feeds[node]

@@ -45,7 +45,7 @@ async def add_user(node, name):
 
 
 def link_of(globe, machine) -> RegionLink:
-    return globe.world_of(machine).node(machine).regions._around.link
+    return globe.world_of(machine).node(machine).ctx.link
 
 
 def test_shares_that_are_asked_for_at_once_or_during_a_fill_all_succeed():

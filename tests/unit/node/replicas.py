@@ -10,11 +10,11 @@ from dynamo.core.cluster.membership import MemberRecord, MemberState
 from dynamo.core.cluster.ring import PreferenceList, Route, Slot
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import DynamoError, QuorumError
+from dynamo.node.deadlines import Deadlines
 from dynamo.node.pacing import Pacer
-from dynamo.node.requests.environment import Environment
-from dynamo.node.stats import Counters
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Reply, Request
+from tests.unit.node.contexts import node_context
 
 N1, N2, N3, N4, N5 = (NodeId(f"n{i}") for i in range(1, 6))
 
@@ -71,19 +71,18 @@ class Replicas:
         self.asked.append((node, request, on_reply))
         self._changed.set()
 
-    def around(self, me, **others):
-        """The environment of a coordinator that sends its requests here."""
+    def context(self, me, **others):
+        """The context of a coordinator that sends its requests here."""
+        loop = asyncio.get_running_loop()
         usual = {
-            "counters": Counters(),
-            "stopwatch_s": asyncio.get_running_loop().time,
+            "loop": loop,
+            "deadlines": Deadlines(),
+            "stopwatch_s": loop.time,
             "replica_timeout_s": 1.0,
             "stragglers_s_max": 10.0,
-            "read_repair": True,
-            "state_bytes_max": 2**20,
-            **dict.fromkeys(("view", "time", "replica", "epochs", "modes", "terms")),
-            **dict.fromkeys(("chunks", "forests")),
+            "siblings_bytes_max": 2**20,
         }
-        return Environment(me=me, send=self.send, cluster_ms=lambda: 0, **usual | others)
+        return node_context(me=me, send=self.send, send_batched=self.send, **usual | others)
 
     async def until(self, names: list[NodeId]) -> None:
         """Wait until exactly these nodes have unanswered requests."""

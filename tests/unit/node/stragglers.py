@@ -21,6 +21,7 @@ from dynamo.node.tombstones.watch import Since
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Request
 from dynamo.rpc.messages.tombstones import TombstoneClock
+from tests.unit.node.contexts import node_context
 from tests.unit.node.tombstone_cluster import NAMES, PARTITIONS, record
 
 STRAGGLERS_S = 3.0
@@ -87,7 +88,9 @@ class Stragglers:
         self._members = view.members_hash
         self._clocks: dict[NodeId, Since] = {}
         self._rounds = ClockRounds(
-            view, self._ask, is_needed=lambda: True, settle_s=SETTLE_S, call_timeout_s=1.0
+            node_context(view=view, send=self._ask, replica_timeout_s=1.0),
+            is_needed=lambda: True,
+            settle_s=SETTLE_S,
         )
 
     def _ask(self, node: NodeId, request: Request, timeout_s: float, on_reply: OnReply) -> None:

@@ -33,6 +33,7 @@ from dynamo.storage.tombstones import TombstoneStore
 from dynamo.storage.trees import MerkleTrees
 from tests.unit.node import replicas
 from tests.unit.node.asking import ask
+from tests.unit.node.contexts import node_context
 
 PARTITIONS = 8
 SETTLE_S = 10.0
@@ -87,33 +88,32 @@ class Member:
         self.objects = ObjectStore(self.engine, partition_of, random.Random(1), companions)
         self.hints = HintStore(self.engine, partition_of, on_change=self.watch.hint_changed)
         self.detached: list[bytes] = []
+        send = self.cluster.send
+        ctx = node_context(
+            view=self.view,
+            objects=self.objects,
+            hints=self.hints,
+            trees=self.trees,
+            watch=self.watch,
+            send=send,
+            pacer=Pacer(lambda: 0.0, p99_s_max=1.0),
+            counters=self.counters,
+            passed_ms=lambda: self.cluster_ms,
+            replica_timeout_s=1.0,
+        )
         self.answers = TombstoneAnswers(
-            self.view,
-            self.objects,
-            self.hints,
-            self.trees,
-            self.watch,
-            lambda: self.cluster_ms,
+            ctx,
             forget_detached=lambda key: self.detached.clear(),
             has_detached=lambda: bool(self.detached),
         )
-        send = self.cluster.send
-        self.rounds = ClockRounds(
-            self.view, send, is_needed=lambda: True, settle_s=SETTLE_S, call_timeout_s=1.0
-        )
+        self.rounds = ClockRounds(ctx, is_needed=lambda: True, settle_s=SETTLE_S)
         self.job, self.expired = (
             kind(
-                self.view,
+                ctx,
                 listed,
-                self.objects,
-                self.watch,
                 self.rounds,
                 partial(Questions, self.view, send, call_timeout_s=1.0),
-                Pacer(lambda: 0.0, p99_s_max=1.0),
                 Allowance(lambda: 0.0, lambda: 0, units_each=1.0, spread_s=1.0),
-                self.counters,
-                lambda: self.cluster_ms,
-                collects=True,
             )
             for kind, listed in ((TombstoneCollector, self.list), (Expired, self.list.expiring))
         )

@@ -7,26 +7,26 @@ from dynamo.core.regions.channels import ChannelSharing
 from dynamo.core.regions.region_config import RegionId
 from dynamo.core.reports.regions import ChannelShareStatus
 from dynamo.errors import DynamoError
+from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import FACTS_MAX
-from dynamo.node.regions.surroundings import Surroundings
 from dynamo.rpc.messages.pubsub import RegionChannels
 
 
-async def change(around: Surroundings, asked: ChannelSharing) -> None:
+async def change(ctx: NodeContext, asked: ChannelSharing) -> None:
     """Begin, change or end a share. Raises `BadRequest` for a mistake."""
-    around.view.require(Feature.PUBSUB, "sharing channels")
-    fact = around.view.regions.channels.change(around.region_config, asked)
-    await around.publisher.publish(fact, peers_max=FACTS_MAX)
+    ctx.view.require(Feature.PUBSUB, "sharing channels")
+    fact = ctx.view.regions.channels.change(ctx.region.config, asked)
+    await ctx.publisher.publish(fact, peers_max=FACTS_MAX)
 
 
-async def status(around: Surroundings) -> list[ChannelShareStatus]:
+async def status(ctx: NodeContext) -> list[ChannelShareStatus]:
     """The status of all channel shares. An unreachable region is reported elsewhere."""
-    region_config, theirs = around.region_config, dict[RegionId, tuple[bytes, ...]]()
-    shares = around.view.regions.channels.shares(region_config)
+    region_config, theirs = ctx.region.config, dict[RegionId, tuple[bytes, ...]]()
+    shares = ctx.view.regions.channels.shares(region_config)
     for region in sorted({region for others in shares.values() for region in others}):
         with suppress(DynamoError):
-            if around.link.is_up(region):
-                reply = await around.link.call(region, RegionChannels(), around.call_timeout_s)
+            if ctx.link.is_up(region):
+                reply = await ctx.link.call(region, RegionChannels(), ctx.config.replica_timeout_s)
                 theirs[region] = (*reply.prefixes,)
     return [
         ChannelShareStatus(

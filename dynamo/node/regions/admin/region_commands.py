@@ -1,13 +1,11 @@
 """The operator's commands for regions: cards, shares, pauses and status."""
 
 import asyncio
-import random
 from functools import partial
 
 import msgspec
 from msgspec.structs import replace
 
-from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.features import Feature
 from dynamo.core.ids import Address
 from dynamo.core.regions import changes
@@ -24,45 +22,37 @@ from dynamo.core.regions.region_config import (
 from dynamo.core.reports.regions import Regions, of_all
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, NotReady
 from dynamo.node.calls import call_all
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.regions.admin import channel_shares
 from dynamo.node.regions.admin.reporter import RegionReporter
 from dynamo.node.regions.admin.share_changes import POLL_S, ShareChanges
 from dynamo.node.regions.sending.channels import Channels
-from dynamo.node.regions.surroundings import Surroundings
 from dynamo.rpc.messages.regions import Prospect, ReadProspect, RegionShares
-from dynamo.rpc.regions.wire import RegionWire
 from dynamo.settings import parse_address
 
 
 class RegionCommands(Part):
     """Changes this region's config. An invalid request raises `BadRequest` and changes nothing."""
 
-    def __init__(
-        self,
-        around: Surroundings,
-        channels: Channels,
-        wire: RegionWire,
-        rng: random.Random,
-        cluster: ClusterConfig,
-        config: NodeConfig,
-        reporting: RegionReporter,
-    ) -> None:
-        self._around = around
-        self._view = around.view
+    def __init__(self, ctx: NodeContext, channels: Channels, reporting: RegionReporter) -> None:
+        self._ctx = ctx
+        self._view = ctx.view
         self._channels = channels
-        self._shares = ShareChanges(around, rng)
-        self._wire = wire
-        self._rng = rng
-        self._cluster = cluster
-        self._address = config.link_port and Address(config.advertised_rpc.host, config.link_port)
+        self._shares = ShareChanges(ctx)
+        self._wire = ctx.region_wire
+        self._rng = ctx.rng
+        self._cluster = ctx.cluster
+        self._address = ctx.config.link_port and Address(
+            ctx.config.advertised_rpc.host, ctx.config.link_port
+        )
         self._report = partial(reporting.report, names_keys=True)
 
     def handlers(self) -> Handlers:
         return {ReadProspect: answered_by(self._prospect)}
 
     def _prospect(self, request: ReadProspect) -> Prospect:
-        stores, prefix = self._around.stores, request.prefix
+        stores, prefix = self._ctx.stores, request.prefix
         if prefix and not (stores.hints.is_empty and stores.refill.is_over):
             raise NotReady("it is still repairing replicas; try again")
         partitions = range(self._view.ring.partitions if prefix else 0)
@@ -71,17 +61,17 @@ class RegionCommands(Part):
 
     async def status(self) -> Regions:
         """The status of all regions, combined from the reports of this region's nodes."""
-        around, reports, silent = self._around, [], []
+        ctx, reports, silent = self._ctx, [], []
         asked = dict.fromkeys(
-            sorted(self._view.peers() if around.region_config.me else ()), ReadProspect(b"")
+            sorted(self._view.peers() if ctx.region.config.me else ()), ReadProspect(b"")
         )
-        for node, reply in (await call_all(around.send, asked, around.call_timeout_s)).items():
+        for node, reply in (await call_all(ctx.send, asked, ctx.config.replica_timeout_s)).items():
             if isinstance(reply, Prospect):
                 reports.append(msgspec.json.decode(reply.report, type=Regions))
             else:
                 silent.append(str(node))
         report = of_all(self._report(), reports, silent)
-        return replace(report, channels=await channel_shares.status(around))
+        return replace(report, channels=await channel_shares.status(ctx))
 
     async def card(self, asked: Naming) -> Card:
         """This region's card, which others need to link with it.
@@ -90,8 +80,8 @@ class RegionCommands(Part):
         """
         self._view.require(Feature.REGIONS)
         identity = RegionId(self._rng.randbytes(8).hex())
-        changes.with_name(self._around.region_config, asked.name, identity)
-        prospects = await self._around.ask_all(ReadProspect(b""))
+        changes.with_name(self._ctx.region.config, asked.name, identity)
+        prospects = await self._ctx.region.ask_all(ReadProspect(b""))
         own = [one.address for one in prospects.values() if one.address]
         if not own:
             raise BadRequest("no node listens for other regions: set [node] link_port, and restart")
@@ -99,12 +89,12 @@ class RegionCommands(Part):
             _checked(asked.addresses or own[:ADDRESSES_MAX]),
             self._wire.authority(),
         )
-        await self._around.publish_config(
-            changes.with_name(self._around.region_config, asked.name, identity)
+        await self._ctx.region.publish_config(
+            changes.with_name(self._ctx.region.config, asked.name, identity)
         )
         return Card(
-            name=self._around.region_config.name,
-            identity=self._around.region_config.me,
+            name=self._ctx.region.config.name,
+            identity=self._ctx.region.config.me,
             cluster=self._cluster.name,
             partitions=self._cluster.partitions,
             addresses=addresses,
@@ -115,16 +105,16 @@ class RegionCommands(Part):
         """Link with the region of a card, or take its new addresses and authority."""
         self._view.require(Feature.REGIONS)
         _checked([*card.addresses])
-        region_config, partitions = self._around.region_config, self._cluster.partitions
-        await self._around.publish_config(
+        region_config, partitions = self._ctx.region.config, self._cluster.partitions
+        await self._ctx.region.publish_config(
             changes.with_card(region_config, card, partitions, has_tls=self._wire.has_tls)
         )
         return await self.status()
 
     async def turn(self, asked: Turn) -> Regions:
         """Pause, resume or remove a region."""
-        await self._around.publish_config(
-            changes.with_state(self._around.region_config, asked.region, asked.state)
+        await self._ctx.region.publish_config(
+            changes.with_state(self._ctx.region.config, asked.region, asked.state)
         )
         return await self.status()
 
@@ -135,7 +125,7 @@ class RegionCommands(Part):
 
     async def share_channels(self, asked: ChannelSharing) -> Regions:
         """Begin, change or end a share of channels."""
-        await channel_shares.change(self._around, asked)
+        await channel_shares.change(self._ctx, asked)
         return await self.status()
 
     async def wait(self, asked: Awaited) -> Regions:
@@ -145,11 +135,11 @@ class RegionCommands(Part):
             DeadlineExceeded: the region has not caught up in time.
         """
         region, since_s = (
-            changes.other_region(self._around.region_config, asked.region),
-            self._around.clock_s(),
+            changes.other_region(self._ctx.region.config, asked.region),
+            self._ctx.clock_s(),
         )
         while obstacle := await self._obstacle(region, asked.region, since_s):
-            if self._around.clock_s() > since_s + asked.timeout_s:
+            if self._ctx.clock_s() > since_s + asked.timeout_s:
                 why = f"{asked.region} may still lack writes: {obstacle}"
                 raise DeadlineExceeded(why, definite=True)
             await asyncio.sleep(POLL_S)
@@ -162,7 +152,7 @@ class RegionCommands(Part):
         if left := [one.barriers for one in channels if not one.barriers.has_synced(since_s)]:
             return left[0].obstacle or "the comparison has not ended"
         try:
-            shares = (await self._around.link.call(region, RegionShares())).shares
+            shares = (await self._ctx.link.call(region, RegionShares())).shares
         except DynamoError as error:
             return str(error)
         is_filled = all(decode_as(one, Share).stage is Stage.SERVING for one in shares)

@@ -10,12 +10,11 @@ from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.core.regions.changes import fixed_in
 from dynamo.core.regions.region_config import RegionId, Share
 from dynamo.core.reports.regions import Regions, RegionStatus, ShareStatus, slowest, worst
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Part
 from dynamo.node.regions.pinger import Heard
 from dynamo.node.regions.sending.channels import Channels
 from dynamo.node.regions.sending.large_keys import SLOW_S
-from dynamo.node.regions.surroundings import Surroundings
-from dynamo.rpc.regions.wire import RegionWire
 
 
 class RegionReporter(Part):
@@ -23,23 +22,22 @@ class RegionReporter(Part):
 
     def __init__(
         self,
-        around: Surroundings,
+        ctx: NodeContext,
         channels: Channels,
         heard: Mapping[RegionId, Heard],
-        wire: RegionWire,
         dead_keys: Callable[[Share], int],
     ) -> None:
-        self._around = around
-        self._view = around.view
+        self._ctx = ctx
+        self._view = ctx.view
         self._channels = channels
         self._heard = heard
-        self._wire = wire
+        self._wire = ctx.region_wire
         self._dead_keys = dead_keys
-        self._started_s = around.clock_s()
+        self._started_s = ctx.clock_s()
 
     def report(self, *, names_keys: bool = False) -> Regions:
         """The status of the regions. Key names may be secret, so they are left out by default."""
-        region_config = self._around.region_config
+        region_config = self._ctx.region.config
         regions = sorted(
             map(self._status_of, region_config.regions), key=lambda one: (one.name, one.state)
         )
@@ -49,21 +47,21 @@ class RegionReporter(Part):
         return report if names_keys else report.without_keys()
 
     def _status_of(self, region: RegionId) -> RegionStatus:
-        around, channels = self._around, self._channels.to(region)
-        known, lag_s = around.region_config.regions[region], self._channels.lag_s(region)
+        ctx, channels = self._ctx, self._channels.to(region)
+        known, lag_s = ctx.region.config.regions[region], self._channels.lag_s(region)
         compared = [channel.comparing.compared_s for channel in channels]
-        ago_ms = [None if at_s is None else around.ms_since(at_s) for at_s in compared]
+        ago_ms = [None if at_s is None else ctx.ms_since(at_s) for at_s in compared]
         until_s = None if known.is_removed else self._wire.valid_until_s(known.card)
         status = RegionStatus(
             name=known.card.name,
             state=known.state,
-            problem=around.link.contact(region).problem if known.state == "linked" else "",
+            problem=ctx.link.contact(region).problem if known.state == "linked" else "",
             lag_ms=None if lag_s == math.inf else math.ceil(1000 * lag_s),
             queued_keys=sum(len(channel.outbox) for channel in channels),
             compared_ms_ago=worst(ago_ms) if ago_ms else None,
-            authority_left_s=until_s and until_s - around.cluster_ms() // 1000,
+            authority_left_s=until_s and until_s - ctx.time.now_ms() // 1000,
         )
-        if not around.link.is_up(region):
+        if not ctx.link.is_up(region):
             return status
         obstacles = (one.barriers.obstacle for one in channels if one.outbox.lag_s > SLOW_S)
         return replace(
@@ -74,21 +72,21 @@ class RegionReporter(Part):
         )
 
     def _problem_with(self, share: Share, region: RegionId) -> str:
-        around = self._around
-        if not around.link.is_up(region):
+        ctx = self._ctx
+        if not ctx.link.is_up(region):
             return ""
         terms, name = (
             self._heard[region].terms.get(share.origin),
-            around.region_config.name_of(region),
+            ctx.region.config.name_of(region),
         )
         if terms is None:
             return f"{name} does not share it: run `dynamo region share` there, or `unshare` here"
-        if terms == around.terms(share):
+        if terms == ctx.region.terms(share):
             return ""
         theirs = self._heard[region].shares.get(share.origin, share)
-        if (share.claims, theirs.claims) == (around.region_config.me, region):
+        if (share.claims, theirs.claims) == (ctx.region.config.me, region):
             return (
-                f"both {around.region_config.name} and {name} decide its claims, so a lock can have"
+                f"both {ctx.region.config.name} and {name} decide its claims, so a lock can have"
                 " two holders: share it with the other's name as --claims in one of them"
             )
         return f"{name} has other regions, pauses or claims for it: run the same commands there"
@@ -101,11 +99,11 @@ class RegionReporter(Part):
         properties = self._view.properties.of(Bucket(*map(str.encode, share.names)))
         if properties and fixed_in(properties) == (share.conflicts, share.datatype):
             return ""
-        name = self._around.region_config.name
+        name = self._ctx.region.config.name
         return f"its conflict policy or data type has changed in {name}: set [cluster] as before"
 
     def _share_status(self, share: Share) -> ShareStatus:
-        region_config, others = self._around.region_config, self._around.region_config.others(share)
+        region_config, others = self._ctx.region.config, self._ctx.region.config.others(share)
         bucket_type, bucket = share.names
         return ShareStatus(
             bucket_type=bucket_type,
@@ -115,7 +113,7 @@ class RegionReporter(Part):
             stage=("joining", "filling", "serving")[share.stage - 1],
             problem=self._own_problem(share)
             or max((self._problem_with(share, region) for region in others), default=""),
-            keys_received=self._around.counts.received[share.origin],
+            keys_received=self._ctx.region.counts.received[share.origin],
             dead_keys=self._dead_keys(share),
             deletes="win" if share.deletes_win else "lose",
             other_deletes=sorted(
@@ -127,11 +125,11 @@ class RegionReporter(Part):
         )
 
     def metrics(self) -> Sequence[Metric]:
-        around, counts, report = self._around, self._around.counts, self.report
+        ctx, counts, report = self._ctx, self._ctx.region.counts, self.report
 
         def lag_s() -> float:
-            worst_s = max(map(self._channels.lag_s, around.region_config.linked), default=0.0)
-            return round(min(worst_s, around.clock_s() - self._started_s), 3)
+            worst_s = max(map(self._channels.lag_s, ctx.region.config.linked), default=0.0)
+            return round(min(worst_s, ctx.clock_s() - self._started_s), 3)
 
         def clock_difference_s() -> float:
             return max((abs(one.clock_ahead_ms or 0) for one in report().regions), default=0) / 1000
@@ -143,9 +141,7 @@ class RegionReporter(Part):
             Gauge(
                 "regions_unreachable",
                 "linked regions that this node cannot reach",
-                lambda: sum(
-                    not around.link.is_up(region) for region in around.region_config.linked
-                ),
+                lambda: sum(not ctx.link.is_up(region) for region in ctx.region.config.linked),
             ),
             Gauge(
                 "region_clock_difference_seconds",
@@ -181,5 +177,5 @@ class RegionReporter(Part):
                 "batches of keys that another region has not confirmed",
                 lambda: counts.pages_failed,
             ),
-            Count("region_bytes_out", "bytes to other regions", lambda: around.link.bytes_out),
+            Count("region_bytes_out", "bytes to other regions", lambda: ctx.link.bytes_out),
         ]

@@ -7,7 +7,6 @@ mistake can be undone as long as another region of the share still has the forme
 
 import asyncio
 import logging
-import random
 from collections.abc import Mapping
 from typing import Final
 
@@ -27,9 +26,9 @@ from dynamo.core.regions.region_config import (
     overlap,
 )
 from dynamo.errors import BadRequest, DynamoError, NotReady, UnknownBucketType
+from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import FACTS_MAX
 from dynamo.node.regions.proof import settle_s
-from dynamo.node.regions.surroundings import Surroundings
 from dynamo.rpc.messages.regions import ReadProspect, RegionFlush, RegionPing, RegionShares
 
 log = logging.getLogger(__name__)
@@ -47,10 +46,10 @@ TRIES_MAX: Final = 5
 class ShareChanges:
     """Changes the shares in the config of this region."""
 
-    def __init__(self, around: Surroundings, rng: random.Random) -> None:
-        self._around = around
-        self._view = around.view
-        self._rng = rng
+    def __init__(self, ctx: NodeContext) -> None:
+        self._ctx = ctx
+        self._view = ctx.view
+        self._rng = ctx.rng
 
     async def make(self, asked: Sharing) -> str:
         """Apply a change. Returns a warning if it may be irreversible.
@@ -60,9 +59,9 @@ class ShareChanges:
             NotReady: a node of this region, or a linked region of the share, does not answer; or
                 this region is to take over the claims, and may lack some.
         """
-        around, before, fences = self._around, self._around.region_config, self._view.regions.fences
+        ctx, before, fences = self._ctx, self._ctx.region.config, self._view.regions.fences
         if not asked.among and asked.prefix in fences.restored:
-            await around.publisher.publish(fences.released(asked.prefix), peers_max=FACTS_MAX)
+            await ctx.publisher.publish(fences.released(asked.prefix), peers_max=FACTS_MAX)
             return ""
         for prefix, reason in fences.restored.items():
             if overlap(prefix, asked.prefix):
@@ -70,8 +69,8 @@ class ShareChanges:
         if asked.among:
             await self._share(asked)
         else:
-            await around.publish_config(changes.without_share(before, asked))
-        if warning := changes.warning_of(before, around.region_config, asked.prefix):
+            await ctx.region.publish_config(changes.without_share(before, asked))
+        if warning := changes.warning_of(before, ctx.region.config, asked.prefix):
             log.warning("a share has lost a region", extra={"reason": warning})
         return warning
 
@@ -89,7 +88,7 @@ class ShareChanges:
         Returns False if the region config changed while other nodes were asked, as when another
         share finished filling.
         """
-        around, region_config = self._around, self._around.region_config
+        ctx, region_config = self._ctx, self._ctx.region.config
         share = changes.drafted(
             region_config, asked, self._properties(asked), self._rng.randbytes(8)
         )
@@ -103,15 +102,15 @@ class ShareChanges:
         }
         theirs = {region: one for region, one in offered.items() if one is not None}
         is_joining = theirs and before is None
-        prospects = await around.ask_all(ReadProspect(share.prefix if is_joining else b""))
-        asked_s = around.clock_s()
+        prospects = await ctx.region.ask_all(ReadProspect(share.prefix if is_joining else b""))
+        asked_s = ctx.clock_s()
         is_undone = bool(before and is_growing and await self._is_undone(before, share, theirs))
-        if around.region_config.entries != region_config.entries:
+        if ctx.region.config.entries != region_config.entries:
             return False
         is_empty = not any(one.holds for one in prospects.values())
         era = self._view.generations.next_era() if self._view.level >= Feature.FLUSH.level else 0
         changed = changes.with_share(
-            around.region_config, share, theirs, is_empty=is_empty, is_undone=is_undone, era=era
+            ctx.region.config, share, theirs, is_empty=is_empty, is_undone=is_undone, era=era
         )
         if (
             before
@@ -119,44 +118,44 @@ class ShareChanges:
             and before.claims != share.claims == region_config.me
         ):
             await self._catch_up(share, [r for r in theirs if theirs[r].stage is Stage.SERVING])
-        if is_undone and around.clock_s() > asked_s + settle_s(around.stragglers_s_max):
+        if is_undone and ctx.clock_s() > asked_s + settle_s(ctx.cluster.stragglers_s_max):
             return False  # the other region may have changed its terms and collected since
-        await around.publish_config(join_configs(around.region_config, changed))
+        await ctx.region.publish_config(join_configs(ctx.region.config, changed))
         return True
 
     async def _is_undone(
         self, before: Share, share: Share, theirs: Mapping[RegionId, Share]
     ) -> bool:
         """Whether this undoes a removal: a region that stayed still has the requested terms."""
-        around = self._around
+        ctx = self._ctx
         for region, other in theirs.items():
             if region in before.among and other.stage is not Stage.JOINING:
                 try:
-                    pong = await around.link.call(region, RegionPing())
+                    pong = await ctx.link.call(region, RegionPing())
                 except DynamoError as error:
-                    raise NotReady(f"{around.region_config.name_of(region)}: {error}") from error
-                terms = around.terms(replace(share, claims=other.claims))
+                    raise NotReady(f"{ctx.region.config.name_of(region)}: {error}") from error
+                terms = ctx.region.terms(replace(share, claims=other.claims))
                 if (share.origin, terms) in zip(pong.origins, pong.terms, strict=False):
                     return True
         return False
 
     async def _catch_up(self, share: Share, regions: list[RegionId]) -> None:
         """Wait for the conditional writes that these regions decided, so that none wins twice."""
-        around, barrier = self._around, RegionFlush(share.origin, 1 + self._rng.getrandbits(62))
-        until_s = around.clock_s() + CATCH_UP_S_MAX
+        ctx, barrier = self._ctx, RegionFlush(share.origin, 1 + self._rng.getrandbits(62))
+        until_s = ctx.clock_s() + CATCH_UP_S_MAX
         for region in regions:
             while not await self._has_synced(region, barrier):
-                if around.clock_s() > until_s:
+                if ctx.clock_s() > until_s:
                     raise NotReady(
-                        f"{around.region_config.name} may lack claims that were won in"
-                        f" {around.region_config.name_of(region)}: run `dynamo region wait"
-                        f" {around.region_config.name}` there, and then this again"
+                        f"{ctx.region.config.name} may lack claims that were won in"
+                        f" {ctx.region.config.name_of(region)}: run `dynamo region wait"
+                        f" {ctx.region.config.name}` there, and then this again"
                     )
                 await asyncio.sleep(POLL_S)
 
     async def _has_synced(self, region: RegionId, barrier: RegionFlush) -> bool:
         try:
-            return (await self._around.link.call(region, barrier)).is_done
+            return (await self._ctx.link.call(region, barrier)).is_done
         except DynamoError:
             return False
 
@@ -178,14 +177,14 @@ class ShareChanges:
 
     async def _offered(self, region: RegionId, prefix: bytes) -> Share | None:
         """What a region shares with this one under a prefix. The prefix is not sent."""
-        link, until_s = self._around.link, self._around.clock_s() + DIAL_S_MAX
-        while not link.is_up(region) and self._around.clock_s() < until_s:  # noqa: ASYNC110
+        link, until_s = self._ctx.link, self._ctx.clock_s() + DIAL_S_MAX
+        while not link.is_up(region) and self._ctx.clock_s() < until_s:  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
         try:
             held = await link.call(region, RegionShares())
         except DynamoError as error:
             name, why = (
-                self._around.region_config.name_of(region),
+                self._ctx.region.config.name_of(region),
                 link.contact(region).problem or error,
             )
             raise NotReady(f"the region {name} cannot be reached: {why}") from error

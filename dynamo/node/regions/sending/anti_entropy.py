@@ -10,7 +10,6 @@ region.
 """
 
 import asyncio
-import random
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable, Sequence
 from functools import partial
@@ -23,10 +22,10 @@ from dynamo.core.quorum import N_MAX
 from dynamo.core.regions.region_config import RegionId, Share
 from dynamo.errors import DynamoError, NotReady, ProtocolError
 from dynamo.node.calls import committed
+from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.regions.sending.outbox import PAGES_MAX, Outbox
 from dynamo.node.regions.sending.window import Lane
-from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.sync.comparison import NODES_MAX, bits_of
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.regions import RegionDigests, RegionOwners, RegionTrees
@@ -89,33 +88,25 @@ class RegionAntiEntropy:
         problem: the last error since then.
     """
 
-    def __init__(
-        self,
-        around: Surroundings,
-        share: Share,
-        region: RegionId,
-        outbox: Outbox,
-        rng: random.Random,
-    ) -> None:
+    def __init__(self, ctx: NodeContext, share: Share, region: RegionId, outbox: Outbox) -> None:
         self.begun = self.done = 0
         self.compared_s: float | None = None
         self.problem = ""
-        self._around = around
+        self._ctx = ctx
         self._origin, self._prefix = share.origin, share.prefix
         self._region = region
         self._outbox = outbox
-        self._rng = rng
+        self._rng = ctx.rng
         self._wanted = 0
         self._ending: _FinishedPass | None = None
-        self._window = around.link.contact(region).window
+        self._window = ctx.link.contact(region).window
         self._wake = asyncio.Event()
 
     @property
     def obstacle(self) -> str:
         """What the current pass waits for, if that is known."""
         waits = (
-            f"{self._around.view.me} of {self._around.region_config.name} is still sending a large"
-            " key"
+            f"{self._ctx.view.me} of {self._ctx.region.config.name} is still sending a large key"
         )
         return waits if self._ending else self.problem
 
@@ -134,7 +125,7 @@ class RegionAntiEntropy:
     async def step(self) -> None:
         """Compare, and pause."""
         self._wake.clear()
-        if not self._around.is_open(self._origin, self._region):
+        if not self._ctx.link.is_open(self._origin, self._region):
             await asyncio.sleep(RETRY_S)
         elif await self._compare(is_pass=self._wanted > self.done and not self._ending):
             await woken(self._wake, INTERVAL_S)
@@ -146,14 +137,14 @@ class RegionAntiEntropy:
 
         Returns whether each differing key was delivered or queued as a large key.
         """
-        around, view, began_s = self._around, self._around.view, self._around.clock_s()
+        ctx, view, began_s = self._ctx, self._ctx.view, self._ctx.clock_s()
         self.begun, losses = self.begun + is_pass, self._outbox.large.losses
         held = sorted(view.ring.served(view.me, N_MAX))
         owned = [partition for partition in held if owner_of(view, partition) == view.me]
-        is_refilled = around.stores.refill.is_over
+        is_refilled = ctx.stores.refill.is_over
         try:
-            await around.flusher.deliver(self._origin, self._region, is_pass=is_pass)
-            await committed(around.stores.trees.barrier)  # the index has only what is durable
+            await ctx.flusher.deliver(self._origin, self._region, is_pass=is_pass)
+            await committed(ctx.stores.trees.barrier)  # the index has only what is durable
             # Owned partitions first: the other replicas do the same, so a pass finds little left to
             # send.
             is_whole = await self._compare_all(owned, RegionOwners())
@@ -164,7 +155,7 @@ class RegionAntiEntropy:
             return False
         if is_whole := is_whole and is_refilled:
             self.compared_s, self.problem = began_s, ""
-            self._ending = _FinishedPass(around.clock_s(), losses) if is_pass else self._ending
+            self._ending = _FinishedPass(ctx.clock_s(), losses) if is_pass else self._ending
         return is_whole
 
     async def _compare_all(self, partitions: list[int], request: RegionOwners) -> bool:
@@ -175,9 +166,9 @@ class RegionAntiEntropy:
         self, partitions: Iterable[int], request: RegionOwners
     ) -> dict[Partner, list[int]]:
         """Partitions by their partners in the other region. Those without one have the name ""."""
-        owners = await self._around.link.call(self._region, request)
+        owners = await self._ctx.link.call(self._region, request)
         names = dict(enumerate(owners.nodes))
-        if len(owners.places) != self._around.view.ring.partitions:
+        if len(owners.places) != self._ctx.view.ring.partitions:
             raise ProtocolError("not an owner for each partition")
         found = defaultdict[Partner, list[int]](list)
         for partition in partitions:
@@ -190,7 +181,7 @@ class RegionAntiEntropy:
         try:
             differing = await self._differing(partner, partitions)
             async for listed in self._listed(partitions, differing):
-                keys = [*filterfalse(self._around.objects.is_flushed, listed)]
+                keys = [*filterfalse(self._ctx.stores.objects.is_flushed, listed)]
                 theirs = await self._digests(RegionDigests(self._origin, node, keys), keys, keys)
                 lacking = [key for key, one in zip(keys, theirs, strict=True) if one != listed[key]]
                 if not await self._send(lacking):
@@ -201,17 +192,17 @@ class RegionAntiEntropy:
         return is_whole
 
     def _tree(self, partitions: Sequence[int]) -> SharedTree:
-        around = self._around
-        return tree_of(around.stores.trees, partitions, self._prefix, around.view.ring.partitions)
+        ctx = self._ctx
+        return tree_of(ctx.stores.trees, partitions, self._prefix, ctx.view.ring.partitions)
 
     async def _differing(self, partner: Partner, partitions: list[int]) -> list[int]:
         """Tree nodes that together cover every key that differs."""
         if not partner.name:
-            name = self._around.region_config.name_of(self._region)
+            name = self._ctx.region.config.name_of(self._region)
             raise NotReady(f"too few primaries in {name} are up: see `dynamo status` there")
         nodes, bits = (
             self._tree(partitions).nodes,
-            bits_of(partitions, self._around.view.ring.partitions),
+            bits_of(partitions, self._ctx.view.ring.partitions),
         )
         descent = Descent(nodes, breadth_max=nodes, turn=0)
         while asked := descent.asked:
@@ -232,9 +223,9 @@ class RegionAntiEntropy:
         keys: Sequence[bytes] = (),
     ) -> list[int]:
         await self._window.admit(Lane.COMPARISON)
-        if not self._around.is_open(self._origin, self._region, keys):
+        if not self._ctx.link.is_open(self._origin, self._region, keys):
             raise NotReady("the link is closed")
-        link, size_bytes = self._around.link, _DIGEST_BYTES * len(asked) + sum(map(len, keys))
+        link, size_bytes = self._ctx.link, _DIGEST_BYTES * len(asked) + sum(map(len, keys))
         digests = (await link.carry(self._region, request, Lane.COMPARISON, size_bytes)).digests
         if len(digests) != len(asked):
             raise ProtocolError(f"{len(digests)} digests are no answer to {len(asked)}")
@@ -244,8 +235,8 @@ class RegionAntiEntropy:
         self, partitions: list[int], nodes: list[int]
     ) -> AsyncIterator[dict[bytes, int]]:
         """Pages of this node's shared keys below some tree nodes, with their digests."""
-        trees, tree = self._around.stores.trees, self._tree(partitions)
-        room_bytes = self._around.page_bytes(self._region)
+        trees, tree = self._ctx.stores.trees, self._tree(partitions)
+        room_bytes = self._ctx.region.page_bytes(self._region)
         page: dict[bytes, int] = {}
         read = 0
         for span in (span for node in nodes if tree.digest(node) for span in tree.spans(node)):
@@ -263,9 +254,9 @@ class RegionAntiEntropy:
                         room_bytes -= len(key) + _DIGEST_BYTES
                     if len(page) == LISTED_MAX or room_bytes < 0:
                         yield page
-                        page, room_bytes = {}, self._around.page_bytes(self._region)
+                        page, room_bytes = {}, self._ctx.region.page_bytes(self._region)
                 if (read := read + 4 + len(entries)) >= LISTED_MAX:
-                    await self._around.pacer.admit()
+                    await self._ctx.pacer.admit()
                     await asyncio.sleep(read := 0)
         if page:
             yield page
@@ -273,7 +264,7 @@ class RegionAntiEntropy:
     async def _send(self, keys: list[bytes]) -> bool:
         pages = (keys[start : start + KEYS_MAX] for start in range(0, len(keys), KEYS_MAX))
 
-        send = partial(self._outbox.send, lane=Lane.COMPARISON, since_s=self._around.clock_s())
+        send = partial(self._outbox.send, lane=Lane.COMPARISON, since_s=self._ctx.clock_s())
 
         async def send_pages() -> bool:
             return all([await send(page) for page in pages])

@@ -1,16 +1,15 @@
 """A channel for each share and other region: its outbox, its comparisons and its sync barriers."""
 
 import math
-import random
 from collections.abc import Collection, Iterator
 
 from dynamo.core.regions.region_config import RegionId, Share
 from dynamo.errors import NotReady
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.regions.sending.anti_entropy import RegionAntiEntropy
 from dynamo.node.regions.sending.outbox import Outbox
 from dynamo.node.regions.sending.sync_barriers import SyncBarriers
-from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.regions import Delivered, Passes, ReadDelivered, ReadPasses
 
@@ -24,14 +23,12 @@ class Channel:
         number: a random id that distinguishes it from earlier channels, also across restarts.
     """
 
-    def __init__(
-        self, around: Surroundings, share: Share, region: RegionId, rng: random.Random
-    ) -> None:
-        self.number = rng.getrandbits(63)
+    def __init__(self, ctx: NodeContext, share: Share, region: RegionId) -> None:
+        self.number = ctx.rng.getrandbits(63)
         self.tasks = Tasks(tasks_max=_TASKS_MAX)
-        self.outbox = Outbox(around, share.origin, region, self.tasks, rng)
-        self.comparing = RegionAntiEntropy(around, share, region, self.outbox, rng)
-        self.barriers = SyncBarriers(around, share.origin, region, self.outbox)
+        self.outbox = Outbox(ctx, share.origin, region, self.tasks)
+        self.comparing = RegionAntiEntropy(ctx, share, region, self.outbox)
+        self.barriers = SyncBarriers(ctx, share.origin, region, self.outbox)
         self.tasks.repeat(self.outbox.step, "outbox for a region")
         self.tasks.repeat(self.comparing.step, "comparing with a region")
         self.tasks.repeat(self.barriers.step, "flushing to a region")
@@ -40,11 +37,10 @@ class Channel:
 class Channels(Part):
     """The channels of this node, which follow the region config."""
 
-    def __init__(self, around: Surroundings, rng: random.Random, *, keys_max: int) -> None:
-        """`keys_max` is the combined size of all queues to one region."""
-        self._around = around
-        self._rng = rng
-        self._keys_max = keys_max
+    def __init__(self, ctx: NodeContext) -> None:
+        self._ctx = ctx
+        self._rng = ctx.rng
+        self._keys_max = ctx.config.link_queue_keys_max
         self._channels: dict[tuple[bytes, RegionId], Channel] = {}
         self._outboxes: list[tuple[bytes, Outbox]] = []
 
@@ -59,11 +55,11 @@ class Channels(Part):
 
     def follow_config(self) -> list[Tasks]:
         """Make the channels match the region config. Returns the dropped channels' tasks."""
-        region_config, before = self._around.region_config, self._channels
+        region_config, before = self._ctx.region.config, self._channels
         self._channels = {
             (origin, region): before.pop((origin, region))
             if (origin, region) in before
-            else Channel(self._around, share, region, self._rng)
+            else Channel(self._ctx, share, region)
             for origin, share in region_config.shares.items()
             for region in region_config.others(share)
         }
@@ -81,7 +77,7 @@ class Channels(Part):
         """
         channel = self._channels.get((origin, RegionId(region)))
         if channel is None:
-            raise NotReady(f"{self._around.view.me} has not heard of that share")
+            raise NotReady(f"{self._ctx.view.me} has not heard of that share")
         return channel
 
     def to(self, region: str) -> list[Channel]:
@@ -97,10 +93,10 @@ class Channels(Part):
 
     def note_detached(self, key: bytes) -> None:
         """Require a resync for a key that this node writes or restores without a copy to send."""
-        now_s = self._around.clock_s()
+        now_s = self._ctx.clock_s()
         for prefix, outbox in self._outboxes:
             if key.startswith(prefix):
-                outbox.require_resync(now_s, now_s + self._around.stragglers_s_max)
+                outbox.require_resync(now_s, now_s + self._ctx.cluster.stragglers_s_max)
 
     def lag_s(self, region: str) -> float:
         """See `Outbox.lag_s`."""
@@ -110,13 +106,13 @@ class Channels(Part):
         lag_s = self.lag_s(region)
         if lag_s == math.inf or not self.to(region):
             return 0
-        return self._around.cluster_ms() - math.ceil(1000 * lag_s)
+        return self._ctx.time.now_ms() - math.ceil(1000 * lag_s)
 
     def _passes(self, request: ReadPasses) -> Passes:
         channel = self.of(request.origin, request.region)
         comparing = channel.comparing
         comparing.want(request.wanted)
-        has_hints = not self._around.stores.hints.is_empty
+        has_hints = not self._ctx.stores.hints.is_empty
         return Passes(
             channel.number, comparing.begun, comparing.done, has_hints, comparing.obstacle
         )

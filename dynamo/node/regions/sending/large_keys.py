@@ -8,7 +8,6 @@ off for a random time, the key for longer each time, so that the nodes that shar
 
 import asyncio
 import math
-import random
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
@@ -18,10 +17,10 @@ from dynamo.core.ids import decode_key
 from dynamo.core.regions.region_config import RegionId
 from dynamo.core.reports.regions import SlowKey
 from dynamo.errors import DynamoError, PeerLost
+from dynamo.node.context import NodeContext
 from dynamo.node.regions.chunks import CollectionTransfer
 from dynamo.node.regions.sending import pieces
 from dynamo.node.regions.sending.window import Lane
-from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.regions import RegionDigests, RegionPut
 from dynamo.rpc.messages.replicas import KEYS_MAX
@@ -70,23 +69,16 @@ class LargeKeySender:
         on_loss: called with the time of the oldest write of each of them.
     """
 
-    def __init__(
-        self,
-        around: Surroundings,
-        origin: bytes,
-        region: RegionId,
-        tasks: Tasks,
-        rng: random.Random,
-    ) -> None:
+    def __init__(self, ctx: NodeContext, origin: bytes, region: RegionId, tasks: Tasks) -> None:
         self.losses = 0
         self.on_loss: Callable[[float], None] = lambda _since_s: None
-        self._around = around
+        self._ctx = ctx
         self._origin = origin
         self._region = region
-        self._contact = around.link.contact(region)
+        self._contact = ctx.link.contact(region)
         self._tasks = tasks
-        self._rng = rng
-        self._sender = rng.getrandbits(63)
+        self._rng = ctx.rng
+        self._sender = ctx.rng.getrandbits(63)
         self._keys: dict[bytes, _UnsentKey] = {}
         self._by_size: dict[int, dict[bytes, _UnsentKey]] = {}
 
@@ -104,7 +96,7 @@ class LargeKeySender:
     def slowest(self) -> SlowKey | None:
         """The key that has waited longest, if it has waited at least `SLOW_S`."""
         key = min(self._keys, key=lambda one: self._keys[one].since_s, default=None)
-        if key is None or self._around.clock_s() < (waiting := self._keys[key]).since_s + SLOW_S:
+        if key is None or self._ctx.clock_s() < (waiting := self._keys[key]).since_s + SLOW_S:
             return None
         bucket_type, bucket, name = (one.decode(errors="replace") for one in decode_key(key))
         return SlowKey(
@@ -112,7 +104,7 @@ class LargeKeySender:
             key=name,
             size_bytes=waiting.size_bytes,
             arrived_bytes=(waiting.transfer or waiting).arrived_bytes,
-            waited_ms=self._around.ms_since(waiting.since_s),
+            waited_ms=self._ctx.ms_since(waiting.since_s),
             problem=waiting.problem,
         )
 
@@ -153,8 +145,8 @@ class LargeKeySender:
 
     def _due(self, keys: dict[bytes, _UnsentKey]) -> Iterator[bytes]:
         """The next key, and as many more as fit the window, which may have grown."""
-        now_s, free_bytes, count = self._around.clock_s(), self._contact.window.size_bytes, 0
-        for key, one in keys.items() if self._around.is_open(self._origin, self._region) else ():
+        now_s, free_bytes, count = self._ctx.clock_s(), self._contact.window.size_bytes, 0
+        for key, one in keys.items() if self._ctx.link.is_open(self._origin, self._region) else ():
             if one.due_s <= now_s:
                 free_bytes, count = free_bytes - one.size_bytes, count + 1
                 if count > KEYS_MAX or (free_bytes < 0 and count > 1):
@@ -163,12 +155,12 @@ class LargeKeySender:
 
     async def _try(self, key: bytes, keys: dict[bytes, _UnsentKey]) -> float:
         """Make one attempt, and put the key last. Returns how long its sender should pause."""
-        waiting, began_s = keys[key], self._around.clock_s()
+        waiting, began_s = keys[key], self._ctx.clock_s()
         try:
             await self._send(key, waiting)
             pause_s = 0.0
         except DynamoError as error:
-            pause_s = self._failed(waiting, error, self._around.clock_s() - began_s)
+            pause_s = self._failed(waiting, error, self._ctx.clock_s() - began_s)
         waiting.transfer = None
         del keys[key]
         if waiting.since_s == math.inf:
@@ -178,24 +170,24 @@ class LargeKeySender:
         return pause_s
 
     def _failed(self, waiting: _UnsentKey, error: DynamoError, took_s: float) -> float:
-        around, transfer = self._around, waiting.transfer
+        ctx, transfer = self._ctx, waiting.transfer
         if transfer and (transfer.arrived_bytes > waiting.arrived_bytes or not transfer.is_wanted):
             waiting.arrived_bytes, waiting.failures, waiting.problem = transfer.arrived_bytes, 0, ""
             return RETRY_S
         pause_s, waiting.problem = RETRY_S, str(error)
-        if isinstance(error, PeerLost) and around.view.level < pieces.LEVEL:
+        if isinstance(error, PeerLost) and ctx.view.level < pieces.LEVEL:
             pause_s = max(took_s, RETRY_S)
             waiting.problem = (
                 f"it does not cross within stragglers_s_max; from level {pieces.LEVEL} on, it goes"
                 " in pieces (`dynamo cluster upgrade`)"
             )
         backoff = 2 ** min(waiting.failures, DOUBLINGS_MAX) * self._rng.uniform(1, 2)
-        waiting.failures, waiting.due_s = waiting.failures + 1, around.clock_s() + backoff * pause_s
+        waiting.failures, waiting.due_s = waiting.failures + 1, ctx.clock_s() + backoff * pause_s
         return self._rng.uniform(0, 3 * pause_s)
 
     async def _send(self, key: bytes, waiting: _UnsentKey) -> None:
-        around, window = self._around, self._contact.window
-        await around.prefetch([key])
+        ctx, window = self._ctx, self._contact.window
+        await ctx.region.prefetch([key])
         has_it = waiting.size_bytes > window.size_bytes and await self._has_it(key, waiting)
         if not has_it:
             await window.admit(Lane.LARGE)
@@ -204,38 +196,36 @@ class LargeKeySender:
                 return
             page = RegionPut(self._origin, [key], [state])
             if roots_of(state):
-                sent = CollectionTransfer(around, self._region, page, waiting.arrived_bytes)
+                sent = CollectionTransfer(ctx, self._region, page, waiting.arrived_bytes)
                 waiting.transfer = sent
                 await sent.run(is_paced=waiting.is_paced)
-            elif len(state) <= window.size_bytes or around.view.level < pieces.LEVEL:
-                await around.put(self._region, page, Lane.LARGE, is_paced=waiting.is_paced)
+            elif len(state) <= window.size_bytes or ctx.view.level < pieces.LEVEL:
+                await ctx.region.put(self._region, page, Lane.LARGE, is_paced=waiting.is_paced)
             else:
                 first = pieces.first_piece(self._origin, key, state, self._sender)
-                waiting.transfer = pieces.PieceTransfer(around, self._region, first, state)
+                waiting.transfer = pieces.PieceTransfer(ctx, self._region, first, state)
                 is_sent = await waiting.transfer.run(is_paced=waiting.is_paced)
                 # Another node may wait for its turn with this key, and asks again within this time.
-                waiting.due_s = around.clock_s() + (3 if is_sent else 1) * RETRY_S
+                waiting.due_s = ctx.clock_s() + (3 if is_sent else 1) * RETRY_S
                 if not is_sent:
                     return
-                around.counts.keys_sent += 1
+                ctx.region.counts.keys_sent += 1
         waiting.since_s = waiting.again_s
         waiting.failures, waiting.problem, waiting.arrived_bytes = 0, "", 0
 
     def _read(self, key: bytes, waiting: _UnsentKey) -> bytes:
         """The state of a key; b"" if only other replicas have it."""
-        state = self._around.state_of(key)
+        state = self._ctx.region.state_of(key)
         waiting.size_bytes, waiting.again_s = whole_bytes(state), math.inf
         return state
 
     async def _has_it(self, key: bytes, waiting: _UnsentKey) -> bool:
         """Whether a remote quorum has the current state, which another node may have sent."""
         digest = state_digest(key, self._read(key, waiting))
-        if not (digest and self._around.is_open(self._origin, self._region, [key])):
+        if not (digest and self._ctx.link.is_open(self._origin, self._region, [key])):
             return False
         try:
-            held = await self._around.link.call(
-                self._region, RegionDigests(self._origin, "", [key])
-            )
+            held = await self._ctx.link.call(self._region, RegionDigests(self._origin, "", [key]))
         except DynamoError:  # also from release 0.3.0, which cannot tell
             return False
         return held.digests == [digest]

@@ -13,10 +13,10 @@ from dynamo.core.metrics import Count, Metric
 from dynamo.core.regions.region_config import REGIONS_MAX, RegionId
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.calls import DONE
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.node.pubsub.batches import AGE_S_MAX, MessageBatch
 from dynamo.node.pubsub.broker import Broker
-from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.pubsub import ChannelPrefixes, Deliver, RegionChannels, RegionDeliver
 
@@ -42,11 +42,11 @@ class _Unconfirmed:
 class RegionBridge(Part):
     """Connects the broker with the link to other regions. Its owner closes `tasks`."""
 
-    def __init__(self, around: Surroundings, broker: Broker) -> None:
-        self._around = around
+    def __init__(self, ctx: NodeContext, broker: Broker) -> None:
+        self._ctx = ctx
         self._broker = broker
         self.tasks = Tasks(tasks_max=REGIONS_MAX * UNCONFIRMED_BYTES_MAX // _BATCH_BYTES)
-        self._shared = around.view.regions.channels
+        self._shared = ctx.view.regions.channels
         self._unconfirmed = defaultdict[RegionId, _Unconfirmed](_Unconfirmed)
         self._sent = self._dropped = 0
         broker.on_batch.append(self._on_batch)
@@ -76,7 +76,7 @@ class RegionBridge(Part):
         return Deliver(batch.source, batch.sequence, messages)
 
     def _on_batch(self, batch: MessageBatch) -> None:
-        for region, known in self._around.region_config.regions.items():
+        for region, known in self._ctx.region.config.regions.items():
             if not known.is_removed and (shared := self._shared_among(batch, region)).messages:
                 try:
                     self.tasks.spawn(self._send(region, shared), "messages for a region")
@@ -84,15 +84,15 @@ class RegionBridge(Part):
                     self._dropped += len(shared.messages)
 
     async def _send(self, region: RegionId, batch: Deliver) -> None:
-        unconfirmed, now_s = self._unconfirmed[region], self._around.clock_s()
-        if unconfirmed.is_full(now_s) or not self._around.link.is_up(region):
+        unconfirmed, now_s = self._unconfirmed[region], self._ctx.clock_s()
+        if unconfirmed.is_full(now_s) or not self._ctx.link.is_up(region):
             self._dropped += len(batch.messages)
             return
         size_bytes = _BATCH_BYTES + sum(len(name) + len(text) for name, text in batch.messages)
         unconfirmed.sent_s[batch.sequence] = now_s
         unconfirmed.size_bytes += size_bytes
         try:
-            await self._around.link.call(region, RegionDeliver(batch), AGE_S_MAX)
+            await self._ctx.link.call(region, RegionDeliver(batch), AGE_S_MAX)
             self._sent += len(batch.messages)
         except DynamoError:
             self._dropped += len(batch.messages)

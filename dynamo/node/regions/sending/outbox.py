@@ -9,7 +9,6 @@ chunks the region lacks, is handed to `large_keys.py`.
 
 import asyncio
 import math
-import random
 from collections import OrderedDict
 from collections.abc import Sequence
 from typing import Final
@@ -17,9 +16,9 @@ from typing import Final
 from dynamo.core.chunks.heads import roots_of, whole_bytes
 from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import DynamoError
+from dynamo.node.context import NodeContext
 from dynamo.node.regions.sending.large_keys import LargeKeySender
 from dynamo.node.regions.sending.window import Lane
-from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.regions import RegionPut
 from dynamo.rpc.messages.replicas import KEYS_MAX
@@ -49,25 +48,18 @@ class Outbox:
         large: the keys that do not go in pages.
     """
 
-    def __init__(
-        self,
-        around: Surroundings,
-        origin: bytes,
-        region: RegionId,
-        tasks: Tasks,
-        rng: random.Random,
-    ) -> None:
+    def __init__(self, ctx: NodeContext, origin: bytes, region: RegionId, tasks: Tasks) -> None:
         self.keys_max = 0
         self.needs_resync = asyncio.Event()
         self.problem = ""
-        self.large = LargeKeySender(around, origin, region, tasks, rng)
+        self.large = LargeKeySender(ctx, origin, region, tasks)
         self.large.on_loss = lambda since_s: self.require_resync(since_s, self._clock_s())
-        self._window = around.link.contact(region).window
-        self._around = around
+        self._window = ctx.link.contact(region).window
+        self._ctx = ctx
         self._origin = origin
         self._region = region
         self._tasks = tasks
-        self._clock_s = around.clock_s
+        self._clock_s = ctx.clock_s
         self._queue: OrderedDict[bytes, float] = OrderedDict()  # with the time of the oldest write
         self._load = 0
         self._flying: dict[object, float] = {}  # pages in flight, likewise
@@ -118,7 +110,7 @@ class Outbox:
         await self._wake.wait()
         await asyncio.sleep(LINGER_S)
         self._wake.clear()
-        if not self._around.is_open(self._origin, self._region):
+        if not self._ctx.link.is_open(self._origin, self._region):
             await asyncio.sleep(RETRY_S)
             self._wake.set()
             return
@@ -144,15 +136,15 @@ class Outbox:
 
         Returns whether each has arrived, or waits among the large keys.
         """
-        around, is_whole, is_paced = self._around, True, lane is Lane.COMPARISON
+        ctx, is_whole, is_paced = self._ctx, True, lane is Lane.COMPARISON
         if is_paced:  # every comparison finds the queued large keys again; do not read them
             for key in filter(self.large.__contains__, keys):
                 self.large.again(key, since_s)
             keys = [key for key in keys if key not in self.large]
         while keys:
-            await around.prefetch(keys)
+            await ctx.region.prefetch(keys)
             await self._window.admit(lane)
-            if not around.is_open(self._origin, self._region, keys):
+            if not ctx.link.is_open(self._origin, self._region, keys):
                 return False
             states, page = self._read(keys), RegionPut(self._origin, [], [])
             keys = keys[len(states) :]
@@ -172,9 +164,9 @@ class Outbox:
     def _read(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
         """Read states for the leading keys until a page is full; b"" for keys not held here."""
         states: dict[bytes, bytes] = {}
-        free_bytes = self._around.page_bytes(self._region)
+        free_bytes = self._ctx.region.page_bytes(self._region)
         for key in keys:
-            state = self._around.state_of(key)
+            state = self._ctx.region.state_of(key)
             free_bytes -= len(key) + len(state)
             if free_bytes < 0 and states:
                 break
@@ -196,7 +188,7 @@ class Outbox:
             return True
         is_paced, is_whole = lane is Lane.COMPARISON, True
         try:
-            refused = await self._around.put(self._region, page, lane, is_paced=is_paced)
+            refused = await self._ctx.region.put(self._region, page, lane, is_paced=is_paced)
         except DynamoError as error:
             self.problem = str(error)
             return False

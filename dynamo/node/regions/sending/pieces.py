@@ -24,13 +24,13 @@ from msgspec.structs import replace
 from dynamo.core.ids import NodeId
 from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import BadRequest, DynamoError, NotReady, Overloaded
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.node.peers.large_states import INCOMING_BYTES_MAX, STATE_BYTES_MAX
 from dynamo.node.regions.proof import settle_s
 from dynamo.node.regions.quorums import quorum_of, too_few
 from dynamo.node.regions.receiving import receive
 from dynamo.node.regions.sending.window import Lane
-from dynamo.node.regions.surroundings import Surroundings
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.regions import Assembled, RegionPiece, RegionPut
 
@@ -58,20 +58,20 @@ class PieceTransfer:
     """
 
     def __init__(
-        self, around: Surroundings, region: RegionId, first: RegionPiece, state: bytes
+        self, ctx: NodeContext, region: RegionId, first: RegionPiece, state: bytes
     ) -> None:
         """`first` is a piece without data, which asks the receiver for the offset to resume at."""
         self.arrived_bytes = 0
         self.is_wanted = True
-        self._around = around
+        self._ctx = ctx
         self._region = region
         self._first = first
         self._state = state
         self._offset = 0
         self._problems: list[str] = []
         self._advanced_s = -math.inf
-        self._recorded_s = around.clock_s()
-        around.stores.watch.removed_key(first.key)
+        self._recorded_s = ctx.clock_s()
+        ctx.stores.watch.removed_key(first.key)
 
     async def run(self, *, is_paced: bool) -> bool:
         """Send the state until its quorum has it.
@@ -82,13 +82,13 @@ class PieceTransfer:
         Raises:
             DynamoError: a piece has failed, and no new one has arrived for one wait.
         """
-        around = self._around
+        ctx = self._ctx
         while True:
             try:
                 return await self._send_rest(is_paced)
             except DynamoError:
-                until_s = self._advanced_s + settle_s(around.stragglers_s_max)
-                if not self.is_wanted or around.clock_s() + RESUME_S > until_s:
+                until_s = self._advanced_s + settle_s(ctx.cluster.stragglers_s_max)
+                if not self.is_wanted or ctx.clock_s() + RESUME_S > until_s:
                     raise
             await asyncio.sleep(RESUME_S)
 
@@ -104,12 +104,15 @@ class PieceTransfer:
         return True
 
     async def _send_pieces(self, is_paced: bool) -> None:
-        around = self._around
+        ctx = self._ctx
         while True:
-            await around.link.contact(self._region).window.admit(Lane.LARGE)
+            await ctx.link.contact(self._region).window.admit(Lane.LARGE)
             if self._problems or self._offset == len(self._state):
                 return
-            offset, size_bytes = self._offset, around.page_bytes(self._region, is_paced=is_paced)
+            offset, size_bytes = (
+                self._offset,
+                ctx.region.page_bytes(self._region, is_paced=is_paced),
+            )
             data = self._state[offset : offset + size_bytes]
             self._offset += len(data)
             try:
@@ -119,20 +122,20 @@ class PieceTransfer:
                 self._problems.append(str(error))
                 return
             if offset + len(data) > self.arrived_bytes:
-                self.arrived_bytes, self._advanced_s = offset + len(data), around.clock_s()
+                self.arrived_bytes, self._advanced_s = offset + len(data), ctx.clock_s()
             if is_paced:
-                await around.pause_after([data])
+                await ctx.region.pause_after([data])
 
     async def _send(self, piece: RegionPiece) -> Assembled:
-        around, now_s = self._around, self._around.clock_s()
-        if not self.is_wanted or now_s > self._recorded_s + settle_s(around.stragglers_s_max):
+        ctx, now_s = self._ctx, self._ctx.clock_s()
+        if not self.is_wanted or now_s > self._recorded_s + settle_s(ctx.cluster.stragglers_s_max):
             raise NotReady("the state must be read again")
-        if not around.is_open(piece.origin, self._region, [piece.key]):
+        if not ctx.link.is_open(piece.origin, self._region, [piece.key]):
             raise NotReady("the link is closed")
         self._recorded_s = now_s
-        around.stores.watch.removed_key(piece.key)
+        ctx.stores.watch.removed_key(piece.key)
         size_bytes = len(piece.key) + len(piece.data)
-        return await around.link.carry(self._region, piece, Lane.LARGE, size_bytes)
+        return await ctx.link.carry(self._region, piece, Lane.LARGE, size_bytes)
 
 
 def first_piece(origin: bytes, key: bytes, state: bytes, sender: int) -> RegionPiece:
@@ -154,8 +157,8 @@ class _PartialState:
 class PieceAssembler(Part):
     """Puts the pieces of states together, and has their primaries merge them."""
 
-    def __init__(self, around: Surroundings) -> None:
-        self._around = around
+    def __init__(self, ctx: NodeContext) -> None:
+        self._ctx = ctx
         self._incoming: dict[bytes, _PartialState] = {}
         # When recent states were stored, by checksum and key.
         self._stored_s: dict[bytes, float] = {}
@@ -165,30 +168,30 @@ class PieceAssembler(Part):
 
     def pass_on(self, piece: RegionPiece, asked: Asked) -> None:
         """As the contact, hand a piece to the node that assembles its key."""
-        around, began_s = self._around, self._around.clock_s()
-        primaries = quorum_of(around.view, piece.key).primaries
-        node = next((one for one in primaries if one in around.view.reachable), None)
+        ctx, began_s = self._ctx, self._ctx.clock_s()
+        primaries = quorum_of(ctx.view, piece.key).primaries
+        node = next((one for one in primaries if one in ctx.view.reachable), None)
         if node is None:
-            raise too_few(around.region_config.name)
+            raise too_few(ctx.region.config.name)
 
         def on_reply(_node: NodeId, reply: Assembled | DynamoError) -> None:
             if isinstance(reply, DynamoError):
-                asked.respond(NotReady(f"{node} of {around.region_config.name}: {reply}"))
+                asked.respond(NotReady(f"{node} of {ctx.region.config.name}: {reply}"))
             else:
-                asked.respond(replace(reply, took_ms=around.ms_since(began_s)))
+                asked.respond(replace(reply, took_ms=ctx.ms_since(began_s)))
 
-        around.send(node, piece, asked.deadline_s - began_s, on_reply)
+        ctx.send(node, piece, asked.deadline_s - began_s, on_reply)
 
     def drop_idle(self, idle_s: float = KEPT_S) -> None:
         """Free the incomplete states that have received no piece for `idle_s`."""
-        since_s = self._around.clock_s() - idle_s
+        since_s = self._ctx.clock_s() - idle_s
         self._incoming = {k: one for k, one in self._incoming.items() if one.heard_s > since_s}
-        lately_s = self._around.clock_s() - self._around.stragglers_s_max
+        lately_s = self._ctx.clock_s() - self._ctx.cluster.stragglers_s_max
         self._stored_s = {name: at_s for name, at_s in self._stored_s.items() if at_s > lately_s}
 
     def _take(self, piece: RegionPiece, asked: Asked) -> None:
-        around, state = self._around, self._incoming.get(piece.key)
-        lately_s, name = around.clock_s() - around.stragglers_s_max, piece.checksum + piece.key
+        ctx, state = self._ctx, self._incoming.get(piece.key)
+        lately_s, name = ctx.clock_s() - ctx.cluster.stragglers_s_max, piece.checksum + piece.key
         is_sent_by_other = state and state.heard_s > lately_s and state.sender != piece.sender
         # A node that has compared just before this state was stored must compare again.
         if is_sent_by_other or self._stored_s.get(name, lately_s) > lately_s:
@@ -202,7 +205,7 @@ class PieceAssembler(Part):
         end = piece.offset + len(piece.data)
         if not 0 <= piece.offset <= len(state.data) or end > state.size_bytes:
             raise NotReady("the earlier pieces of that state are missing")
-        state.sender, state.heard_s = piece.sender, around.clock_s()
+        state.sender, state.heard_s = piece.sender, ctx.clock_s()
         state.data[piece.offset : end] = piece.data
         if end < state.size_bytes:
             asked.respond(Assembled(len(state.data)))
@@ -218,18 +221,18 @@ class PieceAssembler(Part):
                 return
             if self._incoming.get(piece.key) is state:
                 del self._incoming[piece.key]
-            self._stored_s[name] = around.clock_s()
+            self._stored_s[name] = ctx.clock_s()
             asked.respond(Assembled(end))
 
         page = RegionPut(piece.origin, [piece.key], [whole])
-        receive(around, page, asked._replace(respond=stored))
+        receive(ctx, page, asked._replace(respond=stored))
 
     def _begin(self, piece: RegionPiece) -> _PartialState:
         if not 0 < piece.size_bytes <= STATE_BYTES_MAX:
             raise BadRequest(f"a state has 1 to {STATE_BYTES_MAX} bytes")
         self._incoming.pop(piece.key, None)
         if not self._has_space(piece.size_bytes):
-            self.drop_idle(self._around.stragglers_s_max)
+            self.drop_idle(self._ctx.cluster.stragglers_s_max)
         if not self._has_space(piece.size_bytes):
             raise Overloaded("too many large keys are arriving at once")
         return self._incoming.setdefault(piece.key, _PartialState(piece.checksum, piece.size_bytes))

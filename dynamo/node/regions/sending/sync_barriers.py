@@ -16,8 +16,8 @@ from typing import Final
 
 from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import DynamoError, NotReady
+from dynamo.node.context import NodeContext
 from dynamo.node.regions.sending.outbox import Outbox
-from dynamo.node.regions.surroundings import Surroundings
 from dynamo.rpc.messages.regions import ReadPasses
 
 POLL_S: Final = 0.25
@@ -32,12 +32,10 @@ class SyncBarriers:
         obstacle: what the current sync barrier waits for.
     """
 
-    def __init__(
-        self, around: Surroundings, origin: bytes, region: RegionId, outbox: Outbox
-    ) -> None:
+    def __init__(self, ctx: NodeContext, origin: bytes, region: RegionId, outbox: Outbox) -> None:
         self.synced_s = -math.inf
         self.obstacle = ""
-        self._around = around
+        self._ctx = ctx
         self._origin = origin
         self._region = region
         self._outbox = outbox
@@ -52,14 +50,14 @@ class SyncBarriers:
     def has_synced_for(self, ticket: int) -> bool:
         """`has_synced` since the other region first showed this ticket."""
         if self._ticket[0] != ticket:
-            self._ticket = ticket, self._around.clock_s()
+            self._ticket = ticket, self._ctx.clock_s()
         return self.has_synced(self._ticket[1])
 
     async def step(self) -> None:
         """Wait until a sync barrier is needed, and make one."""
         await self._outbox.needs_resync.wait()
         await asyncio.sleep(POLL_S / 10)
-        began_s = self._around.clock_s()
+        began_s = self._ctx.clock_s()
         try:
             await self._sync_barrier()
         except DynamoError as error:
@@ -70,7 +68,7 @@ class SyncBarriers:
         await asyncio.sleep(RETRY_S)
 
     async def _sync_barrier(self) -> None:
-        around, view = self._around, self._around.view
+        ctx, view = self._ctx, self._ctx.view
         same = view.ring.epoch, view.peers()
         read = ReadPasses(self._origin, self._region, 0)
 
@@ -82,25 +80,25 @@ class SyncBarriers:
         self._check_link()
         hinting = sorted({view.me, *view.peers()})
         while True:
-            now = await around.ask_each(dict.fromkeys(hinting, read))
+            now = await ctx.region.ask_each(dict.fromkeys(hinting, read))
             if not (hinting := [node for node, passes in now.items() if passes.has_hints]):
                 break
-            await wait_for(f"{hinting[0]} of {around.region_config.name} has hints to deliver")
-        before = await around.ask_all(read)
+            await wait_for(f"{hinting[0]} of {ctx.region.config.name} has hints to deliver")
+        before = await ctx.region.ask_all(read)
         wanted = {n: ReadPasses(self._origin, self._region, p.begun + 1) for n, p in before.items()}
         while True:
-            now = await around.ask_each(wanted)
+            now = await ctx.region.ask_each(wanted)
             if any(passes.process != before[node].process for node, passes in now.items()):
                 raise NotReady("a node has restarted")
             if not (wanted := {n: one for n, one in wanted.items() if now[n].done < one.wanted}):
                 break
             problem = max(now[node].problem for node in wanted)
             await wait_for(
-                problem or f"{min(wanted)} of {around.region_config.name} is still comparing"
+                problem or f"{min(wanted)} of {ctx.region.config.name} is still comparing"
             )
         if same != (view.ring.epoch, view.peers()):
             raise NotReady("partitions have moved meanwhile")
 
     def _check_link(self) -> None:
-        if not self._around.is_open(self._origin, self._region):
-            raise NotReady(self._around.link.contact(self._region).problem or "the link is closed")
+        if not self._ctx.link.is_open(self._origin, self._region):
+            raise NotReady(self._ctx.link.contact(self._region).problem or "the link is closed")

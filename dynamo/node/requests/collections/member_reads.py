@@ -30,8 +30,8 @@ from dynamo.core.siblings import Siblings
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, NotReady, Overloaded
 from dynamo.node.calls import call
 from dynamo.node.chunks.answers import PIN_S_MIN
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Asked, Handlers, Part
-from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.key_request import AnyKeyRequest
 from dynamo.rpc.messages.members import MembersSelected, SelectMembers
 
@@ -94,9 +94,9 @@ class _QueryRun:
 class MemberReads(Part):
     """Answers the `queries` of key requests that find a large collection, and sets their `seen`."""
 
-    def __init__(self, env: Environment) -> None:
-        self._env = env
-        self._forests = env.forests
+    def __init__(self, ctx: NodeContext) -> None:
+        self._ctx = ctx
+        self._forests = ctx.forests
         self._large = asyncio.Semaphore(LARGE_AT_ONCE_MAX)
         self._turn_steps = 0
 
@@ -111,18 +111,18 @@ class MemberReads(Part):
                     key_request.encoded,
                     key_request.state,
                     key_request.queries,
-                    self._env.time.sure_ms,
+                    self._ctx.time.sure_ms,
                 )
             return key_request.seen is not None
         return True
 
     async def answer(self, key_request: AnyKeyRequest) -> None:
         """Answer the queries. Raises a `DynamoError` if the chunks cannot be read in time."""
-        env = self._env
+        ctx = self._ctx
         if key_request.queries is None or not roots_in(key_request.state):
             return
-        now_ms = time_for(values_of(key_request.state), env.time.sure_ms)
-        if env.me not in env.view.primaries(key_request.encoded):
+        now_ms = time_for(values_of(key_request.state), ctx.time.sure_ms)
+        if ctx.me not in ctx.view.primaries(key_request.encoded):
             key_request.seen = await self._at_a_primary(key_request, key_request.queries, now_ms)
         if key_request.seen is None:
             async with AsyncExitStack() as held:
@@ -139,7 +139,7 @@ class MemberReads(Part):
         if forest.is_slice_over:
             return None
         if not self._turn_steps:
-            self._env.loop.call_soon(self._begin_turn)
+            self._ctx.loop.call_soon(self._begin_turn)
         try:
             seen = _QueryRun(forest, state, queries, now_ms).advance()
         finally:
@@ -157,16 +157,16 @@ class MemberReads(Part):
         now_ms: int,
         held: AsyncExitStack,
     ) -> Seen:
-        env, key, roots, work = self._env, key_request.encoded, roots_in(key_request.state), None
+        ctx, key, roots, work = self._ctx, key_request.encoded, roots_in(key_request.state), None
         is_large = False
-        while env.loop.time() < key_request.deadline_s:
+        while ctx.loop.time() < key_request.deadline_s:
             work = work or _QueryRun(
                 self._forests.for_read(key), key_request.state, queries, lambda: now_ms
             )
             if not is_large and (is_large := work.size_bytes > LARGE_BYTES):
                 try:
                     async with asyncio.timeout_at(
-                        min(key_request.deadline_s, env.loop.time() + PIN_S_MIN)
+                        min(key_request.deadline_s, ctx.loop.time() + PIN_S_MIN)
                     ):
                         await held.enter_async_context(self._large)
                 except TimeoutError:
@@ -174,7 +174,7 @@ class MemberReads(Part):
             await self._forests.next_slice()
             work.forest.steps = 0
             try:
-                if seen := await env.chunks.read(key, roots, work.advance, key_request.deadline_s):
+                if seen := await ctx.chunks.read(key, roots, work.advance, key_request.deadline_s):
                     self._forests.succeeded(key, work.forest)
                     return seen
             except Unfinished as unfinished:
@@ -186,14 +186,16 @@ class MemberReads(Part):
         self, key_request: AnyKeyRequest, queries: Sequence[MemberQuery], now_ms: int
     ) -> Seen | None:
         """Let a primary answer. None if none can at once; this node then fetches the chunks."""
-        env = self._env
+        ctx = self._ctx
         request = SelectMembers(
             key_request.encoded, encode_siblings(key_request.state), pack(queries), now_ms
         )
-        nodes = [node for node in env.chunks.sources(key_request.encoded) if node != env.me]
-        while nodes and (left_s := key_request.deadline_s - env.loop.time()) > 0:
+        nodes = [node for node in ctx.chunks.sources(key_request.encoded) if node != ctx.me]
+        while nodes and (left_s := key_request.deadline_s - ctx.loop.time()) > 0:
             try:
-                reply = await call(env.send, nodes[0], request, min(left_s, env.replica_timeout_s))
+                reply = await call(
+                    ctx.send, nodes[0], request, min(left_s, ctx.config.replica_timeout_s)
+                )
             except DynamoError:
                 del nodes[0]
                 continue
@@ -214,7 +216,7 @@ class MemberReads(Part):
             asked.respond(MembersSelected(b"", b"", is_merging=True))
             return
         answers = pack([seen.answer_to(query) for query in queries]) if seen else b""
-        if seen is None or len(answers) > self._env.chunks.page_bytes_max:
+        if seen is None or len(answers) > self._ctx.chunks.page_bytes_max:
             asked.respond(MembersSelected(b"", b""))
         else:
             asked.respond(MembersSelected(pack_content(seen.found) if seen.found else b"", answers))

@@ -17,7 +17,7 @@ from dynamo.core.ids import NodeId
 from dynamo.core.quorum import ReadQuorum
 from dynamo.core.siblings import Siblings
 from dynamo.errors import DynamoError, QuorumError
-from dynamo.node.requests.environment import Environment
+from dynamo.node.context import NodeContext
 from dynamo.node.requests.reads.latencies import PeerLatencies
 from dynamo.node.requests.reads.read import Read
 from dynamo.rpc.messages.base import ANY_EPOCH, Reply
@@ -38,8 +38,8 @@ def is_answer(reply: Reply | DynamoError, keys: int) -> TypeGuard[CopiesHeld]:
 class LateChecks:
     """Compares the answers of reads with the primaries that had no part in them."""
 
-    def __init__(self, env: Environment, latencies: PeerLatencies) -> None:
-        self._env = env
+    def __init__(self, ctx: NodeContext, latencies: PeerLatencies) -> None:
+        self._ctx = ctx
         self._latencies = latencies
         self._open: dict[NodeId, _Expected] = {}
         self._timer: asyncio.TimerHandle | None = None
@@ -51,8 +51,8 @@ class LateChecks:
         if expected is None:
             expected = self._open[node] = {}
             if self._timer is None:
-                self._timer = self._env.loop.call_later(DELAY_S, self._send_all)
-        if self._env.read_repair:
+                self._timer = self._ctx.loop.call_later(DELAY_S, self._send_all)
+        if self._ctx.config.read_repair:
             expected[key] = clock, n
             if len(expected) >= KEYS_MAX:
                 self._send(node)
@@ -63,27 +63,27 @@ class LateChecks:
             self._send(node)
 
     def _send(self, node: NodeId) -> None:
-        env, expected = self._env, self._open.pop(node)
+        ctx, expected = self._ctx, self._open.pop(node)
         request = ReplicaGets(list(expected), [True] * len(expected), ANY_EPOCH)
-        compare = partial(self._compare, expected, env.stopwatch_s())
-        env.send(node, request, env.replica_timeout_s, compare)
+        compare = partial(self._compare, expected, ctx.stopwatch_s())
+        ctx.send(node, request, ctx.config.replica_timeout_s, compare)
 
     def _compare(
         self, expected: _Expected, sent_s: float, node: NodeId, reply: Reply | DynamoError
     ) -> None:
         if not is_answer(reply, len(expected)):
-            self._latencies.answered(node, self._env.replica_timeout_s)
+            self._latencies.answered(node, self._ctx.config.replica_timeout_s)
             return
-        self._latencies.answered(node, self._env.stopwatch_s() - sent_s)
+        self._latencies.answered(node, self._ctx.stopwatch_s() - sent_s)
         clocks, skipped = reply.data, reply.skipped
         for position, (key, (clock, n)) in enumerate(expected.items()):
             if (clocks[position] != clock or position in skipped) and key not in self._repairing:
                 self._repair(key, n)
 
     def _repair(self, key: bytes, n: int) -> None:
-        route = self._env.view.route(key, n, sloppy=False)
+        route = self._ctx.view.route(key, n, sloppy=False)
         try:
-            read = Read(self._env, key, route, ReadQuorum(n=n, r=min(len(route.slots), n)))
+            read = Read(self._ctx, key, route, ReadQuorum(n=n, r=min(len(route.slots), n)))
         except QuorumError:  # the primaries have gone or changed since
             return
         self._repairing.add(key)

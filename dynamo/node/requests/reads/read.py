@@ -34,7 +34,7 @@ from dynamo.errors import (
     PlacementPassed,
     QuorumError,
 )
-from dynamo.node.requests.environment import Environment
+from dynamo.node.context import NodeContext
 from dynamo.node.requests.reads.read_repair import repair_primaries
 from dynamo.node.requests.reads.replies import Copies
 from dynamo.node.requests.tracing import Notes, Replies, untraced_account
@@ -66,7 +66,7 @@ class Read:
 
     def __init__(
         self,
-        env: Environment,
+        ctx: NodeContext,
         key: bytes,
         route: Route,
         quorum: ReadQuorum,
@@ -76,7 +76,7 @@ class Read:
         """Prepare the read; `start` sends it.
 
         Args:
-            env: the node that coordinates.
+            ctx: the node that coordinates.
             key: encoded key.
             route: the nodes to ask.
             quorum: the answers that are needed.
@@ -91,13 +91,13 @@ class Read:
         if tally.verdict is QuorumVerdict.LOST:
             what, needed, got = tally.shortfall(before_sending=True)
             raise QuorumError(what, needed=needed, got=got, definite=True)
-        self._env = env
+        self._ctx = ctx
         self._key = key
         self.route = route
         self._notes = notes
         self._ballot = ballot
         self._stands_in_for: dict[NodeId, NodeId | None] = dict(route.slots)
-        self._began_s = env.stopwatch_s()
+        self._began_s = ctx.stopwatch_s()
         self._asked_s: dict[NodeId, float] = {}
         self._replies: Replies = {}
         self._copies = Copies()
@@ -107,13 +107,13 @@ class Read:
         self._awaits_object = True
         self._fetch_is_late = False
         self._object_timer: asyncio.TimerHandle | None = None
-        self._repairs = env.read_repair
-        self._repair_until_s = env.loop.time() + env.stragglers_s_max
-        self.done: asyncio.Future[Siblings] = env.loop.create_future()
+        self._repairs = ctx.config.read_repair
+        self._repair_until_s = ctx.loop.time() + ctx.cluster.stragglers_s_max
+        self.done: asyncio.Future[Siblings] = ctx.loop.create_future()
 
     def start(self) -> None:
         """Ask all nodes; the one with the object last, as this node may answer immediately."""
-        nodes, object_from = self._stands_in_for, self._env.me
+        nodes, object_from = self._stands_in_for, self._ctx.me
         if object_from not in nodes or object_from in self.route.preference.newcomers:
             object_from = next(iter(nodes))
         if self._notes is not None:
@@ -157,11 +157,11 @@ class Read:
         stands_in_for = self._stands_in_for[node] or ""
         ballot = b"" if stands_in_for else self._ballot
         request = ReplicaGet(self._key, stands_in_for, not whole, self.route.epoch, ballot)
-        self._env.send(node, request, self._env.replica_timeout_s, on_reply)
+        self._ctx.send(node, request, self._ctx.config.replica_timeout_s, on_reply)
 
     def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
         """Handle the answer of a node; called once for each."""
-        self._count(node, reply, self._env.stopwatch_s())
+        self._count(node, reply, self._ctx.stopwatch_s())
         self._advance()
 
     def _count(self, node: NodeId, reply: Reply | DynamoError, came_s: float) -> None:
@@ -232,7 +232,7 @@ class Read:
             known = self._merged()
             if known is None:
                 return
-            if not len(known) or is_dead(encode_siblings(known), self._env.cluster_ms()):
+            if not len(known) or is_dead(encode_siblings(known), self._ctx.time.now_ms()):
                 if self._tally.settled:
                     self.done.set_result(EMPTY)
                 return
@@ -244,10 +244,10 @@ class Read:
         merged = self._copies.merged()
         if isinstance(merged, Siblings):
             return merged
-        if self._awaits_object and self._object_from == {self._env.me}:
+        if self._awaits_object and self._object_from == {self._ctx.me}:
             return None  # the object is coming from the local disk; no peer would be quicker
         if self._object_timer is None:
-            self._object_timer = self._env.loop.call_later(OBJECT_WAIT_S, self._stop_waiting)
+            self._object_timer = self._ctx.loop.call_later(OBJECT_WAIT_S, self._stop_waiting)
         if not self._awaits_object:
             nodes = self._copies.equal_to(merged) if self._fetch_is_late else merged
             self._fetch([node for node in nodes if node not in self._fetching])
@@ -261,7 +261,7 @@ class Read:
     def _fetch(self, nodes: list[NodeId]) -> None:
         self._fetching.update(nodes)  # before sending, as this node may answer immediately
         for node in nodes:
-            self._env.counters.objects_fetched += 1
+            self._ctx.counters.objects_fetched += 1
             if self._notes is not None:
                 self._notes.fetches()
             self._send(node, self._on_fetched, whole=True)
@@ -273,7 +273,7 @@ class Read:
             self.done.set_exception(CopyRemoved())
         if not clock:
             del self._copies.clocks[node]
-            self._replies[node] = reply, self._env.stopwatch_s()
+            self._replies[node] = reply, self._ctx.stopwatch_s()
             self._tally.failed(node)
         if self._notes is not None:
             self._notes.fetched(node, self._copies.clocks.get(node), reply)
@@ -284,9 +284,9 @@ class Read:
         if self._fetching or (known := self._merged()) is None:
             return
         self._repairs = False
-        if self._env.loop.time() <= self._repair_until_s:
+        if self._ctx.loop.time() <= self._repair_until_s:
             slots, clocks = self.route.slots, self._copies.clocks
-            repair_primaries(self._env, self._key, known, slots, clocks, self._notes)
+            repair_primaries(self._ctx, self._key, known, slots, clocks, self._notes)
 
     def primaries(self) -> int:
         """The number of primaries that have answered from a complete copy of the partition."""
@@ -303,7 +303,7 @@ class Read:
     def account(self) -> Account:
         """What the nodes have answered so far."""
         slots = self.route.slots
-        return untraced_account(self._env.me, self._began_s, slots, self._asked_s, self._replies)
+        return untraced_account(self._ctx.me, self._began_s, slots, self._asked_s, self._replies)
 
     def expire(self) -> None:
         """The deadline of the request has passed."""

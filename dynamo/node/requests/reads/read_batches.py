@@ -20,7 +20,7 @@ from dynamo.core.ids import NodeId
 from dynamo.core.needs import fewest, needs_of
 from dynamo.core.receipts import Account
 from dynamo.errors import CodecError, DynamoError, PeerLost
-from dynamo.node.requests.environment import Environment
+from dynamo.node.context import NodeContext
 from dynamo.node.requests.key_request import Accept, AnyKeyRequest, FallBack, Reason
 from dynamo.node.requests.reads.late_checks import LateChecks, is_answer
 from dynamo.node.requests.reads.latencies import PeerLatencies, ReplicaChoice
@@ -67,16 +67,16 @@ class _Key(Struct, eq=False):
 class ReadBatches:
     """Begins the reads of batches. Owns the peers' latencies and the late checks."""
 
-    def __init__(self, env: Environment, were_read: Accept, fall_back: FallBack) -> None:
-        self.env = env
-        self.latencies = PeerLatencies(env.me, self._zone_of)
-        self._checks = LateChecks(env, self.latencies)
+    def __init__(self, ctx: NodeContext, were_read: Accept, fall_back: FallBack) -> None:
+        self.ctx = ctx
+        self.latencies = PeerLatencies(ctx.me, self._zone_of)
+        self._checks = LateChecks(ctx, self.latencies)
         self._were_read = were_read
         self._fall_back = fall_back
 
     def begin(self, key_requests: list[AnyKeyRequest]) -> None:
         """Read the own copies, and send one message to each peer."""
-        env, me, route_of = self.env, self.env.me, self.env.view.route
+        ctx, me, route_of = self.ctx, self.ctx.me, self.ctx.view.route
         questions, keys, last = _Questions(self), [], None
         for key_request in key_requests:
             quorum, route = key_request.read, key_request.route  # an update has its write's route
@@ -102,14 +102,14 @@ class ReadBatches:
             else:
                 keys.append(_Key(key_request, me, route, choice, (choice.source,), {}))
         own = [key.key_request.encoded for key in keys if key.choice.source == me]
-        states, now_s = iter(env.replica.own_copies(own, [False] * len(own))), env.stopwatch_s()
+        states, now_s = iter(ctx.replica.own_copies(own, [False] * len(own))), ctx.stopwatch_s()
         decided: list[_Key] = []
         for key in keys:
             source, witnesses, _ = key.choice
             if source != me:
                 questions.ask(source, key, False)
             elif (state := next(states)) is None:
-                is_large = env.replica.fetcher.size_bytes(key.key_request.encoded)
+                is_large = ctx.replica.fetcher.size_bytes(key.key_request.encoded)
                 self.leave(key, Reason.LARGE if is_large else Reason.DISK)
                 continue
             elif not (state or key.key_request.read.notfound_ok):
@@ -125,7 +125,7 @@ class ReadBatches:
         self.decided(decided)
 
     def _zone_of(self, node: NodeId) -> str:
-        placement = self.env.view.ring.placement
+        placement = self.ctx.view.ring.placement
         seat = None if placement is None else placement.members.get(node)
         return "" if seat is None else seat.zone
 
@@ -157,7 +157,7 @@ class ReadBatches:
         While the partition moves, a spare's answer may not count, so the slow path takes over.
         """
         spares = key.choice.spares[key.hedges :]
-        self.env.counters.reads_hedged += bool(spares) and not key.hedges
+        self.ctx.counters.reads_hedged += bool(spares) and not key.hedges
         if not spares and (key.state is not None or not key.hedges):
             return  # there is nobody else to ask
         if not spares or key.route.preference.sets:
@@ -172,7 +172,7 @@ class ReadBatches:
         """Let a read of all primaries continue with the answers so far."""
         key_request, unasked = key.key_request, key.choice.spares[key.hedges :]
         key_request.reading = key.of_all = read = Read(
-            self.env, key_request.encoded, key.route, key_request.read, None, key_request.ballot
+            self.ctx, key_request.encoded, key.route, key_request.read, None, key_request.ballot
         )
         key_request.account = read.account
         sources = {*key.sources, *unasked[:needs_object]}
@@ -217,22 +217,22 @@ class _Question:
         self.version_only: list[bool] = []
 
     def send(self) -> None:
-        env, key_requests = self._batches.env, [key.key_request for key in self.keys]
-        self._sent_s = env.stopwatch_s()
+        ctx, key_requests = self._batches.ctx, [key.key_request for key in self.keys]
+        self._sent_s = ctx.stopwatch_s()
         patience_s = max(self._batches.latencies.p95_s(self._node), TIMER_S_MIN)
-        self._timer = env.loop.call_later(patience_s, self._ring, self._sent_s + patience_s)
-        env.deadlines.add(self, min([key_request.deadline_s for key_request in key_requests]))
+        self._timer = ctx.loop.call_later(patience_s, self._ring, self._sent_s + patience_s)
+        ctx.deadlines.add(self, min([key_request.deadline_s for key_request in key_requests]))
         epoch = self.keys[0].route.epoch
         ballots = if_any([key_request.ballot for key_request in key_requests])
         request = ReplicaGets(
             [key_request.encoded for key_request in key_requests], self.version_only, epoch, ballots
         )
-        env.send(self._node, request, env.replica_timeout_s, self._on_reply)
+        ctx.send(self._node, request, ctx.config.replica_timeout_s, self._on_reply)
 
     def _ring(self, due_s: float) -> None:
         batches = self._batches
-        if due_s - batches.env.stopwatch_s() > TIMER_S_MIN / 4:
-            self._timer = batches.env.loop.call_later(TIMER_S_MIN, self._ring, due_s)
+        if due_s - batches.ctx.stopwatch_s() > TIMER_S_MIN / 4:
+            self._timer = batches.ctx.loop.call_later(TIMER_S_MIN, self._ring, due_s)
             return
         self._is_overdue, questions = True, _Questions(batches)
         batches.latencies.overdue(self._node)
@@ -248,17 +248,19 @@ class _Question:
                 self._batches.hand_over(key, Reason.LATE, needs_object=False)
 
     def _on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
-        batches, env = self._batches, self._batches.env
+        batches, ctx = self._batches, self._batches.ctx
         self._timer.cancel()
-        env.deadlines.remove(self)
+        ctx.deadlines.remove(self)
         if not is_answer(reply, len(self.keys)):
             # A failure counts as a timeout, so that a peer that refuses quickly is not preferred.
-            batches.latencies.answered(node, env.replica_timeout_s, was_overdue=self._is_overdue)
+            batches.latencies.answered(
+                node, ctx.config.replica_timeout_s, was_overdue=self._is_overdue
+            )
             self._failed(
                 reply if isinstance(reply, DynamoError) else PeerLost("a senseless answer")
             )
             return
-        came_s, skipped, decided = env.stopwatch_s(), reply.skipped, []
+        came_s, skipped, decided = ctx.stopwatch_s(), reply.skipped, []
         batches.latencies.answered(node, came_s - self._sent_s, was_overdue=self._is_overdue)
         for at, (key, data) in enumerate(zip(self.keys, reply.data, strict=True)):
             if key.of_all is not None:

@@ -7,14 +7,14 @@ from dynamo.core.codec import clock_of, encode_siblings
 from dynamo.core.ids import NodeId
 from dynamo.core.siblings import Siblings
 from dynamo.errors import DynamoError
-from dynamo.node.requests.environment import Environment
+from dynamo.node.context import NodeContext
 from dynamo.node.requests.tracing import Notes
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.replicas import MISSING, ReplicaPut
 
 
 def repair_primaries(
-    env: Environment,
+    ctx: NodeContext,
     key: bytes,
     known: Siblings,
     slots: Sequence[Slot],
@@ -24,7 +24,7 @@ def repair_primaries(
     """Send the merged state of a key to each primary that answered with another one.
 
     Args:
-        env: the node that coordinates.
+        ctx: the node that coordinates.
         key: encoded key.
         known: the merged state of all nodes that answered.
         slots: the nodes that were asked.
@@ -38,14 +38,19 @@ def repair_primaries(
         held = clocks.get(node, clock)
         if stands_in_for is not None or held == clock:
             continue
-        env.counters.read_repairs += 1
+        ctx.counters.read_repairs += 1
         if held == MISSING:
-            env.counters.read_repairs_missing += 1
+            ctx.counters.read_repairs_missing += 1
         else:
-            env.counters.read_repairs_behind += 1
+            ctx.counters.read_repairs_behind += 1
         if notes is not None:
             notes.repairs(node, clock)
-        env.send(node, request, env.replica_timeout_s, _ignore if notes is None else notes.repaired)
+        ctx.send_batched(
+            node,
+            request,
+            ctx.config.replica_timeout_s,
+            _ignore if notes is None else notes.repaired,
+        )
 
 
 def _ignore(_node: NodeId, _reply: Reply | DynamoError) -> None:

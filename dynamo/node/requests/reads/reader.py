@@ -3,7 +3,7 @@
 import asyncio
 
 from dynamo.errors import DeadlineExceeded, PlacementPassed
-from dynamo.node.requests.environment import Environment
+from dynamo.node.context import NodeContext
 from dynamo.node.requests.key_request import AnyKeyRequest
 from dynamo.node.requests.reads.read import CopyRemoved, Read
 from dynamo.node.requests.reads.session_search import SessionSearch
@@ -12,8 +12,8 @@ from dynamo.node.requests.reads.session_search import SessionSearch
 class Reader:
     """Runs reads on the slow path. Raises `QuorumError` and `DeadlineExceeded`, both definite."""
 
-    def __init__(self, env: Environment, searching: SessionSearch) -> None:
-        self._env = env
+    def __init__(self, ctx: NodeContext, searching: SessionSearch) -> None:
+        self._ctx = ctx
         self._searching = searching
 
     async def get(self, request: AnyKeyRequest) -> None:
@@ -33,28 +33,28 @@ class Reader:
 
     async def read(self, request: AnyKeyRequest, until_s: float) -> None:
         """Set `request.state` to the merge of the replicas' answers, unless a batch has done so."""
-        env = self._env
+        ctx = self._ctx
         while not request.has_read:
             read = request.reading = request.reading or self._read_all(request)
-            env.deadlines.add(read, until_s)
+            ctx.deadlines.add(read, until_s)
             try:
                 request.state, request.has_read = await read.done, True
                 request.primaries = read.primaries()
                 request.holders = request.primaries if read.is_unanimous() else 0
             except CopyRemoved:
-                if env.loop.time() >= until_s:
+                if ctx.loop.time() >= until_s:
                     raise DeadlineExceeded(definite=True) from None
             except PlacementPassed:
-                await env.catch_up(read.route, until_s)
+                await ctx.epochs.catch_up(read.route, until_s)
             finally:
-                env.deadlines.remove(read)
+                ctx.deadlines.remove(read)
                 request.reading = None
 
     def _read_all(self, request: AnyKeyRequest) -> Read:
-        env, quorum = self._env, request.read
-        route = env.view.route(request.encoded, quorum.n, sloppy=quorum.sloppy)
-        notes = None if request.trace is None else request.trace.begin_read(env.me)
-        read = Read(env, request.encoded, route, quorum, notes, request.ballot)
+        ctx, quorum = self._ctx, request.read
+        route = ctx.view.route(request.encoded, quorum.n, sloppy=quorum.sloppy)
+        notes = None if request.trace is None else request.trace.begin_read(ctx.me)
+        read = Read(ctx, request.encoded, route, quorum, notes, request.ballot)
         request.account = read.account
         read.start()
         return read

@@ -13,7 +13,7 @@ are not asked if this region has stored the dots: a shared key is collected in a
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
 from dynamo.core.codec import decode_siblings
@@ -24,9 +24,9 @@ from dynamo.core.session_tokens import HOME_BYTES, SessionEntry, SessionState
 from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.errors import DeadlineExceeded, DynamoError
 from dynamo.node.calls import Send, call, call_all, held_clock
+from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, answered_by
-from dynamo.node.replica.replica import Replica
 from dynamo.rpc.messages.replicas import MISSING, ClocksHeld, FindCopies, ReplicaGet
 
 SEARCH_S_MAX: Final = 2.0
@@ -53,21 +53,13 @@ class SessionSearch(Part):
         abroad: given an encoded key and its session entry, returns the other regions to search.
     """
 
-    def __init__(
-        self,
-        view: ClusterView,
-        send: Send,
-        replica: Replica,
-        hint_targets: Callable[[], Collection[NodeId]],
-        *,
-        replica_timeout_s: float,
-    ) -> None:
+    def __init__(self, ctx: NodeContext) -> None:
         self.abroad: Callable[[bytes, SessionEntry], Abroad] = lambda _key, _entry: {}
-        self._view = view
-        self._send = send
-        self._replica = replica
-        self._hint_targets = hint_targets
-        self._replica_timeout_s = replica_timeout_s
+        self._view = ctx.view
+        self._send = ctx.send
+        self._replica = ctx.replica
+        self._hint_targets = ctx.stores.hints.targets
+        self._replica_timeout_s = ctx.config.replica_timeout_s
         self._clock_s = asyncio.get_running_loop().time
         self._searches = self._failed = 0
 

@@ -13,8 +13,8 @@ from dynamo.core.ids import Actor, NodeId
 from dynamo.core.siblings import EMPTY, Context, Siblings
 from dynamo.core.stamps import OrderPosition, cluster_of, highest, is_own, term_of
 from dynamo.errors import DeadlineExceeded, DynamoError, Outranked
+from dynamo.node.context import NodeContext
 from dynamo.node.ordering.terms import Term
-from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.key_request import AnyKeyRequest
 
 PAUSE_S_MIN: Final = 0.002
@@ -29,44 +29,44 @@ class Unreplicated(Outranked):
         self.found = found
 
 
-def take_ballot(env: Environment, request: AnyKeyRequest) -> bool:
+def take_ballot(ctx: NodeContext, request: AnyKeyRequest) -> bool:
     """Give a key request its ballot, if it needs one. False if `await_ballot` is needed."""
     if request.mode.needs_term:
-        if (term := env.terms.held(request.encoded)) is None:
+        if (term := ctx.terms.held(request.encoded)) is None:
             return False
-        request.ballot = env.terms.ballot_in(term)
+        request.ballot = ctx.terms.ballot_in(term)
         if not request.ballot:
             return False
         request.term = term
         term.enter(request.encoded)
     elif request.mode.is_stamped:
-        request.ballot = env.terms.set_ballot()
+        request.ballot = ctx.terms.set_ballot()
     return True
 
 
-async def await_ballot(env: Environment, request: AnyKeyRequest) -> None:
+async def await_ballot(ctx: NodeContext, request: AnyKeyRequest) -> None:
     """As `take_ballot`, but first begin a term or store a promise if necessary."""
-    if take_ballot(env, request):
+    if take_ballot(ctx, request):
         return
     try:
         async with asyncio.timeout_at(request.deadline_s):
-            await env.terms.prepare(request.encoded)
+            await ctx.terms.prepare(request.encoded)
     except TimeoutError:
         raise DeadlineExceeded(definite=True) from None
-    if not take_ballot(env, request):
+    if not take_ballot(ctx, request):
         raise Outranked
 
 
-def stamping(env: Environment, request: AnyKeyRequest, found: Siblings) -> OrderPosition | None:
+def stamping(ctx: NodeContext, request: AnyKeyRequest, found: Siblings) -> OrderPosition | None:
     """Give a key request its stamp. `found` is what it has read, merged with the own copy.
 
     In `UpdateMode.CLAIM` the replicas check the stamp, but it is not stored with the value.
     """
     base, unstamped = _base_of(found, cluster_of(request.ballot))
-    request.stamp = env.terms.stamp(base, request.ballot)
+    request.stamp = ctx.terms.stamp(base, request.ballot)
     if request.term is not None:
-        _check_term(env, request, request.term, base)
-    elif not env.terms.acceptor.admits(request.encoded, request.stamp):
+        _check_term(ctx, request, request.term, base)
+    elif not ctx.terms.acceptor.admits(request.encoded, request.stamp):
         raise Outranked
     if not request.mode.is_stamped:
         return None
@@ -90,12 +90,12 @@ def _base_of(state: Siblings, cluster: bytes) -> tuple[bytes, Context]:
     return base, unstamped
 
 
-def _check_term(env: Environment, request: AnyKeyRequest, term: Term, base: bytes) -> None:
+def _check_term(ctx: NodeContext, request: AnyKeyRequest, term: Term, base: bytes) -> None:
     if term_of(base) > term.name:  # repair has brought a write of a higher term
-        env.terms.acceptor.promises.promise({term.partition: term_of(base)}, 0, _ignore)
+        ctx.terms.acceptor.promises.promise({term.partition: term_of(base)}, 0, _ignore)
     if request.mode.is_stamped and base < term.last_stamps.get(request.encoded, b""):
         term.is_over = True  # the local copy lost a write (rule 3); a new term finds it (rule 2)
-    if not env.terms.is_current(term):
+    if not ctx.terms.is_current(term):
         raise Outranked
 
 
@@ -134,7 +134,7 @@ def release(request: AnyKeyRequest) -> None:
 
 
 async def begin_again(
-    env: Environment, request: AnyKeyRequest, error: Outranked, pause_s: float
+    ctx: NodeContext, request: AnyKeyRequest, error: Outranked, pause_s: float
 ) -> None:
     """Learn what a replica has promised, and make a key request ready for its next attempt.
 
@@ -149,8 +149,8 @@ async def begin_again(
         async with asyncio.timeout_at(request.deadline_s):
             if error.node:
                 with suppress(DynamoError):
-                    partition = env.view.ring.partition_of(request.encoded)
-                    await env.terms.acceptor.fetch(NodeId(error.node), [partition])
+                    partition = ctx.view.ring.partition_of(request.encoded)
+                    await ctx.terms.acceptor.fetch(NodeId(error.node), [partition])
             await asyncio.sleep(pause_s)
     except TimeoutError:
         raise DeadlineExceeded(f"request timed out: {error}", definite=True) from None

@@ -49,8 +49,8 @@ from dynamo.core.ids import Actor
 from dynamo.core.quorum import ReadQuorum, WriteQuorum, are_majorities
 from dynamo.core.siblings import Siblings, join_contexts
 from dynamo.errors import DynamoError, OutcomeUnknown, QuorumError, RequestError
+from dynamo.node.context import NodeContext
 from dynamo.node.ordering.modes import UpdateMode
-from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest
 from dynamo.node.requests.updates import ordered
 
@@ -75,36 +75,36 @@ def _with_majorities(read: ReadQuorum, write: WriteQuorum) -> tuple[ReadQuorum, 
     return replace(read, pr=max(read.pr, majority)), replace(write, pw=max(write.pw, majority))
 
 
-def keeps_resets(env: Environment, key: bytes, read: ReadQuorum, write: WriteQuorum) -> bool:
+def keeps_resets(ctx: NodeContext, key: bytes, read: ReadQuorum, write: WriteQuorum) -> bool:
     """Whether updates of an encoded key record exact resets (level 4).
 
     They do if their reads can miss acknowledged updates: in a shared bucket, or without majorities.
     """
-    region_config = env.view.regions.region_config
+    region_config = ctx.view.regions.region_config
     is_shared = bool(region_config.prefixes) and region_config.share_of(key) is not None
-    return env.view.level >= Feature.EXACT_RESETS.level and (
+    return ctx.view.level >= Feature.EXACT_RESETS.level and (
         is_shared or not are_majorities(read, write)
     )
 
 
-def begin_read(env: Environment, request: AnyKeyRequest) -> None:
+def begin_read(ctx: NodeContext, request: AnyKeyRequest) -> None:
     """Note the times that count from the start of an update's read."""
-    request.sends_until_s = env.loop.time() + env.stragglers_s_max
+    request.sends_until_s = ctx.loop.time() + ctx.cluster.stragglers_s_max
     if not request.mode.is_stamped:
-        passed_ms = env.time.passed_ms() - updates.SETTLED_MS
-        request.settled_ms = env.view.regions.settled_ms(request.encoded, passed_ms)
+        passed_ms = ctx.time.passed_ms() - updates.SETTLED_MS
+        request.settled_ms = ctx.view.regions.settled_ms(request.encoded, passed_ms)
 
 
-def may_settle(env: Environment, request: AnyKeyRequest) -> bool:
+def may_settle(ctx: NodeContext, request: AnyKeyRequest) -> bool:
     """Whether `settle` has to follow the read.
 
     Unless the quorums are strict majorities, only a read of all primaries proves that an expired
     incarnation was not extended.
     """
-    if are_majorities(request.read, request.write) or env.view.level < Feature.MERGED_EXPIRY.level:
+    if are_majorities(request.read, request.write) or ctx.view.level < Feature.MERGED_EXPIRY.level:
         return False
-    primaries = env.view.preference_list(request.encoded, request.write.n).primaries
-    if env.view.reachable.issuperset(primaries) and updates.can_shrink(
+    primaries = ctx.view.preference_list(request.encoded, request.write.n).primaries
+    if ctx.view.reachable.issuperset(primaries) and updates.can_shrink(
         request.state, request.settled_ms
     ):
         return True
@@ -112,12 +112,12 @@ def may_settle(env: Environment, request: AnyKeyRequest) -> bool:
     return False
 
 
-async def settle(env: Environment, request: AnyKeyRequest, until_s: float) -> None:
+async def settle(ctx: NodeContext, request: AnyKeyRequest, until_s: float) -> None:
     """Merge the states of all primaries into the request's. If that fails, settle no expiry."""
     n = min(
-        request.read.n, len(env.view.preference_list(request.encoded, request.write.n).primaries)
+        request.read.n, len(ctx.view.preference_list(request.encoded, request.write.n).primaries)
     )
-    until_s = min(until_s, env.loop.time() + SETTLING_S_MAX)
+    until_s = min(until_s, ctx.loop.time() + SETTLING_S_MAX)
     try:
         request.state = request.state.merge(
             await read_again(request, replace(request.read, r=n, pr=n), until_s)
@@ -126,7 +126,7 @@ async def settle(env: Environment, request: AnyKeyRequest, until_s: float) -> No
         request.settled_ms = 0
 
 
-async def read_before(env: Environment, request: AnyKeyRequest, until_s: float) -> None:
+async def read_before(ctx: NodeContext, request: AnyKeyRequest, until_s: float) -> None:
     """Read all reachable replicas, if the client has seen writes that the read of R has missed.
 
     Only a removal fails if its context is still not found. Any other operation counts as concurrent
@@ -134,7 +134,7 @@ async def read_before(env: Environment, request: AnyKeyRequest, until_s: float) 
     """
     update = request.change
     assert isinstance(update, Update)
-    share = env.view.regions.region_config.share_of(request.encoded)
+    share = ctx.view.regions.region_config.share_of(request.encoded)
     sparing = (Remove,) if share and share.deletes_win else (Remove, Delete)
     removes = update.context and any(type(one) in sparing for one in update.operations)
     needed = (update.context or {}) if removes else {}
@@ -142,7 +142,7 @@ async def read_before(env: Environment, request: AnyKeyRequest, until_s: float) 
     if not wanted or request.state.clock().has_seen(wanted):
         return
     reachable = len(
-        env.view.route(request.encoded, request.write.n, sloppy=request.write.sloppy).slots
+        ctx.view.route(request.encoded, request.write.n, sloppy=request.write.sloppy).slots
     )
     everywhere = replace(request.read, r=min(reachable, request.read.n))
     request.holders = 0
@@ -157,25 +157,25 @@ async def read_before(env: Environment, request: AnyKeyRequest, until_s: float) 
 
 
 def apply(
-    env: Environment, request: AnyKeyRequest, held: Siblings, actor: Actor, floor: int
+    ctx: NodeContext, request: AnyKeyRequest, held: Siblings, actor: Actor, floor: int
 ) -> Siblings:
     """The state of a key after an update, which has read `request.state`. It may be called
     twice.
     """
-    time, update, before = env.time, request.change, held.merge(request.state)
+    time, update, before = ctx.time, request.change, held.merge(request.state)
     assert isinstance(update, Update)
     needs_time = time.why_unsynchronised and (
         updates.expires_by(before, NEVER_MS) or any(map(names_an_instant, update.operations))
     )
     now_ms = time.sure_ms() if needs_time else time.now_ms()
-    since_read_s = env.loop.time() - (request.sends_until_s - env.stragglers_s_max)
-    regions, level = env.view.regions, env.view.level
+    since_read_s = ctx.loop.time() - (request.sends_until_s - ctx.cluster.stragglers_s_max)
+    regions, level = ctx.view.regions, ctx.view.level
     share = (
         regions.region_config.share_of(request.encoded) if regions.region_config.prefixes else None
     )
-    forest = _forest_for(env, request, update, before)
-    stamping = ordered.stamping(env, request, before) if request.ballot else None
-    if stamping is not None or not keeps_resets(env, request.encoded, request.read, request.write):
+    forest = _forest_for(ctx, request, update, before)
+    stamping = ordered.stamping(ctx, request, before) if request.ballot else None
+    if stamping is not None or not keeps_resets(ctx, request.encoded, request.read, request.write):
         level = min(level, 3)
     moment = Moment(
         now_ms,
@@ -184,18 +184,18 @@ def apply(
         level,
         share is not None and share.deletes_win,
         regions.is_remote,
-        env.replica.space.is_near and env.replica.space.is_short,
+        ctx.replica.space.is_near and ctx.replica.space.is_short,
         stamping is not None,
         stamping,
         forest=forest,
     )
     updated = updates.state_after_update(
-        before, actor, floor, update, moment, env.state_bytes_max, env.run_script
+        before, actor, floor, update, moment, ctx.config.siblings_bytes_max, ctx.run_script
     )
     if updated.has_won and share is not None:
         regions.check_claims(request.encoded)
     if forest is not None and (forest.made or forest.has_resumed):
-        env.forests.succeeded(request.encoded, forest, roots_in(updated.state))
+        ctx.forests.succeeded(request.encoded, forest, roots_in(updated.state))
     request.updated = updated
     request.minted_by = actor if updated.is_changed else None
     request.is_final = updated.state is before and stamping is not None and stamping.is_agreed
@@ -203,38 +203,38 @@ def apply(
 
 
 def _forest_for(
-    env: Environment, request: AnyKeyRequest, update: Update, before: Siblings
+    ctx: NodeContext, request: AnyKeyRequest, update: Update, before: Siblings
 ) -> Forest | None:
     """The forest for an update's chunks; None for the usual updates of strings, which need none."""
     if all(map(makes_no_members, update.operations)) and not roots_in(before):
         return None
     refusal = ""
-    if env.view.level < Feature.LARGE_COLLECTIONS.level:
+    if ctx.view.level < Feature.LARGE_COLLECTIONS.level:
         refusal = "larger keys need level 4 (run `dynamo cluster upgrade`)"
     elif request.write.sloppy:
         refusal = "a stand-in cannot hold a larger key (set the bucket's sloppy_quorum to false)"
     elif request.key[:2] == SCRIPTS_BUCKET:
         refusal = "stored scripts keep the order in which they were added"
-    return env.forests.for_update(request.encoded, refusal)
+    return ctx.forests.for_update(request.encoded, refusal)
 
 
 async def confirm(
-    env: Environment, request: AnyKeyRequest, write: Callable[[AnyKeyRequest], Awaitable[None]]
+    ctx: NodeContext, request: AnyKeyRequest, write: Callable[[AnyKeyRequest], Awaitable[None]]
 ) -> None:
     """Check that no other node of this region has written the key, and mark this write as won."""
-    won, sends_until_s = request.updated, env.loop.time() + env.stragglers_s_max
+    won, sends_until_s = request.updated, ctx.loop.time() + ctx.cluster.stragglers_s_max
     assert won is not None, "it has won"
 
     def check_alone(state: Siblings) -> None:
         known = won.state.seen()
         unseen = (one for one, counter in state.seen().items() if counter > known.get(one, 0))
-        if any(one != request.minted_by and not env.view.regions.is_remote(one) for one in unseen):
+        if any(one != request.minted_by and not ctx.view.regions.is_remote(one) for one in unseen):
             raise OutcomeUnknown("another node has written the key at the same time")
 
     try:
         check_alone(await (second := read_again(request, request.read, request.deadline_s)))
         # The level was raised, or prepared, during this write. Check again under a term.
-        if not request.ballot and env.modes.claims_need_terms(request.key):
+        if not request.ballot and ctx.modes.claims_need_terms(request.key):
             fenced = read_again(request, request.read, request.deadline_s)
             fenced.change, fenced.write, fenced.mode = Update(()), request.write, UpdateMode.CLAIM
             check_alone(await fenced)

@@ -11,8 +11,8 @@ from dynamo.core.ids import decode_key
 from dynamo.core.quorum import N_MAX, Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import encode_receipt
 from dynamo.errors import DynamoError, NotReady, OutcomeUnknown, Overloaded, ProtocolError
+from dynamo.node.context import NodeContext
 from dynamo.node.part import Asked, Handlers, Part
-from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.updates.updater import quorums_for
@@ -33,11 +33,11 @@ class ForwardedWrites(Part):
 
     def __init__(
         self,
-        env: Environment,
+        ctx: NodeContext,
         begins: Callable[[AnyKeyRequest], None],
         is_serving: Callable[[], bool],
     ) -> None:
-        self._env = env
+        self._ctx = ctx
         self._begins = begins
         self._is_serving = is_serving
         self.at_work = 0
@@ -47,13 +47,13 @@ class ForwardedWrites(Part):
 
     def _begin(self, request: ForwardPut | ForwardUpdate, asked: Asked) -> None:
         if not self._is_serving():
-            raise NotReady(f"{self._env.me} has not joined yet")
+            raise NotReady(f"{self._ctx.me} has not joined yet")
         if self.at_work >= AT_WORK_MAX:
             raise Overloaded(f"{self.at_work} forwarded writes are under way, which is the most")
         numbers, encoded = request.quorum, request.key
         if len(numbers) != 6 or not 0 < numbers[0] <= N_MAX:
             raise ProtocolError(f"{numbers!r:.80} is not a valid write quorum")
-        trace = Trace(self._env.stopwatch_s) if request.trace else None
+        trace = Trace(self._ctx.stopwatch_s) if request.trace else None
         key_request = KeyRequest(
             self._begins, self._reply, decode_key(encoded), encoded, asked.deadline_s, trace
         )
@@ -72,7 +72,7 @@ class ForwardedWrites(Part):
             key_request.known = decode_context(request.known) if request.known else None
             read = _read(key_request.write.n, request.r, request.pr, key_request.write.sloppy)
             key_request.read, key_request.write = quorums_for(update, read, key_request.write)
-            key_request.mode = self._env.modes.of(
+            key_request.mode = self._ctx.modes.of(
                 key_request.key, update, key_request.read, key_request.write
             )
             key_request.is_ordered = key_request.mode.needs_term
@@ -85,7 +85,10 @@ class ForwardedWrites(Part):
             return UpdateDone(
                 key_request.acks, pack(key_request.results), key_request.clock, receipt
             )
-        is_sent = key_request.return_state and len(key_request.written) <= self._env.state_bytes_max
+        is_sent = (
+            key_request.return_state
+            and len(key_request.written) <= self._ctx.config.siblings_bytes_max
+        )
         return PutDone(key_request.acks, key_request.written if is_sent else b"", receipt)
 
     def _respond(self, asked: Asked, key_request: AnyKeyRequest) -> None:
@@ -97,7 +100,7 @@ class ForwardedWrites(Part):
                 key_request.trace.attach_to(error)
             asked.respond(error.with_traceback(None))  # breaks a cycle that holds the value
         except Exception:
-            asked.respond(OutcomeUnknown(f"{self._env.me} failed to coordinate the write"))
+            asked.respond(OutcomeUnknown(f"{self._ctx.me} failed to coordinate the write"))
             raise
 
 

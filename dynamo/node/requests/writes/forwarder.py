@@ -34,7 +34,7 @@ from dynamo.errors import (
     PlacementPassed,
     QuorumError,
 )
-from dynamo.node.requests.environment import Environment
+from dynamo.node.context import NodeContext
 from dynamo.node.requests.key_request import Accept, AnyKeyRequest, FallBack, Reason
 from dynamo.node.requests.writes.version_generator import Store
 from dynamo.rpc.messages.base import Request
@@ -46,21 +46,21 @@ _unpack_results = unpacker(list[Result], "the results of an update")
 class WriteForwarder:
     """Sends writes to other nodes, which coordinate them."""
 
-    def __init__(self, env: Environment, accept: Accept, fall_back: FallBack) -> None:
-        self._env = env
+    def __init__(self, ctx: NodeContext, accept: Accept, fall_back: FallBack) -> None:
+        self._ctx = ctx
         self._accept = accept
         self._fall_back = fall_back
 
     def begin(self, key_request: AnyKeyRequest, route: Route, node: NodeId) -> None:
         """Forward a write of a batch to the first node of `coordinators_before`."""
-        env = self._env
+        ctx = self._ctx
         if (
-            remaining_s := key_request.deadline_s - env.loop.time()
+            remaining_s := key_request.deadline_s - ctx.loop.time()
         ) <= 0 or key_request.on_done is None:
             self._fall_back(key_request, Reason.LATE)
             return
         message = self._message(key_request, node, route.epoch)
-        env.send(node, message, remaining_s, partial(self._answered, key_request, route))
+        ctx.send(node, message, remaining_s, partial(self._answered, key_request, route))
 
     def _answered(
         self,
@@ -87,24 +87,24 @@ class WriteForwarder:
         Returns False if certainly no primary has tried the write, so that this node has to
         coordinate it.
         """
-        env = self._env
+        ctx = self._ctx
         while True:
             try:
-                nodes = coordinators_before(env.me, route)
+                nodes = coordinators_before(ctx.me, route)
                 is_done = await self._to_one_of(key_request, nodes, route.epoch)
             except PlacementPassed:  # nothing was stored
-                await env.catch_up(route, key_request.deadline_s)
+                await ctx.epochs.catch_up(route, key_request.deadline_s)
             except QuorumError as error:
-                if error.definite and route.is_coordinator(env.me):  # this node may reach more
+                if error.definite and route.is_coordinator(ctx.me):  # this node may reach more
                     return False
                 raise
             else:
-                if is_done or route.epoch == env.view.ring.epoch:
+                if is_done or route.epoch == ctx.view.ring.epoch:
                     return is_done
-            route = env.view.route(
+            route = ctx.view.route(
                 key_request.encoded, key_request.write.n, sloppy=key_request.write.sloppy
             )
-            if route.is_coordinator(env.me) and not key_request.is_ordered:
+            if route.is_coordinator(ctx.me) and not key_request.is_ordered:
                 return False
 
     async def detour(self, key_request: AnyKeyRequest, route: Route) -> bool:
@@ -112,18 +112,18 @@ class WriteForwarder:
 
         Returns False if certainly no primary has tried the update.
         """
-        env, primaries = self._env, route.preference.primaries
-        earlier = [*takewhile(env.me.__ne__, primaries)]
-        if env.view.reachable.issuperset(earlier):
+        ctx, primaries = self._ctx, route.preference.primaries
+        earlier = [*takewhile(ctx.me.__ne__, primaries)]
+        if ctx.view.reachable.issuperset(earlier):
             return False
         try:
             for node in primaries[len(earlier) + 1 :]:
-                if node in env.view.reachable and await self._to(
+                if node in ctx.view.reachable and await self._to(
                     key_request, node, route.epoch, True
                 ):
                     return True
         except PlacementPassed:
-            await env.catch_up(route, key_request.deadline_s)
+            await ctx.epochs.catch_up(route, key_request.deadline_s)
             raise Outranked from None
         return False
 
@@ -133,8 +133,8 @@ class WriteForwarder:
         Only the client's node may do so, or the update could go round in a circle. Returns False if
         certainly no primary has tried the update.
         """
-        later = [*dropwhile(self._env.me.__ne__, route.preference.primaries)][1:]
-        nodes = [node for node in later if node in self._env.view.reachable]
+        later = [*dropwhile(self._ctx.me.__ne__, route.preference.primaries)][1:]
+        nodes = [node for node in later if node in self._ctx.view.reachable]
         with suppress(PlacementPassed):
             return await self._to_one_of(key_request, nodes, route.epoch)
         return False
@@ -146,14 +146,14 @@ class WriteForwarder:
             NotReady: no primary before the sender has tried the update.
         """
         earlier = [*takewhile(sender.__ne__, route.preference.primaries)]
-        nodes = [node for node in coordinators_before(self._env.me, route) if node in earlier]
+        nodes = [node for node in coordinators_before(self._ctx.me, route) if node in earlier]
         try:
             if await self._to_one_of(key_request, nodes, route.epoch):
                 return
         except QuorumError as error:
             if not error.definite:
                 raise
-        raise NotReady(f"{self._env.me} reaches no coordinator that comes before {sender}")
+        raise NotReady(f"{self._ctx.me} reaches no coordinator that comes before {sender}")
 
     async def _to_one_of(self, key_request: AnyKeyRequest, nodes: list[NodeId], epoch: int) -> bool:
         """Offer the write to each node in turn. Returns whether one has coordinated it.
@@ -189,21 +189,21 @@ class WriteForwarder:
         self, key_request: AnyKeyRequest, node: NodeId, epoch: int, is_relay: bool = False
     ) -> bool:
         """Forward the write to `node`. False if it cannot be reached or does not serve."""
-        env = self._env
+        ctx = self._ctx
         reply: Any = key_request.answer
         key_request.answer = None
         if reply is None:
-            sent_s, remaining_s = env.stopwatch_s(), key_request.deadline_s - env.loop.time()
+            sent_s, remaining_s = ctx.stopwatch_s(), key_request.deadline_s - ctx.loop.time()
             if remaining_s <= 0:
                 raise DeadlineExceeded(definite=True)
             message: Request[Any] = self._message(key_request, node, epoch, is_relay)
             try:
-                reply = await env.epochs.call(node, message, remaining_s)
+                reply = await ctx.epochs.call(node, message, remaining_s)
             except DynamoError as error:
                 reply = error.with_traceback(None)
             if key_request.trace is not None:
                 key_request.trace.receipt_came(
-                    node, env.me, reply.receipt, env.stopwatch_s() - sent_s
+                    node, ctx.me, reply.receipt, ctx.stopwatch_s() - sent_s
                 )
         if not isinstance(reply, DynamoError):
             _take(key_request, node, reply)
@@ -211,7 +211,7 @@ class WriteForwarder:
         is_lost = isinstance(reply, PeerError)
         if isinstance(reply, PlacementAhead | NotReady) or (is_lost and reply.definite):
             return False
-        if is_lost and env.loop.time() >= key_request.deadline_s:
+        if is_lost and ctx.loop.time() >= key_request.deadline_s:
             raise DeadlineExceeded
         if is_lost:
             raise OutcomeUnknown(f"the connection to {node}, which coordinated the write, was lost")
@@ -222,8 +222,8 @@ class WriteForwarder:
         self, key_request: AnyKeyRequest, node: NodeId, epoch: int, is_relay: bool = False
     ) -> ForwardPut | ForwardUpdate:
         """Count an attempt, and make its message, which `forwarded.py` decodes."""
-        me, change, w = self._env.me, key_request.change, key_request.write
-        self._env.counters.coord_redirs += 1
+        me, change, w = self._ctx.me, key_request.change, key_request.write
+        self._ctx.counters.coord_redirs += 1
         key_request.account = partial(Account, coordinator=node, forwarded_by=me)
         if key_request.trace is not None:
             key_request.trace.forwarded(node, me)

@@ -26,9 +26,10 @@ from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Context, Siblings, join_contexts
 from dynamo.core.touches import is_touch, state_after_touch
 from dynamo.errors import BadRequest, NotReady, StorageError
+from dynamo.node.context import NodeContext
 from dynamo.node.requests.writes.detached_actors import DetachedActors
 from dynamo.storage.engine import OnCommit
-from dynamo.storage.objects import ObjectStore, Update
+from dynamo.storage.objects import Update
 
 log = logging.getLogger(__name__)
 
@@ -63,42 +64,28 @@ class VersionGenerator:
 
     def __init__(
         self,
-        objects: ObjectStore,
-        random_bytes: Callable[[int], bytes],
-        clock_s: Callable[[], float],
-        cluster_ms: Callable[[], int],
+        ctx: NodeContext,
         *,
-        known: Callable[[bytes], Siblings],
-        siblings_max: int,
-        siblings_bytes_max: int,
         on_detached: Callable[[bytes], None],
-        is_hinted: Callable[[bytes], bool] = lambda _key: False,
         settled_ms: Callable[[bytes], int] = lambda _key: 0,
     ) -> None:
         """Create the generator.
 
         Args:
-            objects: the own copies.
-            random_bytes: returns the given number of random bytes, for actors.
-            clock_s: the loop's clock.
-            cluster_ms: the time by which values expire.
-            known: returns everything that this node holds of an encoded key, including hints.
-            siblings_max: limit for the number of siblings of a key.
-            siblings_bytes_max: limit for the total size of the siblings of a key.
+            ctx: the node.
             on_detached: called with the encoded key of each detached write.
-            is_hinted: tells whether this node has a hint of an encoded key.
             settled_ms: an instant up to which this node has missed no touch of an encoded key.
         """
-        self._objects = objects
+        self._objects = ctx.stores.objects
         self._on_detached = on_detached
-        self._detached = DetachedActors(random_bytes)
-        self._clock_s = clock_s
-        self._cluster_ms = cluster_ms
-        self._known = known
-        self._is_hinted = is_hinted
+        self._detached = DetachedActors(ctx.rng.randbytes)
+        self._clock_s = ctx.clock_s
+        self._cluster_ms = ctx.time.sure_ms
+        self._known = ctx.stores.known
+        self._is_hinted = ctx.stores.hints.has_hint
         self._settled_ms = settled_ms
-        self._siblings_max = siblings_max
-        self._siblings_bytes_max = siblings_bytes_max
+        self._siblings_max = ctx.config.siblings_max
+        self._siblings_bytes_max = ctx.config.siblings_bytes_max
         self._paused_until_s = -math.inf
         self._pause_s = PAUSE_S_MIN
         self._is_paused_for_space = False

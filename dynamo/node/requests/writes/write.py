@@ -51,7 +51,7 @@ from dynamo.errors import (
     StorageError,
     out_of_space,
 )
-from dynamo.node.requests.environment import Environment
+from dynamo.node.context import NodeContext
 from dynamo.node.requests.tracing import Notes, Replies, untraced_account
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import ReplicaPut
@@ -81,7 +81,7 @@ class Write:
 
     def __init__(
         self,
-        env: Environment,
+        ctx: NodeContext,
         key: bytes,
         route: Route,
         quorum: WriteQuorum,
@@ -93,7 +93,7 @@ class Write:
         """Prepare the write; `start` sends it.
 
         Args:
-            env: the node that coordinates; it keeps the hints that no other node takes.
+            ctx: the node that coordinates; it keeps the hints that no other node takes.
             key: encoded key.
             route: the nodes to ask first.
             quorum: the acknowledgements that are needed.
@@ -108,13 +108,13 @@ class Write:
         """
         self._key = key
         self._quorum = quorum
-        self._env = env
+        self._ctx = ctx
         self._preference = route.preference
         self._stand_ins = stand_ins
         self._check_free_space = check_free_space
         self._stand_ins_left: list[NodeId] | None = None
         self._replaces_until_s = replaces_until_s
-        self._began_s = env.stopwatch_s()
+        self._began_s = ctx.stopwatch_s()
         self._asked_s: dict[NodeId, float] = {}
         self._replies: Replies = {}
         self._notes = notes
@@ -127,7 +127,7 @@ class Write:
         self.route = route
         self._waiting: dict[NodeId, NodeId | None] = dict(route.slots)
         self._tally = tally_of(route, quorum)
-        self.done: asyncio.Future[None] = env.loop.create_future()
+        self.done: asyncio.Future[None] = ctx.loop.create_future()
 
     @property
     def acks(self) -> int:
@@ -140,7 +140,7 @@ class Write:
         Raises:
             QuorumError: there is no other stand-in, and the other nodes are too few; definite.
         """
-        me, primary = self._env.me, self._waiting.get(self._env.me)
+        me, primary = self._ctx.me, self._waiting.get(self._ctx.me)
         if primary is None:
             return
         try:
@@ -162,12 +162,12 @@ class Write:
         self._state, self._stamp = state, stamp
         if self._notes is not None:
             self._note_start(self._notes)
-        env, request = self._env, ReplicaPut(self._key, state, "", self.route.epoch, stamp)
+        ctx, request = self._ctx, ReplicaPut(self._key, state, "", self.route.epoch, stamp)
         for node, stands_in_for in self._waiting.items():
             if stands_in_for is not None:
                 self._ask(node, stands_in_for)
             elif node != stored_by:
-                env.send(node, request, env.replica_timeout_s, self.on_reply)
+                ctx.send_batched(node, request, ctx.config.replica_timeout_s, self.on_reply)
         if len(self._waiting) < len(self._preference.primaries):
             self._keep_hints_for_unplaced()
 
@@ -194,7 +194,7 @@ class Write:
     def _ask(self, node: NodeId, stands_in_for: NodeId) -> None:
         stamp = b"" if stands_in_for else self._stamp
         request = ReplicaPut(self._key, self._state, stands_in_for, self.route.epoch, stamp)
-        self._env.send(node, request, self._env.replica_timeout_s, self.on_reply)
+        self._ctx.send_batched(node, request, self._ctx.config.replica_timeout_s, self.on_reply)
 
     def on_reply(self, node: NodeId, reply: Done | DynamoError) -> None:
         """Handle the answer of a node; called once for each node that was asked."""
@@ -212,7 +212,7 @@ class Write:
         place = stands_in_for or node
         if self._is_passed:
             return
-        self._replies[node] = reply, self._env.stopwatch_s()
+        self._replies[node] = reply, self._ctx.stopwatch_s()
         if not isinstance(reply, DynamoError):
             tally.succeeded(node)
         elif type(reply) is PlacementPassed:
@@ -224,7 +224,7 @@ class Write:
                 self._bad_request = copy(reply)  # a batch's writes may share one error
             else:
                 if type(reply) is Outranked:
-                    self._env.terms.refused(self._key, self._stamp)
+                    self._ctx.terms.refused(self._key, self._stamp)
                 self._cover_failure(place, node, reply)
             tally.failed(node)
         if not self.done.done():
@@ -241,27 +241,27 @@ class Write:
 
         The chunks of a write of many members can take longer than one message's timeout.
         """
-        env = self._env
+        ctx = self._ctx
 
         def is_wanted() -> bool:
-            return not self.done.done() and env.loop.time() <= self._replaces_until_s
+            return not self.done.done() and ctx.loop.time() <= self._replaces_until_s
 
         def look() -> None:
-            if is_wanted() and not env.chunks.copying_s(node, self._key):
+            if is_wanted() and not ctx.chunks.copying_s(node, self._key):
                 self._ask(node, NodeId(""))
             else:
                 self.on_reply(node, refusal)
 
-        if self._waiting[node] or not (is_wanted() and env.chunks.copying_s(node, self._key)):
+        if self._waiting[node] or not (is_wanted() and ctx.chunks.copying_s(node, self._key)):
             return False
-        env.loop.call_later(_CHUNKS_POLL_S, look)
+        ctx.loop.call_later(_CHUNKS_POLL_S, look)
         return True
 
     def _may_ask_again(self) -> bool:
-        env = self._env
-        if self._asked_again == ASKED_AGAIN_MAX or env.loop.time() > self._replaces_until_s:
+        ctx = self._ctx
+        if self._asked_again == ASKED_AGAIN_MAX or ctx.loop.time() > self._replaces_until_s:
             return False
-        properties = env.view.properties.of(decode_key(self._key)[:2])
+        properties = ctx.view.properties.of(decode_key(self._key)[:2])
         return properties is not None and properties.eviction is not Eviction.NONE
 
     def _begin_anew(self, node: NodeId) -> None:
@@ -269,9 +269,9 @@ class Write:
         if self.done.done():
             # Enough old replicas have the write, and the new ones copy it from them. `node` may be
             # in both sets and copy nothing, so it is sent the write again.
-            if self._env.loop.time() <= self._replaces_until_s:
+            if self._ctx.loop.time() <= self._replaces_until_s:
                 request = ReplicaPut(self._key, self._state, "")
-                self._env.send(node, request, self._env.replica_timeout_s, _ignore)
+                self._ctx.send_batched(node, request, self._ctx.config.replica_timeout_s, _ignore)
             return
         self._is_passed = True
         self.done.set_exception(PlacementPassed("the placement has changed"))
@@ -289,12 +289,12 @@ class Write:
 
     def _cover_failure(self, primary: NodeId, failed: NodeId, error: DynamoError) -> None:
         """After `failed` failed, send the write to a stand-in for `primary` or keep a hint here."""
-        if self._env.loop.time() > self._replaces_until_s:
+        if self._ctx.loop.time() > self._replaces_until_s:
             return
         replaced = not isinstance(error, Overloaded | PlacementAhead) and self._ask_stand_in(
             primary, failed
         )
-        if not replaced and failed != self._env.me:
+        if not replaced and failed != self._ctx.me:
             self._keep_hint(primary)
 
     def _ask_stand_in(self, primary: NodeId, failed: NodeId) -> bool:
@@ -302,9 +302,9 @@ class Write:
         node = self._next_stand_in(failed)
         if node is None:
             return False
-        self._env.counters.stand_ins_asked += 1
+        self._ctx.counters.stand_ins_asked += 1
         self._waiting[node] = primary
-        self._asked_s[node] = self._env.stopwatch_s()
+        self._asked_s[node] = self._ctx.stopwatch_s()
         self._tally.asked(node, primary)
         if self._notes is not None:
             self._notes.asked(node, primary)
@@ -332,15 +332,15 @@ class Write:
         except StorageError:
             return
         self._is_definite = False
-        self._env.counters.hints_kept_by_coordinator += 1
+        self._ctx.counters.hints_kept_by_coordinator += 1
         request = ReplicaPut(self._key, self._state, primary)
         kept = _ignore if self._notes is None else self._notes.hints(primary)
-        self._env.send(self._env.me, request, self._env.replica_timeout_s, kept)
+        self._ctx.send_batched(self._ctx.me, request, self._ctx.config.replica_timeout_s, kept)
 
     def account(self) -> Account:
         """What the nodes have answered so far."""
         slots = self._waiting.items()
-        return untraced_account(self._env.me, self._began_s, slots, self._asked_s, self._replies)
+        return untraced_account(self._ctx.me, self._began_s, slots, self._asked_s, self._replies)
 
     def expire(self) -> None:
         """The deadline of the request has passed; the write continues."""

@@ -19,8 +19,8 @@ from dynamo.core.quorum import WriteQuorum
 from dynamo.core.siblings import Siblings
 from dynamo.core.tally import QuorumVerdict, Tally
 from dynamo.errors import DeadlineExceeded, DynamoError, PlacementPassed
+from dynamo.node.context import NodeContext
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, each_reply
-from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.key_request import Accept, AnyKeyRequest, FallBack, Reason
 from dynamo.node.requests.tracing import Replies, untraced_account
 from dynamo.node.requests.updates import ordered, updater
@@ -43,17 +43,17 @@ class WriteBatches:
     """Makes the writes that this node coordinates, for batches and for the slow path."""
 
     def __init__(
-        self, env: Environment, versions: VersionGenerator, accept: Accept, fall_back: FallBack
+        self, ctx: NodeContext, versions: VersionGenerator, accept: Accept, fall_back: FallBack
     ) -> None:
-        self.env = env
+        self.ctx = ctx
         self.accept = accept
         self.fall_back = fall_back
         self._versions = versions
-        self._bytes_max = min(BATCH_BYTES_MAX, env.state_bytes_max)
+        self._bytes_max = min(BATCH_BYTES_MAX, ctx.config.siblings_bytes_max)
 
     def route_of(self, key_request: AnyKeyRequest) -> Route:
         """The nodes that a write goes to now."""
-        return self.env.view.route(
+        return self.ctx.view.route(
             key_request.encoded, key_request.write.n, sloppy=key_request.write.sloppy
         )
 
@@ -61,16 +61,16 @@ class WriteBatches:
 
     def begin(self, key_requests: list[AnyKeyRequest]) -> None:
         """Begin the writes of a batch."""
-        env, fetcher, now_s = self.env, self.env.replica.fetcher, self.env.loop.time()
+        ctx, fetcher, now_s = self.ctx, self.ctx.replica.fetcher, self.ctx.loop.time()
         # A full disk still takes deletes, so they must not share a commit with other writes.
         is_full, may_wait = (
-            len(key_requests) > 1 and not env.replica.has_free_space,
+            len(key_requests) > 1 and not ctx.replica.has_free_space,
             fetcher.is_needed,
         )
-        if (space := env.replica.space).is_near and not is_full:
+        if (space := ctx.replica.space).is_near and not is_full:
             is_full = space.would_wait(sum(map(stored_bytes, key_requests)))
         batch: list[tuple[AnyKeyRequest, Route, int | Write]] = []
-        view, last = env.view, None
+        view, last = ctx.view, None
         for key_request in key_requests:
             route, quorum = key_request.route, key_request.write
             if route is None or (key_request.has_read and not view.still_goes_by(route)):
@@ -86,7 +86,7 @@ class WriteBatches:
                     key_request,
                     Reason.LARGE if fetcher.size_bytes(key_request.encoded) else Reason.DISK,
                 )
-            elif not (route.is_coordinator(env.me) and self._own_copy_counts(key_request)):
+            elif not (route.is_coordinator(ctx.me) and self._own_copy_counts(key_request)):
                 self.fall_back(key_request, Reason.PLACEMENT)
             else:
                 preference = route.preference
@@ -127,11 +127,11 @@ class WriteBatches:
             if not state or key_request.is_final:
                 unwritten.append(key_request)
             elif isinstance(needed, Write):
-                started.append(self._start(key_request, needed, self.env.me))
+                started.append(self._start(key_request, needed, self.ctx.me))
                 self.fall_back(key_request, Reason.PLACEMENT)
             elif has_won or size_bytes > self._bytes_max:
                 started.append(
-                    self._start(key_request, self.attempt(key_request, route), self.env.me)
+                    self._start(key_request, self.attempt(key_request, route), self.ctx.me)
                 )
                 self.fall_back(key_request, Reason.CLAIM if has_won else Reason.LARGE)
             else:
@@ -148,29 +148,29 @@ class WriteBatches:
 
         If not, this node is sent the write as other replicas are, and may refuse it.
         """
-        return not key_request.ballot or self.env.terms.acceptor.knows_promises(key_request.encoded)
+        return not key_request.ballot or self.ctx.terms.acceptor.knows_promises(key_request.encoded)
 
     def _change_of(self, key_request: AnyKeyRequest) -> tuple[bytes, Update]:
         if isinstance(key_request.change, Store):
             return key_request.encoded, partial(self._versions.state_after, key_request.change)
-        return key_request.encoded, partial(updater.apply, self.env, key_request)
+        return key_request.encoded, partial(updater.apply, self.ctx, key_request)
 
     def _stored(self, started: list["Write | _Sent"], error: DynamoError | None) -> None:
-        outcome = self.env.replica.outcome(error)
+        outcome = self.ctx.replica.outcome(error)
         for one in started:
-            one.on_reply(self.env.me, outcome)
+            one.on_reply(self.ctx.me, outcome)
 
     # -- slow path ---------------------------------------------------------------------------------
 
     def begin_slow_path(self, key_request: AnyKeyRequest, *, is_detached: bool = False) -> None:
         """Begin a write from the own copy, or else detached. `until_met` follows in this turn."""
-        env, versions = self.env, self._versions
-        if env.loop.time() >= min(key_request.deadline_s, key_request.sends_until_s):
+        ctx, versions = self.ctx, self._versions
+        if ctx.loop.time() >= min(key_request.deadline_s, key_request.sends_until_s):
             raise DeadlineExceeded(definite=True)
         key_request.route = route = self.route_of(key_request)
         write, change = self.attempt(key_request, route), self._change_of(key_request)
         started: list[Write | _Sent] = []
-        has_copy = route.is_coordinator(env.me) and not is_detached
+        has_copy = route.is_coordinator(ctx.me) and not is_detached
         states = has_copy and versions.change_own_copies([change], partial(self._stored, started))
         if states:
             key_request.written = states[0]
@@ -182,7 +182,7 @@ class WriteBatches:
         if not key_request.written or key_request.is_final:
             return
         if states and self._own_copy_counts(key_request):
-            started.append(self._start(key_request, write, env.me))
+            started.append(self._start(key_request, write, ctx.me))
         else:
             self._start(key_request, write, None)
 
@@ -190,7 +190,7 @@ class WriteBatches:
         """Whether the other primaries in reach are enough for a write."""
         route = self.route_of(key_request)
         others = [
-            slot for slot in route.slots if slot.node != self.env.me and not slot.stands_in_for
+            slot for slot in route.slots if slot.node != self.ctx.me and not slot.stands_in_for
         ]
         tally = Tally(key_request.write, others, route.preference.sets, route.preference.machines)
         return tally.verdict is not QuorumVerdict.LOST
@@ -201,7 +201,7 @@ class WriteBatches:
 
     async def replicate(self, key_request: AnyKeyRequest, found: Siblings) -> None:
         """Bring the state that an update has found to a majority, under the update's stamp."""
-        if self.env.loop.time() >= min(key_request.deadline_s, key_request.sends_until_s):
+        if self.ctx.loop.time() >= min(key_request.deadline_s, key_request.sends_until_s):
             raise DeadlineExceeded(definite=True)
         key_request.written, key_request.minted_by = encode_siblings(found), None
         self._start(key_request, self.attempt(key_request, self.route_of(key_request)), None)
@@ -210,10 +210,10 @@ class WriteBatches:
 
     async def until_met(self, key_request: AnyKeyRequest) -> None:
         """Wait for the quorum of a write that has begun. For errors see `Coordinator.put`."""
-        env, is_first = self.env, True
+        ctx, is_first = self.ctx, True
         try:
             while (write := key_request.writing) is not None:
-                env.deadlines.add(write, key_request.deadline_s)
+                ctx.deadlines.add(write, key_request.deadline_s)
                 try:
                     await write.done
                     key_request.acks = write.acks
@@ -221,9 +221,9 @@ class WriteBatches:
                 except PlacementPassed:
                     is_first = False
                 finally:
-                    env.deadlines.remove(write)
+                    ctx.deadlines.remove(write)
                 # The replicas have changed. The new ones get the same state, with the same dot.
-                await env.catch_up(
+                await ctx.epochs.catch_up(
                     write.route, min(key_request.deadline_s, key_request.sends_until_s)
                 )
                 self._start(
@@ -244,11 +244,11 @@ class WriteBatches:
         Raises:
             QuorumError: too few nodes can be asked; definite.
         """
-        env = self.env
-        notes = None if key_request.trace is None else key_request.trace.begin_write(env.me)
-        check_free_space, until_s = env.replica.check_free_space, key_request.sends_until_s
+        ctx = self.ctx
+        notes = None if key_request.trace is None else key_request.trace.begin_write(ctx.me)
+        check_free_space, until_s = ctx.replica.check_free_space, key_request.sends_until_s
         write = Write(
-            env,
+            ctx,
             key_request.encoded,
             route,
             key_request.write,
@@ -269,7 +269,7 @@ class WriteBatches:
         return write
 
     def _stand_ins(self, key: bytes, quorum: WriteQuorum) -> list[NodeId]:
-        view = self.env.view
+        view = self.ctx.view
         stand_ins = view.preference_list(key, quorum.n).stand_ins if quorum.sloppy else ()
         return [node for node in stand_ins if node in view.reachable]
 
@@ -299,18 +299,18 @@ class _Sent:
         key_request.acks = needed
 
     def send(self) -> "_Sent":
-        env, epoch = self._batches.env, self.key_requests[0][1].epoch
+        ctx, epoch = self._batches.ctx, self.key_requests[0][1].epoch
         keys, states = (
             [key_request.encoded for key_request, _ in self.key_requests],
             [key_request.written for key_request, _ in self.key_requests],
         )
         stamps = if_any([key_request.stamp for key_request, _ in self.key_requests])
-        self._sent_s = env.stopwatch_s()
-        env.deadlines.add(
+        self._sent_s = ctx.stopwatch_s()
+        ctx.deadlines.add(
             self, min([key_request.deadline_s for key_request, _ in self.key_requests])
         )
         for node, indexes in self._asked.items():
-            if node == env.me:
+            if node == ctx.me:
                 continue
             request: ReplicaPut | ReplicaPuts = ReplicaPut(
                 keys[indexes[0]],
@@ -326,26 +326,26 @@ class _Sent:
                     epoch,
                     stamps and [stamps[at] for at in indexes],
                 )
-            env.send(node, request, env.replica_timeout_s, self.on_reply)
+            ctx.send_batched(node, request, ctx.config.replica_timeout_s, self.on_reply)
         return self
 
     def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
-        env, indexes, left = self._batches.env, self._asked[node], self._left
+        ctx, indexes, left = self._batches.ctx, self._asked[node], self._left
         if self._writes or type(reply) is not Done:
             self._hand_over(Reason.FAILED)
             for at, own in zip(indexes, each_reply(reply, len(indexes)), strict=True):
                 self._writes[at].on_reply(node, own)
             return
-        self._replies[node] = reply, env.stopwatch_s()
+        self._replies[node] = reply, ctx.stopwatch_s()
         if len(self._replies) == len(self._asked):
-            env.deadlines.remove(self)
+            ctx.deadlines.remove(self)
         met = []
         for at in indexes:
             left[at] -= 1
             if not left[at]:
                 key_request, route = self.key_requests[at]
                 key_request.account = partial(
-                    untraced_account, env.me, self._sent_s, route.slots, {}, self._replies
+                    untraced_account, ctx.me, self._sent_s, route.slots, {}, self._replies
                 )
                 met.append(key_request)
         if met:
@@ -359,7 +359,7 @@ class _Sent:
         """Continue each write as a `Write`, even if its quorum is met, so it reaches N nodes."""
         if self._writes:
             return
-        self._batches.env.deadlines.remove(self)
+        self._batches.ctx.deadlines.remove(self)
         for (key_request, route), left in zip(self.key_requests, self._left, strict=True):
             write = self._batches.attempt(key_request, route)
             write.take_over(key_request.written, self._sent_s, self._replies, key_request.stamp)

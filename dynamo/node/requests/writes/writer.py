@@ -25,8 +25,8 @@ from dynamo.errors import (
     Outranked,
     QuorumError,
 )
+from dynamo.node.context import NodeContext
 from dynamo.node.ordering.terms import CannotCoordinate
-from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.key_request import AnyKeyRequest
 from dynamo.node.requests.reads.reader import Reader
 from dynamo.node.requests.reads.session_search import home_of
@@ -44,13 +44,13 @@ class Writer:
 
     def __init__(
         self,
-        env: Environment,
+        ctx: NodeContext,
         reader: Reader,
         batches: WriteBatches,
         forwarding: WriteForwarder,
         contexts: WholeContexts,
     ) -> None:
-        self._env = env
+        self._ctx = ctx
         self._reader = reader
         self._batches = batches
         self._forwarding = forwarding
@@ -62,7 +62,7 @@ class Writer:
             await self._forward_or_coordinate(request)
             return
         if request.route is None:  # the epoch may have changed since the message arrived
-            self._env.epochs.check(request.forwarded[1])
+            self._ctx.epochs.check(request.forwarded[1])
         try:
             if (sender := relayed_for(request)) is not None:
                 await self._forwarding.relay(request, self._batches.route_of(request), sender)
@@ -76,7 +76,7 @@ class Writer:
             ):
                 # Wait for the receipt only half of the remaining time. If the peer timed out, it
                 # would report an unknown outcome for a stored write.
-                await request.trace.whole((self._env.loop.time() + request.deadline_s) / 2)
+                await request.trace.whole((self._ctx.loop.time() + request.deadline_s) / 2)
 
     async def _forward_or_coordinate(self, request: AnyKeyRequest) -> None:
         may_forward = request.forwarded is None or request.is_ordered
@@ -92,17 +92,17 @@ class Writer:
                     raise
                 return
             except Outranked as error:
-                await ordered.begin_again(self._env, request, error, pause_s)
+                await ordered.begin_again(self._ctx, request, error, pause_s)
             pause_s = next_pause_s(pause_s, ordered.PAUSE_S_MIN, ordered.PAUSE_S_MAX)
 
     async def _forward(self, request: AnyKeyRequest) -> bool:
         """Returns whether another node has coordinated the write."""
-        env, change, route = self._env, request.change, request.route
+        ctx, change, route = self._ctx, request.change, request.route
         if route is None:
-            route, bytes_max = self._batches.route_of(request), env.state_bytes_max
-            is_for_here = route.is_coordinator(env.me) and not request.is_ordered
+            route, bytes_max = self._batches.route_of(request), ctx.config.siblings_bytes_max
+            is_for_here = route.is_coordinator(ctx.me) and not request.is_ordered
             if isinstance(change, Store):
-                if len(change.value) > bytes_max and env.view.peers():
+                if len(change.value) > bytes_max and ctx.view.peers():
                     raise BadRequest(
                         f"the object has {len(change.value)} bytes, the most that can be sent"
                         f" between nodes is {bytes_max}"
@@ -114,7 +114,7 @@ class Writer:
         elif request.answer is None:  # a batch has begun to coordinate it
             return False
         if not await self._forwarding.forward(request, route):
-            would_outbid = request.mode.needs_term and env.terms.held(request.encoded) is None
+            would_outbid = request.mode.needs_term and ctx.terms.held(request.encoded) is None
             return would_outbid and await self._forwarding.detour(
                 request, self._batches.route_of(request)
             )
@@ -134,7 +134,7 @@ class Writer:
             error.definite |= not isinstance(request.change, Store) and request.minted_by is None
             raise
         if request.updated is not None and request.updated.has_won:
-            await updater.confirm(self._env, request, self._store)
+            await updater.confirm(self._ctx, request, self._store)
 
     async def _read_and_store(self, request: AnyKeyRequest) -> None:
         try:
@@ -151,7 +151,7 @@ class Writer:
 
     async def _prepare(self, request: AnyKeyRequest) -> None:
         """Complete the context of a put, or do the read of an update."""
-        env, change = self._env, request.change
+        ctx, change = self._ctx, request.change
         if isinstance(change, Store):
             change.context = await self.whole(
                 request.encoded, change.context, request.write, request.deadline_s
@@ -160,28 +160,28 @@ class Writer:
             return
         if not request.sends_until_s:
             self._check_route(request.encoded, request.write, request.trace)
-            await ordered.await_ballot(env, request)
-            updater.begin_read(env, request)
+            await ordered.await_ballot(ctx, request)
+            updater.begin_read(ctx, request)
         until_s = min(request.deadline_s, request.sends_until_s)
         await self._reader.read(request, until_s)
-        await updater.read_before(env, request, until_s)
-        if updater.may_settle(env, request):
-            await updater.settle(env, request, until_s)
+        await updater.read_before(ctx, request, until_s)
+        if updater.may_settle(ctx, request):
+            await updater.settle(ctx, request, until_s)
 
     async def _store(self, request: AnyKeyRequest) -> None:
         """Begin a write unless a batch has, and wait for its quorum."""
-        env, fetcher, is_detached = self._env, self._env.replica.fetcher, False
+        ctx, fetcher, is_detached = self._ctx, self._ctx.replica.fetcher, False
         while request.writing is None:
             until_s = min(request.deadline_s, request.sends_until_s)
-            if env.replica.space.is_near:
-                await env.replica.space.waited(stored_bytes(request), until_s)
+            if ctx.replica.space.is_near:
+                await ctx.replica.space.waited(stored_bytes(request), until_s)
             # The own copy is read off the loop if it is cold or large, just before it is changed.
             if fetcher.would_wait(request.encoded) and not await fetcher.fetched(
                 [request.encoded], until_s
             ):
                 raise DeadlineExceeded(definite=True)
             request.sends_until_s = min(
-                request.sends_until_s, env.loop.time() + env.stragglers_s_max
+                request.sends_until_s, ctx.loop.time() + ctx.cluster.stragglers_s_max
             )
             try:
                 self._batches.begin_slow_path(request, is_detached=is_detached)
@@ -195,7 +195,7 @@ class Writer:
         self, request: AnyKeyRequest, obstacle: ChunksMissing | Unfinished, until_s: float
     ) -> bool:
         """Prepare the next attempt on a large collection. Returns whether it must be detached."""
-        forests, key, roots = self._env.forests, request.encoded, roots_in(request.state)
+        forests, key, roots = self._ctx.forests, request.encoded, roots_in(request.state)
         if isinstance(obstacle, Unfinished):
             await forests.finish(key, obstacle, until_s)
             return False
@@ -210,7 +210,7 @@ class Writer:
         """The last step of a write that has met its quorum, on the fast or the slow path."""
         if (updated := request.updated) is not None:
             request.results, request.clock = updated.results, clock_of(request.written)
-            if updated.due_ms is not None and self._env.time.now_ms() > updated.due_ms:
+            if updated.due_ms is not None and self._ctx.time.now_ms() > updated.due_ms:
                 request.error = _doubt(
                     request,
                     "it was stored too late: the old expiry had passed, or a claim took 3 s",
@@ -229,14 +229,14 @@ class Writer:
         if request.session is not None and (request.return_state or request.clock):
             clock = request.state.clock() if request.return_state else decode_clock(request.clock)
             if request.acks:
-                home = home_of(self._env.view, request.encoded)
+                home = home_of(self._ctx.view, request.encoded)
                 request.session.wrote(request.encoded, clock, self._sure_primaries(request), home)
             else:
                 request.session.wrote(request.encoded, clock, 0)
 
     def _sure_primaries(self, request: AnyKeyRequest) -> int:
         """How many primaries surely have a write that met its quorum."""
-        view, quorum = self._env.view, request.write
+        view, quorum = self._ctx.view, request.write
         preference = view.preference_list(request.encoded, quorum.n)
         if preference.sets:  # the partition moves, and the quorum may be met by the old replicas
             return 0
@@ -251,17 +251,17 @@ class Writer:
         Raises:
             QuorumError: too few nodes can be reached; definite.
         """
-        me, encoded = self._env.me, encode_key(key)
-        route = self._env.view.route(encoded, quorum.n, sloppy=quorum.sloppy)
+        me, encoded = self._ctx.me, encode_key(key)
+        route = self._ctx.view.route(encoded, quorum.n, sloppy=quorum.sloppy)
         if route.is_coordinator(me) or not coordinators_before(me, route):
             self._check_route(encoded, quorum, trace)
 
     def _check_route(self, key: bytes, quorum: WriteQuorum, trace: Trace | None) -> None:
         try:
-            tally_of(self._env.view.route(key, quorum.n, sloppy=quorum.sloppy), quorum)
+            tally_of(self._ctx.view.route(key, quorum.n, sloppy=quorum.sloppy), quorum)
         except QuorumError:
             if trace is not None:
-                trace.begin_write(self._env.me)
+                trace.begin_write(self._ctx.me)
             raise
 
     async def whole(
@@ -270,9 +270,9 @@ class Writer:
         """A client's context with the dots that it leaves out, if it names only `Heads`."""
         if not isinstance(context, Heads):
             return context
-        env = self._env
-        slots = env.view.route(key, quorum.n, sloppy=quorum.sloppy).slots
-        timeout_s = min(env.replica_timeout_s, max(deadline_s - env.loop.time(), 0.0))
+        ctx = self._ctx
+        slots = ctx.view.route(key, quorum.n, sloppy=quorum.sloppy).slots
+        timeout_s = min(ctx.config.replica_timeout_s, max(deadline_s - ctx.loop.time(), 0.0))
         return await self._contexts.whole(key, context, slots, timeout_s)
 
 

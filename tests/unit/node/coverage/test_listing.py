@@ -16,12 +16,12 @@ from dynamo.node.coverage import key_lister as listings
 from dynamo.node.coverage.key_lister import LOOK_AHEAD, KeyLister
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.replica.replica import Replica
-from dynamo.node.stats import Counters
 from dynamo.rpc.messages.coverage import ListKeys
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from tests.unit.core.cluster.rings import ring_in_order
+from tests.unit.node.contexts import node_context
 from tests.unit.node.replicas import N1, N2, N3
 from tests.unit.storage.samples import TOMBSTONE, A, B, Told
 
@@ -48,11 +48,11 @@ class Three:
         self._objects = {node: self._store() for node in (N1, N2, N3)}
         self._replicas = {
             node: Replica(
-                objects,
-                HintStore(MemoryEngine(Disk()), lambda key: 0),
-                Counters(),
-                lambda: 0,
-                partitions=PARTITIONS,
+                node_context(
+                    objects=objects,
+                    hints=HintStore(MemoryEngine(Disk()), lambda key: 0),
+                    partitions=PARTITIONS,
+                )
             )
             for node, objects in self._objects.items()
         }
@@ -61,7 +61,14 @@ class Three:
         view.reachable = {N1, N2}
         self._view = view
         self.listing = KeyLister(
-            view, self.send, self.get, lambda: 0.0, lambda: 0, replica_timeout_s=1.0
+            node_context(
+                view=view,
+                send=self.send,
+                clock_s=lambda: 0.0,
+                sure_ms=lambda: 0,
+                replica_timeout_s=1.0,
+            ),
+            self.get,
         )
 
     def _store(self):

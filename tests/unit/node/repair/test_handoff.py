@@ -19,6 +19,7 @@ from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet, ReplicaPut
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, MemoryEngine
+from tests.unit.node.contexts import node_context
 from tests.unit.node.replicas import N1, N2, N3, N4, Pace, Replicas, record
 from tests.unit.storage.samples import TOMBSTONE, A, B, Told, key, state
 
@@ -37,16 +38,18 @@ class Holder:
         self.counters = Counters()
         self.serves = True
         self.handoff = Handoff(
-            self.view,
-            self.store,
+            node_context(
+                view=self.view,
+                hints=self.store,
+                pacer=self.pace,
+                tasks=self.tasks,
+                counters=self.counters,
+                is_serving=lambda: self.serves,
+                hinted_handoff=delivers,
+                handoff_interval_s=interval_s,
+                replica_timeout_s=1.0,
+            ),
             self.replicas.send,
-            self.pace,
-            self.tasks,
-            self.counters,
-            serving=lambda: self.serves,
-            delivers=delivers,
-            interval_s=interval_s,
-            replica_timeout_s=1.0,
         )
 
     async def keep(self, target: NodeId, *names: bytes, text: bytes = b"x") -> None:

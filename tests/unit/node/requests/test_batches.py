@@ -25,6 +25,7 @@ from dynamo.rpc.messages.replicas import (
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from tests.unit.node.asking import ask
+from tests.unit.node.contexts import node_context
 from tests.unit.node.replicas import N1, N2, Replicas
 
 A, B, C = (encode_key(Key(b"default", b"b", name)) for name in (b"a", b"b", b"c"))
@@ -33,7 +34,7 @@ STATE = encode_siblings(EMPTY.write(b"a" * 8, bytes(100), {}, 0))
 
 def answering(*, takes_writes=True):
     objects = ObjectStore(MemoryEngine(Disk()), lambda _: 0, random.Random(1))
-    replica = Replica(objects, None, Counters(), lambda: 0, partitions=1)
+    replica = Replica(node_context(objects=objects, hints=None, partitions=1))
     replica.take_writes(takes_writes)
     return BatchAnswers(replica, objects, Counters(), state_bytes_max=200)
 

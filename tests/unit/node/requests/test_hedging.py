@@ -38,13 +38,13 @@ def begun(replicas, way, quorum):
     """
     view = SimpleNamespace(ring=Ring(1), route=lambda *_, **__: way)
     nothing = SimpleNamespace(own_copies=lambda *_: [])
-    env = replicas.around(
+    ctx = replicas.context(
         N5, read_repair=False, stopwatch_s=lambda: 0.0, view=view, replica=nothing
     )
-    done, tasks = env.loop.create_future(), []
+    done, tasks = ctx.loop.create_future(), []
 
     async def alone(key_request):
-        await Reader(env, None).get(key_request)
+        await Reader(ctx, None).get(key_request)
         return key_request.state
 
     def fall_back(key_request, _why):
@@ -52,9 +52,9 @@ def begun(replicas, way, quorum):
         tasks[0].add_done_callback(done.set_result)
 
     batches = ReadBatches(
-        env, lambda key_requests: done.set_result(key_requests[0].state), fall_back
+        ctx, lambda key_requests: done.set_result(key_requests[0].state), fall_back
     )
-    batches.begin([KeyRequest(None, None, None, b"key", env.loop.time() + 9, read=quorum)])
+    batches.begin([KeyRequest(None, None, None, b"key", ctx.loop.time() + 9, read=quorum)])
     if tasks:
         tasks[0].cancel()
     return None if tasks else done
@@ -85,7 +85,7 @@ async def check_ends_alike(way, quorum):
         held = dict(zip(way.preference.primaries, copies, strict=True))
         few, every = Replicas(), Replicas()
         hedged = begun(few, way, quorum)
-        of_all = Read(every.around(N5, read_repair=False), b"key", way, quorum)
+        of_all = Read(every.context(N5, read_repair=False), b"key", way, quorum)
         of_all.start()
         assert await outcome(few, hedged, held) == await outcome(every, of_all.done, held), held
 

@@ -35,13 +35,13 @@ def _read(
     **quorum: int | bool,
 ) -> Read:
     needed = ReadQuorum(n=3, **{"r": 2, **quorum})  # type: ignore[arg-type]
-    env = replicas.around(
+    ctx = replicas.context(
         me,
         counters=counters or Counters(),
         read_repair=repair_for_s is not None,
         stragglers_s_max=repair_for_s or 0.0,
     )
-    return Read(env, b"key", route(slots), needed)
+    return Read(ctx, b"key", route(slots), needed)
 
 
 def _whole(state: Siblings) -> CopyHeld:

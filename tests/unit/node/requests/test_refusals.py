@@ -21,7 +21,7 @@ STATE = encode_siblings(EMPTY.write(b"a" * 8, b"value", {}, 0))
 
 def reading(*answers):
     replicas = Replicas()
-    read = Read(replicas.around(N1), b"key", MOVING, ReadQuorum(n=3, r=2))
+    read = Read(replicas.context(N1), b"key", MOVING, ReadQuorum(n=3, r=2))
     read.start()
     for answer in answers:
         replicas.answer(*answer)
@@ -31,7 +31,7 @@ def reading(*answers):
 def writing(*answers):
     replicas = Replicas()
     write = Write(
-        replicas.around(N1),
+        replicas.context(N1),
         b"key",
         MOVING,
         WriteQuorum(n=3, w=2),

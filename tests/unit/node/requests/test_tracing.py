@@ -35,7 +35,7 @@ class Traced:
 
     def read(self, slots: tuple[Slot, ...] = PRIMARIES, r: int = 2) -> Read:
         read = Read(
-            self.replicas.around(N1),
+            self.replicas.context(N1),
             b"key",
             route(slots),
             ReadQuorum(n=3, r=r),
@@ -51,7 +51,7 @@ class Traced:
         w: int = 2,
     ) -> Write:
         write = Write(
-            self.replicas.around(N1),
+            self.replicas.context(N1),
             b"key",
             route(slots),
             WriteQuorum(n=3, w=w),

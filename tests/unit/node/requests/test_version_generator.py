@@ -18,8 +18,10 @@ from dynamo.node.requests.writes.version_generator import (
     Store,
     VersionGenerator,
 )
+from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from dynamo.storage.objects import ObjectStore
+from tests.unit.node.contexts import node_context
 
 KEY = encode_key(Key(b"default", b"b", b"k"))
 
@@ -34,13 +36,15 @@ class _Node:
         self.detached: list[bytes] = []
         rng = random.Random(1)
         self.versions = VersionGenerator(
-            ObjectStore(self.engine, lambda key: 0, rng),
-            rng.randbytes,
-            lambda: self.now_s,
-            lambda: 0,
-            known=lambda _key: self.others,
-            siblings_max=siblings_max,
-            siblings_bytes_max=siblings_bytes_max,
+            node_context(
+                objects=ObjectStore(self.engine, lambda key: 0, rng),
+                rng=rng,
+                hints=HintStore(self.engine, lambda key: 0),
+                clock_s=lambda: self.now_s,
+                known=lambda _key: self.others,
+                siblings_max=siblings_max,
+                siblings_bytes_max=siblings_bytes_max,
+            ),
             on_detached=self.detached.append,
         )
 

@@ -43,7 +43,7 @@ def _write(
 ) -> Write:
     needed = WriteQuorum(n=3, **{"w": 2, **quorum})  # type: ignore[arg-type]
     return Write(
-        replicas.around(me),
+        replicas.context(me),
         b"key",
         route(slots),
         needed,
@@ -316,7 +316,7 @@ async def test_a_write_that_all_primaries_store_looks_for_no_stand_ins() -> None
         raise AssertionError("looked for stand-ins")
 
     write = Write(
-        replicas.around(ME),
+        replicas.context(ME),
         b"key",
         route(PRIMARIES),
         WriteQuorum(n=3, w=2),
@@ -334,7 +334,7 @@ async def test_a_write_that_all_primaries_store_looks_for_no_stand_ins() -> None
 async def test_a_node_that_joined_meanwhile_is_no_stand_in_where_machines_count(node_confirms):
     replicas, machines = Replicas(), {N1: "a", N2: "b", N3: "c", N4: "a"}
     write = Write(
-        replicas.around(ME),
+        replicas.context(ME),
         b"key",
         Route(PRIMARIES, replace(route(PRIMARIES).preference, machines=machines), 1),
         WriteQuorum(n=3, w=3, node_confirms=node_confirms),

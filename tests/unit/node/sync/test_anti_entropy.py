@@ -48,6 +48,7 @@ from dynamo.storage.records import seal, storage_key_of
 from dynamo.storage.trees import MerkleTrees
 from tests.unit.core.cluster.rings import ring_in_order
 from tests.unit.node.asking import ask
+from tests.unit.node.contexts import node_context
 from tests.unit.storage.samples import A, B, Told, key
 
 PARTITIONS = 256
@@ -109,28 +110,27 @@ class Node:
         self.objects = ObjectStore(engine, RING.partition_of, random.Random(me), [self.trees])
         self.answers = TreeAnswers(view, self.trees, self.counters, Inflow(lambda: 0.0))
         hints = HintStore(engine, RING.partition_of, bytes_max=2**20, queued_bytes_max=2**20)
-        self.replica = Replica(self.objects, hints, self.counters, lambda: 0, partitions=PARTITIONS)
         self.peer: Node | InvalidPeer | None = None
         self._traffic = traffic
-        pacer = Pacer(clock_s, p99_s_max=1)
-        pacer.rate = 1e6
-        limits = {"call_timeout_s": 1, "message_bytes_max": 2**20}
-        chunks = ChunkCopier(view, self.objects.chunks, self._send, Tasks(tasks_max=1), **limits)
-        self.pulling = StatePuller(self.objects, self._send, pacer, call_timeout_s=1, chunks=chunks)
-        self.anti_entropy = AntiEntropy(
-            view,
-            self.trees,
-            self.answers,
-            self.objects,
-            self.pulling,
-            self._send,
-            pacer,
-            self.counters,
-            random.Random(1),
+        ctx = node_context(
+            view=view,
+            trees=self.trees,
+            objects=self.objects,
+            hints=hints,
+            send=self._send,
+            pacer=Pacer(clock_s, p99_s_max=1),
+            tasks=Tasks(tasks_max=1),
+            counters=self.counters,
+            rng=random.Random(1),
             is_serving=lambda: True,
-            interval_s=1,
-            call_timeout_s=1,
+            partitions=PARTITIONS,
+            anti_entropy_interval_s=1,
+            replica_timeout_s=1,
         )
+        ctx.pacer.rate, ctx.chunks = 1e6, ChunkCopier(ctx)
+        self.replica = Replica(ctx)
+        self.pulling = StatePuller(ctx)
+        self.anti_entropy = AntiEntropy(ctx, self.answers, self.pulling)
 
     def _send(self, node: NodeId, request: Request, timeout_s: float, on_reply: OnReply) -> None:
         assert self.peer is not None
@@ -390,6 +390,10 @@ async def test_a_report_counts_a_replica_with_an_invalid_answer_as_silent(
         else:
             node.answer(request, lambda reply: on_reply(to, reply))
 
-    divergence = DivergenceChecker(view, node.trees, send, random.Random(1), call_timeout_s=1.0)
+    divergence = DivergenceChecker(
+        node_context(
+            view=view, trees=node.trees, send=send, rng=random.Random(1), replica_timeout_s=1.0
+        )
+    )
     report = await divergence.report(keys_max=10, timeout_s=10.0)
     assert {tuple(compared.silent) for compared in report.partitions} == {(N2,)}
