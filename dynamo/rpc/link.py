@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+from contextlib import nullcontext
 from typing import Protocol
 
 from dynamo.core.backoff import next_pause_s
@@ -16,9 +17,15 @@ REDIAL_S_MAX = 1.0
 """The pause between dials doubles from the minimum to the maximum. A node that returns is connected
 within the maximum plus the time of a dial; one that stays away costs one dial a second."""
 
+REDIALS_AT_ONCE = 8
+"""Limits the dials that follow a failed one. A busy node that dials a hundred peers at once ends no
+handshake in time, and the next attempts keep it as busy."""
+
 
 class Dialler(Protocol):
     """What a link needs of its owner."""
+
+    redials: asyncio.Semaphore
 
     async def dial(self, node: NodeId) -> OutgoingConnection: ...
 
@@ -50,17 +57,20 @@ class PeerLink:
         self.task.add_done_callback(lambda _task: self._end_attempt())
 
     async def _run(self) -> None:
-        redial_s = REDIAL_S_MIN
+        redial_s, caller = REDIAL_S_MIN, await self._dial()
         while True:
             # A connection that ended sooner counts as a failed dial.
-            if await self._connect() >= REDIAL_S_MAX:
+            if caller is not None and await self._hold(caller) >= REDIAL_S_MAX:
                 redial_s = REDIAL_S_MIN
+            turn = self._peers.redials if caller is None else nullcontext()
+            del caller  # frees its buffers
             await asyncio.sleep(self._peers.pause_s(redial_s))
             redial_s = next_pause_s(redial_s, REDIAL_S_MIN, REDIAL_S_MAX)
-            self.attempt = self._loop.create_future()
+            async with turn:
+                self.attempt = self._loop.create_future()
+                caller = await self._dial()
 
-    async def _connect(self) -> float:
-        """Dial and hold the connection until it ends. Returns the seconds that it lasted."""
+    async def _dial(self) -> OutgoingConnection | None:
         try:
             caller = await self._peers.dial(self._node)
             self.failure = PeerUnreachable(f"the connection to {self._node} has ended")
@@ -68,9 +78,13 @@ class PeerLink:
         except Exception as error:
             self.failure = self._failure(error)
             self._peers.dial_failed(self._node, self.failure)
-            return 0.0
+            return None
         finally:
             self._end_attempt()
+        return caller
+
+    async def _hold(self, caller: OutgoingConnection) -> float:
+        """Hold a connection until it ends. Returns the seconds that it lasted."""
         since_s = self._loop.time()
         try:
             await asyncio.wait([caller.lost])

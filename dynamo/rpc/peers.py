@@ -19,7 +19,7 @@ from dynamo.errors import DynamoError, HandshakeRefused, PeerError, PeerUnreacha
 from dynamo.rpc.caller import CallerOwner, OnReply, OutgoingConnection, PeersLimits
 from dynamo.rpc.handshake import Greeter
 from dynamo.rpc.instances import Instances
-from dynamo.rpc.link import PeerLink
+from dynamo.rpc.link import REDIALS_AT_ONCE, PeerLink
 from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.wire import Wire
 
@@ -66,6 +66,7 @@ class Peers(CallerOwner):
         super().__init__(identity, instances, limits, on_outcome)
         self.dials = 0
         self.dials_failed = 0
+        self.redials = asyncio.Semaphore(REDIALS_AT_ONCE)
         self._wire = wire
         self._resolve = resolve
         self._rng = rng

@@ -20,7 +20,7 @@ from dynamo.errors import (
     PeerUnreachable,
 )
 from dynamo.rpc.caller import PeersLimits
-from dynamo.rpc.link import REDIAL_S_MAX, REDIAL_S_MIN
+from dynamo.rpc.link import REDIAL_S_MAX, REDIAL_S_MIN, REDIALS_AT_ONCE
 from dynamo.rpc.messages.base import PROTOCOL_VERSION, Done, Request
 from dynamo.rpc.messages.membership import Heartbeat
 from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet, ReplicaPut
@@ -321,6 +321,24 @@ async def test_a_connection_that_ends_at_once_does_not_shorten_the_pauses() -> N
             await connect(peers, N2)
             peers.reset(N2)
         assert peers.pauses_s[:3] == [0.05, 0.1, 0.2]
+
+
+async def test_a_node_too_busy_to_dial_all_peers_at_once_reaches_them_in_turns() -> None:
+    nodes, dialling, in_time = [NodeId(f"p{number}") for number in range(100)], set(), set()
+
+    class BusyPeers(HastyPeers):
+        async def dial(self, node):
+            dialling.add(node)
+            await asyncio.sleep(0.001)
+            if len(dialling) <= REDIALS_AT_ONCE:
+                in_time.add(node)
+            await asyncio.sleep(0.001)
+            dialling.remove(node)
+            raise PeerUnreachable(node)
+
+    async with peering({}, kind=BusyPeers) as peers:
+        peers.keep(nodes)
+        await until(lambda: in_time == {*nodes})
 
 
 async def test_pauses_between_dials_are_randomized() -> None:
