@@ -24,7 +24,7 @@ size, plus a fixed amount, of memory.
 import re
 import struct
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from itertools import starmap
 from typing import Annotated, Final
@@ -217,6 +217,12 @@ def clock_of(encoded: bytes) -> bytes:
     elif not encoded:
         return b""
     raise CodecError(f"not encoded siblings: {encoded[:32]!r}")
+
+
+def highest_counter(clocks: Iterable[bytes], actor: Actor) -> int:
+    """The highest counter of an actor in some valid encoded clocks; 0 if none has the actor."""
+    entries = _CLOCK_ENTRY.iter_unpack(b"".join(clocks))
+    return max([counter for one, counter, _ in entries if one == actor], default=0)
 
 
 def decode_clock(clock: bytes) -> Clock:
@@ -518,6 +524,11 @@ def lone_death_ms(encoded: bytes) -> int | None:
     None for all other bytes. Never raises.
     """
     try:
+        if usual := _lone_stamped(encoded):
+            at = usual.end()
+            if usual[1] is None or encoded[at + 1 + encoded[at]] == _STATE_OF_LEVEL_4:
+                return None
+            return int.from_bytes(usual[1]) or 1
         if (lone := lone_head(encoded)) is None:
             return None
         kind, _, _, _, _, _, at_ms, state_bytes, deleted = lone[1]

@@ -54,7 +54,7 @@ def is_dead(encoded: bytes, now_ms: int) -> bool:
 def is_collectable(encoded: bytes, now_ms: int) -> bool:
     """Whether a key is dead, and its tombstone would no longer cancel a key created now."""
     if (at_ms := lone_death_ms(encoded)) is not None:
-        return at_ms <= max(now_ms, 0)
+        return at_ms <= now_ms or not at_ms
     return is_dead(encoded, now_ms) and ends_until_ms(encoded) < max(now_ms, 0)
 
 

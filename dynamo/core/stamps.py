@@ -143,6 +143,13 @@ def highest(stamps: Iterable[bytes]) -> dict[bytes, bytes]:
     return {cluster_of(stamp): stamp for stamp in sorted(single)}
 
 
+def latest_instant(stamps: Collection[bytes]) -> int:
+    """The latest instant in the own and inherited stamps of some values; 0 without any."""
+    if max(map(len, stamps), default=0) > _INHERITED_BYTES:
+        stamps = highest(stamps).values()
+    return int.from_bytes(max([one[_CLUSTER_BYTES:_INSTANT_END] for one in stamps], default=b""))
+
+
 def inherited(stamps: Iterable[bytes]) -> bytes:
     """What a merging value keeps of the stamps of the values that it replaces."""
     newest = sorted(highest(stamps).values(), key=instant_of)[-_INHERITED_MAX:]

@@ -11,6 +11,8 @@ restart, it is collected again.
 """
 
 from collections import OrderedDict
+from collections.abc import Iterable
+from itertools import repeat
 from typing import Final
 
 from dynamo.storage.tree_index import state_digest
@@ -30,12 +32,13 @@ class RecentlyCollected:
         self.is_empty = True
         self._until_s: OrderedDict[int, float] = OrderedDict()
 
-    def add(self, key: bytes, tombstone: bytes, now_s: float) -> None:
-        """A tombstone was collected."""
-        self.is_empty = False
-        self._until_s[state_digest(key, tombstone)] = now_s + KEPT_S
-        if len(self._until_s) > KEPT_MAX:
-            self._until_s.popitem(last=False)
+    def add(self, digests: Iterable[int], now_s: float) -> None:
+        """The tombstones with these `state_digest`s were collected."""
+        until_s = self._until_s
+        until_s.update(zip(digests, repeat(now_s + KEPT_S)))
+        for _ in range(len(until_s) - KEPT_MAX):
+            until_s.popitem(last=False)
+        self.is_empty = not until_s
 
     def has(self, key: bytes, tombstone: bytes, now_s: float) -> bool:
         """Whether exactly this tombstone was collected within `KEPT_S`."""

@@ -19,14 +19,16 @@ class ObjectChange(msgspec.Struct, gc=False):
         key: encoded.
         before: the encoded state until now; b"" if there is none, or `UNREAD`.
         after: the encoded state from now on; b"" if there is none.
-        unread_digest: the digest of the old state, if `before` is `UNREAD`.
+        before_digest: the digest of the old state, or 0. Required if `before` is `UNREAD`.
+        is_collected: the old state is dead, and all its replicas remove it.
     """
 
     storage_key: bytes
     key: bytes
     before: bytes
     after: bytes
-    unread_digest: int = 0
+    before_digest: int = 0
+    is_collected: bool = False
 
 
 class Companion(Protocol):

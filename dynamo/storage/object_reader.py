@@ -78,6 +78,10 @@ class ObjectReader:
         """The storage key of the record of an encoded key."""
         return self._storage_key(key)
 
+    def storage_keys_of(self, keys: Iterable[bytes]) -> list[bytes]:
+        """`storage_key` for each key."""
+        return [*map(self._storage_key, keys)]
+
     def _storage_key(self, key: bytes) -> bytes:
         prefix = self._partition_of(key).to_bytes(PARTITION_BYTES)
         return prefix + key if len(key) < CUT_BYTES else storage_key_of(prefix, key)
@@ -107,7 +111,7 @@ class ObjectReader:
         """`get` for each key, with b"" for nothing. None if the keys have to be read one by one."""
         if self._lost or self.large.exist:
             return None
-        return self._states_at([*map(self._storage_key, keys)])
+        return self._states_at(self.storage_keys_of(keys))
 
     def _states_at(self, storage_keys: Sequence[bytes]) -> list[bytes] | None:
         """The durable states of small objects, with b"" for nothing; None if one is unreadable."""

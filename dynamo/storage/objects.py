@@ -28,6 +28,7 @@ from dynamo.core.codec import (
     clock_of,
     decode_siblings,
     encode_siblings,
+    highest_counter,
     supersedes,
 )
 from dynamo.core.conflicts import is_live
@@ -43,6 +44,7 @@ from dynamo.storage.engine import DeleteRow, Engine, OnCommit, Operation, PutRow
 from dynamo.storage.free_space import FreeSpace
 from dynamo.storage.object_reader import ObjectReader
 from dynamo.storage.records import PARTITION_BYTES, next_storage_key, seal
+from dynamo.storage.tree_index import state_digest
 
 _TABLE = Table.OBJECTS
 
@@ -126,9 +128,19 @@ class ObjectStore(ObjectReader):
         Raises:
             StorageError: the disk cannot be read.
         """
-        storage_key = self._storage_key(key)
+        return self._newest(self._storage_key(key)) or None
+
+    def newest_at(self, storage_keys: Sequence[bytes]) -> Iterable[bytes]:
+        """`newest` for some storage keys, with b"" for nothing; valid in this turn of the loop.
+
+        If objects may be large, they are read one at a time, while the result is iterated.
+        """
+        is_usual = not self.large.exist and self._pending.keys().isdisjoint(storage_keys)
+        return (is_usual and self._states_at(storage_keys)) or map(self._newest, storage_keys)
+
+    def _newest(self, storage_key: bytes) -> bytes:
         pending = self._pending.get(storage_key)
-        return self._committed(storage_key) if pending is None else pending[0] or None
+        return (self._committed(storage_key) or b"") if pending is None else pending[0]
 
     def inspect(self, key: bytes) -> bytes | None:
         """`get`, which also corrects what `large` says of the key."""
@@ -291,7 +303,8 @@ class ObjectStore(ObjectReader):
             Overloaded: too much waits for the disk; nothing was removed.
             StorageError: the disk cannot be read.
         """
-        self._before_removal(expected, is_dead=False)
+        if highest_counter([clock := clock_of(expected)], self.minter.actor):
+            self._before_removal([clock], has_values=is_live(decode_siblings(expected)))
         change = self._change_of(key, {})
         is_expected = change.before == expected
         if is_expected:
@@ -334,7 +347,7 @@ class ObjectStore(ObjectReader):
             self._in_doubt(storage_key)
 
     def collect_batch(
-        self, keys: Iterable[bytes], is_agreed: Callable[[bytes, bytes], bool], on_done: OnCommit
+        self, keys: Collection[bytes], is_agreed: Callable[[bytes, bytes], bool], on_done: OnCommit
     ) -> list[bytes]:
         """Remove dead objects that all replicas are about to collect. Returns the keys that stay.
 
@@ -347,35 +360,38 @@ class ObjectStore(ObjectReader):
             Overloaded: too much waits for the disk; some may be removed anyway.
             StorageError: the disk cannot be read; likewise.
         """
-        batch: dict[bytes, ObjectChange] = {}
+        batch: list[ObjectChange] = []
         awaited: _Awaited = {}
-        kept, held_bytes, now_s = [], 0, asyncio.get_running_loop().time()
+        kept, held_bytes, storage_keys = [], 0, self.storage_keys_of(keys)
         # Deleting needs free space too, and on a full disk only a small batch may fit.
         bytes_max = _BATCH_BYTES_MAX if self.has_free_space else 0
-        for key in keys:
-            if held_bytes > bytes_max:
-                self._queue(batch.values(), awaited)
-                batch, held_bytes = {}, 0
-            change = self._change_of(key, batch)
-            if not (state := change.before):
+        states = self.newest_at(storage_keys)
+        for key, storage_key, state in zip(keys, storage_keys, states, strict=True):
+            if state and not is_agreed(key, state):
+                kept.append(key)
                 continue
-            if is_agreed(key, state):
-                self._before_removal(state, is_dead=True)
-                self._collected.add(key, state, now_s)
-                change.after, held_bytes = b"", held_bytes + len(state)
-            else:
-                kept.append(batch.pop(key).key)
-        self._commit(batch.values(), on_done, awaited)
+            batch.append(ObjectChange(storage_key, key, state, b"", state_digest(key, state), True))
+            held_bytes += len(state)
+            if held_bytes > bytes_max:
+                self._queue_collected(batch, awaited)
+                batch, held_bytes = [], 0
+        self._queue_collected(batch, awaited)
+        self._commit((), on_done, awaited)
         return kept
 
-    def _before_removal(self, encoded: bytes, *, is_dead: bool) -> None:
-        if bytes(self.minter.actor) in clock_of(encoded):  # much cheaper than to decode it
-            state = decode_siblings(encoded)
-            if (not is_dead and is_live(state)) or not self.minter.has_minted(state.seen()):
-                # The key's next write starts from an empty state. With the same actor, its clock
-                # would supersede a value that still exists elsewhere, and replicas that know higher
-                # dots of the actor would discard the write as already seen.
-                self.minter.renew()
+    def _queue_collected(self, batch: Sequence[ObjectChange], awaited: _Awaited) -> None:
+        self._before_removal([clock_of(change.before) for change in batch], has_values=False)
+        digests = [change.before_digest for change in batch if change.before]
+        self._collected.add(digests, asyncio.get_running_loop().time())
+        self._queue(batch, awaited)
+
+    def _before_removal(self, clocks: Iterable[bytes], *, has_values: bool) -> None:
+        actor = self.minter.actor
+        if has_values or not self.minter.has_minted({actor: highest_counter(clocks, actor)}):
+            # The key's next write starts from an empty state. With the same actor, its clock would
+            # supersede a value that still exists elsewhere, and replicas that know higher dots of
+            # the actor would discard the write as already seen.
+            self.minter.renew()
 
     def give_up(self, key: bytes, on_done: OnCommit) -> None:
         """Mark a record as lost, because its chunks cannot be repaired. Raises `Overloaded`."""

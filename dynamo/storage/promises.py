@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final
 
 from dynamo.core.codec import are_all_stamped, stamps_in
-from dynamo.core.stamps import INSTANT_US_MAX, highest, instant_of
+from dynamo.core.stamps import INSTANT_US_MAX, latest_instant
 from dynamo.errors import StorageError
 from dynamo.storage.companions import ObjectChange
 from dynamo.storage.engine import Engine, OnCommit, Operation, PutRow, Table
@@ -79,12 +79,14 @@ class PromiseStore:
 
     def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
         """Store the floor with the changes that drop a stamp."""
-        lost_us = 0
+        lost: list[bytes] = []
         for change in changes:
-            may_lose = change.before and change.key.startswith(self._stamped_prefix)
-            if may_lose and not are_all_stamped(change.after):
-                lost = {*stamps_in(change.before)}.difference(stamps_in(change.after))
-                lost_us = max([lost_us, *map(instant_of, highest(lost).values())])
+            if change.before and change.key.startswith(self._stamped_prefix):
+                if not change.after:
+                    lost += stamps_in(change.before)
+                elif not are_all_stamped(change.after):
+                    lost += {*stamps_in(change.before)}.difference(stamps_in(change.after))
+        lost_us = latest_instant(lost) if lost else 0
         if lost_us <= self._durable_floor_us:
             return _nothing
         floor_us = min(max(lost_us, self.floor_us), INSTANT_US_MAX)

@@ -65,6 +65,11 @@ class DuePage(NamedTuple):
     end: bytes
 
     @property
+    def oldest_ms(self) -> int:
+        """The earliest instant of the entries, of which there must be one."""
+        return _earliest_ms(self.rows)
+
+    @property
     def size_bytes(self) -> int:
         """The total size of the expiring keys and states. Long keys count as truncated."""
         sizes = slice(_TIME_BYTES, _TIME_BYTES + _SIZE_BYTES)
@@ -148,15 +153,16 @@ class KeyList:
     def due(self, partition: int, after: bytes, limit: int, now_ms: int) -> DuePage:
         """Like `page`, but only the entries that are due. Every entry read lowers `earliest_ms`."""
         (rows, end), later = self._rows(partition, after, limit), _time(max(now_ms, 0) + 1)
-        # An entry begins with its instant, so the others need not be decoded.
-        earliest = min(map(itemgetter(1), rows), default=None)
-        if earliest is not None:
-            self.earliest_ms = min(self.earliest_ms, int.from_bytes(earliest[:_TIME_BYTES]))
+        if rows:
+            self.earliest_ms = min(self.earliest_ms, _earliest_ms(rows))
         return DuePage([row for row in rows if row[1] < later], len(rows), end)
 
-    def decoded(self, page: DuePage) -> list[Tombstone]:
-        """The entries of a page, without the damaged ones."""
-        return [*filter(None, starmap(self._decoded, page.rows))]
+    def keys_in(self, page: DuePage) -> dict[bytes, bytes]:
+        """The keys of a page by their storage keys, without those of damaged entries."""
+        keys = {storage_key: storage_key[PARTITION_BYTES:] for storage_key, _ in page.rows}
+        if KEY_BYTES_MAX in map(len, keys):
+            return {row[0]: one.key for row in page.rows if (one := self._decoded(*row))}
+        return keys
 
     def _rows(self, partition: int, after: bytes, limit: int) -> tuple[list[_Row], bytes]:
         prefix = partition_prefix(partition)
@@ -241,12 +247,13 @@ class TombstoneStore(KeyList):
         """Add the changes of the entries to their batch."""
         # storage keys, with the list that each enters
         gone: list[tuple[bytes, KeyList | None]] = []
-        unread: list[bytes] = []
+        removed: list[bytes] = []
         for change in changes:
             storage_key, after = change.storage_key, change.after
-            if change.before is UNREAD:
-                unread.append(storage_key)
-                gone.append((storage_key, None))
+            if change.is_collected or change.before is UNREAD:
+                removed.append(storage_key)
+                if not change.is_collected:
+                    gone.append((storage_key, None))
                 continue
             at_ms = death_ms(after) if after else None
             was_ms = death_ms(change.before) if change.before else None
@@ -267,8 +274,8 @@ class TombstoneStore(KeyList):
                 batch.append(left.delete(change.key))
             if entered is not None or not (after or left is self):
                 gone.append((storage_key, entered))
-        if unread:
-            batch += self.deletes_at(unread) + self.expiring.deletes_at(unread)
+        if removed:
+            batch += self.deletes_at(removed) + self.expiring.deletes_at(removed)
         return partial(self._queued, gone)
 
     def _queued(self, gone: list[tuple[bytes, KeyList | None]]) -> None:
@@ -284,6 +291,11 @@ class TombstoneStore(KeyList):
     def in_doubt(self, storage_key: bytes) -> None:
         """A value may be lost. An entry without an object is removed when it is read."""
         self._on_gone(storage_key)
+
+
+def _earliest_ms(rows: list[_Row]) -> int:
+    # An entry begins with its instant, so the others need not be decoded.
+    return int.from_bytes(min(map(itemgetter(1), rows))[:_TIME_BYTES])
 
 
 def _time(at_ms: int) -> bytes:

@@ -138,7 +138,7 @@ class MerkleTrees:
             digest = state_digest(key, change.after)
             toggled = digest
             if change.before:
-                toggled ^= change.unread_digest or state_digest(key, change.before)
+                toggled ^= change.before_digest or state_digest(key, change.before)
             storage_key = storage_key_in(partition, position, key)
             batch.append(entry_for(storage_key, key, digest))
             toggles.append((key, partition, position, storage_key, toggled, digest))

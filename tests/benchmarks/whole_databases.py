@@ -32,15 +32,18 @@ class DatabaseSteps(BulkSteps):
         await self._measure("DBSIZE", keys, count())
 
     async def expiry(self):
+        async def left():
+            held = [(await self._stats(one))["expiring_keys"] for one in self._nodes]
+            return max(held) - lasting
+
         async def are_collected():
-            return (
-                max([(await self._stats(one))["expiring_keys"] for one in self._nodes]) <= lasting
-            )
+            return await left() <= 0
 
         keys, lasting = self._options.keys // 3, (await self._stats("n1"))["expiring_keys"]
         size = self._options.value_bytes
         await preload(self._cluster, 2 * keys, value_bytes=size, ttl_s=3, name=b"x")
-        await self._measure("expiry", keys, until(are_collected))
+        # In a large store, some are collected while the nodes still load their trees.
+        await self._measure("expiry", await left(), until(are_collected))
         self._options.keys += keys
 
     async def flush(self):

@@ -22,8 +22,8 @@ def drops_by_time() -> Iterator[None]:
 
     async def look(it):
         async for _, expired in it._paced(list(it._store.partitions())):
-            for one in it._store.decoded(expired):
-                it._objects.forget(one.key, it._objects.newest(one.key), lambda error: None)
+            for key in it._store.keys_in(expired).values():
+                it._objects.forget(key, it._objects.newest(key), lambda error: None)
 
     with replaced(Expired, "look", lambda _: look):
         yield

@@ -109,7 +109,7 @@ def no_wait():
     """All nodes of all regions hold the tombstone now, so it can go."""
     return _all(
         _instead(SharedRounds, "_wait_before", lambda rounds, end: end),
-        _instead(Watch, "is_quiet", lambda watch, key, since: True),
+        _instead(Watch, "unquiet", lambda watch, storage_keys, since: set()),
     )
 
 

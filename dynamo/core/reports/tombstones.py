@@ -1,8 +1,9 @@
 """Reports of the tombstones that a node holds, and why they cannot be collected yet."""
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
+from itertools import islice
 
 from msgspec import Struct
 
@@ -75,20 +76,18 @@ class TombstoneTally:
     counts: Counter[str] = field(default_factory=Counter)
     samples: dict[str, list[bytes]] = field(default_factory=dict)
 
-    def found(self, since_ms: Sequence[int]) -> None:
-        """Count tombstones that remain, given the time since which each waits."""
-        self.owned += len(since_ms)
-        oldest_ms = min(since_ms, default=None)
-        if oldest_ms is not None and (self.oldest_ms is None or oldest_ms < self.oldest_ms):
+    def found(self, count: int, oldest_ms: int) -> None:
+        """Count tombstones that remain, given the time since which the oldest waits."""
+        self.owned += count
+        if self.oldest_ms is None or oldest_ms < self.oldest_ms:
             self.oldest_ms = oldest_ms
 
-    def wait(self, keys: Iterable[bytes], reason: str) -> None:
+    def wait(self, keys: Collection[bytes], reason: str) -> None:
         """Count encoded keys that wait for `reason`."""
-        sample = self.samples.setdefault(reason, [])
-        for key in keys:
-            self.counts[reason] += 1
-            if len(sample) < SAMPLE_KEYS_MAX:
-                sample.append(key)
+        if keys:
+            self.counts[reason] += len(keys)
+            sample = self.samples.setdefault(reason, [])
+            sample += islice(keys, SAMPLE_KEYS_MAX - len(sample))
 
     def waits(self) -> list[WaitingKeys]:
         """The waits by reason, most frequent first."""

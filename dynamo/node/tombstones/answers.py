@@ -2,7 +2,7 @@
 
 import enum
 import hashlib
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 from dynamo.core.codec import clock_of
@@ -24,6 +24,7 @@ from dynamo.rpc.messages.tombstones import (
     TombstoneStands,
 )
 from dynamo.rpc.server import Respond
+from dynamo.storage.records import PARTITION_BYTES
 
 KEYS_MAX = 200
 """Maximum per request. Checking a key takes about 10 us on the event loop, collecting it 20 us."""
@@ -31,7 +32,7 @@ KEYS_MAX = 200
 PARTITIONS_MAX = 256
 """Maximum per request. Checking a partition takes about 3 us."""
 
-_DIGEST_BYTES = 16
+_new_digest = hashlib.blake2b(digest_size=16).copy  # faster than the constructor
 
 
 class TombstoneState(enum.IntEnum):
@@ -59,11 +60,16 @@ class TombstoneState(enum.IntEnum):
     """The node holds that state, but by its time a value has not expired."""
 
 
+_SETTLED = int(TombstoneState.SETTLED)
+
+
 def digest_of(state: bytes | None) -> bytes:
     """Identifies a state by its clock, as equal clocks mean equal states; b"" without a state."""
     if not state:
         return b""
-    return hashlib.blake2b(clock_of(state), digest_size=_DIGEST_BYTES).digest()
+    digest = _new_digest()
+    digest.update(clock_of(state))
+    return digest.digest()
 
 
 class TombstoneAnswers(Part):
@@ -150,33 +156,41 @@ class TombstoneAnswers(Part):
             CodecError: a key does not decode.
             StorageError: the disk cannot be read.
         """
-        _check_count(request.keys, KEYS_MAX, "deleted keys")
-        since = Since(request.process, request.since_ms)
-        wanted = _by_key(request.keys, request.digests)
-        now_ms = self._cluster_ms()
-        return TombstoneStands([self._standing(*one, since, now_ms) for one in wanted])
+        _check_digests(request)
+        objects, keys, now_ms = self._objects, request.keys, self._cluster_ms()
+        for key in keys:
+            self._forget_detached(key)
+        storage_keys = objects.storage_keys_of(keys)
+        rows = zip(keys, request.digests, objects.newest_at(storage_keys), strict=True)
+        standings = [
+            _SETTLED
+            if state and digest_of(state) == wanted and is_collectable(state, now_ms)
+            else self._unusual(key, wanted, state)
+            for key, wanted, state in rows
+        ]
+        # After the reads, because a damaged record that they find counts as a removed value.
+        unquiet = self._watch.unquiet(storage_keys, Since(request.process, request.since_ms))
+        prefixes = {storage_key[:PARTITION_BYTES] for storage_key in storage_keys}
+        hinted = tuple(one for one in prefixes if self._watch.keeps_hints(int.from_bytes(one)))
+        for at, storage_key in enumerate(storage_keys) if unquiet or hinted else ():
+            if standings[at] != _SETTLED:
+                continue
+            if storage_key.startswith(hinted) and self._hints.has_hint(keys[at]):
+                standings[at] = TombstoneState.HINT
+            elif storage_key in unquiet:
+                standings[at] = TombstoneState.SETTLING
+        return TombstoneStands(standings)
 
-    def _standing(self, key: bytes, wanted: bytes, since: Since, now_ms: int) -> TombstoneState:
+    def _unusual(self, key: bytes, wanted: bytes, state: bytes) -> TombstoneState:
+        """The standing of a key of which this node does not hold the wanted dead state."""
         check_encoded_key(key)
-        self._forget_detached(key)
-        state = self._objects.newest(key)
-        digest = digest_of(state)
-        # Freeing space must not need space, so a nearly full node confirms without a tombstone.
-        if digest != wanted and (digest or not self._objects.space.is_short):
-            return (
-                TombstoneState.SURPLUS
-                if not wanted
-                else TombstoneState.OTHER
-                if digest
-                else TombstoneState.MISSING
-            )
-        if state is not None and not is_collectable(state, now_ms):
-            return TombstoneState.ALIVE
-        if self._watch.keeps_hints(self._objects.partition_of(key)) and self._hints.has_hint(key):
-            return TombstoneState.HINT
-        return (
-            TombstoneState.SETTLED if self._watch.is_quiet(key, since) else TombstoneState.SETTLING
-        )
+        if not state:
+            # Freeing space must not need space, so a nearly full node confirms without a tombstone.
+            is_missing = wanted and not self._objects.space.is_short
+            return TombstoneState.MISSING if is_missing else TombstoneState.SETTLED
+        if not wanted:
+            return TombstoneState.SURPLUS
+        return TombstoneState.ALIVE if digest_of(state) == wanted else TombstoneState.OTHER
 
     # -- collecting ------------------------------------------------------------------------------
 
@@ -188,8 +202,8 @@ class TombstoneAnswers(Part):
         Raises:
             BadRequest: there are too many keys, or their number differs from that of the digests.
         """
-        _check_count(request.keys, KEYS_MAX, "deleted keys")
-        digests, now_ms = dict(_by_key(request.keys, request.digests)), self._cluster_ms()
+        _check_digests(request)
+        digests, now_ms = dict(zip(request.keys, request.digests, strict=True)), self._cluster_ms()
 
         def ended(error: DynamoError | None) -> None:
             respond(TombstonesKept(sorted(digests if error else kept)))
@@ -204,10 +218,10 @@ def _is_agreed(digests: Mapping[bytes, bytes], now_ms: int, key: bytes, state: b
     return digest_of(state) == digests[key] and is_collectable(state, now_ms)
 
 
-def _by_key(keys: list[bytes], digests: list[bytes]) -> Iterable[tuple[bytes, bytes]]:
-    if len(digests) != len(keys):
-        raise BadRequest(f"{len(keys)} keys and {len(digests)} digests")
-    return zip(keys, digests, strict=True)
+def _check_digests(request: TombstoneAsk | TombstoneCollect) -> None:
+    _check_count(request.keys, KEYS_MAX, "deleted keys")
+    if len(request.digests) != len(request.keys):
+        raise BadRequest(f"{len(request.keys)} keys and {len(request.digests)} digests")
 
 
 def _check_count(asked: Sequence[object], most: int, what: str) -> None:

@@ -67,6 +67,8 @@ A state whose values have all expired is collected in the same way (`expired.py`
 above stands for it too. Each write of a state that can expire is recorded as in step 1, so most
 keys have long been quiet when they expire. No step reads a wall clock. The time only says whether a
 state is dead, and each primary judges that for itself, so one wrong clock destroys nothing.
+Collecting a state is not recorded as a removal: all primaries have found it dead, so a copy that is
+still in flight is a remaining tombstone as in step 9.
 
 A primary that is short of space may hold nothing instead of the tombstone. The steps hold for it as
 for a node that is no replica. So two full nodes or regions do not wait for each other's space.
@@ -257,18 +259,19 @@ class TombstoneCollector(Part):
         """Check and collect the tombstones of some partitions."""
         checks: dict[Proof | None, _Checked | None] = {}
         async for partition, page in self._paced(partitions):
-            tombstones = self._store.decoded(page)
-            found.found([one.since_ms for one in tombstones])
-            by_proof = defaultdict[Proof | None, list[bytes]](list)
-            for one in tombstones:
-                by_proof[self.proof_of(one.key)].append(one.key)
+            if not (listed := self._store.keys_in(page)):
+                continue
+            found.found(len(listed), page.oldest_ms)
+            by_proof = defaultdict[Proof | None, dict[bytes, bytes]](dict)
+            for storage_key, key in listed.items():
+                by_proof[self.proof_of(key)][storage_key] = key
             # Before anything is awaited, so that no round is newer than the choice of its proof.
             checks |= {one: self._begin(one, partitions) for one in by_proof if one not in checks}
             for proof, keys in by_proof.items():
                 left[proof] += len(keys)
                 check, obstacle = checks[proof], (proof or self._rounds).obstacle
                 if obstacle or check is None:
-                    found.wait(keys, obstacle or SETTLING)
+                    found.wait(keys.values(), obstacle or SETTLING)
                     continue
                 check.collectable.extend(self._collectable(partition, keys, check, found))
                 while len(check.collectable) >= KEYS_MAX:
@@ -306,31 +309,24 @@ class TombstoneCollector(Part):
         return NEVER_MS
 
     def _collectable(
-        self, partition: int, keys: Iterable[bytes], check: _Checked, found: TombstoneTally
+        self, partition: int, keys: Mapping[bytes, bytes], check: _Checked, found: TombstoneTally
     ) -> Iterator[Collectable]:
-        """The keys that were deleted before the settled round, as far as this node knows."""
-        settling: list[bytes] = []
-        now_ms = self._cluster_ms()
-        for key in keys:
-            if not self._watch.is_quiet(key, check.since):
-                settling.append(key)
-            elif not (state := self._deleted(key, now_ms)):
+        """Of some keys, by storage key, those that were dead here before the settled round."""
+        now_ms, settling = max(self._cluster_ms(), 0), self._watch.unquiet(keys, check.since)
+        found.wait([keys[storage_key] for storage_key in sorted(settling)], SETTLING)
+        quiet = [storage_key for storage_key in keys if storage_key not in settling]
+        for storage_key, state in zip(quiet, self._objects.newest_at(quiet), strict=True):
+            key, at_ms = keys[storage_key], death_ms(state) if state else None
+            if at_ms is None or not self._store.is_for(at_ms):  # wrongly listed
+                found.owned -= 1
+                if state == (self._objects.get(key) or b""):
+                    self._store.strike(key, _removed)
+            elif at_ms > now_ms:
                 found.owned -= 1
             elif obstacle := check.questions.obstacle(state):
                 found.wait([key], obstacle)
             else:
                 yield Collectable(key, partition, digest_of(state))
-        found.wait(settling, SETTLING)
-
-    def _deleted(self, key: bytes, now_ms: int) -> bytes | None:
-        """The state of a deleted or expired key. A key that is wrongly listed loses its entry."""
-        newest = self._objects.newest(key)
-        at_ms = death_ms(newest) if newest else None
-        if at_ms is not None and self._store.is_for(at_ms):
-            return newest if at_ms <= max(now_ms, 0) else None
-        if newest == self._objects.get(key):
-            self._store.strike(key, _removed)
-        return None
 
     async def _collect_all(
         self, questions: TombstoneInquiry, collectable: Sequence[Collectable], found: TombstoneTally

@@ -11,8 +11,11 @@ from dynamo.node.tombstones.collector import SWITCHED_OFF, TombstoneCollector
 
 PAUSE_S_MIN: Final = 5.0
 PAUSE_S_MAX: Final = 60.0
-ENTRIES_PER_PAUSE_S: Final = 10_000
+ENTRIES_PER_PAUSE_S: Final = 20_000
 """A pass reads the entries of live keys too, so a longer list gets longer pauses."""
+
+COUNTED_ENTRIES: Final = 20_000
+"""In a longer list, the keys that wait are estimated from partitions with about so many entries."""
 
 SKIPS_MAX: Final = 12
 """How many passes in a row may be skipped while no key is due.
@@ -60,13 +63,21 @@ class Expired(TombstoneCollector):
         self._skips, self._store.earliest_ms = 0, NEVER_MS
         if self._collects:
             await super().look()
+        self.waiting = await self._count_waiting()
+
+    async def _count_waiting(self) -> ExpiredKeys:
+        partitions = [*self._store.partitions()]
+        sample = partitions[:: 1 + self.held // COUNTED_ENTRIES]
         keys = size_bytes = 0
-        async for _, expired in self._paced(self._store.partitions()):
+        async for _, expired in self._paced(sample):
             keys += len(expired.rows)
             size_bytes += expired.size_bytes
-        obstacle = self._rounds.obstacle if self._collects else SWITCHED_OFF
-        self.waiting = ExpiredKeys(
-            keys=keys, size_bytes=size_bytes, obstacle=obstacle if keys else ""
+        if not keys:
+            return ExpiredKeys()
+        return ExpiredKeys(
+            keys=keys * len(partitions) // len(sample),
+            size_bytes=size_bytes * len(partitions) // len(sample),
+            obstacle=self._rounds.obstacle if self._collects else SWITCHED_OFF,
         )
 
     def _due_ms(self) -> int:

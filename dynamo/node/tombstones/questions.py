@@ -2,7 +2,8 @@
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import groupby
+from itertools import groupby, repeat, takewhile
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 from dynamo.core.ids import NodeId, prefixes_of
@@ -110,9 +111,13 @@ class Questions:
 
     def _groups(self, collectable: Sequence[Collectable]) -> Iterator[_KeyGroup]:
         """The runs of keys that are of one bucket in one partition."""
-        for _, run in groupby(collectable, lambda one: (one.partition, prefixes_of(one.key)[0])):
-            keys, partitions, digests = zip(*run, strict=True)
-            yield _KeyGroup(partitions[0], self._view.primaries(keys[0]), keys, digests)
+        for partition, run in groupby(collectable, attrgetter("partition")):
+            keys, _, digests = zip(*run, strict=True)
+            while keys:
+                bucket = prefixes_of(keys[0])[0]
+                end = sum(takewhile(bool, map(bytes.startswith, keys, repeat(bucket))))
+                yield _KeyGroup(partition, self._view.primaries(keys[0]), keys[:end], digests[:end])
+                keys, digests = keys[end:], digests[end:]
 
     async def _find_holders(self) -> dict[int, list[NodeId]]:
         """The nodes that may hold anything in each partition, including those without an answer."""
@@ -195,8 +200,9 @@ def _obstacles(node: NodeId, keys: Sequence[bytes], reply: Reply | DynamoError) 
         return dict.fromkeys(keys, f"{node} did not answer")
     if len(reply.standings) != len(keys):
         return dict.fromkeys(keys, f"{node} gave an invalid answer")
+    settled = TombstoneState.SETTLED
     return {
         key: _REASONS.get(standing, "{} gave an unknown reason").format(node)
         for key, standing in zip(keys, reply.standings, strict=True)
-        if standing != TombstoneState.SETTLED
+        if standing != settled
     }

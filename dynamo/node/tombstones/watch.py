@@ -8,7 +8,7 @@ waits a little longer.
 """
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from mmap import mmap
 from typing import Final, NamedTuple
 
@@ -77,7 +77,7 @@ class Watch:
     def removed(self, storage_key: bytes) -> None:
         """A value at a storage key was removed."""
         now_s = int(self._clock_s())
-        self._slots[mmh3.hash(storage_key, signed=False) % SLOTS] = now_s
+        self._slots[mmh3.hash(storage_key) % SLOTS] = now_s
         self._partitions[int.from_bytes(storage_key[:_PARTITION_BYTES], "big")] = now_s
 
     def removed_key(self, key: bytes) -> None:
@@ -99,10 +99,12 @@ class Watch:
 
     # -- questions -------------------------------------------------------------------------------
 
-    def is_quiet(self, key: bytes, since: Since) -> bool:
-        """Whether no value of an encoded key was removed since."""
-        slot = mmh3.hash(self._storage_key(key), signed=False) % SLOTS
-        return since.process == self.process and self._slots[slot] < since.clock_ms // 1000
+    def unquiet(self, storage_keys: Iterable[bytes], since: Since) -> set[bytes]:
+        """The storage keys at which a value may have been removed since."""
+        if since.process != self.process:
+            return {*storage_keys}
+        slots, since_s = self._slots, since.clock_ms // 1000
+        return {one for one in storage_keys if slots[mmh3.hash(one) % SLOTS] >= since_s}
 
     def is_partition_quiet(self, partition: int, since: Since) -> bool:
         """Whether no value in a partition was removed since."""

@@ -4,6 +4,7 @@ from dynamo.core.codec import encode_siblings, encode_value
 from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
 from dynamo.storage.collected import KEPT_MAX, KEPT_S, RecentlyCollected
+from dynamo.storage.tree_index import state_digest
 
 DELETED, DELETED_ELSEWHERE = (
     encode_siblings(EMPTY.write(actor, encode_value(Value(body=b"", deleted=True)), {}, 0))
@@ -13,7 +14,7 @@ DELETED, DELETED_ELSEWHERE = (
 
 def test_only_the_same_tombstone_of_the_same_key_is_known_and_only_for_a_while():
     collected = RecentlyCollected()
-    collected.add(b"k", DELETED, 100)
+    collected.add([state_digest(b"k", DELETED)], 100)
     assert collected.has(b"k", DELETED, 99 + KEPT_S)
     assert not collected.has(b"k", DELETED, 100 + KEPT_S)
     assert not collected.has(b"k", DELETED_ELSEWHERE, 100)
@@ -23,6 +24,5 @@ def test_only_the_same_tombstone_of_the_same_key_is_known_and_only_for_a_while()
 def test_the_oldest_tombstone_makes_room():
     collected = RecentlyCollected()
     keys = [b"%d" % number for number in range(KEPT_MAX + 1)]
-    for key in keys:
-        collected.add(key, DELETED, 0)
+    collected.add([state_digest(key, DELETED) for key in keys], 0)
     assert [key for key in keys if not collected.has(key, DELETED, 0)] == keys[:1]

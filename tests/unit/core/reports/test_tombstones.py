@@ -12,9 +12,8 @@ def keys(count: int) -> list[bytes]:
 def test_the_tally_has_the_number_and_the_oldest() -> None:
     waiting = TombstoneTally()
     assert (waiting.owned, waiting.oldest_ms) == (0, None)
-    waiting.found([7, 5])
-    waiting.found([])
-    waiting.found([6])
+    waiting.found(2, 5)
+    waiting.found(1, 6)
     assert (waiting.owned, waiting.oldest_ms) == (3, 5)
 
 

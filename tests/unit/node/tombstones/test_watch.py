@@ -4,6 +4,7 @@ import pytest
 
 from dynamo.core.ids import Key, encode_key
 from dynamo.node.tombstones.watch import SLOTS, Since, Watch
+from dynamo.storage.records import partition_prefix, storage_key_of
 
 PARTITIONS = 4
 
@@ -22,6 +23,9 @@ class Clocked(Watch):
     def __init__(self, process: int = 1) -> None:
         self.now_s = 100.0
         super().__init__(lambda: self.now_s, partition_of, partitions=PARTITIONS, process=process)
+
+    def is_quiet(self, key: bytes, since: Since) -> bool:
+        return not self.unquiet([storage_key_of(partition_prefix(partition_of(key)), key)], since)
 
 
 def test_a_key_is_quiet_since_its_last_value_was_removed() -> None:
