@@ -49,7 +49,7 @@ class Admin:
 
     Attributes:
         statistics: the metrics of the node, to which each front end adds its own.
-        of_cluster: by name, the functions that make the reports about the whole cluster.
+        cluster_reports: by name, the functions that make the reports about the whole cluster.
     """
 
     def __init__(self, node: Node, buckets: Buckets, certificates: Certificates | None) -> None:
@@ -64,21 +64,23 @@ class Admin:
         self.tombstones = reports.own.tombstones
         self.wait_for_hints = node.maintenance.handoff.wait
         self.divergence = node.divergence
-        self.of_cluster: dict[str, Callable[[], Awaitable[Any]]] = {
+        self.cluster_reports: dict[str, Callable[[], Awaitable[Any]]] = {
             "health": reports.health,
             "moves": reports.moves.get,
             "traffic": reports.traffic,
             "history": reports.history,
-            "comparison": self._comparison,
+            "comparison": self._compare_replicas,
             "partitions": reports.partitions,
             "each/stats": partial(ask, "stats", dict[str, Any]),
             "each/hints": partial(ask, "hints", Hints),
             "each/tombstones": partial(ask, "tombstones", Tombstones),
         }
         for name, fresh_s in FRESH_S.items():
-            self.of_cluster[name] = SingleFlight(self.of_cluster[name], fresh_s, reports.stamp).get
+            self.cluster_reports[name] = SingleFlight(
+                self.cluster_reports[name], fresh_s, reports.stamp
+            ).get
 
-    def unready(self) -> str:
+    def why_not_ready(self) -> str:
         """Why the node is not ready, or "" if it is.
 
         While it is not, clients should prefer other nodes, and a rolling restart must wait.
@@ -93,7 +95,7 @@ class Admin:
         """The cluster's health; None while this node is not serving or has too many inquiries."""
         if self._node.serving:
             with suppress(DynamoError):
-                return cast("Health", await self.of_cluster["health"]())
+                return cast("Health", await self.cluster_reports["health"]())
         return None
 
     def members(self) -> Members:
@@ -113,7 +115,7 @@ class Admin:
                 machine=seats[record.node_id].machine if record.node_id in seats else "",
                 weight=seats.get(record.node_id, record).weight,
                 tokens=owned[record.node_id],
-                opinion=self._opinion(record.node_id),
+                opinion=self._liveness_of(record.node_id),
                 phi=round(links.heartbeats.phi(record.node_id), 2),
                 duplicate=duplicates.get(record.node_id),
             )
@@ -122,7 +124,7 @@ class Admin:
         name = self._node.cluster.name
         return Members(node=view.me, cluster=name, level=view.level, members=members)
 
-    def _opinion(self, node: NodeId) -> str:
+    def _liveness_of(self, node: NodeId) -> str:
         return str(self._node.links.heartbeats.opinion(node))
 
     def ring(self) -> RingTable:
@@ -145,13 +147,13 @@ class Admin:
             },
         )
 
-    async def _comparison(self) -> Comparison:
+    async def _compare_replicas(self) -> Comparison:
         report = await self.divergence.report(keys_max=0, timeout_s=COMPARISON_S_MAX)
         return comparison_of(report, self._node.wall_ms())
 
-    # -- one key; all but `held` raise `UnknownBucketType` -----------------------------------------
+    # -- one key; all but `local_copy` raise `UnknownBucketType` -----------------------------------------
 
-    async def place(self, key: Key) -> Place:
+    async def locate(self, key: Key) -> Place:
         """The preference list of a key, and its coordinator."""
         n = self._buckets.properties(key.bucket_type, key.bucket).n_val
         preferred = self._view.preference_list(encode_key(key), n)
@@ -159,8 +161,8 @@ class Admin:
         return Place(
             partition=self._view.ring.partition_of(encode_key(key)),
             n_val=n,
-            primaries=[*map(self._holder, preferred.primaries)],
-            stand_ins=[*map(self._holder, preferred.stand_ins)],
+            primaries=[*map(self._describe_holder, preferred.primaries)],
+            stand_ins=[*map(self._describe_holder, preferred.stand_ins)],
             coordinator=coordinator,
             term=term,
         )
@@ -172,21 +174,21 @@ class Admin:
         terms = await self._node.reports.inquiry.ask("term", int, encode_key(key))
         return max(((term, node) for node, term in terms.items() if term), default=(0, None))
 
-    def _holder(self, node: NodeId) -> Holder:
+    def _describe_holder(self, node: NodeId) -> Holder:
         record = self._view.membership.get(node)
         http = None if record is None else str(record.http)
-        return Holder(node=node, http=http, opinion=self._opinion(node))
+        return Holder(node=node, http=http, opinion=self._liveness_of(node))
 
-    def slots(self, key: Key) -> tuple[int, Sequence[Slot]]:
+    def serving_nodes(self, key: Key) -> tuple[int, Sequence[Slot]]:
         """The partition of a key, its primaries that are up, and the stand-ins for the others."""
         properties = self._buckets.properties(key.bucket_type, key.bucket)
         ring, encoded = self._view.ring, encode_key(key)
-        up = {node for node in ring.nodes if self._opinion(node) == "up"}
+        up = {node for node in ring.nodes if self._liveness_of(node) == "up"}
         slots = self._view.preference_list(encoded, properties.n_val).slots_among(up)
         usable = [slot for slot in slots if properties.sloppy_quorum or not slot.stands_in_for]
         return ring.partition_of(encoded), usable
 
-    def held(self, key: Key) -> Held:
+    def local_copy(self, key: Key) -> Held:
         """This node's own copy of a key, and its hints for it."""
         return held_of(
             *self._node.stores.of(self._view.generations.encode(key)), self._node.cluster_ms()

@@ -63,10 +63,10 @@ class Admission:
         self._queue_s_max = queue_s_max
         self._burst_s_max = BURST_QUEUES * queue_s_max
         self._in_time = min(IN_FLIGHT_MIN, in_flight_max)  # requests served in `queue_s_max`
-        self._peak = 0  # most requests in flight since the last beat
+        self._peak_in_flight = 0  # most requests in flight since the last beat
         self._overloaded_s = 0.0
         self._late_s = 0.0  # moving average
-        self._done = 0  # since the last beat
+        self._finished_count = 0  # since the last beat
         self._done_per_s = 0.0  # moving average
         self._capacity_per_s = 0.0
 
@@ -83,26 +83,26 @@ class Admission:
     def begin(self, requests: int = 1) -> None:
         """Count requests that were admitted."""
         self.in_flight += requests
-        if self.in_flight > self._peak:
-            self._peak = self.in_flight
+        if self.in_flight > self._peak_in_flight:
+            self._peak_in_flight = self.in_flight
 
     def end(self, requests: int = 1) -> None:
         """Count the end of admitted requests, whether they succeeded or not."""
         self.in_flight -= requests
-        self._done += requests
+        self._finished_count += requests
 
-    def beat(self, elapsed_s: float) -> None:
+    def update_limit(self, elapsed_s: float) -> None:
         """Recompute the limit. `elapsed_s` is the time since the last beat, ideally `BEAT_S`."""
-        done, self._done = self._done, 0
-        peak, self._peak = self._peak, self.in_flight
+        done, self._finished_count = self._finished_count, 0
+        peak, self._peak_in_flight = self._peak_in_flight, self.in_flight
         if elapsed_s > STOOD_STILL_S:
             return
         late_s = min(max(elapsed_s - BEAT_S, 0.0), _LATE_S_MAX)
-        self._late_s += (late_s - self._late_s) * _weight(elapsed_s, _LATE_MEMORY_S)
+        self._late_s += (late_s - self._late_s) * _smoothing_weight(elapsed_s, _LATE_MEMORY_S)
         is_late = self._late_s > LATE_S
         is_overloaded = is_late and peak >= self._in_time
         change = done / elapsed_s - self._done_per_s
-        self._done_per_s += change * _weight(elapsed_s, _RATE_MEMORY_S)
+        self._done_per_s += change * _smoothing_weight(elapsed_s, _RATE_MEMORY_S)
         if is_overloaded or self._done_per_s > self._capacity_per_s:
             self._capacity_per_s = self._done_per_s
         in_time = int(self._capacity_per_s * self._queue_s_max)
@@ -121,6 +121,6 @@ class Admission:
             self.limit = self.in_flight_max
 
 
-def _weight(elapsed_s: float, memory_s: float) -> float:
+def _smoothing_weight(elapsed_s: float, memory_s: float) -> float:
     """The weight of the newest value in a moving average over about `memory_s`."""
     return elapsed_s / (elapsed_s + memory_s)

@@ -17,7 +17,7 @@ class OutOfTurn(Exception):
     """A key request tried to push or publish before its turn, and had no effect."""
 
 
-def withheld() -> DynamoError:
+def withheld_error() -> DynamoError:
     """The error for a push or message that is dropped because an earlier write has failed."""
     return NotReady("an earlier write of its pipeline has failed; send both again")
 
@@ -32,9 +32,9 @@ class AnnouncementOrder:
     def __init__(self, ends: Sequence[int]) -> None:
         """`ends[i]` is the first index after the command or MULTI of key request i."""
         self._ends = ends
-        self._ended: set[int] = set()
-        self._waiting: set[int] = set()
-        self._first_open = self._first_at_work = 0
+        self._ended_steps: set[int] = set()
+        self._waiting_steps: set[int] = set()
+        self._first_open = self._first_running = 0
         self._first_failed_write = len(ends)
 
     def may_announce(self, at: int) -> bool:
@@ -42,27 +42,29 @@ class AnnouncementOrder:
         return self._has_turn(at) and self._first_failed_write >= self._ends[at]
 
     def wait(self, at: int) -> None:
-        """Queue a request that was `OutOfTurn`. Raises `withheld()` after a failed write."""
+        """Queue a request that was `OutOfTurn`. Raises `withheld_error()` after a failed write."""
         if self._first_failed_write < self._ends[at]:
-            raise withheld()
-        self._waiting.add(at)
+            raise withheld_error()
+        self._waiting_steps.add(at)
 
     def end(self, at: int, *, is_failed_write: bool) -> None:
         """Record that a key request has ended."""
-        self._ended.add(at)
+        self._ended_steps.add(at)
         if is_failed_write:
             self._first_failed_write = min(self._first_failed_write, at)
 
     def next_turn(self) -> int | None:
         """The index of the request that may now resume, if any. Call after `wait` and `end`."""
-        while self._first_open in self._ended:
+        while self._first_open in self._ended_steps:
             self._first_open += 1
-        while self._first_at_work in self._ended or self._first_at_work in self._waiting:
-            self._first_at_work += 1
-        if (at := self._first_open) not in self._waiting or not self._has_turn(at):
+        while (
+            self._first_running in self._ended_steps or self._first_running in self._waiting_steps
+        ):
+            self._first_running += 1
+        if (at := self._first_open) not in self._waiting_steps or not self._has_turn(at):
             return None
-        self._waiting.remove(at)
+        self._waiting_steps.remove(at)
         return at
 
     def _has_turn(self, at: int) -> bool:
-        return at == self._first_open and max(at + 1, self._first_at_work) >= self._ends[at]
+        return at == self._first_open and max(at + 1, self._first_running) >= self._ends[at]

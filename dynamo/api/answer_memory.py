@@ -27,7 +27,7 @@ class AnswerMemory:
             Overloaded: the limit is exceeded already, so the pop must not begin.
         """
         if self._large_answers.is_exceeded:
-            raise self._large_answers.overloaded()
+            raise self._large_answers.overload_error()
         self._may_exceed = True
 
     def add(self, size_bytes: int) -> None:

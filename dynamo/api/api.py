@@ -96,7 +96,7 @@ class Api:
         self.keys = keys = Keys(self.admission)
         self.objects = Objects(node, self.buckets, keys)
         self.datatypes = Datatypes(node, self.buckets, self.objects)
-        self.identified = node.request_log.identified
+        self.run_with_request_id = node.request_log.identified
         self.cluster = Cluster(node)
         self.regions = node.regions.operating
         self.admin = Admin(node, self.buckets, certificates)
@@ -118,8 +118,8 @@ class Api:
         self.pops = Pops(node, self.databases)
         self.scripts = Scripts(node, self.databases)
         self.pubsub = PubSub(node, self.logins)
-        self.readiness = Readiness(node, self.databases, self.admin.unready)
-        self._beat: asyncio.TimerHandle | None = None
+        self.readiness = Readiness(node, self.databases, self.admin.why_not_ready)
+        self._tick_timer: asyncio.TimerHandle | None = None
 
     @property
     def serving(self) -> bool:
@@ -151,16 +151,16 @@ class Api:
     def start(self) -> None:
         """Start measuring the lag of the event loop, which admission control uses."""
         loop = asyncio.get_running_loop()
-        self._beat = loop.call_later(BEAT_S, self._on_beat, loop.time())
+        self._tick_timer = loop.call_later(BEAT_S, self._on_tick, loop.time())
 
     def stop(self) -> None:
         """Stop measuring lag and hashing passwords."""
         self._passwords.close()
-        if self._beat is not None:
-            self._beat.cancel()
+        if self._tick_timer is not None:
+            self._tick_timer.cancel()
 
-    def _on_beat(self, since_s: float) -> None:
+    def _on_tick(self, since_s: float) -> None:
         now_s = asyncio.get_running_loop().time()
         self.start()
-        self.admission.beat(now_s - since_s)
+        self.admission.update_limit(now_s - since_s)
         self._node.statistics.last_minute.look(now_s)

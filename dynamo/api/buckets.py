@@ -19,7 +19,7 @@ class Buckets:
         self.types = node.bucket_types
         self._registry = node.properties
         self._changes = node.bucket_properties
-        self._listing = node.listing
+        self._key_lister = node.listing
         self._flusher = node.flusher
         self._counter = node.key_counter
         self._regions = node.view.regions
@@ -75,7 +75,7 @@ class Buckets:
         properties = self.properties(*bucket)
         self._regions.check_serves(encode_bucket(bucket))
         quorum = properties.read_quorum(asked)
-        return self._listing.keys(
+        return self._key_lister.keys(
             bucket, quorum, properties.conflicts, timeout_s=timeout_s, prefix=prefix
         )
 
@@ -83,4 +83,6 @@ class Buckets:
         """The buckets of a type that have keys, in pages."""
         properties = self.properties(bucket_type, b"")
         quorum = properties.read_quorum()
-        return self._listing.buckets(bucket_type, quorum, properties.conflicts, timeout_s=timeout_s)
+        return self._key_lister.buckets(
+            bucket_type, quorum, properties.conflicts, timeout_s=timeout_s
+        )

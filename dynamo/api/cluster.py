@@ -21,7 +21,7 @@ class Cluster:
         self._view = node.view
         self._upgrade = node.upgrade
 
-    def explain(self, error: QuorumError) -> None:
+    def explain_quorum_error(self, error: QuorumError) -> None:
         """Add a reason to the error if its quorum is larger than the cluster, so no retry helps."""
         if (members := len(self._view.peers()) + 1) < error.needed:
             error.reason = (

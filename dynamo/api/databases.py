@@ -112,7 +112,7 @@ class Databases:
         looked_at, step = 0, partitions if count is None else 1
         while cursor < partitions and (count is None or looked_at < count):
             some = range(cursor, min(cursor + step, partitions))
-            async with aclosing(self._pages(database, deadline_s, some, prefix)) as pages:
+            async with aclosing(self._key_pages(database, deadline_s, some, prefix)) as pages:
                 async for page in pages:
                     looked_at += len(page)
                     names = await select(page)
@@ -121,7 +121,9 @@ class Databases:
             cursor, step = some.stop, (8 if prefix else 2) * step
         return (cursor if cursor < partitions else 0), found
 
-    async def of_kind(self, database: Bucket, names: Sequence[bytes], kind: str) -> list[bytes]:
+    async def filter_by_kind(
+        self, database: Bucket, names: Sequence[bytes], kind: str
+    ) -> list[bytes]:
         """The names whose keys hold a value of this kind. Each key is read."""
         deadline_s, memory = self._clock_s() + self._timeout_s, self._new_memory()
         found = []
@@ -138,7 +140,7 @@ class Databases:
 
     async def size(self, database: Bucket) -> int:
         """The number of keys. The timeout applies to each partition, not to the whole count."""
-        properties = self._served(database)
+        properties = self._usable_properties(database)
         return await self._node.key_counter.count(database, properties, self._timeout_s)
 
     async def count(self) -> None:
@@ -154,7 +156,7 @@ class Databases:
         properties = self._node.properties.of(database)
         return properties.eviction if properties else Eviction.NONE
 
-    def removed(self) -> tuple[int, int]:
+    def removal_counts(self) -> tuple[int, int]:
         """This node's counts of collected expired keys and of evicted keys, over all buckets."""
         counters = self._node.stats.counters
         return counters.expired_keys_collected, counters.evicted_keys
@@ -173,7 +175,7 @@ class Databases:
         try:
             await node.flusher.flush(databases)
         except NotReady:
-            if not (merging := [*filter(self._merges, databases)]):
+            if not (merging := [*filter(self._merges_concurrent_writes, databases)]):
                 raise
             if strict := [one for one in databases if one not in merging]:
                 await node.flusher.flush(strict)
@@ -183,8 +185,8 @@ class Databases:
                 error.definite &= not strict
                 raise
 
-    def _merges(self, database: Bucket) -> bool:
-        properties = self._served(database)
+    def _merges_concurrent_writes(self, database: Bucket) -> bool:
+        properties = self._usable_properties(database)
         is_shared = (
             self._node.view.regions.region_config.share_of(encode_bucket(database)) is not None
         )
@@ -192,7 +194,7 @@ class Databases:
             properties.read_quorum(), properties.write_quorum()
         )
 
-    def _served(self, database: Bucket) -> Properties:
+    def _usable_properties(self, database: Bucket) -> Properties:
         properties = self._node.properties.of(database)
         assert properties is not None, "require_usable has checked it"
         self._node.view.regions.check_serves(encode_bucket(database))
@@ -202,7 +204,7 @@ class Databases:
         deadline_s, deleted = self._clock_s() + self._timeout_s, 0
         try:
             for database in databases:
-                async with aclosing(self._pages(database, deadline_s)) as pages:
+                async with aclosing(self._key_pages(database, deadline_s)) as pages:
                     async for page in pages:
                         steps = [(Key(*database, name), [Delete()]) for name in page]
                         deleted += len(await self.run_all(steps, deadline_s))
@@ -211,14 +213,14 @@ class Databases:
                 raise
             raise OutcomeUnknown(f"{deleted} keys are deleted, others remain: {error}") from error
 
-    def _pages(
+    def _key_pages(
         self,
         database: Bucket,
         deadline_s: float,
         partitions: range | None = None,
         prefix: bytes = b"",
     ) -> AsyncGenerator[list[bytes], None]:
-        properties = self._served(database)
+        properties = self._usable_properties(database)
         return self._node.listing.keys(
             database,
             properties.read_quorum(),

@@ -137,7 +137,7 @@ class Datatypes:
                 view.require(Feature.ORDERING, feature)
             if feature := feature_of_level_3(operation):
                 view.require(Feature.SORTED_SETS, feature)
-        read, write = _quorums(self._properties(key.bucket_type, key.bucket), asked)
+        read, write = _update_quorums(self._properties(key.bucket_type, key.bucket), asked)
         is_ordered = False  # in a strict database, the update's mode decides
         if asked is not NO_OPTIONS or key[:2] not in self._node.modes.strict:
             overwrites = all(map(_only_overwrites, update.operations, repeat(view.level)))
@@ -174,7 +174,7 @@ class Datatypes:
         applied = await node.coordinator.update(
             key,
             Update(operations, update.context, is_atomic=True),
-            *_quorums(properties, asked),
+            *_update_quorums(properties, asked),
             timeout_s=timeout_s,
             trace=trace,
             session=session,
@@ -201,7 +201,9 @@ class Datatypes:
         return None if at_ms is None else max(at_ms - self._node.cluster_ms(), 0)
 
 
-def _quorums(properties: Properties, asked: RequestOptions) -> tuple[ReadQuorum, WriteQuorum]:
+def _update_quorums(
+    properties: Properties, asked: RequestOptions
+) -> tuple[ReadQuorum, WriteQuorum]:
     """The quorums of an update. Unless the request sets them, R and PR are capped at W and PW.
 
     Raises:

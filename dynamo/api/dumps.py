@@ -38,21 +38,21 @@ class Dumps:
         self._node = node
         self._view = node.view
         self._n_val = cast("int", complete_type(node.cluster.type_defaults)["n_val"])
-        self._at_work = 0
+        self._running_count = 0
 
     @property
     def _origin(self) -> DumpOrigin:
         return DumpOrigin(self._node.cluster.name, self._view.placement.born_ms)
 
     @contextmanager
-    def _one_at_work(self) -> Iterator[None]:
-        if self._at_work >= AT_WORK_MAX:
+    def _limit_concurrency(self) -> Iterator[None]:
+        if self._running_count >= AT_WORK_MAX:
             raise Overloaded(f"{AT_WORK_MAX} dumps and restores are at work, which is the most")
-        self._at_work += 1
+        self._running_count += 1
         try:
             yield
         finally:
-            self._at_work -= 1
+            self._running_count -= 1
 
     async def begin(self, selection: Selection) -> DumpStart:
         """Begin a dump. The pages that follow have all that was acknowledged before this call.
@@ -75,14 +75,14 @@ class Dumps:
             selection=selection,
             buckets=entries,
         )
-        with self._one_at_work():
+        with self._limit_concurrency():
             return DumpStart(header, await self._node.dumping.behind())
 
     async def page(self, wanted: PageWanted) -> DumpPage:
         """The next page of a dump; for errors see `DumpReader.page`."""
         if wanted.origin != self._origin:
             raise BadRequest("the dump was begun in another cluster than this node's")
-        with self._one_at_work():
+        with self._limit_concurrency():
             return await self._node.dumping.page(wanted)
 
     async def prepare(self, asked: Preparation) -> RestoreNotes:
@@ -119,7 +119,7 @@ class Dumps:
             BadRequest: a key or state is not valid; nothing of the page was stored.
             RequestError: as for `DumpRestorer.page`.
         """
-        with self._one_at_work():
+        with self._limit_concurrency():
             states, pace = [], WorkBudget()
             checked = each_checked(given.keys, given.states, self._view.level)
             for state, encoded in zip(checked, given.states, strict=True):

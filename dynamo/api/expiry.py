@@ -40,8 +40,8 @@ def dormant_ttls(node: Node) -> list[str]:
         return []
     said = [
         f"values written after the upgrade will expire after {ttl_s:g} s in "
-        + (f"bucket {_shown(bucket)} of " if bucket else "")
-        + f"type {_shown(bucket_type)}: set its ttl_s to 0 first to keep them"
+        + (f"bucket {_quoted_name(bucket)} of " if bucket else "")
+        + f"type {_quoted_name(bucket_type)}: set its ttl_s to 0 first to keep them"
         for (bucket_type, bucket), ttl_s in sorted(node.properties.ttls_s().items())
     ]
     if len(said) > WARNINGS_MAX:
@@ -49,5 +49,5 @@ def dormant_ttls(node: Node) -> list[str]:
     return said
 
 
-def _shown(name: bytes) -> str:
+def _quoted_name(name: bytes) -> str:
     return f"{name.decode('utf-8', 'backslashreplace')!r:.80}"

@@ -66,7 +66,7 @@ class Keys:
         admission = self._admission
         if admission.in_flight - admitted >= admission.limit:
             raise Overloaded("this node has too many requests in flight")
-        run, left, counted = _Run(keys, work, is_read, order, timeout_s), len(keys), 0
+        run, left, counted = _MultiKeyRun(keys, work, is_read, order, timeout_s), len(keys), 0
         try:
             while left:
                 more = max(min(left, at_once) - admitted, 0) - counted
@@ -82,7 +82,7 @@ class Keys:
         return run.results
 
 
-class _Run(Generic[_T]):
+class _MultiKeyRun(Generic[_T]):
     """One call of `Keys.many`. A *lane* lists the indexes of one key's unfinished requests."""
 
     def __init__(
@@ -97,42 +97,44 @@ class _Run(Generic[_T]):
         self._work = work
         self._is_read = is_read
         self._order = order
-        self._held: dict[int, list[int]] = {}  # lanes that wait for their turn, by next index
+        self._waiting_lanes: dict[
+            int, list[int]
+        ] = {}  # lanes that wait for their turn, by next index
         self._deadline_s = self._loop.time() + timeout_s
-        self._pace = WorkBudget()
-        self._turns = asyncio.Semaphore(_ALONE_AT_ONCE)
+        self._work_budget = WorkBudget()
+        self._announcement_order = asyncio.Semaphore(_ALONE_AT_ONCE)
         lanes: dict[Hashable, list[int]] = {}
         for at in reversed(range(len(keys))):
             lanes.setdefault(keys[at], []).append(at)
-        self._ready = deque(sorted(lanes.values(), key=lambda lane: lane[-1]))
+        self._ready_lanes = deque(sorted(lanes.values(), key=lambda lane: lane[-1]))
         self._running: dict[KeyRequest[_T] | asyncio.Task[_T], list[int]] = {}
-        self._ended: deque[KeyRequest[_T] | asyncio.Task[_T]] = deque()
-        self._woken: asyncio.Future[None] = self._loop.create_future()
+        self._ended_requests: deque[KeyRequest[_T] | asyncio.Task[_T]] = deque()
+        self._wakeup: asyncio.Future[None] = self._loop.create_future()
         self.results: list[_T | DynamoError] = [DeadlineExceeded(definite=True)] * len(keys)
 
     async def step(self, at_once: int) -> int:
         """Start ready requests and collect results. Returns how many requests have ended."""
-        count, pace = 0, self._pace
-        while self._ready and len(self._running) < at_once and not pace.is_due:
+        count, pace = 0, self._work_budget
+        while self._ready_lanes and len(self._running) < at_once and not pace.is_due:
             pace.steps += _KEY_REQUEST_STEPS
             try:
-                self._begin(lane := self._ready.popleft())
+                self._begin(lane := self._ready_lanes.popleft())
             except OutOfTurn:
-                count += self._hold(lane)
+                count += self._hold_lane(lane)
             except DynamoError as error:
                 count += self._finish(lane, error.with_traceback(None))
-        if self._running and not self._ended:
-            self._woken = self._loop.create_future()
-            await self._woken
-        while self._ended and not pace.is_due:
-            one = self._ended.popleft()
+        if self._running and not self._ended_requests:
+            self._wakeup = self._loop.create_future()
+            await self._wakeup
+        while self._ended_requests and not pace.is_due:
+            one = self._ended_requests.popleft()
             if isinstance(one, KeyRequest):
                 pace.steps += one.size_bytes // DECODED_BYTES_PER_STEP
             lane = self._running.pop(one)
             try:
                 count += self._finish(lane, one.result())
             except OutOfTurn:
-                count += self._hold(lane)
+                count += self._hold_lane(lane)
             except DynamoError as error:
                 # The traceback would keep the value in memory.
                 count += self._finish(lane, error.with_traceback(None))
@@ -144,7 +146,7 @@ class _Run(Generic[_T]):
             raise DeadlineExceeded(definite=True)
         work = self._work(at := lane[-1], left_s)
         if isinstance(work, KeyRequest):
-            work.is_timed, work.turns = at % AT_ONCE_MAX == 0, self._turns
+            work.is_timed, work.turns = at % AT_ONCE_MAX == 0, self._announcement_order
             work.owner = asyncio.current_task()
             work.begin(self._on_done)
             self._running[work] = lane
@@ -154,9 +156,9 @@ class _Run(Generic[_T]):
             self._running[task] = lane
 
     def _on_done(self, one: KeyRequest[_T] | asyncio.Task[_T]) -> None:
-        self._ended.append(one)
-        if not self._woken.done():
-            self._woken.set_result(None)
+        self._ended_requests.append(one)
+        if not self._wakeup.done():
+            self._wakeup.set_result(None)
 
     def _finish(self, lane: list[int], result: _T | DynamoError) -> int:
         places = [first := lane.pop()]
@@ -165,7 +167,7 @@ class _Run(Generic[_T]):
         for at in places:
             self.results[at] = result
         if lane:
-            self._ready.appendleft(lane)
+            self._ready_lanes.appendleft(lane)
         if (order := self._order) is not None:
             is_failed_write = isinstance(result, DynamoError) and not self._is_read(first)
             for at in places:
@@ -173,20 +175,20 @@ class _Run(Generic[_T]):
             self._release(order)
         return len(places)
 
-    def _hold(self, lane: list[int]) -> int:
+    def _hold_lane(self, lane: list[int]) -> int:
         """Let a lane wait for its turn. Returns how many requests failed instead of waiting."""
         assert self._order is not None, "see `Keys.many`"
         try:
             self._order.wait(lane[-1])
         except DynamoError as error:
             return self._finish(lane, error.with_traceback(None))
-        self._held[lane[-1]] = lane
+        self._waiting_lanes[lane[-1]] = lane
         self._release(self._order)
         return 0
 
     def _release(self, order: AnnouncementOrder) -> None:
         if (at := order.next_turn()) is not None:
-            self._ready.appendleft(self._held.pop(at))
+            self._ready_lanes.appendleft(self._waiting_lanes.pop(at))
 
     def cancel(self) -> None:
         """Cancel the requests that are still running."""

@@ -34,11 +34,11 @@ class LargeAnswers:
         """
         self.reserved_bytes = 0
         self._bytes_max = bytes_max
-        self._line: deque[tuple[int, asyncio.Future[None]]] = deque()
+        self._wait_queue: deque[tuple[int, asyncio.Future[None]]] = deque()
 
     def reserve(self, size: int) -> bool:
         """Reserve `size` bytes; False if they do not fit or other requests are waiting."""
-        if self._line or not self._fits(size):
+        if self._wait_queue or not self._fits(size):
             return False
         self.reserved_bytes += size
         return True
@@ -51,7 +51,7 @@ class LargeAnswers:
         """
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         entry = (size, turn)
-        self._line.append(entry)
+        self._wait_queue.append(entry)
         try:
             async with asyncio.timeout(WAIT_S_MAX):
                 await turn
@@ -59,11 +59,11 @@ class LargeAnswers:
             if turn.done() and not turn.cancelled():
                 self.release(size)
             else:
-                if entry in self._line:
-                    self._line.remove(entry)
-                self._serve_line()
+                if entry in self._wait_queue:
+                    self._wait_queue.remove(entry)
+                self._wake_waiters()
             if isinstance(error, TimeoutError):
-                raise self.overloaded() from None
+                raise self.overload_error() from None
             raise
 
     @property
@@ -81,23 +81,23 @@ class LargeAnswers:
         """
         others_bytes = self.reserved_bytes - size
         if others_bytes and others_bytes + new_size > self._bytes_max * (2 if may_exceed else 1):
-            raise self.overloaded()
+            raise self.overload_error()
         self.reserved_bytes = others_bytes + new_size
 
     def release(self, size: int) -> None:
         """Give back `size` reserved bytes."""
         self.reserved_bytes -= size
-        self._serve_line()
+        self._wake_waiters()
 
-    def overloaded(self, *, definite: bool = True) -> Overloaded:
+    def overload_error(self, *, definite: bool = True) -> Overloaded:
         """The error for an answer that exceeds the limit; not definite if a write was done."""
         error = Overloaded(f"large answers take more than {self._bytes_max} bytes of memory")
         error.definite = definite
         return error
 
-    def _serve_line(self) -> None:
-        while self._line and self._fits(self._line[0][0]):
-            size, turn = self._line.popleft()
+    def _wake_waiters(self) -> None:
+        while self._wait_queue and self._fits(self._wait_queue[0][0]):
+            size, turn = self._wait_queue.popleft()
             if turn.done():  # cancelled, but its task has not run yet
                 continue
             self.reserved_bytes += size

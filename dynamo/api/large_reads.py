@@ -38,20 +38,20 @@ class LargeReads:
 
     def __init__(self) -> None:
         self._keys: OrderedDict[Key, None] = OrderedDict()
-        self._turns = asyncio.Semaphore(AT_ONCE_MAX)
+        self._semaphore = asyncio.Semaphore(AT_ONCE_MAX)
 
-    def expects(self, key: Key) -> bool:
+    def is_known_large(self, key: Key) -> bool:
         """Whether the value of a key was large when it was last read or stored here."""
         return bool(self._keys) and key in self._keys
 
-    def note(self, key: Key) -> None:
+    def remember_large(self, key: Key) -> None:
         """Remember that the value of a key is large; the key noted longest ago may be dropped."""
         self._keys[key] = None
         self._keys.move_to_end(key)
         if len(self._keys) > _KEYS_MAX:
             self._keys.popitem(last=False)
 
-    async def in_turn(self, read: KeyRequest[_T]) -> _T:
+    async def run_limited(self, read: KeyRequest[_T]) -> _T:
         """Await a read once fewer than `AT_ONCE_MAX` large values are being read.
 
         Raises:
@@ -60,7 +60,7 @@ class LargeReads:
         patient_s = asyncio.get_running_loop().time() + WAIT_S_MAX
         try:
             async with asyncio.timeout_at(min(patient_s, read.deadline_s)):
-                await self._turns.acquire()
+                await self._semaphore.acquire()
         except TimeoutError:
             if read.deadline_s < patient_s:
                 raise DeadlineExceeded(definite=True) from None
@@ -68,7 +68,7 @@ class LargeReads:
         try:
             return await read
         finally:
-            self._turns.release()
+            self._semaphore.release()
 
 
 async def view_in_steps(
@@ -95,11 +95,11 @@ async def view_in_steps(
     view = view_of(Siblings(entries), conflicts, cluster_ms, by_stand_ins=by_stand_ins)
     for at, (dot, value) in enumerate(view.values):
         if dot in bodies and not value.deleted:
-            view.values[at] = dot, replace(value, body=await _copied(bodies[dot]))
+            view.values[at] = dot, replace(value, body=await _copy_in_steps(bodies[dot]))
     return structs.replace(view, state=state)
 
 
-async def _copied(body: memoryview) -> bytes:
+async def _copy_in_steps(body: memoryview) -> bytes:
     copy = BytesIO()  # `getvalue` returns the buffer without another copy
     for start in range(0, len(body), _STEP_BYTES):
         copy.write(body[start : start + _STEP_BYTES])

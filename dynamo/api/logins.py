@@ -93,12 +93,12 @@ class Logins:
         self._local_password = local_password
         self._clock_s = asyncio.get_running_loop().time
         self._requests = Rates(1.0)
-        self._logged = Rates(LOG_PAUSE_S)
-        self._refused = Counter[type[AccessRefused]]()
+        self._log_rates = Rates(LOG_PAUSE_S)
+        self._refusal_counts = Counter[type[AccessRefused]]()
 
     def metrics(self) -> Sequence[Metric]:
         """Counters of refusals, including requests that trial mode serves anyway."""
-        refused = self._refused
+        refused = self._refusal_counts
         return [
             Count(
                 "logins_refused",
@@ -147,10 +147,12 @@ class Logins:
                 raise InsecureConnection("logins need TLS, except from the node's own machine")
             if credentials is None:
                 raise NotLoggedIn("this request needs a user and a password")
-            if (user := self._recognised(credentials)) is not None:
+            if (user := self._recognised_user(credentials)) is not None:
                 self._authorize(user, needs, scope, keys)
             elif not self._is_local_admin(credentials, origin):
-                return self._check_slowly(credentials, origin, needs, scope, keys, is_enforced)
+                return self._check_with_slow_hash(
+                    credentials, origin, needs, scope, keys, is_enforced
+                )
         except AccessRefused as error:
             self._refuse(error, credentials, origin, is_enforced)
         return None
@@ -163,12 +165,14 @@ class Logins:
         Raises:
             TooManyRequests: its user is above the rate limit.
         """
-        if (user := self._limited(credentials)) and (refusal := self._take(user, keys)):
+        if (user := self._rate_limited_user(credentials)) and (
+            refusal := self._charge_keys(user, keys)
+        ):
             self._refuse(refusal, credentials, origin, self.is_required)
 
     def charge(self, credentials: LoginCredentials | None) -> None:
         """Count a request that cannot be refused any more, such as a message of a script."""
-        if user := self._limited(credentials):
+        if user := self._rate_limited_user(credentials):
             name, limit = user.info.name, user.info.requests_per_s
             self._requests.charge(name, limit, self._clock_s(), 1)
 
@@ -179,35 +183,35 @@ class Logins:
 
         Returns how many of them are within the user's rate limit, and the refusal of the others.
         """
-        if (user := self._limited(credentials)) is None:
+        if (user := self._rate_limited_user(credentials)) is None:
             return keys, None
         for allowed in range(1, keys):
-            if refusal := self._take(user, 1):
-                self._refused[TooManyRequests] += keys - allowed
+            if refusal := self._charge_keys(user, 1):
+                self._refusal_counts[TooManyRequests] += keys - allowed
                 return (allowed, refusal) if self.is_required else (keys, None)
         return keys, None
 
-    def may(self, credentials: LoginCredentials | None, permission: Permission) -> bool:
+    def has_permission(self, credentials: LoginCredentials | None, permission: Permission) -> bool:
         """Whether a caller whose login was checked has a permission on anything."""
         if not self.is_required or (credentials and credentials.user == LOCAL_ADMIN):
             return True
-        user = credentials and self._recognised(credentials)
+        user = credentials and self._recognised_user(credentials)
         return bool(user and any(grant.permission is permission for grant in user.info.grants))
 
-    def granted(
+    def granted_permissions(
         self, credentials: LoginCredentials | None, asked: tuple[Permission, ...], scope: Scope
     ) -> tuple[Permission, ...]:
         """The permissions in `asked` that a logged-in caller has on a scope."""
         if not self.is_required or (credentials and credentials.user == LOCAL_ADMIN):
             return asked
-        user = credentials and self._recognised(credentials)
+        user = credentials and self._recognised_user(credentials)
         return tuple(permission for permission in asked if user and user.may(permission, scope))
 
     def channels(self, credentials: LoginCredentials | None) -> ChannelGrants:
         """The channels that a caller whose login was checked may use."""
         if not self.is_required or (credentials and credentials.user == LOCAL_ADMIN):
             return ALL_CHANNELS
-        user = credentials and self._recognised(credentials)
+        user = credentials and self._recognised_user(credentials)
         return user.channels if user else NO_CHANNELS
 
     def check_channel(
@@ -222,7 +226,7 @@ class Logins:
         """Check a logged-in caller's grant on a channel, or on all channels with this prefix."""
         if not self._is_on:
             return
-        user = credentials and self._recognised(credentials)
+        user = credentials and self._recognised_user(credentials)
         grants = user.channels if user else self.channels(credentials)
         if not grants.allow(permission, name, is_prefix=is_prefix):
             on = name[:128].decode(errors="replace") + "*" * is_prefix
@@ -240,14 +244,14 @@ class Logins:
         name = credentials.user if credentials else None
         return name if name == LOCAL_ADMIN or name in self._users else None
 
-    def _limited(self, credentials: LoginCredentials | None) -> User | None:
+    def _rate_limited_user(self, credentials: LoginCredentials | None) -> User | None:
         """The caller, if a rate limit applies."""
         if credentials is None or not self._is_on:
             return None
         user = self._users.get(credentials.user)
-        return self._recognised(credentials) if user and user.info.requests_per_s else None
+        return self._recognised_user(credentials) if user and user.info.requests_per_s else None
 
-    def _recognised(self, credentials: LoginCredentials) -> User | None:
+    def _recognised_user(self, credentials: LoginCredentials) -> User | None:
         user = self._users.get(credentials.user)
         is_right = user and self._passwords.recognises(credentials.password, user.passwords)
         return user if is_right else None
@@ -256,7 +260,7 @@ class Logins:
         is_asked = credentials.user == LOCAL_ADMIN and origin.is_local and self._local_password
         return bool(is_asked) and compare_digest(credentials.password, self._local_password)
 
-    async def _check_slowly(
+    async def _check_with_slow_hash(
         self,
         credentials: LoginCredentials,
         origin: ConnectionOrigin,
@@ -268,9 +272,9 @@ class Logins:
         named = self._users.get(credentials.user)
         name, stored = (credentials.user, named.passwords) if named else ("", [])
         try:
-            await self._passwords.learn(name, credentials.password, stored, origin.host)
+            await self._passwords.verify(name, credentials.password, stored, origin.host)
             # Looked up again, as the user may have been changed meanwhile.
-            if (user := self._recognised(credentials)) is None:
+            if (user := self._recognised_user(credentials)) is None:
                 if not self._users and credentials.user != LOCAL_ADMIN:
                     raise NotLoggedIn(_NO_USERS)
                 raise NotLoggedIn("the user or the password is wrong")
@@ -289,10 +293,10 @@ class Logins:
                     f"Permission denied: User '{name}' does not have '{permission}' on"
                     f" {scope_in_words(scope)}"
                 )
-        if user.info.requests_per_s and (refusal := self._take(user, keys)):
+        if user.info.requests_per_s and (refusal := self._charge_keys(user, keys)):
             raise refusal
 
-    def _take(self, user: User, keys: int) -> TooManyRequests | None:
+    def _charge_keys(self, user: User, keys: int) -> TooManyRequests | None:
         """Count each key as a request of a user who has a rate limit."""
         name, limit = user.info.name, user.info.requests_per_s
         if keys and (wait_s := self._requests.take(name, limit, self._clock_s(), keys)):
@@ -308,8 +312,8 @@ class Logins:
     ) -> None:
         # An unknown user name is not logged: it may be a password in the wrong field.
         user = credentials.user if credentials and credentials.user in self._users else "-"
-        self._refused[type(error)] += 1
-        if not self._logged.take((user, type(error).__name__), 1, self._clock_s()):
+        self._refusal_counts[type(error)] += 1
+        if not self._log_rates.take((user, type(error).__name__), 1, self._clock_s()):
             log.warning(
                 "a request was refused" if enforce else "a request would be refused",
                 extra={"user": user, "client": origin.host, "reason": str(error)[:300]},

@@ -102,7 +102,7 @@ class Objects:
         self._properties = buckets.properties
         self._stopwatch_s = node.stopwatch_s
         self._bytes_max = node.config.object_bytes_max
-        self._large = LargeReads()
+        self._large_reads = LargeReads()
         self._keys = keys
 
     def new_trace(self) -> Trace:
@@ -130,7 +130,7 @@ class Objects:
     ) -> Work[ObjectView]:
         """Read an object, and count it as a hit or a miss. `query` is for a large collection."""
         return self.read(
-            key, asked, timeout_s, self._counted, trace, session, self._in_steps, (query,)
+            key, asked, timeout_s, self._count_read, trace, session, self._read_in_steps, (query,)
         )
 
     def read(
@@ -159,9 +159,13 @@ class Objects:
             shown_in_steps,
         )
         request.queries = queries
-        return self._large.in_turn(request) if self._large.expects(key) else request
+        return (
+            self._large_reads.run_limited(request)
+            if self._large_reads.is_known_large(key)
+            else request
+        )
 
-    def _counted(self, request: KeyRequest[Any], view: ObjectView | None = None) -> ObjectView:
+    def _count_read(self, request: KeyRequest[Any], view: ObjectView | None = None) -> ObjectView:
         if view is None:
             view = view_of(
                 request.state, request.conflicts, self._sure_ms, not request.primaries, request.seen
@@ -169,7 +173,7 @@ class Objects:
         if request.size_bytes > VALUE_BYTES and any(
             len(v.body) > VALUE_BYTES for _, v in view.values
         ):
-            self._large.note(request.key)
+            self._large_reads.remember_large(request.key)
         if view.exists:
             self._counters.read_hits += 1
         else:
@@ -177,10 +181,10 @@ class Objects:
             self._counters.read_expired += view.expired > 0
         return view
 
-    async def _in_steps(self, request: KeyRequest[Any]) -> ObjectView:
-        return self._counted(request, await self._uncounted(request))
+    async def _read_in_steps(self, request: KeyRequest[Any]) -> ObjectView:
+        return self._count_read(request, await self._read_uncounted(request))
 
-    async def _uncounted(self, request: KeyRequest[Any]) -> ObjectView:
+    async def _read_uncounted(self, request: KeyRequest[Any]) -> ObjectView:
         seen = request.state, request.conflicts, self._sure_ms, not request.primaries
         if request.seen is not None:
             return view_of(*seen, request.seen)
@@ -191,7 +195,7 @@ class Objects:
         values = values_of(request.state)
         content = content_now(values, self._sure_ms) if request.seen is None else request.seen.found
         if request.size_bytes > VALUE_BYTES and len(values[0].body) > VALUE_BYTES:
-            self._large.note(request.key)
+            self._large_reads.remember_large(request.key)
         if content is not None:
             self._counters.read_hits += 1
         else:
@@ -199,7 +203,7 @@ class Objects:
             self._counters.read_expired += not all(value.deleted for value in values)
         return content
 
-    async def require(
+    async def require_condition(
         self,
         key: Key,
         condition: Condition,
@@ -218,7 +222,7 @@ class Objects:
         clock_s = asyncio.get_running_loop().time
         deadline_s = clock_s() + timeout_s
         view = await self.read(
-            key, asked, timeout_s, self._counted, trace, session, self._uncounted
+            key, asked, timeout_s, self._count_read, trace, session, self._read_uncounted
         )
         remaining_s = deadline_s - clock_s()
         if remaining_s <= 0:
@@ -252,7 +256,7 @@ class Objects:
         if (size_bytes := value_bytes(value)) > self._bytes_max:
             raise ObjectTooLarge(f"an object has at most {self._bytes_max} bytes, got {size_bytes}")
         if len(value.body) > VALUE_BYTES:
-            self._large.note(key)
+            self._large_reads.remember_large(key)
         if (at_ms := expires_at_ms(self._node, properties, asked)) is not None:
             value = replace(value, expires_at_ms=at_ms)
         request = self._coordinator.put(
@@ -267,16 +271,16 @@ class Objects:
             session=session,
         )
         if at_ms is None and not return_object:
-            return request.showing(_only_stored)
-        return request.showing(partial(self._stored, at_ms, return_object))
+            return request.showing(_empty_put_result)
+        return request.showing(partial(self._put_result, at_ms, return_object))
 
-    def _stored(
+    def _put_result(
         self, at_ms: int | None, return_object: bool, request: KeyRequest[Any]
     ) -> PutResult:
         view = (
             view_of(request.state, request.conflicts, self._cluster_ms) if return_object else None
         )
-        return PutResult(view, self._left_ms(at_ms))
+        return PutResult(view, self._ttl_left_ms(at_ms))
 
     async def touch(
         self,
@@ -301,9 +305,9 @@ class Objects:
         is_touched = await self._coordinator.touch(
             key, at_ms, *terms, timeout_s=timeout_s, trace=trace, session=session
         )
-        return PutResult(None, self._left_ms(at_ms)) if is_touched else None
+        return PutResult(None, self._ttl_left_ms(at_ms)) if is_touched else None
 
-    def _left_ms(self, at_ms: int | None) -> int | None:
+    def _ttl_left_ms(self, at_ms: int | None) -> int | None:
         return None if at_ms is None else max(at_ms - self._cluster_ms(), 0)
 
     def delete(
@@ -335,7 +339,7 @@ class Objects:
         self, bucket: Bucket, names: Sequence[bytes], asked: RequestOptions, timeout_s: float
     ) -> list[ObjectView | DynamoError]:
         """Read objects. A key fails if its value would take the answer beyond `BYTES_MAX`."""
-        self._checked(bucket).read_quorum(asked)
+        self._checked_properties(bucket).read_quorum(asked)
         left_bytes, sizes_bytes = BYTES_MAX, dict[bytes, int]()
 
         def take(size_bytes: int, beyond_bytes: int = 0) -> None:
@@ -348,7 +352,7 @@ class Objects:
         def shown(request: KeyRequest[Any]) -> ObjectView:
             size_bytes = request.size_bytes + (request.seen.size_bytes if request.seen else 0)
             take(sizes_bytes.setdefault(request.key.key, size_bytes), _AHEAD_BYTES)
-            return self._counted(request)
+            return self._count_read(request)
 
         def get(at: int, left_s: float) -> Work[ObjectView]:
             take(0)
@@ -368,7 +372,7 @@ class Objects:
         self, bucket: Bucket, puts: Sequence[ObjectPut], asked: RequestOptions, timeout_s: float
     ) -> list[PutResult | DynamoError]:
         """Store values, each of which replaces what its context covers."""
-        self._checked(bucket).write_quorum(asked)
+        self._checked_properties(bucket).write_quorum(asked)
 
         def put(at: int, left_s: float) -> Work[PutResult]:
             name, value, context, ttl_s = puts[at]
@@ -388,18 +392,18 @@ class Objects:
         timeout_s: float,
     ) -> list[Deleted | DynamoError]:
         """Delete what each context covers, or without one what a read finds."""
-        self._checked(bucket).delete_quorums(asked)
+        self._checked_properties(bucket).delete_quorums(asked)
 
         def delete(at: int, left_s: float) -> Work[Deleted]:
             return self.delete(Key(*bucket, deletes[at].key), deletes[at].context, asked, left_s)
 
         return await self._keys.many([one.key for one in deletes], delete, timeout_s, admitted=1)
 
-    def _checked(self, bucket: Bucket) -> Properties:
+    def _checked_properties(self, bucket: Bucket) -> Properties:
         properties = self._properties(*bucket)
         encode_bucket(bucket)  # checks the length of its name
         return properties
 
 
-def _only_stored(_key_request: KeyRequest[Any]) -> PutResult:
+def _empty_put_result(_key_request: KeyRequest[Any]) -> PutResult:
     return _STORED

@@ -70,13 +70,13 @@ class Operations:
         """Run all steps as `Keys.many` does. An overloaded node begins none of them."""
         orders = self._datatypes.orders_reads
         reads = [is_read(operations) and not orders(key) for key, operations in steps]
-        looks = _shared_looks(steps, reads)
+        looks = _merge_consecutive_reads(steps, reads)
 
         def work(at: int, left_s: float) -> Work[Sequence[Outcome]]:
             key, operations = steps[at]
             if order is not None and not order.may_announce(at):
                 operations = _before_their_turn(operations)
-            return self._work(key, looks.get(at, operations), left_s, memory)
+            return self._key_request_for(key, looks.get(at, operations), left_s, memory)
 
         try:
             keys = [key for key, _ in steps]
@@ -86,7 +86,7 @@ class Operations:
         except Overloaded as error:
             return [error.with_traceback(None)] * len(steps)
         return [
-            self._looked(one, len(operations))
+            self._count_lookups(one, len(operations))
             if is_seen and not isinstance(one, DynamoError)
             else one
             for (_, operations), is_seen, one in zip(steps, reads, done, strict=True)
@@ -102,7 +102,7 @@ class Operations:
     ) -> KeyRequest[Sequence[Outcome]] | None:
         """Start one operation without a task; `end` must follow. None means: use `run` instead."""
         try:
-            work = self._work(key, (operation,), timeout_s, memory)
+            work = self._key_request_for(key, (operation,), timeout_s, memory)
         except DynamoError:
             return None
         if not isinstance(work, KeyRequest):
@@ -123,9 +123,9 @@ class Operations:
             outcomes = request.result()
         except DynamoError as error:
             return error.with_traceback(None)  # the traceback would keep the value in memory
-        return self._looked(outcomes, 1) if type(outcomes[0]) is Seen else outcomes
+        return self._count_lookups(outcomes, 1) if type(outcomes[0]) is Seen else outcomes
 
-    def _looked(self, outcomes: Sequence[Outcome], times: int) -> Sequence[Outcome]:
+    def _count_lookups(self, outcomes: Sequence[Outcome], times: int) -> Sequence[Outcome]:
         """Repeat one read's outcome for `times` operations, and count them as hits or misses."""
         if outcomes[0].found is None:
             self.misses += times
@@ -133,7 +133,7 @@ class Operations:
             self.hits += times
         return outcomes if times == 1 else [outcomes[0]] * times
 
-    def _work(
+    def _key_request_for(
         self,
         key: Key,
         operations: Sequence[Operation],
@@ -143,15 +143,17 @@ class Operations:
         if is_read(operations):
             if not self._datatypes.orders_reads(key):
                 queries = () if operations == _ONLY_LOOK else _queries_of(operations)
-                shown = partial(self._seen, memory)
+                shown = partial(self._read_outcome, memory)
                 return self._objects.read(key, NO_OPTIONS, timeout_s, shown, queries=queries)
             self._datatypes.require_strict(key)
         if memory is not None and Pop in map(type, operations):
             memory.admit_pop()
         request = self._datatypes.update(key, Update(tuple(operations)), NO_OPTIONS, timeout_s)
-        return request.showing(partial(self._results, operations, memory))
+        return request.showing(partial(self._update_results, operations, memory))
 
-    def _seen(self, memory: AnswerMemory | None, request: KeyRequest[Any]) -> Sequence[Outcome]:
+    def _read_outcome(
+        self, memory: AnswerMemory | None, request: KeyRequest[Any]
+    ) -> Sequence[Outcome]:
         content = self._objects.content_in(request)
         seen = request.seen or Seen(content)
         if memory is not None and content is not None:
@@ -159,7 +161,7 @@ class Operations:
             memory.add(request.size_bytes if is_string else _size_bytes(content, seen))
         return (seen,)
 
-    def _results(
+    def _update_results(
         self, operations: Sequence[Operation], memory: AnswerMemory | None, request: KeyRequest[Any]
     ) -> Sequence[Outcome]:
         if request.results and request.results[0].refusal is Refusal.TOO_EARLY:
@@ -196,7 +198,9 @@ def _queries_of(looks: Sequence[Operation]) -> list[MemberQuery]:
     return [one.query for one in looks if type(one) is Look and one.query is not None]
 
 
-def _shared_looks(steps: Sequence[Step], reads: Sequence[bool]) -> dict[int, list[Operation]]:
+def _merge_consecutive_reads(
+    steps: Sequence[Step], reads: Sequence[bool]
+) -> dict[int, list[Operation]]:
     """Merge consecutive reads of a key. Returns all their queries, by the first read's index."""
     looks: dict[int, list[Operation]] = {}
     firsts: dict[Key, int] = {}

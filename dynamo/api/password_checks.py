@@ -37,10 +37,12 @@ class PasswordChecks:
     def __init__(self, secret_bytes: Callable[[int], bytes]) -> None:
         self._secret_bytes = secret_bytes
         self._attempts = Rates(ATTEMPTS_S)
-        self._recognised: dict[bytes, bytes] = {}  # stored hash -> fast keyed hash of the password
-        self._counted: dict[Hashable, None] = {}
+        self._recognised_hashes: dict[
+            bytes, bytes
+        ] = {}  # stored hash -> fast keyed hash of the password
+        self._counted_attempts: dict[Hashable, None] = {}
         self._hashes: dict[tuple[bytes, bytes], asyncio.Future[bytes]] = {}
-        self._waiting: set[asyncio.Future[bytes]] = set()
+        self._pending_hashes: set[asyncio.Future[bytes]] = set()
         self._thread = ThreadPoolExecutor(1, "passwords")
 
     def close(self) -> None:
@@ -50,63 +52,63 @@ class PasswordChecks:
     def recognises(self, password: bytes, stored: Sequence[bytes]) -> bool:
         """Whether a password is known to match one of the stored hashes. Computes no slow hash."""
         for form in stored:
-            if form in self._recognised:
-                if compare_digest(self._recognised[form], self._keyed(password)):
+            if form in self._recognised_hashes:
+                if compare_digest(self._recognised_hashes[form], self._keyed_hash(password)):
                     return True
             elif compare_digest(form, hash_generated(password)):
                 return True
         return False
 
-    async def learn(self, user: str, password: bytes, stored: Sequence[bytes], host: str) -> None:
+    async def verify(self, user: str, password: bytes, stored: Sequence[bytes], host: str) -> None:
         """Try a password that is not recognised; if it is right, `recognises` says so afterwards.
 
         Raises:
             TooManyRequests: this address has tried too many for this user.
             Overloaded: too many hashes wait.
         """
-        keyed, subject = self._keyed(password), (user, _network_of(host))
+        keyed, subject = self._keyed_hash(password), (user, _network_of(host))
         # Repeats of one password count as one attempt: they come from a connection pool, or from a
         # worker with an outdated password.
         attempt = subject, keyed
-        if attempt not in self._counted:
+        if attempt not in self._counted_attempts:
             now_s = asyncio.get_running_loop().time()
             if wait_s := self._attempts.take(subject, ATTEMPTS_MAX, now_s):
                 raise TooManyRequests("too many wrong passwords from this address", wait_s)
-            _remember(self._counted, attempt, None)
+            _remember(self._counted_attempts, attempt, None)
         for form in stored:
-            salt = None if form in self._recognised else salt_of(form)
-            if salt is not None and compare_digest(form, await self.hashed(password, salt)):
-                _remember(self._recognised, form, keyed)
+            salt = None if form in self._recognised_hashes else salt_of(form)
+            if salt is not None and compare_digest(form, await self.slow_hash(password, salt)):
+                _remember(self._recognised_hashes, form, keyed)
                 self._attempts.forget(subject)
                 return
 
-    def hashed(self, password: bytes, salt: bytes) -> Awaitable[bytes]:
+    def slow_hash(self, password: bytes, salt: bytes) -> Awaitable[bytes]:
         """The slow hash of a user-chosen password. It is cached, even if the password is wrong.
 
         Raises:
             Overloaded: too many hashes wait.
         """
-        name = salt, self._keyed(password)
+        name = salt, self._keyed_hash(password)
         if name not in self._hashes:
-            if len(self._waiting) >= HASHES_MAX:
+            if len(self._pending_hashes) >= HASHES_MAX:
                 raise Overloaded(f"{HASHES_MAX} passwords are being checked; try again")
             loop = asyncio.get_running_loop()
             hashing = loop.run_in_executor(self._thread, hash_chosen, password, salt)
-            self._waiting.add(hashing)
+            self._pending_hashes.add(hashing)
             hashing.add_done_callback(partial(self._on_hashed, name))
             _remember(self._hashes, name, hashing)
         return asyncio.shield(self._hashes[name])
 
     def _on_hashed(self, name: tuple[bytes, bytes], hashing: asyncio.Future[bytes]) -> None:
-        self._waiting.discard(hashing)
+        self._pending_hashes.discard(hashing)
         if hashing.cancelled() or hashing.exception():
             self._hashes.pop(name, None)
 
-    def _keyed(self, password: bytes) -> bytes:
-        return hashlib.blake2b(password, key=self._key, digest_size=32).digest()
+    def _keyed_hash(self, password: bytes) -> bytes:
+        return hashlib.blake2b(password, key=self._hash_key, digest_size=32).digest()
 
     @cached_property
-    def _key(self) -> bytes:
+    def _hash_key(self) -> bytes:
         return self._secret_bytes(32)
 
 

@@ -26,7 +26,7 @@ _RETRY_PAUSE_S: Final = 0.25
 _SLEEP_S_MAX: Final = 3600.0  # timers take no infinite delay
 
 
-class Popped(NamedTuple):
+class PopResult(NamedTuple):
     """The outcome of a pop (its elements or a refusal), and the key that it came from."""
 
     key: Key
@@ -57,11 +57,11 @@ class Pops:
         self._clock_s = asyncio.get_running_loop().time
 
     @property
-    def waiting(self) -> int:
+    def blocked_clients(self) -> int:
         """How many clients of this node are blocked in a pop."""
         return len(self._node.waiters)
 
-    async def pop(self, request: PopRequest, client: PopClient) -> Popped | None:
+    async def pop(self, request: PopRequest, client: PopClient) -> PopResult | None:
         """Pop, or return None when the time is up. An attempt that has begun is always finished.
 
         Raises:
@@ -69,26 +69,26 @@ class Pops:
             DynamoError: an attempt has failed, or the waiter was ended.
         """
         if not request.wait_s:
-            return await self._first(request, client)
+            return await self._pop_first_available(request, client)
         self._node.view.require(Feature.BLOCKING_POPS)
         until_s, waiter = self._clock_s() + request.wait_s, client.waiter
-        if popped := await self._retrying(self._first, request, client, until_s):
+        if popped := await self._with_retries(self._pop_first_available, request, client, until_s):
             return popped
         with self._node.waiters.waiting(waiter, request.keys, request.kind):
             while popped is None and (left_s := until_s - self._clock_s()) > 0:
                 await woken(waiter.event, min(left_s, _SLEEP_S_MAX))
                 waiter.event.clear()
                 _require_present(waiter)
-                popped = await self._retrying(self._when_woken, request, client, until_s)
+                popped = await self._with_retries(self._pop_when_woken, request, client, until_s)
         return popped
 
-    async def _retrying(
+    async def _with_retries(
         self,
-        attempt: Callable[[PopRequest, PopClient], Awaitable[Popped | None]],
+        attempt: Callable[[PopRequest, PopClient], Awaitable[PopResult | None]],
         request: PopRequest,
         client: PopClient,
         until_s: float,
-    ) -> Popped | None:
+    ) -> PopResult | None:
         last_s = min(until_s, self._clock_s() + RETRYING_S_MAX) - _RETRY_PAUSE_S
         while True:
             try:
@@ -100,17 +100,19 @@ class Pops:
                     raise
             await asyncio.sleep(_RETRY_PAUSE_S)
 
-    async def _first(self, request: PopRequest, client: PopClient) -> Popped | None:
+    async def _pop_first_available(
+        self, request: PopRequest, client: PopClient
+    ) -> PopResult | None:
         """Try to pop from the first key, and then from each other key that exists."""
         first, *others = request.keys
-        if popped := await self._from(first, request, client):
+        if popped := await self._pop_from(first, request, client):
             return popped
-        for key in await self._existing(others, client) if len(others) > 1 else others:
-            if popped := await self._from(key, request, client):
+        for key in await self._existing_keys(others, client) if len(others) > 1 else others:
+            if popped := await self._pop_from(key, request, client):
                 return popped
         return None
 
-    async def _existing(self, keys: Sequence[Key], client: PopClient) -> list[Key]:
+    async def _existing_keys(self, keys: Sequence[Key], client: PopClient) -> list[Key]:
         """The keys that exist. Reads can run concurrently, whereas pops must run one by one."""
         steps, deadline_s = [(key, [LOOK]) for key in keys], self._clock_s() + client.timeout_s
         try:
@@ -119,7 +121,7 @@ class Pops:
             client.memory.release()
         return [key for key, one in zip(keys, seen, strict=True) if one.found is not None]
 
-    async def _when_woken(self, request: PopRequest, client: PopClient) -> Popped | None:
+    async def _pop_when_woken(self, request: PopRequest, client: PopClient) -> PopResult | None:
         """Try the keys that became ready. As in Redis, a key of the wrong type is skipped."""
         ready = client.waiter.ready
         if ready and (check := client.check()) is not None:
@@ -127,7 +129,7 @@ class Pops:
         for key in filter(ready.__contains__, request.keys):
             ready.remove(key)
             try:
-                popped = await self._from(key, request, client)
+                popped = await self._pop_from(key, request, client)
             except DynamoError:
                 ready.add(key)
                 raise
@@ -135,11 +137,11 @@ class Pops:
                 return popped
         return None
 
-    async def _from(self, key: Key, request: PopRequest, client: PopClient) -> Popped | None:
+    async def _pop_from(self, key: Key, request: PopRequest, client: PopClient) -> PopResult | None:
         _require_present(client.waiter)
         steps, deadline_s = [(key, [request.operation])], self._clock_s() + client.timeout_s
         (outcome,) = await self._databases.run_all(steps, deadline_s, client.memory)
-        return Popped(key, outcome) if outcome.number or outcome.refusal else None
+        return PopResult(key, outcome) if outcome.number or outcome.refusal else None
 
 
 def _require_present(waiter: Waiter) -> None:

@@ -39,10 +39,10 @@ class PubSub:
     def __init__(self, node: Node, logins: Logins) -> None:
         self._node = node
         self._broker = node.broker
-        self._work = node.broker.table.work
+        self._matching_work = node.broker.table.work
         self._logins = logins
         # Each subscription with the login that has made it.
-        self._held: dict[Recipient, dict[Topic, LoginCredentials | None]] = {}
+        self._subscriptions: dict[Recipient, dict[Topic, LoginCredentials | None]] = {}
         self.require_capacity = node.broker.require_capacity
         self.confirmed = node.broker.feed.confirmed
         node.view.on_change.append(self._on_fact)
@@ -66,20 +66,20 @@ class PubSub:
         The client's answer waits for the events in `pending`. So it publishes no faster than the
         nodes take its messages, and whatever is published after that answer arrives later.
         """
-        before = self._work.steps
+        before = self._matching_work.steps
         receivers, ended = self._broker.publish(channel, message)
-        work.steps += self._work.steps - before
+        work.steps += self._matching_work.steps - before
         if ended not in pending[-1:]:
             pending.append(ended)
         return receivers
 
     def introspect(self, credentials: LoginCredentials | None, words: Words, work: Steps) -> Reply:
         """The reply to PUBSUB. May raise a `Failure`."""
-        before = self._work.steps
+        before = self._matching_work.steps
         try:
             return introspect(self._broker.table, self._logins.channels(credentials), words, work)
         finally:
-            work.steps += self._work.steps - before
+            work.steps += self._matching_work.steps - before
 
     def topics(self) -> Iterable[Topic]:
         """The channels and patterns that have a subscriber at this node."""
@@ -91,7 +91,11 @@ class PubSub:
         """Raise `PermissionDenied` unless the grants cover all channels that a topic matches."""
         if self._logins.applies_to(()):
             self._logins.check_channel(
-                credentials, origin, Permission.SUBSCRIBE, _literal(to), is_prefix=to.is_pattern
+                credentials,
+                origin,
+                Permission.SUBSCRIBE,
+                _literal_prefix(to),
+                is_prefix=to.is_pattern,
             )
 
     def subscribe(
@@ -102,18 +106,18 @@ class PubSub:
         Raises:
             BadRequest: they exceed a limit, and none was added.
         """
-        held = self._held.get(recipient, {})
+        held = self._subscriptions.get(recipient, {})
         if new := {topic: credentials for topic in topics if topic not in held}:
             self._broker.subscribe(recipient.receive, new)
-            self._held.setdefault(recipient, held).update(new)
+            self._subscriptions.setdefault(recipient, held).update(new)
 
     def unsubscribe(self, recipient: Recipient, topics: Iterable[Topic]) -> bool:
         """Unsubscribe from these topics. Returns whether the recipient had subscribed to any."""
-        held = self._held.get(recipient, {})
+        held = self._subscriptions.get(recipient, {})
         ended = {topic: held.pop(topic) for topic in topics if topic in held}
         self._broker.unsubscribe(recipient.receive, ended)
         if not held:
-            self._held.pop(recipient, None)
+            self._subscriptions.pop(recipient, None)
         return bool(ended)
 
     def _on_fact(self, fact: Fact) -> None:
@@ -121,7 +125,7 @@ class PubSub:
         if fact.name[:1] != USER or not self._logins.is_required:
             return
         user = fact.name[1:].decode()
-        for recipient, held in [*self._held.items()]:
+        for recipient, held in [*self._subscriptions.items()]:
             of_user = ((login, to) for to, login in held.items() if login and login.user == user)
             if not all(self._is_granted(login, topic) for login, topic in of_user):
                 self.unsubscribe(recipient, [*held])
@@ -129,8 +133,10 @@ class PubSub:
 
     def _is_granted(self, credentials: LoginCredentials, topic: Topic) -> bool:
         grants = self._logins.channels(credentials)
-        return grants.allow(Permission.SUBSCRIBE, _literal(topic), is_prefix=topic.is_pattern)
+        return grants.allow(
+            Permission.SUBSCRIBE, _literal_prefix(topic), is_prefix=topic.is_pattern
+        )
 
 
-def _literal(topic: Topic) -> bytes:
+def _literal_prefix(topic: Topic) -> bytes:
     return Pattern(topic.name, Steps()).prefix if topic.is_pattern else topic.name

@@ -23,11 +23,11 @@ class TermFilter:
     def __init__(self, pattern: bytes) -> None:
         """Raises `BadRequest` if the pattern is not valid, or too large."""
         self._pattern = TermPattern(pattern)
-        self._pace = WorkBudget()
+        self._work_budget = WorkBudget()
 
     async def select(self, field: bytes, rows: list[bytes]) -> list[bytes]:
         """The rows in whose terms the pattern is found."""
-        found, pace = [], self._pace
+        found, pace = [], self._work_budget
         for row in rows:
             if self._pattern.is_in(term_in(field, row)):
                 found.append(row)
@@ -42,7 +42,7 @@ class Queries:
 
     def __init__(self, node: Node, buckets: Buckets) -> None:
         self._view = node.view
-        self._listing = node.listing
+        self._key_lister = node.listing
         self._buckets = buckets
 
     def rows(
@@ -66,17 +66,17 @@ class Queries:
         terms = None if term_regex is None else TermFilter(term_regex)
         if terms and query.field.endswith(b"_int"):
             raise BadRequest("Can not use term regular expressions on integer queries")
-        pages = self._listing.rows(
+        pages = self._key_lister.rows(
             query,
             properties.read_quorum(),
             properties.conflicts,
             timeout_s=timeout_s,
             wanted=None if terms else wanted,
         )
-        return _selected(pages, terms, query.field, wanted) if terms else pages
+        return _filter_pages(pages, terms, query.field, wanted) if terms else pages
 
 
-async def _selected(
+async def _filter_pages(
     pages: AsyncGenerator[list[bytes], None], terms: TermFilter, field: bytes, wanted: int | None
 ) -> AsyncGenerator[list[bytes], None]:
     async with aclosing(pages):

@@ -48,20 +48,20 @@ class Readiness:
         self._redis_addresses = node.redis_addresses
         self._redis_addresses.is_ready = self._takes_redis_clients
         self._databases = databases
-        self._unready = unready
+        self._why_node_not_ready = unready
 
-    def obstacle(self, front_end: FrontEnd | None = None) -> str:
+    def why_not_ready(self, front_end: FrontEnd | None = None) -> str:
         """Why clients should use other nodes, or "". Quorums count only with a `front_end`."""
-        return self._obstacle(front_end, with_quorums=True)
+        return self._front_end_obstacle(front_end, with_quorums=True)
 
     def _takes_redis_clients(self) -> bool:
-        return not self._obstacle(FrontEnd.REDIS, with_quorums=self._is_in_minority())
+        return not self._front_end_obstacle(FrontEnd.REDIS, with_quorums=self._is_in_minority())
 
     def _is_in_minority(self) -> bool:
         return 2 * len(self._view.reachable) < len(self._view.peers()) + 1
 
-    def _obstacle(self, front_end: FrontEnd | None, *, with_quorums: bool) -> str:
-        if (reason := self._unready()) or front_end is None:
+    def _front_end_obstacle(self, front_end: FrontEnd | None, *, with_quorums: bool) -> str:
+        if (reason := self._why_node_not_ready()) or front_end is None:
             return reason
         try:
             if front_end is FrontEnd.REDIS:

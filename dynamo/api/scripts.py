@@ -48,19 +48,19 @@ class Scripts:
         """Raise `LevelTooLow` while a node of the cluster may not know scripts."""
         self._node.view.require(Feature.SCRIPTS)
 
-    def cached(self, sha: bytes) -> bytes | None:
+    def cached_source(self, sha: bytes) -> bytes | None:
         """The source of a script, if it is in this node's cache."""
         if sha in self._cache:
             self._cache.move_to_end(sha)
         return self._cache.get(sha)
 
-    def remember(self, source: bytes) -> bytes:
+    def add_to_cache(self, source: bytes) -> bytes:
         """Keep a script on this node only, and return its SHA-1."""
-        if self.cached(sha := _checked_sha(source)) is None:
-            self._keep(sha, source)
+        if self.cached_source(sha := _checked_sha(source)) is None:
+            self._cache_source(sha, source)
         return sha
 
-    def forget(self, sha: bytes) -> None:
+    def evict(self, sha: bytes) -> None:
         """Take a script out of this node's cache."""
         if sha in self._cache:
             self._cache_bytes -= len(self._cache.pop(sha)) + _ENTRY_BYTES
@@ -72,7 +72,7 @@ class Scripts:
         for key in sorted(set(map(key_of, wanted))):
             for sha, field in (await self._read(key, deadline_s)).items():
                 if sha in wanted and sha not in self._cache and sha_of(field.text) == sha:
-                    self._keep(sha, field.text)
+                    self._cache_source(sha, field.text)
 
     async def store(self, source: bytes, timeout_s: float) -> None:
         """Store a script in the cluster. Raises a `Failure` if it does not compile."""
@@ -111,11 +111,11 @@ class Scripts:
         (seen,) = await self._databases.run_all([(key, [LOOK])], deadline_s)
         return {} if seen.found is None else dict(seen.found.root.children)
 
-    def _keep(self, sha: bytes, source: bytes) -> None:
+    def _cache_source(self, sha: bytes, source: bytes) -> None:
         self._cache[sha] = source
         self._cache_bytes += len(source) + _ENTRY_BYTES
         while self._cache_bytes > CACHE_BYTES_MAX:
-            self.forget(next(iter(self._cache)))
+            self.evict(next(iter(self._cache)))
 
 
 def _checked_sha(source: bytes) -> bytes:

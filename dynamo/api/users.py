@@ -71,7 +71,7 @@ class UserAdmin:
         if is_generated(change.password):
             return None, hash_generated(change.password.encode())
         salt = self._secret_bytes(SALT_BYTES)
-        return None, await self._passwords.hashed(change.password.encode(), salt)
+        return None, await self._passwords.slow_hash(change.password.encode(), salt)
 
     async def _publish(
         self, name: str, fact: Fact, change: UserChange, password: str | None

@@ -177,7 +177,7 @@ class Dispatcher:
         """Wait until `size` bytes are free, then read again. A write is never done twice."""
         try:
             if request.method in WRITING:
-                raise self.large_answers.overloaded(definite=False)
+                raise self.large_answers.overload_error(definite=False)
             await self.large_answers.wait(size)
         except Overloaded as error:
             return self.error_reply(error, request.method), None
@@ -200,7 +200,7 @@ class Dispatcher:
             self._failures += 1
             return failed(method, text(500, "internal error\n"), None)
         if isinstance(error, QuorumError):
-            self._api.cluster.explain(error)
+            self._api.cluster.explain_quorum_error(error)
         reply = reply_to(error, method)
         if isinstance(error, NotReady | Overloaded):
             self._refused += 1

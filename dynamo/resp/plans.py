@@ -66,7 +66,7 @@ def failure(client: RedisClient, error: Failure | DynamoError) -> Failure:
     if isinstance(error, Failure):
         return error.with_traceback(None)
     if isinstance(error, QuorumError):
-        client.api.cluster.explain(error)
+        client.api.cluster.explain_quorum_error(error)
         if client.api.readiness.databases_without_quorum([client.database]):
             client.is_leaving = True  # see failover.py
     return reply_to(error)

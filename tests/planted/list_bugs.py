@@ -35,7 +35,7 @@ def failed_pops_had_no_effect():
 
         return attempt
 
-    return replaced(pops.Pops, "_from", wrong)
+    return replaced(pops.Pops, "_pop_from", wrong)
 
 
 def the_last_pop_stores_nothing():

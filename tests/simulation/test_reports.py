@@ -88,10 +88,10 @@ def test_a_node_is_not_ready_until_it_is_refilled():
         await world.start("n3")
         await asyncio.sleep(15)
         admin = Api(world.node("n3")).admin
-        assert (world.node("n3").serving, "refilled" in admin.unready()) == (True, True)
+        assert (world.node("n3").serving, "refilled" in admin.why_not_ready()) == (True, True)
         assert any("n3 is not refilled" in one.sentence for one in (await verdict(world)).also)
         await world.start("n2")
-        await until(lambda: not admin.unready(), within_s=60)
+        await until(lambda: not admin.why_not_ready(), within_s=60)
 
     in_world(1, Options(nodes=3, seeds=3), scenario)
 

@@ -76,7 +76,7 @@ class AdminRequests:
         """
         if form_for(request.headers, ("application/json",)) is None:
             return NOT_ACCEPTABLE
-        partition, slots = self._admin.slots(_key(target))
+        partition, slots = self._admin.serving_nodes(_key(target))
         entries = [
             {"partition": partition, "node": node, "primary": not stands_in_for}
             for node, stands_in_for in slots

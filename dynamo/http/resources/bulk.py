@@ -146,7 +146,7 @@ class BulkRequests:
 def show_failure(api: Api, result: BulkResult, error: DynamoError, *, is_read: bool) -> None:
     """Fill in the result of a key that has failed."""
     if isinstance(error, QuorumError):
-        api.cluster.explain(error)
+        api.cluster.explain_quorum_error(error)
     # as for a GET, since `definite` and `acks` have their own fields
     reply = reply_to(error, "GET")
     result.status = reply.status

@@ -204,7 +204,7 @@ class ObjectWrites:
             )
 
         try:
-            return None, await self._api.objects.require(
+            return None, await self._api.objects.require_condition(
                 key, holds, wanted.asked, timeout_s, trace, wanted.session
             )
         except ConditionFailed as failed:

@@ -109,7 +109,9 @@ class ObjectHandlers:
         """Call `handle`, and log the request under its id."""
         key = Key(target.bucket_type, target.bucket, target.key)
         answer = partial(handle, request, target, wanted, trace)
-        return self._api.identified(request.headers[REQUEST_ID], request.method, key, answer)
+        return self._api.run_with_request_id(
+            request.headers[REQUEST_ID], request.method, key, answer
+        )
 
     async def _traced(
         self, handle: Handle, request: HttpRequest, target: PathNames, wanted: Parameters

@@ -39,7 +39,7 @@ class RegionRequests:
         return self._reply(request, await self._regions.status())
 
     def _reply(self, request: HttpRequest, report: object) -> HttpReply:
-        may_list = self._logins.granted(
+        may_list = self._logins.granted_permissions(
             request.derived[credentials_in], (Permission.LIST_KEYS,), ANY
         )
         if isinstance(report, Regions) and not may_list:

@@ -82,7 +82,7 @@ class ServerInfo:
         front_end = parse_query(query).get("quorum")
         if front_end not in (None, *FrontEnd):
             raise BadRequest(f"quorum is {front_end!r:.80}, but must be {' or '.join(FrontEnd)}")
-        if reason := self._readiness.obstacle(FrontEnd(front_end) if front_end else None):
+        if reason := self._readiness.why_not_ready(FrontEnd(front_end) if front_end else None):
             raise NotReady(reason)
         return _OK
 

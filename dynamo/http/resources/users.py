@@ -27,7 +27,7 @@ class UserRequests:
         """GET of what the caller may do."""
         if not self._logins.is_required:
             return _reply(Rights())
-        credentials, may = request.derived[credentials_in], self._logins.may
+        credentials, may = request.derived[credentials_in], self._logins.has_permission
         return _reply(
             Rights(
                 authentication="basic",

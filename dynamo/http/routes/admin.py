@@ -121,7 +121,7 @@ def _of_cluster(name: str) -> HttpRoute:
     return HttpRoute(
         "GET",
         f"/admin/{name}",
-        lambda on: sending(on.reports.of_cluster[name]),
+        lambda on: sending(on.reports.cluster_reports[name]),
         f"poll{schema}",
         f"{said}.",
         reported(schema),
@@ -134,7 +134,7 @@ def _of_key(form: str, key: str) -> Iterator[HttpRoute]:
     yield HttpRoute(
         "GET",
         f"/admin/locate/{key}",
-        lambda on: sending_of_key(on.reports.place),
+        lambda on: sending_of_key(on.reports.locate),
         f"locate{form}",
         "Read where a key lives: partition, primaries, stand-ins.",
         {**reported("Place"), **unknown},
@@ -144,7 +144,7 @@ def _of_key(form: str, key: str) -> Iterator[HttpRoute]:
     yield HttpRoute(
         "GET",
         f"/admin/local/{key}",
-        lambda on: sending_of_key(on.reports.held),
+        lambda on: sending_of_key(on.reports.local_copy),
         f"readLocal{form}",
         "Read the asked node's own copy of a key, and its hints for it.",
         reported("Held"),

@@ -146,7 +146,7 @@ class RedisClient:
 
     def may(self, permission: Permission, scope: Scope = ANY) -> bool:
         """Whether the client's user has a permission."""
-        return bool(self.api.logins.granted(self.credentials, (permission,), scope))
+        return bool(self.api.logins.granted_permissions(self.credentials, (permission,), scope))
 
     def now_ms(self) -> int:
         """The cluster's time."""

@@ -92,7 +92,7 @@ def _memory(client: RedisClient) -> _Fields:
 
 def _stats(client: RedisClient) -> _Fields:
     totals = client.totals
-    expired, evicted = client.api.databases.removed()
+    expired, evicted = client.api.databases.removal_counts()
     kinds = Counter(topic.is_pattern for topic in client.api.pubsub.topics())
     return {
         "total_connections_received": totals.made,
@@ -152,7 +152,7 @@ _SECTIONS: Final[dict[str, Callable[[RedisClient], _Fields]]] = {
     "Server": _server,
     "Clients": lambda client: {
         "connected_clients": client.totals.open,
-        "blocked_clients": client.api.pops.waiting,
+        "blocked_clients": client.api.pops.blocked_clients,
     },
     "Memory": _memory,
     "Persistence": lambda client: {"loading": int(not client.api.serving)},

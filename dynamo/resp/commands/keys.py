@@ -23,7 +23,7 @@ async def scan(client: RedisClient, words: Words) -> Reply:
     count, pattern, kind = scan_options(client, words[2:], takes_type=True)
     cursor, names = await _scanned(client, cursor, count, pattern)
     if kind is not None:
-        names = await client.api.databases.of_kind(client.database, names, kind)
+        names = await client.api.databases.filter_by_kind(client.database, names, kind)
     return [b"%d" % cursor, names]
 
 

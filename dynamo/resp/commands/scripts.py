@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Sequence
 from typing import Final
 
-from dynamo.api.announcements import withheld
+from dynamo.api.announcements import withheld_error
 from dynamo.core.commands.command import SYNTAX, CommandPlan, Words, integer
 from dynamo.core.commands.replies import OK, Encoded, Failure, Reply, unsupported
 from dynamo.core.commands.scripts import NOT_COMPILED
@@ -26,8 +26,8 @@ def evaluate(client: RedisClient, words: Words) -> CommandPlan:
         raise Failure("ERR Number of keys can't be greater than number of args")
     if count < 0:
         raise Failure("ERR Number of keys can't be negative")
-    sha = words[1].lower() if b"sha" in name else scripts.remember(words[1])
-    if (source := scripts.cached(sha)) is None:
+    sha = words[1].lower() if b"sha" in name else scripts.add_to_cache(words[1])
+    if (source := scripts.cached_source(sha)) is None:
         raise Failure("NOSCRIPT No matching script. Please use EVAL.")
     keys, arguments = tuple(words[3 : 3 + count]), tuple(words[3 + count :])
     if len(set(keys)) > 1:
@@ -36,7 +36,9 @@ def evaluate(client: RedisClient, words: Words) -> CommandPlan:
         )
     if keys and not keys[0]:
         raise unsupported("the key in KEYS is empty; name a key, or give 0 as the number of keys")
-    on_keys = client.api.logins.granted(client.credentials, _OF_COMMANDS, client.database)
+    on_keys = client.api.logins.granted_permissions(
+        client.credentials, _OF_COMMANDS, client.database
+    )
     granted = (*on_keys, *client.api.pubsub.grants_for_script(client.credentials).entries)
     script = Script(source, keys, arguments, granted, name.endswith(b"_ro"), client.protocol)
 
@@ -47,9 +49,9 @@ def evaluate(client: RedisClient, words: Words) -> CommandPlan:
             return reply_to(error)
         assert isinstance(result, Result), "a script is an update"
         if result.packed.startswith(_NOT_COMPILED):  # syntax errors show only when a script is run
-            scripts.forget(sha)
+            scripts.evict(sha)
         if result.messages and client.has_failed_write and not keys:
-            return reply_to(withheld())
+            return reply_to(withheld_error())
         for channel, message in result.messages:  # the script's write is acknowledged by now
             client.api.logins.charge(client.credentials)
             client.publish(channel, message)
@@ -71,7 +73,7 @@ def fetched(
         client.api.logins.count(client.credentials, client.origin, 1)  # the fetch reads one key
         await scripts.fetch([sha], TIMEOUT_S / 4)
 
-    return fetch() if scripts.cached(sha) is None else check
+    return fetch() if scripts.cached_source(sha) is None else check
 
 
 async def load(client: RedisClient, words: Words) -> Reply:
@@ -79,7 +81,7 @@ async def load(client: RedisClient, words: Words) -> Reply:
     scripts = client.api.scripts
     scripts.require_usable()
     await scripts.store(words[2], TIMEOUT_S)
-    return scripts.remember(words[2])
+    return scripts.add_to_cache(words[2])
 
 
 async def exists(client: RedisClient, words: Words) -> Reply:
@@ -87,7 +89,7 @@ async def exists(client: RedisClient, words: Words) -> Reply:
     scripts, shas = client.api.scripts, [word.lower() for word in words[2:]]
     scripts.require_usable()
     await scripts.fetch(shas, TIMEOUT_S)
-    return [scripts.cached(sha) is not None for sha in shas]
+    return [scripts.cached_source(sha) is not None for sha in shas]
 
 
 async def flush(client: RedisClient, words: Words) -> Reply:

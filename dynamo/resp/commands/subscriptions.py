@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from typing import Final
 
-from dynamo.api.announcements import withheld
+from dynamo.api.announcements import withheld_error
 from dynamo.api.pubsub import Delivery, Recipient
 from dynamo.core.commands import channels
 from dynamo.core.commands.channels import SENTINEL_CHANNELS, SENTINEL_EVENTS, Topic
@@ -76,7 +76,7 @@ def publish(client: RedisClient, words: Words) -> CommandPlan:
 
     def render(_: object) -> Reply:
         if client.has_failed_write:
-            return reply_to(withheld())
+            return reply_to(withheld_error())
         try:
             client.api.pubsub.require_capacity()
         except Overloaded as error:

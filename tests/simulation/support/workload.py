@@ -194,7 +194,7 @@ class Client:
         async def write(api: Api) -> PutResult:
             objects, left_s, value = api.objects, timeout_s, put.value
             if is_conditional:
-                left_s = await objects.require(
+                left_s = await objects.require_condition(
                     key_of(key), lambda view: view.is_version(seen.context), terms.to_read, left_s
                 )
             else:

@@ -59,7 +59,7 @@ class Node:
             self.now_s += STEP_S
             beat_s = BEAT_S + (LATE_S if self._queue or self.is_starved else 0.0)
             if self.now_s - self._beaten_s >= beat_s:
-                self.admission.beat(self.now_s - self._beaten_s)
+                self.admission.update_limit(self.now_s - self._beaten_s)
                 self._beaten_s = self.now_s
 
     def _work(self):
@@ -157,7 +157,7 @@ def test_requests_that_wait_for_something_else_are_no_queue():
     for _ in range(1000):
         door.begin()
     for _ in range(100):
-        door.beat(BEAT_S)
+        door.update_limit(BEAT_S)
     assert door.limit == 4096
 
 
@@ -165,7 +165,7 @@ def test_a_process_that_stood_still_has_learned_nothing():
     door = Admission(in_flight_max=4096, queue_s_max=0.5)
     for _ in range(1000):
         door.begin()
-    door.beat(STOOD_STILL_S + 60)
+    door.update_limit(STOOD_STILL_S + 60)
     assert door.limit == 4096
 
 
@@ -189,7 +189,7 @@ def test_the_limit_is_always_between_its_bounds(beats):
             door.begin()
         for _ in range(done):
             door.end()
-        door.beat(elapsed_s)
+        door.update_limit(elapsed_s)
         assert IN_FLIGHT_MIN <= door.limit <= 700
     assert door.in_flight == 0
 
@@ -199,5 +199,5 @@ def test_the_hard_bound_may_be_lower_than_the_few():
     for _ in range(3):
         door.begin()
     for _ in range(100):
-        door.beat(BEAT_S + LATE_S)
+        door.update_limit(BEAT_S + LATE_S)
     assert door.limit == 3

@@ -195,6 +195,6 @@ async def test_a_login_that_is_refused_for_load_ends_the_connection(monkeypatch)
 
     async with door(logins="required") as at:
         await at.talk.ask("AUTH", *await user(at, "first", [PUT]))
-        monkeypatch.setattr(PasswordChecks, "learn", overloaded)
+        monkeypatch.setattr(PasswordChecks, "verify", overloaded)
         refused, written = await at.talk.pipeline(("AUTH", "second", "secret"), ("SET", "k", 1))
         assert (code(refused), written) == ("TRYAGAIN", CLOSED)

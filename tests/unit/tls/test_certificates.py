@@ -200,12 +200,12 @@ async def test_a_node_is_not_ready_from_the_expiry_of_its_certificate_until_the_
     certificates = loaded(folder, wall_ms=lambda: int((time.time() + ahead_s) * 1000))
     async with running() as node:
         admin = Api(node, certificates=certificates).admin
-        assert not admin.unready()
+        assert not admin.why_not_ready()
         ahead_s = 2 * 86400
-        assert "expired" in admin.unready()
+        assert "expired" in admin.why_not_ready()
         issued(tmp_path, "n1")
         certificates.look()
-        assert not admin.unready()
+        assert not admin.why_not_ready()
 
 
 @pytest.mark.parametrize(

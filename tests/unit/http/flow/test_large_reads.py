@@ -59,10 +59,10 @@ def test_so_many_keys_are_remembered_and_no_more():
     reads = LargeReads()
     keys = [Key(b"default", b"b", b"%d" % i) for i in range(5000)]
     for key in keys:
-        reads.note(key)
-    assert sum(reads.expects(key) for key in keys) == 4096
-    assert reads.expects(keys[-1])
-    assert not reads.expects(keys[0])
+        reads.remember_large(key)
+    assert sum(reads.is_known_large(key) for key in keys) == 4096
+    assert reads.is_known_large(keys[-1])
+    assert not reads.is_known_large(keys[0])
 
 
 async def test_a_refused_write_leaves_its_value_to_no_garbage_collection():
