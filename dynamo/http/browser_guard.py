@@ -39,13 +39,13 @@ _UNKNOWN_HOST: Final = (
 
 def hosts_of(config: NodeConfig) -> frozenset[str] | None:
     """The names that `Host` may have; None if it is not checked."""
-    if _plain(config.http_host) != "localhost" and not _is_loopback(config.http_host):
+    if _normalize_host(config.http_host) != "localhost" and not _is_loopback(config.http_host):
         return None
     names = ("localhost", config.http_host, config.advertise_host, *config.http_names)
-    return frozenset(_plain(name) for name in names if name)
+    return frozenset(_normalize_host(name) for name in names if name)
 
 
-def refusal(headers: Headers, hosts: frozenset[str] | None) -> str | None:
+def refusal_reason(headers: Headers, hosts: frozenset[str] | None) -> str | None:
     """Why a request is refused; None if it is not.
 
     Args:
@@ -78,13 +78,17 @@ def _is_of(page: str, host: str) -> bool:
     try:
         there = urlsplit(page)
         here = urlsplit(f"{there.scheme}://{host}")
-        return there.scheme in _PORTS and bool(there.hostname) and _site(there) == _site(here)
+        return (
+            there.scheme in _PORTS
+            and bool(there.hostname)
+            and _host_and_port(there) == _host_and_port(here)
+        )
     except ValueError:
         return False
 
 
-def _site(url: SplitResult) -> tuple[str, int]:
-    return _plain(url.hostname or ""), url.port or _PORTS[url.scheme]
+def _host_and_port(url: SplitResult) -> tuple[str, int]:
+    return _normalize_host(url.hostname or ""), url.port or _PORTS[url.scheme]
 
 
 def _is_known(host: str, hosts: frozenset[str]) -> bool:
@@ -99,15 +103,15 @@ def _is_known_cached(host: str, hosts: frozenset[str]) -> bool:
     except ValueError:
         return False
     name = asked.hostname or ""
-    return _plain(name) in hosts or _address(name) is not None
+    return _normalize_host(name) in hosts or _parse_ip_address(name) is not None
 
 
-def _plain(name: str) -> str:
+def _normalize_host(name: str) -> str:
     """A host name for comparison: lower case, without the final dot of the root."""
     return name.lower().removesuffix(".")
 
 
-def _address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+def _parse_ip_address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
     try:
         return ipaddress.ip_address(host)
     except ValueError:
@@ -115,5 +119,5 @@ def _address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
 
 
 def _is_loopback(host: str) -> bool:
-    address = _address(host)
+    address = _parse_ip_address(host)
     return address is not None and address.is_loopback

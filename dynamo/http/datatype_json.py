@@ -52,8 +52,8 @@ def parse_update(body: bytes, kind: Kind, precision: int) -> Update:
         said = _decode(body.decode())
     except (ValueError, RecursionError) as error:
         raise BadRequest(f"Couldn't decode JSON: {error}") from error
-    context = _context(said.pop("context", None)) if isinstance(said, dict) else None
-    parser = _Parser(kind, precision, has_context=context is not None)
+    context = _parse_context(said.pop("context", None)) if isinstance(said, dict) else None
+    parser = _UpdateParser(kind, precision, has_context=context is not None)
     try:
         operations = parser.operations(kind, (), said)
     except RecursionError:  # raised while quoting invalid JSON for an error message
@@ -70,7 +70,7 @@ def _path_bytes(operation: Operation) -> int:
     return sum(map(len, getattr(operation, "path", ())))
 
 
-class _Parser:
+class _UpdateParser:
     """Translates the JSON update of one key. Each method gets a field's path and its JSON."""
 
     def __init__(self, kind: Kind, precision: int, *, has_context: bool) -> None:
@@ -85,41 +85,47 @@ class _Parser:
         try:
             match kind:
                 case Kind.COUNTER:
-                    return [Increment(self._kind, _amount(said), path)]
+                    return [Increment(self._kind, _parse_amount(said), path)]
                 case Kind.REGISTER:
-                    text = _only(said, "assign") if isinstance(said, dict) else said
-                    return [Assign(self._kind, {path[-1]: _bytes(text)}, path[:-1])]
+                    text = _only_field(said, "assign") if isinstance(said, dict) else said
+                    return [Assign(self._kind, {path[-1]: _string_bytes(text)}, path[:-1])]
                 case Kind.FLAG:
-                    return self._flag(path, said)
+                    return self._flag_operations(path, said)
                 case Kind.MAP:
-                    return list(self._map(path, said))
+                    return list(self._map_operations(path, said))
                 case Kind.HLL:
-                    added = [name for _, names in self._steps(said, ("add",)) for name in names]
+                    added = [
+                        name
+                        for _, names in self._adds_and_removes(said, ("add",))
+                        for name in names
+                    ]
                     return [Observe(tuple(added), self._precision)]
-            return self._set(path, said, ("add", "remove") if kind is Kind.SET else ("add",))
+            return self._set_operations(
+                path, said, ("add", "remove") if kind is Kind.SET else ("add",)
+            )
         except ValueError:  # includes text with a lone surrogate
             quoted = to_json(said).decode()[:_QUOTED_CHARS_MAX]
             raise BadRequest(f"Invalid operation on datatype '{kind}': {quoted}") from None
 
-    def _flag(self, path: Path, said: object) -> list[Operation]:
+    def _flag_operations(self, path: Path, said: object) -> list[Operation]:
         if said == "enable":
             return [Add(self._kind, (ENABLED,), path)]
         if said == "disable":
             return [Keep(self._kind, path), Remove(self._kind, (ENABLED,), path)]
         raise ValueError
 
-    def _set(self, path: Path, said: object, verbs: tuple[str, ...]) -> list[Operation]:
+    def _set_operations(self, path: Path, said: object, verbs: tuple[str, ...]) -> list[Operation]:
         steps: list[Operation] = [
             Add(self._kind, names, path)
             if verb == "add"
             else Remove(self._kind, names, path, self._must_exist)
-            for verb, names in self._steps(said, verbs)
+            for verb, names in self._adds_and_removes(said, verbs)
             if names
         ]
         only_adds = steps and all(isinstance(step, Add) for step in steps)
         return steps if only_adds else [Keep(self._kind, path), *steps]
 
-    def _steps(
+    def _adds_and_removes(
         self, said: object, verbs: tuple[str, ...], depth: int = 0
     ) -> Iterator[tuple[str, tuple[bytes, ...]]]:
         """What is added to and removed from a set, in the order given."""
@@ -128,15 +134,15 @@ class _Parser:
                 raise ValueError
             for name, members in part.items():
                 if name == "update":
-                    yield from self._steps(members, verbs, depth + 1)
+                    yield from self._adds_and_removes(members, verbs, depth + 1)
                 elif name in verbs:
-                    yield name, self._names([members])
+                    yield name, self._encode_names([members])
                 elif name.removesuffix("_all") in verbs and isinstance(members, list):
-                    yield name.removesuffix("_all"), self._names(members)
+                    yield name.removesuffix("_all"), self._encode_names(members)
                 else:
                     raise ValueError
 
-    def _map(self, path: Path, said: object) -> Iterator[Operation]:
+    def _map_operations(self, path: Path, said: object) -> Iterator[Operation]:
         """The operations on a map. Removals come first, so a removed and updated field is reset."""
         if not isinstance(said, dict) or said.keys() - {"update", "remove"}:
             raise ValueError
@@ -145,7 +151,7 @@ class _Parser:
         updates, removed = said.get("update", {}), said.get("remove", [])
         if not isinstance(updates, dict):
             raise ValueError
-        names = self._names(removed if isinstance(removed, list) else [removed])
+        names = self._encode_names(removed if isinstance(removed, list) else [removed])
         for name in names:
             _kind_of(name)
         if names or not updates:
@@ -153,12 +159,12 @@ class _Parser:
         if names:
             yield Remove(self._kind, names, path, self._must_exist)
         for field, part in updates.items():
-            name = _bytes(field)
+            name = _string_bytes(field)
             yield from self.operations(_kind_of(name), (*path, name), part)
 
-    def _names(self, texts: list[object]) -> tuple[bytes, ...]:
+    def _encode_names(self, texts: list[object]) -> tuple[bytes, ...]:
         self._count(len(texts))
-        return tuple(map(_bytes, texts))
+        return tuple(map(_string_bytes, texts))
 
     def _count(self, changes: int) -> None:
         self._changes += changes
@@ -166,29 +172,29 @@ class _Parser:
             raise BadRequest(f"a request names at most {CHANGES_MAX} members and fields")
 
 
-def _amount(said: object) -> int:
+def _parse_amount(said: object) -> int:
     if isinstance(said, str) and said in _SIGNS:
         return _SIGNS[said]
     sign = 1
     if isinstance(said, dict):
         word = "decrement" if "decrement" in said else "increment"
-        sign, said = _SIGNS[word], _only(said, word)
-    if not _is_whole(said) or sign * said not in NUMBERS:
+        sign, said = _SIGNS[word], _only_field(said, word)
+    if not _is_integer(said) or sign * said not in NUMBERS:
         raise ValueError
     return sign * said
 
 
-def _is_whole(said: object) -> TypeGuard[int]:
+def _is_integer(said: object) -> TypeGuard[int]:
     return type(said) is int  # not isinstance: a bool is an int
 
 
-def _only(said: dict[str, object], name: str) -> object:
+def _only_field(said: dict[str, object], name: str) -> object:
     if said.keys() != {name}:
         raise ValueError
     return said[name]
 
 
-def _bytes(said: object) -> bytes:
+def _string_bytes(said: object) -> bytes:
     if not isinstance(said, str):
         raise ValueError
     return said.encode()
@@ -199,16 +205,16 @@ def _kind_of(name: bytes) -> Kind:
     if kind is None:
         raise BadRequest(
             f"Invalid map field name '{name.decode()[:_QUOTED_CHARS_MAX]}'\n"
-            "a name ends in _counter, _set, _register, _flag or _map"
+            "a name ends in _counter, _set_operations, _register, _flag_operations or _map_operations"
         )
     return kind
 
 
-def _context(said: object) -> dict[Actor, int] | None:
+def _parse_context(said: object) -> dict[Actor, int] | None:
     if said is None or said == "":
         return None
     try:
-        return dict(decode_context(binascii.a2b_base64(_bytes(said), strict_mode=True)))
+        return dict(decode_context(binascii.a2b_base64(_string_bytes(said), strict_mode=True)))
     except (ValueError, CodecError) as error:
         raise BadRequest('"context" is not a context that was read here') from error
 

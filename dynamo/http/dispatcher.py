@@ -14,13 +14,13 @@ from dynamo.api.large_answers import LARGE_BYTES
 from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.errors import CodecError, DynamoError, NotReady, Overloaded, QuorumError
 from dynamo.http.epoch_header import EPOCH, known_epoch
-from dynamo.http.failures import WRITING, failed, reply_to, without_challenge
+from dynamo.http.failures import WRITING, reply_to, with_retry_headers, without_challenge
 from dynamo.http.flow.compression import Compressor
-from dynamo.http.negotiation import takes_gzip
+from dynamo.http.negotiation import accepts_gzip
 from dynamo.http.paths import is_data_path
 from dynamo.http.pending import PendingReply
 from dynamo.http.render import http_date
-from dynamo.http.reply import HttpReply, Stream, at_once, text
+from dynamo.http.reply import HttpReply, Stream, as_awaitable, text
 from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.router import Router
 
@@ -53,8 +53,8 @@ class Dispatcher:
         self.large_answers = api.large_answers
         self._api = api
         self._requests = 0
-        self._refused = 0
-        self._shed = 0
+        self._refused_count = 0
+        self._shed_count = 0
         self._shed_reads = 0
         self._failures = 0
         self.metrics: Sequence[Metric] = (*self._own_metrics(), *server_metrics)
@@ -77,13 +77,15 @@ class Dispatcher:
                 lambda: self.admission.limit,
             ),
             Count("http_requests", "requests of clients", lambda: self._requests),
-            Count("http_refused", "requests refused, most for overload", lambda: self._refused),
-            Count("http_shed", "requests refused for too many in flight", lambda: self._shed),
+            Count(
+                "http_refused", "requests refused, most for overload", lambda: self._refused_count
+            ),
+            Count("http_shed", "requests refused for too many in flight", lambda: self._shed_count),
             Count("node_get_fsm_rejected", "reads refused for overload", lambda: self._shed_reads),
             Count(
                 "node_put_fsm_rejected",
                 "writes refused for overload",
-                lambda: self._shed - self._shed_reads,
+                lambda: self._shed_count - self._shed_reads,
             ),
             Count(
                 "http_failures",
@@ -108,7 +110,7 @@ class Dispatcher:
         try:
             return self._router.reply(request)
         except Exception as error:
-            return at_once(self._failed(request, error))
+            return as_awaitable(self._failure_reply(request, error))
 
     def answer_now(
         self, request: HttpRequest, ended: PendingReply
@@ -120,13 +122,13 @@ class Dispatcher:
         try:
             reply = ended.render(key_request.result())
         except Exception as error:
-            reply = self._failed(request, error)
+            reply = self._failure_reply(request, error)
         if reply.body and (len(reply.body) > AT_ONCE_BYTES_MAX or request.derived[_takes_gzip]):
-            return at_once(reply)
+            return as_awaitable(reply)
         self.admission.end()
         return reply
 
-    def _failed(self, request: HttpRequest, error: Exception) -> HttpReply:
+    def _failure_reply(self, request: HttpRequest, error: Exception) -> HttpReply:
         reply = self.error_reply(error, request.method)
         error.__traceback__ = None  # the traceback keeps the value and the error's future alive
         is_script = reply.status == 401 and request.headers.get("X-Requested-With")
@@ -140,7 +142,7 @@ class Dispatcher:
             try:
                 reply = await handled
             except Exception as error:
-                reply = self._failed(request, error)
+                reply = self._failure_reply(request, error)
             del handled  # it may hold the value
             if (
                 type(reply) is HttpReply
@@ -198,12 +200,12 @@ class Dispatcher:
         if not isinstance(error, DynamoError):
             log.error("a handler failed", exc_info=error, extra={"method": method})
             self._failures += 1
-            return failed(method, text(500, "internal error\n"), None)
+            return with_retry_headers(method, text(500, "internal error\n"), None)
         if isinstance(error, QuorumError):
             self._api.cluster.explain_quorum_error(error)
         reply = reply_to(error, method)
         if isinstance(error, NotReady | Overloaded):
-            self._refused += 1
+            self._refused_count += 1
         elif isinstance(error, CodecError):
             log.error("stored data cannot be decoded", extra={"reason": str(error)})
         elif reply.status == 500:
@@ -225,7 +227,11 @@ class Dispatcher:
         if request is None:
             return self._date_lines
         known = request.derived[known_epoch]
-        if known is not None and known < self.epoch and self._router.takes(request, EPOCH):
+        if (
+            known is not None
+            and known < self.epoch
+            and self._router.accepts_parameter(request, EPOCH)
+        ):
             return f"{self._date_lines}{EPOCH}: {self.epoch}\r\n"
         return self._date_lines
 
@@ -244,22 +250,22 @@ class Dispatcher:
         """Count a request that is not admitted, and return its answer."""
         is_full = self.admission.is_full
         self._requests += 1
-        self._refused += 1
-        self._shed += 1
+        self._refused_count += 1
+        self._shed_count += 1
         if method not in WRITING:
             self._shed_reads += 1
         refusal = self._refusals.get((method, is_full))
         if refusal is None:
-            refusal = self._refusals[method, is_full] = self._refusal(method)
+            refusal = self._refusals[method, is_full] = self._overload_refusal(method)
         return refusal
 
-    def _refusal(self, method: str) -> HttpReply:
+    def _overload_refusal(self, method: str) -> HttpReply:
         if self.admission.is_full:
             reason = f"{self.admission.in_flight_max} requests are in flight, which is the limit\n"
         else:
             reason = f"requests would wait longer than {self._api.config.queue_s_max:g} s here\n"
-        return failed(method, text(503, reason), None)
+        return with_retry_headers(method, text(503, reason), None)
 
 
 def _takes_gzip(headers: Headers) -> bool:
-    return takes_gzip(headers.get("Accept-Encoding"))
+    return accepts_gzip(headers.get("Accept-Encoding"))

@@ -70,7 +70,7 @@ def reply_to(error: DynamoError, method: str) -> HttpReply:
     if isinstance(error, UnknownUser):
         return text(404, said)
     if isinstance(error, AccessRefused):
-        return failed(method, _access_refused(error), error)
+        return with_retry_headers(method, _access_refused(error), error)
     if isinstance(error, NotPresent):
         return text(412, said)
     if isinstance(error, ObjectTooLarge):
@@ -80,17 +80,17 @@ def reply_to(error: DynamoError, method: str) -> HttpReply:
     if isinstance(error, BadRequest) and error.definite:
         return text(400, said)
     if isinstance(error, LevelTooLow):
-        return failed(method, text(409, said), error)
+        return with_retry_headers(method, text(409, said), error)
     if isinstance(error, OutOfSpace):
-        return failed(method, text(507, said), error)
+        return with_retry_headers(method, text(507, said), error)
     if isinstance(error, RequestError):
         reply = text(503, said)
         if isinstance(error, QuorumError) and error.what in _UNTYPED and method == "DELETE":
             reply = reply._replace(head=HTML)
-        return failed(method, reply, error)
+        return with_retry_headers(method, reply, error)
     if isinstance(error, CodecError):
-        return failed(method, text(503, said), error)
-    return failed(method, text(500, f"Error:\n{said}"), error)
+        return with_retry_headers(method, text(503, said), error)
+    return with_retry_headers(method, text(500, f"Error:\n{said}"), error)
 
 
 def _access_refused(error: AccessRefused) -> HttpReply:
@@ -112,7 +112,7 @@ def without_challenge(reply: HttpReply) -> HttpReply:
     return reply._replace(head=reply.head.replace(_CHALLENGE, ""))
 
 
-def failed(method: str, reply: HttpReply, error: DynamoError | None) -> HttpReply:
+def with_retry_headers(method: str, reply: HttpReply, error: DynamoError | None) -> HttpReply:
     """`reply` with the headers that tell a client whether and when to try again."""
     head = reply.head
     body = reply.body
@@ -123,13 +123,13 @@ def failed(method: str, reply: HttpReply, error: DynamoError | None) -> HttpRepl
         acks = error.acks if isinstance(error, RequestError) else 0
         head += f"X-Dynamo-Acks: {acks}\r\nX-Dynamo-Definite: {str(definite).lower()}\r\n"
         if reply.status in (503, 507) and not definite:
-            body += _in_doubt(acks)
+            body += _unknown_outcome_text(acks)
     if error is not None and error.receipt:
         head += receipt_line(error.receipt)
     return reply._replace(head=head, body=body)
 
 
-def _in_doubt(acks: int) -> bytes:
+def _unknown_outcome_text(acks: int) -> bytes:
     """The text about a failed write that may still take effect."""
     nodes = {0: "no node that is known of", 1: "1 node"}.get(acks, f"{acks} nodes")
     return f"stored by {nodes}; it may still take effect\n".encode()

@@ -41,7 +41,7 @@ def form_for(
         has_encoding: the value was stored with an encoding, which is sent whatever the client
             accepts.
     """
-    if not has_encoding and takes_nothing(headers.get("Accept-Encoding")):
+    if not has_encoding and accepts_no_coding(headers.get("Accept-Encoding")):
         return None
     return choose(headers.get("Accept"), offers)
 
@@ -92,12 +92,12 @@ def _by_quality(listed: str) -> list[str]:
 
     Among equals the last comes first.
     """
-    admitted = [entry for entry in _ranked(listed) if entry[1] > 0]
+    admitted = [entry for entry in _parse_accept(listed) if entry[1] > 0]
     worst_first = sorted(admitted, key=lambda entry: entry[1])
     return [name for name, _ in worst_first[::-1]]
 
 
-def _ranked(listed: str) -> list[tuple[str, float]]:
+def _parse_accept(listed: str) -> list[tuple[str, float]]:
     """The names in an `Accept...` header, in lower case, and the quality of each, 0 to 1."""
     entries = [(entry.partition(";")[0].strip().lower(), entry) for entry in listed.split(",")]
     return [(name, quality_of(entry)) for name, entry in entries if name]
@@ -126,7 +126,7 @@ def charset_admitted(accept_charset: str | None, content_type: str) -> bool:
 # -- content codings -----------------------------------------------------------------------------
 
 
-def takes_gzip(accept_encoding: str | None) -> bool:
+def accepts_gzip(accept_encoding: str | None) -> bool:
     """Whether the client prefers an answer with gzip.
 
     Args:
@@ -135,20 +135,20 @@ def takes_gzip(accept_encoding: str | None) -> bool:
     return accept_encoding is not None and _coding_of(accept_encoding) == "gzip"
 
 
-def takes_nothing(accept_encoding: str | None) -> bool:
+def accepts_no_coding(accept_encoding: str | None) -> bool:
     """Whether the client accepts neither a plain answer nor one with gzip."""
     return accept_encoding is not None and _coding_of(accept_encoding) is None
 
 
 def _coding_of(accept_encoding: str) -> str | None:
     if len(accept_encoding) > _CACHED_CHARS_MAX:
-        return _coding(accept_encoding)
+        return _preferred_coding(accept_encoding)
     return _coding_cached(accept_encoding)
 
 
-def _coding(accept_encoding: str) -> str | None:
+def _preferred_coding(accept_encoding: str) -> str | None:
     """The preferred one of gzip and identity, None if neither; for `*` alone it is identity."""
-    ranked = dict(reversed(_ranked(accept_encoding)))  # the first duplicate wins
+    ranked = dict(reversed(_parse_accept(accept_encoding)))  # the first duplicate wins
     others = ranked.get("*")
     identity = ranked.get("identity", 1.0 if others is None else others)
     gzip = ranked.get("gzip", 0.0 if others is None or identity else others)
@@ -157,13 +157,13 @@ def _coding(accept_encoding: str) -> str | None:
     return "identity" if identity else None
 
 
-_coding_cached = lru_cache(maxsize=256)(_coding)
+_coding_cached = lru_cache(maxsize=256)(_preferred_coding)
 
 
 # -- conditions ----------------------------------------------------------------------------------
 
 
-class Current(NamedTuple):
+class ResourceState(NamedTuple):
     """The state of an object that conditions are checked against.
 
     Attributes:
@@ -192,7 +192,9 @@ def guards_write(headers: Headers) -> bool:
     return "If-None-Match" in headers or "If-Match" in headers or "If-Unmodified-Since" in headers
 
 
-def unmet(headers: Headers, current: Current, *, now_ms: int, reading: bool) -> int | None:
+def precondition_status(
+    headers: Headers, current: ResourceState, *, now_ms: int, reading: bool
+) -> int | None:
     """The status to answer if a condition does not hold; None if all hold.
 
     Args:
@@ -204,7 +206,7 @@ def unmet(headers: Headers, current: Current, *, now_ms: int, reading: bool) -> 
     if_match = headers.get("If-Match")
     if not current.exists:
         return None if if_match is None else FAILED
-    if if_match is not None and not _matching(if_match, current.tag, weak=False):
+    if if_match is not None and not _matching_etag(if_match, current.tag, weak=False):
         return FAILED
     modified_s = current.modified_at_ms // 1000
     before_s = seconds_of(headers.get("If-Unmodified-Since"))
@@ -212,7 +214,7 @@ def unmet(headers: Headers, current: Current, *, now_ms: int, reading: bool) -> 
         return FAILED
     if_none_match = headers.get("If-None-Match")
     if if_none_match is not None:
-        if _matching(if_none_match, current.tag, weak=True):
+        if _matching_etag(if_none_match, current.tag, weak=True):
             return NOT_MODIFIED if reading else FAILED
         return None  # a tag is exact, so If-Modified-Since is ignored (RFC 9110, 13.1.3)
     since_s = seconds_of(headers.get("If-Modified-Since")) if reading else None
@@ -221,7 +223,7 @@ def unmet(headers: Headers, current: Current, *, now_ms: int, reading: bool) -> 
     return None
 
 
-def _matching(tags: str, tag: str, *, weak: bool) -> str | None:
+def _matching_etag(tags: str, tag: str, *, weak: bool) -> str | None:
     """The form of `tag` that a header lists, if any. With `weak`, a tag marked `W/` counts too."""
     if tags.strip() == "*":
         return tag
@@ -231,7 +233,7 @@ def _matching(tags: str, tag: str, *, weak: bool) -> str | None:
 
 def cached_tag(headers: Headers, tag: str) -> str | None:
     """The plain or gzip form of `tag` that `If-None-Match` lists; None if it lists neither."""
-    return _matching(headers.get("If-None-Match", ""), tag, weak=True)
+    return _matching_etag(headers.get("If-None-Match", ""), tag, weak=True)
 
 
 def seconds_of(date: str | None) -> int | None:

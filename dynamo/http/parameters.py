@@ -101,7 +101,7 @@ def parse_query(query: str) -> dict[str, str]:
     found: dict[str, str] = {}
     for entry in query.replace(";", "&").split("&"):
         name, _, value = entry.partition("=")
-        found.setdefault(_text(name), _text(value))
+        found.setdefault(_decode_text(name), _decode_text(value))
     return found
 
 
@@ -122,15 +122,15 @@ def _parameters(query: str) -> Parameters:
     given = parse_query(query)
     timeout_ms = timeout_of(given)
     wrong: list[str] = []
-    counts = {name: _count(name, given, wrong) for name in QUORUM_PARAMETERS}
+    counts = {name: _parse_count(name, given, wrong) for name in QUORUM_PARAMETERS}
     if given.get("sync_on_write", "default").lower() not in SYNC_WORDS:
         wrong.append(_BAD_SYNC)
-    flags = {name: _flag(name, given, wrong) for name in BOOLEAN_PARAMETERS}
-    lifetime = _lifetime(given, wrong)
+    flags = {name: _parse_flag(name, given, wrong) for name in BOOLEAN_PARAMETERS}
+    lifetime = _parse_lifetime(given, wrong)
     if wrong:
         raise BadRequest("\n".join(wrong))
     asked = RequestOptions(
-        n_val=_n_val(given),
+        n_val=_parse_n_val(given),
         **counts,
         basic_quorum=flags["basic_quorum"],
         notfound_ok=flags["notfound_ok"],
@@ -173,7 +173,7 @@ def timeout_of(given: Mapping[str, str]) -> int | None:
     raise BadRequest(f'Bad timeout value "{value}"')
 
 
-def _count(name: str, given: Mapping[str, str], wrong: list[str]) -> Count | None:
+def _parse_count(name: str, given: Mapping[str, str], wrong: list[str]) -> Count | None:
     value = given.get(name, "default")
     if value in ("default", "backend"):  # Riak accepts "backend" here, too
         return None
@@ -188,14 +188,14 @@ def _count(name: str, given: Mapping[str, str], wrong: list[str]) -> Count | Non
     return None
 
 
-def _flag(name: str, given: Mapping[str, str], wrong: list[str]) -> bool | None:
+def _parse_flag(name: str, given: Mapping[str, str], wrong: list[str]) -> bool | None:
     value = given.get(name, "default").lower()
     if value not in ("true", "false", "default"):
         wrong.append(f"{name} query parameter must be true or false")
     return None if value == "default" else value == "true"
 
 
-def _lifetime(given: Mapping[str, str], wrong: list[str]) -> dict[str, float]:
+def _parse_lifetime(given: Mapping[str, str], wrong: list[str]) -> dict[str, float]:
     """The parameters `ttl_s` and `ttl_jitter`, if given."""
     if "ttl" in given:  # ignoring it would store forever a value that is meant to expire
         wrong.append("there is no query parameter ttl: use ttl_s, in seconds")
@@ -208,7 +208,7 @@ def _lifetime(given: Mapping[str, str], wrong: list[str]) -> dict[str, float]:
     return numbers
 
 
-def _n_val(given: Mapping[str, str]) -> int | None:
+def _parse_n_val(given: Mapping[str, str]) -> int | None:
     """The `n_val` parameter. Riak has none and ignores it, so an invalid value is ignored."""
     value = given.get("n_val", "")
     if WHOLE_NUMBER.fullmatch(value) and 1 <= int(value) <= COUNT_MAX:
@@ -216,5 +216,5 @@ def _n_val(given: Mapping[str, str]) -> int | None:
     return None
 
 
-def _text(part: str) -> str:
+def _decode_text(part: str) -> str:
     return decode(part).decode("utf-8", "surrogateescape")

@@ -20,7 +20,7 @@ DATA_PATHS: Final = ("/buckets", "/types", "/riak")
 `/metrics`, `/admin`): operators need them then, and they cost little."""
 
 
-class Style(enum.IntEnum):
+class PathStyle(enum.IntEnum):
     """The three styles of paths. Paths in an answer have the style of the request's path."""
 
     OLD = enum.auto()
@@ -31,7 +31,7 @@ class Style(enum.IntEnum):
 class PathNames(msgspec.Struct, frozen=True):
     """The names in a path. A name that the path lacks is empty."""
 
-    style: Style = Style.BUCKETS
+    style: PathStyle = PathStyle.BUCKETS
     bucket_type: bytes = DEFAULT_BUCKET_TYPE
     bucket: bytes = b""
     key: bytes = b""
@@ -58,14 +58,14 @@ _CACHED_CHARS_MAX: Final = 512
 _T = TypeVar("_T")
 
 
-class Paths(Generic[_T]):
+class PathTable(Generic[_T]):
     """Maps a path to the entry of the template that it matches, e.g. `/buckets/{bucket}/props`."""
 
     def __init__(self, templates: Mapping[str, _T]) -> None:
         self._templates = [(path.split("/")[1:], found) for path, found in templates.items()]
         self._templates.sort(key=lambda entry: [part in _FIELDS for part in entry[0]])
         # All keys of a bucket share a parent path, so the cache matches and decodes it only once.
-        self._cached_below = lru_cache(maxsize=1024)(self._below)
+        self._cached_child_templates = lru_cache(maxsize=1024)(self._child_templates)
 
     def resolve(self, path: str) -> tuple[_T, PathNames] | None:
         """The entry for a path, and the names in the path; None if no template matches.
@@ -76,7 +76,11 @@ class Paths(Generic[_T]):
         if not path.startswith("/"):
             path = _without_authority(path)
         parent, _, last = path.rstrip("/").rpartition("/")
-        below = self._cached_below if len(parent) <= _CACHED_CHARS_MAX else self._below
+        below = (
+            self._cached_child_templates
+            if len(parent) <= _CACHED_CHARS_MAX
+            else self._child_templates
+        )
         for part, found, target in below(parent):
             if part == "{key}":
                 return found, PathNames(
@@ -88,7 +92,7 @@ class Paths(Generic[_T]):
                 return found, target
         return None
 
-    def _below(self, parent: str) -> list[tuple[str, _T, PathNames]]:
+    def _child_templates(self, parent: str) -> list[tuple[str, _T, PathNames]]:
         """For each template one segment below `parent`: that segment, its entry, and the names."""
         given = [part for part in parent.split("/") if part]
         fitting = []
@@ -102,10 +106,10 @@ class Paths(Generic[_T]):
         return fitting
 
 
-def _style_of(parts: list[str]) -> Style:
+def _style_of(parts: list[str]) -> PathStyle:
     if parts[0] == "riak":
-        return Style.OLD
-    return Style.TYPES if "{bucket_type}" in parts else Style.BUCKETS
+        return PathStyle.OLD
+    return PathStyle.TYPES if "{bucket_type}" in parts else PathStyle.BUCKETS
 
 
 def split_query(raw_path: str) -> tuple[str, str]:
@@ -117,7 +121,7 @@ def split_query(raw_path: str) -> tuple[str, str]:
 
 
 def is_data_path(raw_path: str) -> bool:
-    """Whether a request is for data, in any spelling that `Paths` accepts."""
+    """Whether a request is for data, in any spelling that `PathTable` accepts."""
     path = raw_path if raw_path.startswith("/") else _without_authority(raw_path)
     return f"/{path.lstrip('/')}".startswith(DATA_PATHS)
 

@@ -21,10 +21,14 @@ class PendingReply(Struct):
         return self.render((yield from self.key_request.__await__()))
 
 
-def rendered(work: Work[_T], render: Callable[[_T], HttpReply]) -> Awaitable[HttpReply]:
+def render_when_done(work: Work[_T], render: Callable[[_T], HttpReply]) -> Awaitable[HttpReply]:
     """The answer that `render` makes of a result."""
-    return PendingReply(work, render) if isinstance(work, KeyRequest) else _in_task(work, render)
+    return (
+        PendingReply(work, render)
+        if isinstance(work, KeyRequest)
+        else _render_in_task(work, render)
+    )
 
 
-async def _in_task(work: Awaitable[_T], render: Callable[[_T], HttpReply]) -> HttpReply:
+async def _render_in_task(work: Awaitable[_T], render: Callable[[_T], HttpReply]) -> HttpReply:
     return render(await work)

@@ -10,7 +10,7 @@ import mmh3
 
 from dynamo.core.ids import Dot
 from dynamo.core.values import Link, Value
-from dynamo.http.paths import PathNames, Style
+from dynamo.http.paths import PathNames, PathStyle
 
 _DIGITS: Final = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 DRAWN_BITS: Final = 161
@@ -27,20 +27,20 @@ _TAG_OF_CONTEXT: Final = 1
 
 def vtag(dot: Dot) -> str:
     """The ETag of one value. It is made from the dot, so all nodes give the same."""
-    return _tag(dot.actor + dot.counter.to_bytes(8, "big"), _TAG_OF_DOT)
+    return _hash_tag(dot.actor + dot.counter.to_bytes(8, "big"), _TAG_OF_DOT)
 
 
 def siblings_tag(context: bytes) -> str:
     """The ETag of all siblings together, from their encoded context."""
-    return _tag(context, _TAG_OF_CONTEXT)
+    return _hash_tag(context, _TAG_OF_CONTEXT)
 
 
-def _tag(name: bytes, kind: int) -> str:
+def _hash_tag(name: bytes, kind: int) -> str:
     digest: bytes = mmh3.hash_bytes(name, kind)
     return digest[7::-1].hex()  # the first 64 bits, which are stored with the lowest byte first
 
 
-def drawn(number: int) -> str:
+def random_name(number: int) -> str:
     """A unique name for a key or a boundary, from `DRAWN_BITS` random bits."""
     return base62(number, _DRAWN_DIGITS)
 
@@ -82,20 +82,20 @@ def quote(name: bytes) -> str:
 def location(target: PathNames) -> str:
     """The path of an object, in the style of the request's path."""
     path = _path(target.style, target.bucket, target.key)
-    if target.style is Style.TYPES:
+    if target.style is PathStyle.TYPES:
         return f"/types/{quote(target.bucket_type)}{path}"
     return path
 
 
-def _path(style: Style, bucket: bytes, key: bytes) -> str:
-    if style is Style.OLD:
+def _path(style: PathStyle, bucket: bytes, key: bytes) -> str:
+    if style is PathStyle.OLD:
         return f"/riak/{quote(bucket)}/{quote(key)}"
     return f"/buckets/{quote(bucket)}/keys/{quote(key)}"
 
 
 @lru_cache(maxsize=1024)
-def _link_up(style: Style, bucket: bytes) -> str:
-    prefix = "riak" if style is Style.OLD else "buckets"
+def _link_up(style: PathStyle, bucket: bytes) -> str:
+    prefix = "riak" if style is PathStyle.OLD else "buckets"
     return f'Link: </{prefix}/{quote(bucket)}>; rel="up"'
 
 

@@ -45,7 +45,7 @@ def text(status: int, said: str) -> HttpReply:
     return HttpReply(status, PLAIN, said.encode("utf-8", "surrogateescape"))
 
 
-def page(status: int, head: str = "") -> HttpReply:
+def html_page(status: int, head: str = "") -> HttpReply:
     """An HTML page with the phrase of the status."""
     phrase = HTTPStatus(status).phrase
     body = (
@@ -54,7 +54,7 @@ def page(status: int, head: str = "") -> HttpReply:
     return HttpReply(status, HTML + head, body.encode())
 
 
-async def at_once(reply: HttpReply) -> HttpReply:
+async def as_awaitable(reply: HttpReply) -> HttpReply:
     """Wrap a finished reply in an awaitable."""
     return reply
 
@@ -64,7 +64,7 @@ def receipt_line(receipt: str) -> str:
     return f"X-Dynamo-Replicas: {receipt}\r\n"
 
 
-def by_stand_ins(reply: HttpReply) -> HttpReply:
+def with_stand_in_header(reply: HttpReply) -> HttpReply:
     """`reply` with the header that says that only stand-ins answered the read."""
     return reply._replace(head=f"{reply.head}X-Dynamo-Primaries: 0\r\n")
 
@@ -74,12 +74,12 @@ STATUS_LINES: Final = {
 }
 
 
-NO_PATH = page(404)
-NOT_ACCEPTABLE = page(406)
-CONFLICT = page(409)
-PRECONDITION_FAILED = page(412)
-UNSUPPORTED_MEDIA_TYPE = page(415)
-NOT_IMPLEMENTED = page(501)
+NO_PATH = html_page(404)
+NOT_ACCEPTABLE = html_page(406)
+CONFLICT = html_page(409)
+PRECONDITION_FAILED = html_page(412)
+UNSUPPORTED_MEDIA_TYPE = html_page(415)
+NOT_IMPLEMENTED = html_page(501)
 
 NOT_FOUND = text(404, "not found\n")
 

@@ -19,7 +19,7 @@ VARYING: Final = frozenset(
 _UNKNOWN: Final = ConnectionOrigin("", is_local=False, is_encrypted=False)
 
 
-class Derived(dict[Callable[[Headers], object], object]):
+class HeaderCache(dict[Callable[[Headers], object], object]):
     """`derived[function]` is `function(headers)`, computed once for requests with equal headers.
 
     The function must be pure. It does not see the `VARYING` headers.
@@ -76,7 +76,7 @@ class HttpRequest(msgspec.Struct):
     method: str
     raw_path: str
     headers: Headers
-    derived: Derived
+    derived: HeaderCache
     content: Body
     content_length: int | None = None
     keeps_alive: bool = True

@@ -8,12 +8,20 @@ from dynamo.api.api import Api
 from dynamo.core.metrics import Metric
 from dynamo.core.users.permissions import ANY
 from dynamo.errors import NotReady
-from dynamo.http.browser_guard import hosts_of, refusal
+from dynamo.http.browser_guard import hosts_of, refusal_reason
 from dynamo.http.credentials import credentials_in
 from dynamo.http.description import document_bytes
 from dynamo.http.failures import WRITING
-from dynamo.http.paths import Paths, split_query
-from dynamo.http.reply import NO_PATH, NOT_IMPLEMENTED, HttpReply, Stream, at_once, page, text
+from dynamo.http.paths import PathTable, split_query
+from dynamo.http.reply import (
+    NO_PATH,
+    NOT_IMPLEMENTED,
+    HttpReply,
+    Stream,
+    as_awaitable,
+    html_page,
+    text,
+)
 from dynamo.http.request import HttpRequest
 from dynamo.http.resources.resources import Handler, Resources
 from dynamo.http.routes.route import HttpRoute
@@ -30,13 +38,13 @@ class Router:
         """`metrics` is what the HTTP interface counts."""
         self._api = api
         self._logins = api.logins
-        self._guard = partial(refusal, hosts=hosts_of(api.config))
+        self._guard = partial(refusal_reason, hosts=hosts_of(api.config))
         resources = Resources(api, metrics, partial(document_bytes, VERSION))
         by_path: dict[str, dict[str, tuple[HttpRoute, Handler]]] = {}
         for route in ROUTES:
             handled = dict.fromkeys(route.methods, (route, route.handler(resources)))
             by_path.setdefault(route.path, {}).update(handled)
-        self._paths = Paths(by_path)
+        self._paths = PathTable(by_path)
 
     def reply(self, request: HttpRequest) -> Awaitable[HttpReply | Stream]:
         """Answer a request, or say why there is no handler for it.
@@ -49,17 +57,17 @@ class Router:
         path, query = split_query(request.raw_path)
         found = self._paths.resolve(path)
         if found is None:
-            return at_once(NO_PATH)
+            return as_awaitable(NO_PATH)
         methods, target = found
         if request.method not in methods:
             if request.method not in _KNOWN_METHODS:
-                return at_once(NOT_IMPLEMENTED)
+                return as_awaitable(NOT_IMPLEMENTED)
             allowed = [method for method, (route, _) in methods.items() if route.is_advertised]
-            return at_once(page(405, f"Allow: {', '.join(allowed)}\r\n"))
+            return as_awaitable(html_page(405, f"Allow: {', '.join(allowed)}\r\n"))
         route, handler = methods[request.method]
         refused = request.derived[self._guard]
         if refused is not None and not route.any_site:
-            return at_once(text(403, f"{refused}\n"))
+            return as_awaitable(text(403, f"{refused}\n"))
         if not (self._api.serving or route.before_join):
             raise NotReady("joining")
         if self._logins.applies_to(route.needs or ()):
@@ -68,16 +76,16 @@ class Router:
                 scope = (target.bucket_type, target.bucket) if route.names_bucket_type else ANY
                 needs = route.needs_for(query)
                 if check := self._logins.check(credentials, request.origin, needs, scope):
-                    return _after(check, partial(handler, request, target, query))
+                    return _handle_after_check(check, partial(handler, request, target, query))
         return handler(request, target, query)
 
-    def takes(self, request: HttpRequest, parameter: str) -> bool:
+    def accepts_parameter(self, request: HttpRequest, parameter: str) -> bool:
         """Whether any route at the path of a request has this parameter."""
         found = self._paths.resolve(split_query(request.raw_path)[0])
         return bool(found and any(parameter in route.parameters for route, _ in found[0].values()))
 
 
-async def _after(
+async def _handle_after_check(
     check: Awaitable[None], handle: Callable[[], Awaitable[HttpReply | Stream]]
 ) -> HttpReply | Stream:
     await check

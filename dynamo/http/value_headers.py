@@ -14,7 +14,7 @@ from dynamo.core.siblings import Context
 from dynamo.core.values import Link, Value, make_value
 from dynamo.errors import BadRequest, CodecError
 from dynamo.http.parameters import WHOLE_NUMBER
-from dynamo.http.paths import PathNames, Style, decode
+from dynamo.http.paths import PathNames, PathStyle, decode
 
 Headers = Mapping[str, str]
 """Names without regard to case; `items()` may have a name more than once."""
@@ -67,7 +67,7 @@ def is_media_type(content_type: str) -> bool:
     return _MEDIA_TYPE.match(content_type) is not None
 
 
-class Described(msgspec.Struct, frozen=True):
+class ValueHeaders(msgspec.Struct, frozen=True):
     """What the headers of a write say about the value in its body."""
 
     content_type: str
@@ -82,7 +82,7 @@ class Described(msgspec.Struct, frozen=True):
         return make_value(body, kind, encoding, self.meta, links, self.indexes, modified_at_ms)
 
 
-def describe(headers: Headers, content_type: str) -> Described:
+def parse_value_headers(headers: Headers, content_type: str) -> ValueHeaders:
     """Read what the headers of a write say about its value.
 
     Args:
@@ -107,8 +107,8 @@ def describe(headers: Headers, content_type: str) -> Described:
             links.append(value)
         elif name == "content-encoding":
             content_encoding = value
-    return Described(
-        _kept(content_type) if ";" in content_type else content_type,
+    return ValueHeaders(
+        _media_type_and_charset(content_type) if ";" in content_type else content_type,
         content_encoding,
         tuple(meta.items()),
         ",".join(links),
@@ -116,7 +116,7 @@ def describe(headers: Headers, content_type: str) -> Described:
     )
 
 
-def _kept(content_type: str) -> str:
+def _media_type_and_charset(content_type: str) -> str:
     """A media type and its charset, byte for byte; Riak drops all other parameters."""
     media_type, *parameters = content_type.split(";")
     for parameter in parameters:
@@ -181,5 +181,5 @@ def links_of(lines: Iterable[str], target: PathNames) -> tuple[Link, ...]:
 
 
 def _bad_link(target: PathNames) -> BadRequest:
-    form = "/riak/BUCKET/KEY" if target.style is Style.OLD else "/buckets/BUCKET/keys/KEY"
+    form = "/riak/BUCKET/KEY" if target.style is PathStyle.OLD else "/buckets/BUCKET/keys/KEY"
     return BadRequest(f'Invalid Link header. Links must be of the form\n<{form}>; riaktag="TAG"')

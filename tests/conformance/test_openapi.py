@@ -14,7 +14,7 @@ from dynamo.core.buckets.property_rules import DEFAULTS, coerced, known_names
 from dynamo.http.description import document
 from dynamo.http.openapi.parameters import PARAMETERS
 from dynamo.http.parameters import BOOLEAN_PARAMETERS, QUORUM_PARAMETERS
-from dynamo.http.paths import Paths
+from dynamo.http.paths import PathTable
 from dynamo.http.routes.table import ROUTES
 from tests.unit.http.nodes import running
 from tests.unit.http.talk import talking
@@ -67,7 +67,7 @@ async def test_a_path_has_the_methods_that_the_server_handles_there_and_no_other
 
 def test_no_route_hides_another() -> None:
     assert len({(route.method, route.path) for route in ROUTES}) == len(ROUTES)
-    resolve = Paths({path: path for path in PATHS}).resolve
+    resolve = PathTable({path: path for path in PATHS}).resolve
     for path in PATHS:
         assert resolve(path.replace("{", "Ω"))[0] == path
 

@@ -13,7 +13,7 @@ from dynamo.core.metrics import Histogram, named
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
-from dynamo.http.resources.metrics import Metrics
+from dynamo.http.resources.metrics import MetricsHandler
 from dynamo.http.server.server import HttpServer
 from dynamo.node.node import Node
 from tests.simulation.support.scenario import in_world
@@ -110,7 +110,7 @@ def test_every_figure_can_be_read_and_shares_its_names_with_no_other() -> None:
         histograms = sum(isinstance(metric, Histogram) for metric in node.metrics)
         assert len(shown) == len(names) + 4 * histograms
         assert shown.items() <= node.statistics.read().items()
-        text = Metrics(node.metrics, "n1", health=None).exposition("").body.decode()
+        text = MetricsHandler(node.metrics, "n1", health=None).exposition("").body.decode()
         families = [family.name for family in text_string_to_metric_families(text)]
         assert len(set(families)) == len(families)
         assert {f"dynamo_{name}" for name in names} <= set(families)

@@ -29,9 +29,9 @@ class BodyReader:
         self._reading_bytes_max = reading_bytes_max
         self._reading_bytes = 0
 
-    def whole(self, request: HttpRequest) -> bytes | HttpReply | None:
+    def read_if_complete(self, request: HttpRequest) -> bytes | HttpReply | None:
         """What `read` returns, if the whole body has arrived already; else None."""
-        if "Content-Range" in request.headers and not _is_all(request):
+        if "Content-Range" in request.headers and not _is_complete(request):
             return _PARTIAL
         if not request.content.is_eof():
             return None
@@ -48,13 +48,13 @@ class BodyReader:
         Raises:
             Overloaded: the bodies that are arriving are too large together.
         """
-        if (body := self.whole(request)) is not None:
+        if (body := self.read_if_complete(request)) is not None:
             return body
         announced = request.content_length
         if announced is not None and announced > self._body_bytes_max:
             return self._too_large(announced)
         if announced is not None and self._reading_bytes + announced > self._reading_bytes_max:
-            raise self._overloaded()
+            raise self._overload_error()
         body_s_max = min(within_s, BODY_S_MAX)
         try:
             async with asyncio.timeout(body_s_max):
@@ -75,7 +75,7 @@ class BodyReader:
                 if size > self._body_bytes_max:
                     return self._too_large(size)
                 if self._reading_bytes > self._reading_bytes_max:
-                    raise self._overloaded()
+                    raise self._overload_error()
         finally:
             self._reading_bytes -= size
         return body.getvalue()
@@ -84,13 +84,13 @@ class BodyReader:
         sentence = f"a body has at most {self._body_bytes_max} bytes, got {size}\n"
         return text(413, sentence)._replace(close=True)
 
-    def _overloaded(self) -> Overloaded:
+    def _overload_error(self) -> Overloaded:
         return Overloaded(
             f"arriving bodies take more than {self._reading_bytes_max} bytes of memory"
         )
 
 
-def _is_all(request: HttpRequest) -> bool:
+def _is_complete(request: HttpRequest) -> bool:
     """Whether `Content-Range` says that the body is the whole value."""
     size = request.content_length
     return size is not None and request.headers["Content-Range"] == f"bytes 0-{size - 1}/{size}"

@@ -45,7 +45,7 @@ class Compressor:
 
     def __init__(self) -> None:
         self._threads = ThreadPoolExecutor(AT_ONCE_MAX, thread_name_prefix="gzip")
-        self._waiting = 0
+        self._waiting_count = 0
 
     def close(self) -> None:
         """Start no more work in threads."""
@@ -56,46 +56,48 @@ class Compressor:
         if _ENCODED in "\r\n" + reply.head:
             return reply
         if isinstance(reply, Stream):
-            return Stream(_packed_head(reply.head), self._pieces(reply.chunks))
+            return Stream(_gzip_head(reply.head), self._compress_stream(reply.chunks))
         if not reply.body or reply.status in _BODY_AS_IT_IS:
             return reply
-        if len(reply.body) > LOOP_BYTES_MAX and self._waiting >= WAITING_MAX:
+        if len(reply.body) > LOOP_BYTES_MAX and self._waiting_count >= WAITING_MAX:
             return reply
-        body = await self._packed(_packer(), reply.body, zlib.Z_FINISH)
-        return reply._replace(head=_packed_head(reply.head), body=body)
+        body = await self._compress_in_thread(_new_compressor(), reply.body, zlib.Z_FINISH)
+        return reply._replace(head=_gzip_head(reply.head), body=body)
 
-    async def _pieces(self, chunks: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+    async def _compress_stream(
+        self, chunks: AsyncGenerator[bytes, None]
+    ) -> AsyncGenerator[bytes, None]:
         """Flush after each chunk, so that a client can decode it as soon as it arrives."""
-        packer = _packer()
+        packer = _new_compressor()
         async with aclosing(chunks):
             async for chunk in chunks:
-                yield await self._packed(packer, chunk, zlib.Z_SYNC_FLUSH)
+                yield await self._compress_in_thread(packer, chunk, zlib.Z_SYNC_FLUSH)
         yield packer.flush()
 
-    async def _packed(self, packer: "zlib._Compress", body: bytes, flush: int) -> bytes:
+    async def _compress_in_thread(self, packer: "zlib._Compress", body: bytes, flush: int) -> bytes:
         if len(body) <= LOOP_BYTES_MAX:
-            return _pack(packer, body, flush)
+            return _compress(packer, body, flush)
         loop = asyncio.get_running_loop()
-        self._waiting += 1
+        self._waiting_count += 1
         try:
-            return await loop.run_in_executor(self._threads, _pack, packer, body, flush)
+            return await loop.run_in_executor(self._threads, _compress, packer, body, flush)
         finally:
-            self._waiting -= 1
+            self._waiting_count -= 1
 
 
-def _pack(packer: "zlib._Compress", body: bytes, flush: int) -> bytes:
+def _compress(packer: "zlib._Compress", body: bytes, flush: int) -> bytes:
     return packer.compress(body) + packer.flush(flush)
 
 
-def _packer() -> "zlib._Compress":
+def _new_compressor() -> "zlib._Compress":
     return zlib.compressobj(LEVEL, zlib.DEFLATED, _WINDOW_BITS, _MEMORY_LEVEL)
 
 
-def _packed_head(head: str) -> str:
-    return _varied(_TAG.sub(rf'\1{GZIP_TAG}"', head)) + _HEAD
+def _gzip_head(head: str) -> str:
+    return _with_vary_header(_TAG.sub(rf'\1{GZIP_TAG}"', head)) + _HEAD
 
 
-def _varied(head: str) -> str:
+def _with_vary_header(head: str) -> str:
     """`head` with `Accept-Encoding` in its `Vary` line."""
     if _VARY not in "\r\n" + head:
         return head + VARY

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from dynamo.http.epoch_header import EPOCH
-from dynamo.http.openapi.parts import BASE64, TEXT, WHOLE, Json, named, reference
+from dynamo.http.openapi.parts import BASE64, TEXT, WHOLE, Json, reference, schema_ref
 
 Answers = Mapping[str, Json]
 """Answers by status."""
@@ -26,7 +26,7 @@ _HEADERS: Final[Mapping[str, tuple[str, Json]]] = {
         {
             "type": "string",
             "contentMediaType": "application/json",
-            "contentSchema": named("Receipt"),
+            "contentSchema": schema_ref("Receipt"),
         },
     ),
     "X-Dynamo-Primaries": (
@@ -66,7 +66,8 @@ VERSION: Final = (*SIBLINGS, "Link", "Content-Encoding")
 def bodies(**schemas: str) -> Json:
     """An OpenAPI content map, from media types (with `_` for the slash) and schema names."""
     return {
-        kind.replace("_", "/", 1): {"schema": named(schema)} for kind, schema in schemas.items()
+        kind.replace("_", "/", 1): {"schema": schema_ref(schema)}
+        for kind, schema in schemas.items()
     }
 
 
@@ -79,7 +80,7 @@ ANY: Final[Json] = {"*/*": {}}
 
 def json_of(schema: str) -> Json:
     """A body in JSON."""
-    return {JSON: {"schema": named(schema)}}
+    return {JSON: {"schema": schema_ref(schema)}}
 
 
 def answer(
@@ -103,12 +104,12 @@ def answer(
     return said
 
 
-def in_json(description: str, schema: str) -> Json:
+def json_response(description: str, schema: str) -> Json:
     """A JSON response with a `Vary` header."""
     return answer(description, json_of(schema), ("Vary",))
 
 
-def done(description: str) -> Json:
+def empty_response(description: str) -> Json:
     """One answer without a body."""
     return answer(description, None, ("Vary",))
 
@@ -184,7 +185,7 @@ RESPONSES: Final[Mapping[str, Json]] = {
 """Answers that many operations have, by name."""
 
 
-def shared(name: str) -> Json:
+def response_ref(name: str) -> Json:
     """A reference to an entry of `RESPONSES`.
 
     Raises:
@@ -194,29 +195,29 @@ def shared(name: str) -> Json:
 
 
 ALWAYS: Final[Answers] = {
-    "400": shared("BadRequest"),
-    "403": shared("Forbidden"),
-    "503": shared("Unavailable"),
+    "400": response_ref("BadRequest"),
+    "403": response_ref("Forbidden"),
+    "503": response_ref("Unavailable"),
 }
 """The answers that every operation has."""
 
-WITH_FORMS: Final[Answers] = {**ALWAYS, "406": shared("NotAcceptable")}
+WITH_FORMS: Final[Answers] = {**ALWAYS, "406": response_ref("NotAcceptable")}
 """The responses of reads whose format depends on `Accept`."""
 
 WHEN_WRITING: Final[Answers] = {
     **ALWAYS,
-    "503": shared("WriteUnavailable"),
-    "507": shared("OutOfSpace"),
+    "503": response_ref("WriteUnavailable"),
+    "507": response_ref("OutOfSpace"),
 }
 
 WITH_BODY: Final[Answers] = {
     **WHEN_WRITING,
-    "408": shared("BodyTooSlow"),
-    "413": shared("TooLarge"),
+    "408": response_ref("BodyTooSlow"),
+    "413": response_ref("TooLarge"),
 }
 
 
-def with_empty(answers: Answers) -> Answers:
+def without_bodies(answers: Answers) -> Answers:
     """These responses without their bodies, for HEAD."""
     return {status: _without_body(said) for status, said in answers.items()}
 

@@ -13,7 +13,7 @@ FLAG: Final[Json] = {"type": "boolean"}
 BASE64: Final[Json] = {"type": "string", "contentEncoding": "base64"}
 
 
-def named(schema: str) -> Json:
+def schema_ref(schema: str) -> Json:
     """A reference to a schema."""
     return {"$ref": f"#/components/schemas/{schema}"}
 
@@ -29,7 +29,7 @@ def reference(kind: str, name: str, there: Mapping[str, Json]) -> Json:
     return {"$ref": f"#/components/{kind}/{name}"}
 
 
-def of(description: str, schema: Json) -> Json:
+def schema_of(description: str, schema: Json) -> Json:
     """A schema with a description."""
     return {**schema, "description": description}
 
@@ -44,7 +44,7 @@ def or_null(schema: Json) -> Json:
     return {"anyOf": [schema, {"type": "null"}]}
 
 
-def table(values: Json, keys: str) -> Json:
+def map_of(values: Json, keys: str) -> Json:
     """An object with arbitrary names; `keys` describes names and values."""
     return {"type": "object", "additionalProperties": values, "description": keys}
 
@@ -60,4 +60,4 @@ def record(description: str, required: Mapping[str, Json], **optional: Json) -> 
     }
 
 
-NODE: Final = of("A node's name.", TEXT)
+NODE: Final = schema_of("A node's name.", TEXT)

@@ -23,12 +23,12 @@ DIVERGENT_KEYS_MAX = 1000
 _Handler = Callable[[HttpRequest, PathNames, str], Awaitable[HttpReply]]
 
 
-def sending(make: Callable[[], object]) -> _Handler:
+def report_handler(make: Callable[[], object]) -> _Handler:
     """A GET handler that sends the report from `make`, which may be sync or async."""
-    return sending_of_key(lambda _: make())
+    return key_report_handler(lambda _: make())
 
 
-def sending_of_key(make: Callable[[Key], object]) -> _Handler:
+def key_report_handler(make: Callable[[Key], object]) -> _Handler:
     """A GET handler that sends a report about the key in the path."""
 
     async def send(request: HttpRequest, target: PathNames, query: str) -> HttpReply:

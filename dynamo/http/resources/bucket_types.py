@@ -36,7 +36,7 @@ class BucketTypeHandlers:
     async def status(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of the state of a type. Nodes that do not know it are told of it."""
         status = await self._types.status(target.bucket_type)
-        return _unknown(target) if status is None else report_reply(status)
+        return _unknown_type_reply(target) if status is None else report_reply(status)
 
     async def create(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """Create a type, or replace one that is not active yet."""
@@ -52,10 +52,10 @@ class BucketTypeHandlers:
     async def activate(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """Activate a type."""
         if target.bucket_type not in self._types.known():
-            return _unknown(target)
+            return _unknown_type_reply(target)
         is_new = await self._types.activate(target.bucket_type)
         return report_reply(TypeActivated(name=as_text(target.bucket_type), was_active=not is_new))
 
 
-def _unknown(target: PathNames) -> HttpReply:
+def _unknown_type_reply(target: PathNames) -> HttpReply:
     return text(404, f"{as_text(target.bucket_type)} is not an existing bucket type\n")

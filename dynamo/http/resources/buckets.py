@@ -15,7 +15,7 @@ from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, Overloaded,
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.negotiation import form_for
 from dynamo.http.parameters import parse_query, sloppy_quorum_of, timeout_of
-from dynamo.http.paths import PathNames, Style
+from dynamo.http.paths import PathNames, PathStyle
 from dynamo.http.reply import (
     CHANGED,
     JSON,
@@ -42,13 +42,13 @@ _BAD_BODY = """PUT must be a JSON object of the form:
 {"props":{...bucket properties...}}"""
 
 
-class WholeLists:
+class BufferedLists:
     """Buffers listings that are not streamed, within memory limits."""
 
     def __init__(self) -> None:
         self._bytes = 0
 
-    async def joined(self, pages: AsyncIterator[Sequence[object]]) -> bytes:
+    async def join_pages(self, pages: AsyncIterator[Sequence[object]]) -> bytes:
         """The entries of all pages in JSON, without brackets.
 
         Raises:
@@ -79,7 +79,7 @@ class BucketHandlers:
     def __init__(self, api: Api, bodies: BodyReader) -> None:
         self._buckets = api.buckets
         self._bodies = bodies
-        self.whole_lists = WholeLists()
+        self.buffered_lists = BufferedLists()
 
     # -- properties ------------------------------------------------------------------------------
 
@@ -162,7 +162,7 @@ class BucketHandlers:
         wanted = given.get("keys")
         lists = wanted in ("true", "stream")
         # A path of the old style without `keys` asks for properties, which have no timeout.
-        asks_keys = lists or target.style is not Style.OLD
+        asks_keys = lists or target.style is not PathStyle.OLD
         timeout_s = _timeout_s(given, KEYS_TIMEOUT_MS) if asks_keys else 0.0
         if form_for(request.headers, ("application/json",)) is None:
             return NOT_ACCEPTABLE
@@ -170,17 +170,19 @@ class BucketHandlers:
         if not self._buckets.exists(bucket):
             return NO_PATH
         first: dict[str, object] = {}
-        if target.style is Style.OLD and given.get("props") != "false":
+        if target.style is PathStyle.OLD and given.get("props") != "false":
             first = self._properties(target) or {}
         if not lists:
-            lists_nothing = target.style is Style.OLD and not first
+            lists_nothing = target.style is PathStyle.OLD and not first
             return NO_PATH if lists_nothing else json_reply(first)
         asked = RequestOptions(sloppy_quorum=sloppy_quorum_of(given))
         prefix = given["prefix"].encode("utf-8", "surrogateescape") if "prefix" in given else None
         pages = self._buckets.keys(bucket, timeout_s, asked, prefix)
         if wanted == "true":
-            return await self._whole("keys", pages, first)
-        return Stream(JSON + VARY, _streamed("keys", pages, first, old=target.style is Style.OLD))
+            return await self._buffered_reply("keys", pages, first)
+        return Stream(
+            JSON + VARY, _stream_pages("keys", pages, first, old=target.style is PathStyle.OLD)
+        )
 
     async def buckets(
         self, request: HttpRequest, target: PathNames, query: str
@@ -197,16 +199,18 @@ class BucketHandlers:
             return json_reply({"buckets": []})
         pages = self._buckets.names(target.bucket_type, timeout_s)
         if wanted == "true":
-            return await self._whole("buckets", pages, {})
-        return Stream(JSON + VARY, _streamed("buckets", pages, {}, old=False))
+            return await self._buffered_reply("buckets", pages, {})
+        return Stream(JSON + VARY, _stream_pages("buckets", pages, {}, old=False))
 
-    async def _whole(
+    async def _buffered_reply(
         self, name: str, pages: AsyncIterator[list[bytes]], first: Mapping[str, object]
     ) -> HttpReply:
         try:
-            listed = await self.whole_lists.joined([*map(as_text, page)] async for page in pages)
+            listed = await self.buffered_lists.join_pages(
+                [*map(as_text, page)] async for page in pages
+            )
         except DynamoError as error:
-            return json_reply(failure(error))
+            return json_reply(listing_failure(error))
         head = json_bytes({**first, name: []}).removesuffix(b"]}")
         return HttpReply(200, JSON + VARY, b"%b%b]}" % (head, listed))
 
@@ -249,7 +253,7 @@ def _timeout_s(given: Mapping[str, str], otherwise_ms: int) -> float:
     return min(otherwise_ms if timeout_ms is None else timeout_ms, otherwise_ms) / 1000
 
 
-async def _streamed(
+async def _stream_pages(
     name: str, pages: AsyncIterator[list[bytes]], first: Mapping[str, object], *, old: bool
 ) -> AsyncGenerator[bytes, None]:
     if old:
@@ -258,12 +262,12 @@ async def _streamed(
         async for page in pages:
             yield json_bytes({name: [as_text(entry) for entry in page]})
     except DynamoError as error:
-        yield json_bytes(failure(error))
+        yield json_bytes(listing_failure(error))
         return
     yield json_bytes({name: []})
 
 
-def failure(error: DynamoError) -> Mapping[str, str]:
+def listing_failure(error: DynamoError) -> Mapping[str, str]:
     """The error of a list, in Riak's words where it has some, and the reason if it is known."""
     if isinstance(error, DeadlineExceeded):
         return {"error": "timeout"}

@@ -59,7 +59,7 @@ _Job = TypeVar("_Job")
 _Done = TypeVar("_Done")
 
 
-class _Kind(NamedTuple, Generic[_Item, _Job, _Done]):
+class _BulkKind(NamedTuple, Generic[_Item, _Job, _Done]):
     """The parts that differ between bulk get, put and delete.
 
     Attributes:
@@ -88,23 +88,23 @@ class BulkRequests:
 
     def get(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """Read many keys."""
-        kind = _Kind("GET", _GETS, Item, _name_of, self._api.objects.get_many, _show_found)
+        kind = _BulkKind("GET", _GETS, Item, _name_of, self._api.objects.get_many, _render_found)
         return self._answer(kind, request, target, parse_parameters(query))
 
     def put(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """Store many values."""
-        kind = _Kind("PUT", _PUTS, PutItem, _put_of, self._api.objects.put_many, _show_stored)
+        kind = _BulkKind("PUT", _PUTS, PutItem, _put_of, self._api.objects.put_many, _render_stored)
         return self._answer(kind, request, target, parse_parameters(query))
 
     def delete(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """Delete many keys."""
         run = self._api.objects.delete_many
-        kind = _Kind("DELETE", _DELETES, DeleteItem, _delete_of, run, _show_deleted)
+        kind = _BulkKind("DELETE", _DELETES, DeleteItem, _delete_of, run, _render_deleted)
         return self._answer(kind, request, target, parse_parameters(query))
 
     async def _answer(
         self,
-        kind: _Kind[_Item, _Job, _Done],
+        kind: _BulkKind[_Item, _Job, _Done],
         request: HttpRequest,
         target: PathNames,
         wanted: Parameters,
@@ -118,7 +118,9 @@ class BulkRequests:
         body = await self._bodies.read(request, within_s=timeout_s)
         if isinstance(body, HttpReply):
             return body
-        items = [kind.of_name(one) if isinstance(one, str) else one for one in _items(body, kind)]
+        items = [
+            kind.of_name(one) if isinstance(one, str) else one for one in _parse_items(body, kind)
+        ]
         results = [BulkResult(item.key, item.key_base64) for item in items]
         allowed, refusal = self._api.logins.check_rate(request.derived[credentials_in], len(items))
         failures: list[tuple[BulkResult, DynamoError]] = []
@@ -139,11 +141,11 @@ class BulkRequests:
             else:
                 kind.show(result, done)
         for result, failure in failures:
-            show_failure(self._api, result, failure, is_read=kind.method == "GET")
+            render_failure(self._api, result, failure, is_read=kind.method == "GET")
         return HttpReply(200, JSON + VARY, to_json(Results(len(failures), results)) + b"\n")
 
 
-def show_failure(api: Api, result: BulkResult, error: DynamoError, *, is_read: bool) -> None:
+def render_failure(api: Api, result: BulkResult, error: DynamoError, *, is_read: bool) -> None:
     """Fill in the result of a key that has failed."""
     if isinstance(error, QuorumError):
         api.cluster.explain_quorum_error(error)
@@ -174,7 +176,7 @@ def _is_for_one_key(request: HttpRequest, wanted: Parameters) -> bool:
     )
 
 
-def _items(body: bytes, kind: _Kind[_Item, _Job, _Done]) -> list[_Item | str]:
+def _parse_items(body: bytes, kind: _BulkKind[_Item, _Job, _Done]) -> list[_Item | str]:
     try:
         items = from_json(body, kind.decoder).keys
     except ValueError as error:
@@ -206,7 +208,7 @@ def _context_of(item: PutItem | DeleteItem) -> Context | None:
         raise BadRequest(f"context is not one that was read here: {error}") from None
 
 
-def _show_found(result: BulkResult, view: ObjectView) -> None:
+def _render_found(result: BulkResult, view: ObjectView) -> None:
     result.status = 404
     if view.values:
         result.context = view.context
@@ -218,13 +220,13 @@ def _show_found(result: BulkResult, view: ObjectView) -> None:
         result.primaries = 0
 
 
-def _show_stored(result: BulkResult, stored: PutResult) -> None:
+def _render_stored(result: BulkResult, stored: PutResult) -> None:
     result.status = 204
     if stored.left_ms is not None:
         result.ttl_s = stored.left_ms / 1000
 
 
-def _show_deleted(result: BulkResult, deleted: Deleted) -> None:
+def _render_deleted(result: BulkResult, deleted: Deleted) -> None:
     result.status = 204 if deleted.was_there else 404
     if deleted.is_from_stand_ins:
         result.primaries = 0

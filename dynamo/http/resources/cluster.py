@@ -39,14 +39,14 @@ class ClusterChanges:
         body = await self._bodies.read(request)
         if isinstance(body, HttpReply):
             return body
-        return _reply(await self._plans.plan(decoded(body, Changes)))
+        return _reply(await self._plans.plan(decode_json_body(body, Changes)))
 
     async def commit(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """Commit a plan, which starts its moves."""
         body = await self._bodies.read(request)
         if isinstance(body, HttpReply):
             return body
-        return _reply(await self._plans.commit(decoded(body, Commit).plan))
+        return _reply(await self._plans.commit(decode_json_body(body, Commit).plan))
 
     async def abort(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """Cancel the unfinished moves."""
@@ -61,7 +61,7 @@ class ClusterChanges:
         return _reply(await self._cluster.upgrade())
 
 
-def decoded(body: bytes, wanted: type[_T]) -> _T:
+def decode_json_body(body: bytes, wanted: type[_T]) -> _T:
     """Decode a JSON body into a struct. Raises `BadRequest` if it does not match."""
     try:
         return msgspec.json.decode(body, type=wanted)

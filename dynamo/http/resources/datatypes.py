@@ -21,8 +21,17 @@ from dynamo.http.datatype_json import parse_update
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.parameters import WHOLE_NUMBER, Parameters
 from dynamo.http.paths import PathNames
-from dynamo.http.render import DRAWN_BITS, drawn, location, quote, ttl_line
-from dynamo.http.reply import CHANGED, JSON, NOT_FOUND, PLAIN, VARY, HttpReply, by_stand_ins, text
+from dynamo.http.render import DRAWN_BITS, location, quote, random_name, ttl_line
+from dynamo.http.reply import (
+    CHANGED,
+    JSON,
+    NOT_FOUND,
+    PLAIN,
+    VARY,
+    HttpReply,
+    text,
+    with_stand_in_header,
+)
 from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.resources.members import continuation_of, members_in, require_members
 from dynamo.http.resources.objects import ObjectHandlers
@@ -43,28 +52,30 @@ class DatatypeHandlers:
 
     def __init__(self, api: Api, objects: ObjectHandlers, bodies: BodyReader) -> None:
         self._api = api
-        self._handled = objects.handled
+        self._run_handler = objects.run_handler
         self._bodies = bodies
 
     def read(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """GET or HEAD of a data type."""
-        return self._handled(partial(self._read, query), request, target, query, takes_ttl=False)
+        return self._run_handler(
+            partial(self._read, query), request, target, query, takes_ttl=False
+        )
 
     def update(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """POST of operations. If the path has no key, a random one is made."""
-        return self._handled(self._update, request, target, query)
+        return self._run_handler(self._update, request, target, query)
 
     def read_counter(
         self, request: HttpRequest, target: PathNames, query: str
     ) -> Awaitable[HttpReply]:
         """GET or HEAD of a counter of Riak 1.4."""
-        return self._handled(self._read_counter, request, target, query, takes_ttl=False)
+        return self._run_handler(self._read_counter, request, target, query, takes_ttl=False)
 
     def increment_counter(
         self, request: HttpRequest, target: PathNames, query: str
     ) -> Awaitable[HttpReply]:
         """POST to a counter of Riak 1.4."""
-        return self._handled(self._increment_counter, request, target, query)
+        return self._run_handler(self._increment_counter, request, target, query)
 
     async def _read(
         self,
@@ -74,35 +85,35 @@ class DatatypeHandlers:
         wanted: Parameters,
         trace: Trace | None,
     ) -> HttpReply:
-        kind = _kind_in(target, self._property(target, "datatype"))
+        kind = _kind_in(target, self._bucket_property(target, "datatype"))
         if isinstance(kind, HttpReply):
             # Riak answers 403, but clients of earlier releases expect 404 if the bucket type has no
             # datatype.
             return kind._replace(status=404) if kind.status == 403 else kind
         members = members_in(query) if kind in (Kind.SET, Kind.GSET, Kind.MAP) else EVERY_MEMBER
-        require_members(found := await self._found(target, wanted, trace, members))
-        reply = _shown(kind, found, wanted, is_part=members is not EVERY_MEMBER)
-        return by_stand_ins(reply) if found.is_from_stand_ins else reply
+        require_members(found := await self._fetch(target, wanted, trace, members))
+        reply = _json_reply(kind, found, wanted, is_part=members is not EVERY_MEMBER)
+        return with_stand_in_header(reply) if found.is_from_stand_ins else reply
 
     async def _update(
         self, request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
     ) -> HttpReply:
-        kind = _kind_in(target, self._property(target, "datatype"))
+        kind = _kind_in(target, self._bucket_property(target, "datatype"))
         if isinstance(kind, HttpReply):
             return kind
         if not request.derived[_is_json]:
             return _NOT_JSON
-        body = self._bodies.whole(request) or await self._bodies.read(request)
+        body = self._bodies.read_if_complete(request) or await self._bodies.read(request)
         if isinstance(body, HttpReply):
             return body
-        precision = self._property(target, "hll_precision")
+        precision = self._bucket_property(target, "hll_precision")
         update = parse_update(body, kind, precision if type(precision) is int else HLL_PRECISION)
         made = target
         if not target.key:
-            made = replace(target, key=drawn(self._api.random_bits(DRAWN_BITS)).encode())
+            made = replace(target, key=random_name(self._api.random_bits(DRAWN_BITS)).encode())
         found = await self._change(made, update, wanted, trace, returns=wanted.return_body)
         if wanted.return_body:
-            reply = _shown(kind, found, wanted)
+            reply = _json_reply(kind, found, wanted)
         else:
             reply = HttpReply(204, CHANGED.head + ttl_line(found.left_ms))
         if target.key:
@@ -112,14 +123,14 @@ class DatatypeHandlers:
     async def _read_counter(
         self, _request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
     ) -> HttpReply:
-        found = await self._found(target, wanted, trace)
-        reply = NOT_FOUND if found.content is None else _as_number(found)
-        return by_stand_ins(reply) if found.is_from_stand_ins else reply
+        found = await self._fetch(target, wanted, trace)
+        reply = NOT_FOUND if found.content is None else _number_reply(found)
+        return with_stand_in_header(reply) if found.is_from_stand_ins else reply
 
     async def _increment_counter(
         self, request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
     ) -> HttpReply:
-        if not self._property(target, "allow_mult"):
+        if not self._bucket_property(target, "allow_mult"):
             return _NO_SIBLINGS
         body = await self._bodies.read(request)
         if isinstance(body, HttpReply):
@@ -130,20 +141,20 @@ class DatatypeHandlers:
         update = Update((Increment(Kind.COUNTER, int(amount)),))
         found = await self._change(target, update, wanted, trace, returns=wanted.return_value)
         if wanted.return_value:
-            return _as_number(found)
+            return _number_reply(found)
         return HttpReply(204, PLAIN + ttl_line(found.left_ms))
 
-    def _property(self, target: PathNames, name: str) -> object:
+    def _bucket_property(self, target: PathNames, name: str) -> object:
         return self._api.buckets.properties(target.bucket_type, target.bucket).everything.get(name)
 
-    def _found(
+    def _fetch(
         self,
         target: PathNames,
         wanted: Parameters,
         trace: Trace | None,
         members: MemberQuery = EVERY_MEMBER,
     ) -> Awaitable[DatatypeView]:
-        key, timeout_s = Key(target.bucket_type, target.bucket, target.key), self._within_s(wanted)
+        key, timeout_s = Key(target.bucket_type, target.bucket, target.key), self._timeout_s(wanted)
         return self._api.datatypes.read(
             key, wanted.asked, timeout_s, trace, wanted.session, members
         )
@@ -157,12 +168,12 @@ class DatatypeHandlers:
         *,
         returns: bool,
     ) -> Awaitable[DatatypeView]:
-        key, timeout_s = Key(target.bucket_type, target.bucket, target.key), self._within_s(wanted)
+        key, timeout_s = Key(target.bucket_type, target.bucket, target.key), self._timeout_s(wanted)
         return self._api.datatypes.change(
             key, update, wanted.asked, timeout_s, trace, wanted.session, return_content=returns
         )
 
-    def _within_s(self, wanted: Parameters) -> float:
+    def _timeout_s(self, wanted: Parameters) -> float:
         """The timeout. For data types, unlike objects, Riak treats 0 as "use the default"."""
         usual_s = self._api.config.request_timeout_s
         return wanted.within_s(usual_s) if wanted.timeout_ms else usual_s
@@ -189,7 +200,7 @@ def _value_as(kind: Kind, found: DatatypeView) -> Shown:
     return (content.root if content and content.kind is kind else ContentNode()).shown(kind)
 
 
-def _shown(
+def _json_reply(
     kind: Kind, found: DatatypeView, wanted: Parameters, *, is_part: bool = False
 ) -> HttpReply:
     if found.content is None:
@@ -208,5 +219,5 @@ def _shown(
     return HttpReply(200, JSON + VARY + ttl_line(found.left_ms), to_json(said))
 
 
-def _as_number(found: DatatypeView) -> HttpReply:
+def _number_reply(found: DatatypeView) -> HttpReply:
     return HttpReply(200, PLAIN + ttl_line(found.left_ms), to_json(_value_as(Kind.COUNTER, found)))

@@ -37,7 +37,7 @@ _VERSIONS = re.compile(r"version=([^,;]*)")
 _VERSION = re.compile(r"[0-9]{1,3}(\.[0-9]{1,3}){0,2}", re.ASCII)
 
 
-class Metrics:
+class MetricsHandler:
     """The handler for `/metrics`."""
 
     def __init__(
@@ -66,7 +66,7 @@ class Metrics:
 
     def exposition(self, accept: str) -> HttpReply:
         """All metrics now, in the format that `accept` prefers."""
-        encode, content_type = choose_encoder(_legible(_best_first(accept)))
+        encode, content_type = choose_encoder(_valid_accept_header(_best_first(accept)))
         head = f"Content-Type: {content_type}\r\nVary: Accept\r\n"
         return HttpReply(200, head, encode(self._registry))
 
@@ -87,7 +87,7 @@ def _best_first(accept: str) -> str:
     return ",".join(entries)
 
 
-def _legible(accept: str) -> str:
+def _valid_accept_header(accept: str) -> str:
     """The header, or "" if a version in it is malformed: the library raises an error then."""
     if all(_VERSION.fullmatch(version.strip()) for version in _VERSIONS.findall(accept)):
         return accept
@@ -105,11 +105,11 @@ class _NodeCollector(Collector):
     def collect(self) -> Iterator[MetricFamily]:
         yield InfoMetricFamily(PREFIX + "node", "which node this is", {"node": self._node_id})
         for metric in self._metrics:
-            yield _family(metric)
-        yield from _of_cluster(self.health)
+            yield _metric_family(metric)
+        yield from _cluster_metrics(self.health)
 
 
-def _of_cluster(health: Health | None) -> Iterator[MetricFamily]:
+def _cluster_metrics(health: Health | None) -> Iterator[MetricFamily]:
     yield GaugeMetricFamily(
         PREFIX + "verdict",
         "the verdict of `dynamo status`: 0 ok, 1 warn, 2 bad, 3 this node has none",
@@ -130,7 +130,7 @@ def _of_cluster(health: Health | None) -> Iterator[MetricFamily]:
     yield versions
 
 
-def _family(metric: Metric) -> MetricFamily:
+def _metric_family(metric: Metric) -> MetricFamily:
     name = PREFIX + metric.name
     if isinstance(metric, Count):
         return CounterMetricFamily(name, metric.help, value=metric.read())
@@ -138,10 +138,10 @@ def _family(metric: Metric) -> MetricFamily:
         return GaugeMetricFamily(name, metric.help, value=metric.read())
     buckets = metric.read()
     return HistogramMetricFamily(
-        name, metric.help, buckets=_labelled(buckets), sum_value=buckets.total
+        name, metric.help, buckets=_labelled_buckets(buckets), sum_value=buckets.total
     )
 
 
-def _labelled(buckets: HistogramBuckets) -> list[tuple[str, float]]:
+def _labelled_buckets(buckets: HistogramBuckets) -> list[tuple[str, float]]:
     bounded = [(str(float(bound)), float(values)) for bound, values in buckets.up_to]
     return [*bounded, ("+Inf", float(buckets.values))]

@@ -18,13 +18,13 @@ from dynamo.http.negotiation import (
     charset_admitted,
     form_for,
     has_read_conditions,
-    unmet,
+    precondition_status,
     wanted_range,
 )
 from dynamo.http.parameters import Parameters
 from dynamo.http.paths import PathNames
-from dynamo.http.pending import rendered
-from dynamo.http.render import DRAWN_BITS, drawn, ttl_line, vtag
+from dynamo.http.pending import render_when_done
+from dynamo.http.render import DRAWN_BITS, random_name, ttl_line, vtag
 from dynamo.http.reply import (
     NO_PATH,
     NOT_ACCEPTABLE,
@@ -34,14 +34,14 @@ from dynamo.http.reply import (
     VARY,
     VARY_SIBLINGS,
     HttpReply,
-    by_stand_ins,
+    with_stand_in_header,
 )
 from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.resources.object_view import (
     context_line,
-    current_of,
-    lone_lines,
+    resource_state_of,
     siblings_reply,
+    single_value_lines,
     with_datatype_rendered,
 )
 
@@ -63,21 +63,21 @@ class ObjectReads:
             api.buckets.properties(target.bucket_type, target.bucket).read_quorum(wanted.asked)
         timeout_s = wanted.within_s(api.config.request_timeout_s)
         work = api.objects.get(key, wanted.asked, timeout_s, trace, wanted.session)
-        return rendered(work, partial(self._answer, request, target, wanted))
+        return render_when_done(work, partial(self._answer, request, target, wanted))
 
     def _answer(
         self, request: HttpRequest, target: PathNames, wanted: Parameters, view: ObjectView
     ) -> HttpReply:
-        reply = self._shown(request, target, wanted, view)
-        return by_stand_ins(reply) if view.is_from_stand_ins else reply
+        reply = self._render(request, target, wanted, view)
+        return with_stand_in_header(reply) if view.is_from_stand_ins else reply
 
-    def _shown(
+    def _render(
         self, request: HttpRequest, target: PathNames, wanted: Parameters, view: ObjectView
     ) -> HttpReply:
         if not view.values:
             return NOT_FOUND
         if not view.exists:
-            return _deleted(view)
+            return _deleted_reply(view)
         if view.content is not None:
             view = with_datatype_rendered(view)
         if wanted.vtag is not None:
@@ -93,8 +93,8 @@ class ObjectReads:
     def _read_one(self, request: HttpRequest, target: PathNames, view: ObjectView) -> HttpReply:
         value = view.values[0][1]
         vary = "" if value.content_encoding else VARY
-        head = lone_lines(view, target) + vary
-        if request.derived[_takes_any_value]:
+        head = single_value_lines(view, target) + vary
+        if request.derived[_accepts_any_value]:
             return HttpReply(200, head, value.body)
         headers = request.headers
         form = form_for(headers, (value.content_type,), has_encoding=bool(value.content_encoding))
@@ -102,10 +102,12 @@ class ObjectReads:
         if form is None or not charset_admitted(charset, value.content_type):
             return NOT_ACCEPTABLE
         if has_read_conditions(headers) and (
-            refusal := self._unmet_read(request, view, vary + ttl_line(value.left_ms(view.now_ms)))
+            refusal := self._precondition_reply(
+                request, view, vary + ttl_line(value.left_ms(view.now_ms))
+            )
         ):
             return refusal
-        part = byte_range(wanted_range(headers, current_of(view).tag), len(value.body))
+        part = byte_range(wanted_range(headers, resource_state_of(view).tag), len(value.body))
         if part is None or request.method != "GET":  # RFC 9110, 14.2
             return HttpReply(200, head, value.body)
         start, end = part
@@ -118,13 +120,17 @@ class ObjectReads:
         form = form_for(request.headers, _TEXT_OR_PARTS)
         if form is None:
             return NOT_ACCEPTABLE
-        if refusal := self._unmet_read(request, view, VARY_SIBLINGS):
+        if refusal := self._precondition_reply(request, view, VARY_SIBLINGS):
             return refusal
-        return siblings_reply(view, target, form, self._drawn())
+        return siblings_reply(view, target, form, self._random_boundary())
 
-    def _unmet_read(self, request: HttpRequest, view: ObjectView, vary: str) -> HttpReply | None:
-        current = current_of(view)
-        status = unmet(request.headers, current, now_ms=self._api.wall_ms(), reading=True)
+    def _precondition_reply(
+        self, request: HttpRequest, view: ObjectView, vary: str
+    ) -> HttpReply | None:
+        current = resource_state_of(view)
+        status = precondition_status(
+            request.headers, current, now_ms=self._api.wall_ms(), reading=True
+        )
         if status is None:
             return None
         if status == NOT_MODIFIED:
@@ -132,15 +138,15 @@ class ObjectReads:
             return HttpReply(NOT_MODIFIED, f'ETag: "{tag}"\r\n{vary}')
         return PRECONDITION_FAILED
 
-    def _drawn(self) -> str:
-        return drawn(self._api.random_bits(DRAWN_BITS))
+    def _random_boundary(self) -> str:
+        return random_name(self._api.random_bits(DRAWN_BITS))
 
 
-def _takes_any_value(headers: Headers) -> bool:
+def _accepts_any_value(headers: Headers) -> bool:
     """Whether a read has no condition, range or `Accept` restriction to check."""
     return accepts_anything(headers) and not has_read_conditions(headers) and "Range" not in headers
 
 
-def _deleted(view: ObjectView) -> HttpReply:
+def _deleted_reply(view: ObjectView) -> HttpReply:
     why = "X-Dynamo-Expired: true\r\n" if view.expired else ""
     return NOT_FOUND._replace(head=f"{PLAIN}X-Riak-Deleted: true\r\n{why}{context_line(view)}")

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from dynamo.api.views import ObjectView
 from dynamo.core.datatypes.as_objects import rendered
-from dynamo.http.negotiation import Current
+from dynamo.http.negotiation import ResourceState
 from dynamo.http.paths import PathNames
 from dynamo.http.render import (
     http_date,
@@ -40,16 +40,16 @@ def with_datatype_rendered(view: ObjectView) -> ObjectView:
     return replace(view, values=values)
 
 
-def current_of(view: ObjectView) -> Current:
+def resource_state_of(view: ObjectView) -> ResourceState:
     """What conditions are checked against: the one value, or all siblings together."""
     if not view.exists:
-        return Current(False, "", 0)
+        return ResourceState(False, "", 0)
     if len(view.values) == 1:
         dot, value = view.values[0]
-        return Current(True, vtag(dot), value.modified_at_ms)
+        return ResourceState(True, vtag(dot), value.modified_at_ms)
     newest_ms = max(value.modified_at_ms for _, value in view.values)
     # The ETag includes the expired count, since expiry changes the answer but not the context.
-    return Current(True, siblings_tag(view.context + bytes(view.expired)), newest_ms)
+    return ResourceState(True, siblings_tag(view.context + bytes(view.expired)), newest_ms)
 
 
 def siblings_reply(view: ObjectView, target: PathNames, form: str, boundary: str) -> HttpReply:
@@ -61,7 +61,7 @@ def siblings_reply(view: ObjectView, target: PathNames, form: str, boundary: str
         form: `text/plain` for their tags, `multipart/mixed` for the whole values.
         boundary: between the parts of `multipart/mixed`.
     """
-    current = current_of(view)
+    current = resource_state_of(view)
     lines = version_lines(view, current.tag, current.modified_at_ms) + VARY_SIBLINGS
     if form == "text/plain":
         return HttpReply(300, PLAIN + lines, siblings_text(dot for dot, _ in view.values))
@@ -83,7 +83,7 @@ def version_lines(view: ObjectView, tag: str, modified_at_ms: int) -> str:
     return f'{context_line(view)}ETag: "{tag}"\r\nLast-Modified: {date}\r\n'
 
 
-def lone_lines(view: ObjectView, target: PathNames) -> str:
+def single_value_lines(view: ObjectView, target: PathNames) -> str:
     """All header lines of a single value."""
     dot, value = view.values[0]
     lines = value_lines(value, target) + version_lines(view, vtag(dot), value.modified_at_ms)

@@ -12,11 +12,11 @@ from dynamo.api.objects import ConditionFailed, PutResult, Trace
 from dynamo.api.views import ObjectView
 from dynamo.core.ids import Key
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.negotiation import choose, form_for, guards_write, unmet
+from dynamo.http.negotiation import choose, form_for, guards_write, precondition_status
 from dynamo.http.parameters import Parameters
 from dynamo.http.paths import PathNames
 from dynamo.http.pending import PendingReply
-from dynamo.http.render import DRAWN_BITS, drawn, location, ttl_line
+from dynamo.http.render import DRAWN_BITS, location, random_name, ttl_line
 from dynamo.http.reply import (
     CONFLICT,
     DELETED,
@@ -25,24 +25,24 @@ from dynamo.http.reply import (
     PRECONDITION_FAILED,
     VARY,
     HttpReply,
-    at_once,
-    by_stand_ins,
+    as_awaitable,
     text,
+    with_stand_in_header,
 )
 from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.resources.object_view import (
-    current_of,
-    lone_lines,
+    resource_state_of,
     siblings_reply,
+    single_value_lines,
     with_datatype_rendered,
 )
 from dynamo.http.value_headers import (
     IF_NOT_MODIFIED,
-    Described,
+    ValueHeaders,
     context_of,
-    describe,
     is_media_type,
     links_of,
+    parse_value_headers,
 )
 
 _PARTS_OR_TEXT = ("multipart/mixed", "text/plain")
@@ -55,15 +55,15 @@ class _PutHeaders(msgspec.Struct, frozen=True):
         stored: the answer, unless the client asks for more.
     """
 
-    described: Described
+    described: ValueHeaders
     is_acceptable: bool
     has_media_type: bool
     stored: HttpReply
 
 
-def _storing(headers: Headers) -> _PutHeaders:
+def _parse_put_headers(headers: Headers) -> _PutHeaders:
     content_type = headers["Content-Type"]
-    described = describe(headers, content_type)
+    described = parse_value_headers(headers, content_type)
     form = form_for(headers, (content_type,), has_encoding=bool(described.content_encoding))
     stored = HttpReply(204, f"Content-Type: {described.content_type}\r\n{VARY}")
     return _PutHeaders(described, form is not None, is_media_type(content_type), stored)
@@ -80,19 +80,19 @@ class ObjectWrites:
         self, request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
     ) -> Awaitable[HttpReply]:
         """PUT or POST of an object. If the path has no key, a random one is made."""
-        api, storing = self._api, request.derived[_storing]
+        api, storing = self._api, request.derived[_parse_put_headers]
         described = storing.described
         links = links_of([described.link_line], target) if described.link_line else ()
         context = context_of(request.headers)
         # Riak refuses a wrong type or quorum before it looks at anything else.
         api.buckets.properties(target.bucket_type, target.bucket).write_quorum(wanted.asked)
         if not storing.is_acceptable:
-            return at_once(NOT_ACCEPTABLE)
+            return as_awaitable(NOT_ACCEPTABLE)
 
         def put(body: bytes | HttpReply, timeout_s: float) -> Awaitable[HttpReply]:
             if isinstance(body, HttpReply):
-                return at_once(body)
-            at = target if target.key else replace(target, key=self._drawn().encode())
+                return as_awaitable(body)
+            at = target if target.key else replace(target, key=self._random_name().encode())
             key_request = api.objects.put(
                 Key(at.bucket_type, at.bucket, at.key),
                 described.value(body, links, api.wall_ms()),
@@ -110,7 +110,7 @@ class ObjectWrites:
             bool(target.key) and request.method in request.derived[_conditional_methods]
         )
         is_ready = storing.has_media_type and not has_conditions
-        if is_ready and (body := self._bodies.whole(request)) is not None:
+        if is_ready and (body := self._bodies.read_if_complete(request)) is not None:
             return put(body, timeout_s)
 
         async def later(timeout_s: float) -> HttpReply:
@@ -125,7 +125,7 @@ class ObjectWrites:
                 return text(
                     415, f'"{media_type}" is not a valid media type for the Content-type header.\n'
                 )
-            return await put(*await self._body(request, wanted, timeout_s))
+            return await put(*await self._read_body(request, wanted, timeout_s))
 
         return later(timeout_s)
 
@@ -134,9 +134,9 @@ class ObjectWrites:
     ) -> HttpReply:
         view, left_ms = stored
         reply = (
-            request.derived[_storing].stored
+            request.derived[_parse_put_headers].stored
             if view is None
-            else self._stored(request, target, view)
+            else self._returnbody_reply(request, target, view)
         )
         if left_ms is not None and "\nX-Dynamo-TTL:" not in reply.head:
             reply = reply._replace(head=reply.head + ttl_line(left_ms))
@@ -144,14 +144,16 @@ class ObjectWrites:
             return reply
         return reply._replace(status=201, head=f"Location: {location(target)}\r\n{reply.head}")
 
-    def _stored(self, request: HttpRequest, target: PathNames, view: ObjectView) -> HttpReply:
+    def _returnbody_reply(
+        self, request: HttpRequest, target: PathNames, view: ObjectView
+    ) -> HttpReply:
         """The answer to a write with `returnbody`: the same as a read would get afterwards."""
         view = with_datatype_rendered(view)
         if len(view.values) > 1:
             form = choose(request.headers.get("Accept"), _PARTS_OR_TEXT) or "text/plain"
-            return siblings_reply(view, target, form, self._drawn())
+            return siblings_reply(view, target, form, self._random_name())
         value = view.values[0][1]
-        head = lone_lines(view, target) + VARY
+        head = single_value_lines(view, target) + VARY
         return HttpReply(200 if value.body else 204, head, value.body)
 
     async def touch(
@@ -185,7 +187,7 @@ class ObjectWrites:
         )
         if deleted.was_there:
             return DELETED
-        return by_stand_ins(NOT_FOUND) if deleted.is_from_stand_ins else NOT_FOUND
+        return with_stand_in_header(NOT_FOUND) if deleted.is_from_stand_ins else NOT_FOUND
 
     async def _check_conditions(
         self,
@@ -199,8 +201,8 @@ class ObjectWrites:
         key, now_ms = Key(target.bucket_type, target.bucket, target.key), self._api.wall_ms
 
         def holds(view: ObjectView) -> bool:
-            return not _is_modified(request, view) and not unmet(
-                request.headers, current_of(view), now_ms=now_ms(), reading=False
+            return not _is_modified(request, view) and not precondition_status(
+                request.headers, resource_state_of(view), now_ms=now_ms(), reading=False
             )
 
         try:
@@ -209,9 +211,9 @@ class ObjectWrites:
             )
         except ConditionFailed as failed:
             refusal = CONFLICT if _is_modified(request, failed.view) else PRECONDITION_FAILED
-            return by_stand_ins(refusal) if failed.view.is_from_stand_ins else refusal, 0.0
+            return with_stand_in_header(refusal) if failed.view.is_from_stand_ins else refusal, 0.0
 
-    async def _body(
+    async def _read_body(
         self, request: HttpRequest, wanted: Parameters, timeout_s: float
     ) -> tuple[bytes | HttpReply, float]:
         """The body, and the time left; the client's own timeout runs while the body arrives."""
@@ -223,8 +225,8 @@ class ObjectWrites:
         # With 0 s left the coordinator refuses the write.
         return body, max(deadline_s - clock_s(), 0.0)
 
-    def _drawn(self) -> str:
-        return drawn(self._api.random_bits(DRAWN_BITS))
+    def _random_name(self) -> str:
+        return random_name(self._api.random_bits(DRAWN_BITS))
 
 
 def _conditional_methods(headers: Headers) -> tuple[str, ...]:

@@ -25,7 +25,7 @@ from dynamo.errors import DynamoError
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.parameters import NO_PARAMETERS, Parameters, parse_parameters
 from dynamo.http.paths import PathNames
-from dynamo.http.reply import HttpReply, at_once, receipt_line, text
+from dynamo.http.reply import HttpReply, as_awaitable, receipt_line, text
 from dynamo.http.request import HttpRequest
 from dynamo.http.resources.object_reads import ObjectReads
 from dynamo.http.resources.object_writes import ObjectWrites
@@ -47,23 +47,23 @@ class ObjectHandlers:
 
     def read(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """GET or HEAD of an object."""
-        return self.handled(self._reads.read, request, target, query, takes_ttl=False)
+        return self.run_handler(self._reads.read, request, target, query, takes_ttl=False)
 
     def store(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """PUT or POST of an object. If the path has no key, a random one is made."""
         if not request.headers.get("Content-Type"):
-            return at_once(_MISSING_CONTENT_TYPE)
-        return self.handled(self._writes.store, request, target, query)
+            return as_awaitable(_MISSING_CONTENT_TYPE)
+        return self.run_handler(self._writes.store, request, target, query)
 
     def delete(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """DELETE of an object."""
-        return self.handled(self._writes.delete, request, target, query, takes_ttl=False)
+        return self.run_handler(self._writes.delete, request, target, query, takes_ttl=False)
 
     def touch(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """POST to the path `touch` of an object."""
-        return self.handled(self._writes.touch, request, target, query)
+        return self.run_handler(self._writes.touch, request, target, query)
 
-    def handled(
+    def run_handler(
         self,
         handle: Handle,
         request: HttpRequest,
@@ -78,14 +78,14 @@ class ObjectHandlers:
             if not takes_ttl:
                 wanted.check_without_ttl()
         if SESSION in request.headers:
-            handle = partial(self._in_session, handle)
+            handle = partial(self._run_in_session, handle)
         if REQUEST_ID in request.headers:
-            handle = partial(self._identified, handle)
+            handle = partial(self._run_with_request_id, handle)
         if wanted.trace:
-            return self._traced(handle, request, target, wanted)
+            return self._run_traced(handle, request, target, wanted)
         return handle(request, target, wanted, None)
 
-    async def _in_session(
+    async def _run_in_session(
         self,
         handle: Handle,
         request: HttpRequest,
@@ -98,7 +98,7 @@ class ObjectHandlers:
         reply = await handle(request, target, replace(wanted, session=session), trace)
         return reply._replace(head=f"{reply.head}{SESSION}: {session.token()}\r\n")
 
-    def _identified(
+    def _run_with_request_id(
         self,
         handle: Handle,
         request: HttpRequest,
@@ -113,7 +113,7 @@ class ObjectHandlers:
             request.headers[REQUEST_ID], request.method, key, answer
         )
 
-    async def _traced(
+    async def _run_traced(
         self, handle: Handle, request: HttpRequest, target: PathNames, wanted: Parameters
     ) -> HttpReply:
         """Call `handle`, wait for the receipt, and add it to the answer or to the error."""

@@ -24,7 +24,13 @@ from dynamo.http.reply import (
     text,
 )
 from dynamo.http.request import HttpRequest
-from dynamo.http.resources.buckets import KEYS_TIMEOUT_MS, WholeLists, as_text, failure, json_bytes
+from dynamo.http.resources.buckets import (
+    KEYS_TIMEOUT_MS,
+    BufferedLists,
+    as_text,
+    json_bytes,
+    listing_failure,
+)
 
 _BOUNDARY: Final = "PartsOfTheResultsOfAQuery"
 """A fixed multipart boundary is safe, because the JSON parts contain no line break."""
@@ -36,33 +42,37 @@ _END: Final = f"\r\n--{_BOUNDARY}--\r\n".encode()
 _TIMED_OUT: Final = HttpReply(503, PLAIN + VARY + RETRY, b"request timed out\n")
 
 
-class _Results:
+class _ResultRenderer:
     """Renders the pages of one query."""
 
     def __init__(self, query: RangeQuery, wanted: int | None, *, with_terms: bool) -> None:
         self.name = "results" if with_terms else "keys"
         self._query = query
-        self._left = wanted
-        self._last = b""
+        self._rows_left = wanted
+        self._last_row = b""
 
-    def of(self, rows: list[bytes]) -> list[object]:
-        field, self._last = self._query.field, rows[-1]
-        self._left = self._left and self._left - len(rows)
+    def render(self, rows: list[bytes]) -> list[object]:
+        field, self._last_row = self._query.field, rows[-1]
+        self._rows_left = self._rows_left and self._rows_left - len(rows)
         if self.name == "keys":
             return [as_text(name_in(field, row)) for row in rows]
         return [{as_text(term_in(field, row)): as_text(name_in(field, row))} for row in rows]
 
-    def ending(self) -> dict[str, str]:
+    def final_fields(self) -> dict[str, str]:
         """A full page has a continuation even if nothing follows; Riak's clients rely on that."""
-        return {"continuation": self._query.continuation(self._last)} if self._left == 0 else {}
+        return (
+            {"continuation": self._query.continuation(self._last_row)}
+            if self._rows_left == 0
+            else {}
+        )
 
 
 class QueryHandlers:
     """Handler for the paths of indexes."""
 
-    def __init__(self, api: Api, whole_lists: WholeLists) -> None:
+    def __init__(self, api: Api, whole_lists: BufferedLists) -> None:
         self._api = api
-        self._whole_lists = whole_lists
+        self._buffered_lists = whole_lists
 
     async def query(
         self, request: HttpRequest, target: PathNames, query: str
@@ -72,8 +82,8 @@ class QueryHandlers:
         if not self._api.buckets.exists(bucket):
             return NO_PATH
         try:
-            wanted, with_terms = _wanted(given), _flag("return_terms", given)
-            _flag("pagination_sort", given)  # results are always in order
+            wanted, with_terms = _parse_max_results(given), _parse_flag("return_terms", given)
+            _parse_flag("pagination_sort", given)  # results are always in order
         except BadRequest as error:
             return text(400, str(error))  # Riak ends these texts without a line break
         asked = of_terms(bucket, target.field, target.key, target.last or target.key)
@@ -83,35 +93,37 @@ class QueryHandlers:
         pattern = None if regex is None else regex.encode("utf-8", "surrogateescape")
         pages = self._api.queries.rows(bucket, asked, _timeout_s(given), wanted, pattern)
         with_terms = with_terms and bool(target.last) and asked.field != KEYS
-        results = _Results(asked, wanted, with_terms=with_terms)
+        results = _ResultRenderer(asked, wanted, with_terms=with_terms)
         if given.get("stream") == "true":
-            return Stream(_MULTIPART + VARY, _streamed(pages, results))
+            return Stream(_MULTIPART + VARY, _stream_pages(pages, results))
         if form_for(request.headers, ("application/json",)) is None:
             return NOT_ACCEPTABLE
         try:
             async with aclosing(pages):
-                listed = await self._whole_lists.joined(results.of(page) async for page in pages)
+                listed = await self._buffered_lists.join_pages(
+                    results.render(page) async for page in pages
+                )
         except DeadlineExceeded:
             return _TIMED_OUT
-        ending = json_bytes(results.ending())[1:-1]
+        ending = json_bytes(results.final_fields())[1:-1]
         body = b'{"%b":[%b]%b}' % (results.name.encode(), listed, ending and b"," + ending)
         return HttpReply(200, JSON + VARY, body)
 
 
-async def _streamed(
-    pages: AsyncGenerator[list[bytes], None], results: _Results
+async def _stream_pages(
+    pages: AsyncGenerator[list[bytes], None], results: _ResultRenderer
 ) -> AsyncGenerator[bytes, None]:
     try:
         async with aclosing(pages):
             async for page in pages:
-                yield _PART + json_bytes({results.name: results.of(page)})
-        last: Mapping[str, str] = results.ending()
+                yield _PART + json_bytes({results.name: results.render(page)})
+        last: Mapping[str, str] = results.final_fields()
     except DynamoError as error:
-        last = failure(error)
+        last = listing_failure(error)
     yield _PART + json_bytes(last) + _END if last else _END
 
 
-def _wanted(given: Mapping[str, str]) -> int | None:
+def _parse_max_results(given: Mapping[str, str]) -> int | None:
     value = given.get("max_results", "all")
     if value == "all":
         return None
@@ -122,7 +134,7 @@ def _wanted(given: Mapping[str, str]) -> int | None:
     raise BadRequest(f'Invalid "max_results". {value} is not a positive integer')
 
 
-def _flag(name: str, given: Mapping[str, str]) -> bool:
+def _parse_flag(name: str, given: Mapping[str, str]) -> bool:
     value = given.get(name, "false")
     if value.lower() not in ("true", "false"):
         raise BadRequest(f'Invalid "{name}". "{value}" is not a boolean')

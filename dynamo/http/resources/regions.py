@@ -15,7 +15,7 @@ from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import JSON, VARY, HttpReply
 from dynamo.http.request import HttpRequest
-from dynamo.http.resources.cluster import decoded
+from dynamo.http.resources.cluster import decode_json_body
 
 _T = TypeVar("_T")
 
@@ -27,12 +27,12 @@ class RegionRequests:
         self._regions = regions = api.regions
         self._logins = api.logins
         self._bodies = bodies
-        self.card = self._posting(Naming, regions.card)
-        self.add = self._posting(Card, regions.add)
-        self.turn = self._posting(Turn, regions.turn)
-        self.share = self._posting(Sharing, regions.share)
-        self.channels = self._posting(ChannelSharing, regions.share_channels)
-        self.wait = self._posting(Awaited, regions.wait)
+        self.card = self._post_handler(Naming, regions.card)
+        self.add = self._post_handler(Card, regions.add)
+        self.set_state = self._post_handler(Turn, regions.turn)
+        self.share = self._post_handler(Sharing, regions.share)
+        self.channels = self._post_handler(ChannelSharing, regions.share_channels)
+        self.wait = self._post_handler(Awaited, regions.wait)
 
     async def status(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of all regions and shares."""
@@ -46,13 +46,13 @@ class RegionRequests:
             report = report.without_keys()
         return HttpReply(200, JSON + VARY, encode_report(report))
 
-    def _posting(
+    def _post_handler(
         self, kind: type[_T], apply: Callable[[_T], Awaitable[object]]
     ) -> Callable[[HttpRequest, PathNames, str], Awaitable[HttpReply]]:
         async def post(request: HttpRequest, target: PathNames, query: str) -> HttpReply:
             body = await self._bodies.read(request)
             if isinstance(body, HttpReply):
                 return body
-            return self._reply(request, await apply(decoded(body, kind)))
+            return self._reply(request, await apply(decode_json_body(body, kind)))
 
         return post

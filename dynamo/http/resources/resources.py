@@ -17,7 +17,7 @@ from dynamo.http.resources.bulk import BulkRequests
 from dynamo.http.resources.cluster import ClusterChanges
 from dynamo.http.resources.datatypes import OPERATIONS_BYTES_MAX, DatatypeHandlers
 from dynamo.http.resources.dumps import DumpRequests
-from dynamo.http.resources.metrics import Metrics
+from dynamo.http.resources.metrics import MetricsHandler
 from dynamo.http.resources.objects import ObjectHandlers
 from dynamo.http.resources.queries import QueryHandlers
 from dynamo.http.resources.regions import RegionRequests
@@ -58,13 +58,15 @@ class Resources:
             api, BodyReader(body_bytes_max=bulk.BYTES_MAX, reading_bytes_max=api.memory_bytes_max)
         )
         self.buckets = BucketHandlers(api, small_bodies)
-        self.queries = QueryHandlers(api, self.buckets.whole_lists)
+        self.queries = QueryHandlers(api, self.buckets.buffered_lists)
         self.types = BucketTypeHandlers(api, small_bodies)
         self.cluster = ClusterChanges(api, small_bodies)
         statistics = api.admin.statistics
         statistics.add(metrics)
         self.info = ServerInfo(api.admin, api.readiness, description)
-        self.metrics = Metrics(statistics.metrics, api.config.node_id, api.admin.health_if_known)
+        self.metrics = MetricsHandler(
+            statistics.metrics, api.config.node_id, api.admin.health_if_known
+        )
         self.users = UserRequests(api, small_bodies)
         self.regions = RegionRequests(api, small_bodies)
         self.dumps = DumpRequests(api, small_bodies)

@@ -9,7 +9,7 @@ from dynamo.errors import BadRequest, NotReady
 from dynamo.http.negotiation import form_for
 from dynamo.http.parameters import parse_query
 from dynamo.http.paths import PathNames
-from dynamo.http.reply import HTML, JSON, NOT_ACCEPTABLE, PLAIN, VARY, HttpReply, page
+from dynamo.http.reply import HTML, JSON, NOT_ACCEPTABLE, PLAIN, VARY, HttpReply, html_page
 from dynamo.http.request import HttpRequest
 from dynamo.http.resources.buckets import json_bytes
 
@@ -60,7 +60,7 @@ class ServerInfo:
         """GET of the list of resources. A browser that opens it is led to the console."""
         # `Accept` cannot identify a browser: Java's HTTP client also asks for HTML first.
         if request.headers.get("Upgrade-Insecure-Requests") is not None:
-            return page(303, "Location: console\r\n")
+            return html_page(303, "Location: console\r\n")
         form = form_for(request.headers, ("text/html", "application/json"))
         head = _RESOURCE_LINKS + "Vary: Accept\r\n"
         if form == "text/html":

@@ -32,7 +32,7 @@ from dynamo.http.parameters import Parameters, parse_parameters
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import CHANGED, JSON, NOT_FOUND, VARY, HttpReply
 from dynamo.http.request import HttpRequest
-from dynamo.http.resources.bulk import show_failure
+from dynamo.http.resources.bulk import render_failure
 from dynamo.http.resources.dumps import MEDIA_TYPE
 from dynamo.http.resources.members import continuation_of, members_in, require_members
 
@@ -70,7 +70,7 @@ class TransferRequests:
 
     async def read(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of a Redis key, byte for byte."""
-        wanted, timeout_s = self._parsed(target, query)
+        wanted, timeout_s = self._parse_query(target, query)
         key = Key(target.bucket_type, target.bucket, target.key)
         found = await self._api.datatypes.read(
             key, wanted.asked, timeout_s, query=members_in(query)
@@ -89,7 +89,7 @@ class TransferRequests:
 
     async def store(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """POST of a page of Redis keys. Each key's value and expiry are written atomically."""
-        api, (wanted, timeout_s) = self._api, self._parsed(target, query)
+        api, (wanted, timeout_s) = self._api, self._parse_query(target, query)
         body = await self._bodies.read(request)
         if isinstance(body, HttpReply):
             return body
@@ -110,7 +110,7 @@ class TransferRequests:
         done += [refusal] * (len(keys) - allowed) if refusal else []
         for result, write, outcome in zip(results, writes, done, strict=True):
             if isinstance(outcome, DynamoError):
-                show_failure(api, result, outcome, is_read=False)
+                render_failure(api, result, outcome, is_read=False)
             else:
                 result.status = 204 if write.replaces or outcome[0].number else 412
         failed = sum(result.error is not None for result in results)
@@ -118,7 +118,7 @@ class TransferRequests:
 
     async def edit(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """POST of one change to a Redis key."""
-        wanted, timeout_s = self._parsed(target, query)
+        wanted, timeout_s = self._parse_query(target, query)
         key = Key(target.bucket_type, target.bucket, target.key)
         body = await self._bodies.read(request)
         if isinstance(body, HttpReply):
@@ -135,7 +135,7 @@ class TransferRequests:
             raise NotPresent("there is no such key, field, member or element")
         return CHANGED
 
-    def _parsed(self, target: PathNames, query: str) -> tuple[Parameters, float]:
+    def _parse_query(self, target: PathNames, query: str) -> tuple[Parameters, float]:
         wanted = parse_parameters(query)
         wanted.check_without_ttl()
         if not self._is_database(target):

@@ -12,7 +12,7 @@ from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import JSON, VARY, HttpReply
 from dynamo.http.request import HttpRequest
-from dynamo.http.resources.cluster import decoded
+from dynamo.http.resources.cluster import decode_json_body
 
 
 class UserRequests:
@@ -42,21 +42,21 @@ class UserRequests:
 
     async def read(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of one user."""
-        return _reply(self._users.one(_name(target)))
+        return _reply(self._users.one(_user_name(target)))
 
     async def create(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """PUT of a new user."""
-        return await self._with_body(request, target, self._users.create)
+        return await self._apply_body(request, target, self._users.create)
 
     async def change(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """POST of changes of a user."""
-        return await self._with_body(request, target, self._users.change)
+        return await self._apply_body(request, target, self._users.change)
 
     async def remove(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """DELETE of a user."""
-        return _reply(await self._users.remove(_name(target)))
+        return _reply(await self._users.remove(_user_name(target)))
 
-    async def _with_body(
+    async def _apply_body(
         self,
         request: HttpRequest,
         target: PathNames,
@@ -65,10 +65,10 @@ class UserRequests:
         body = await self._bodies.read(request)
         if isinstance(body, HttpReply):
             return body
-        return _reply(await apply(_name(target), decoded(body, UserChange)))
+        return _reply(await apply(_user_name(target), decode_json_body(body, UserChange)))
 
 
-def _name(target: PathNames) -> str:
+def _user_name(target: PathNames) -> str:
     return target.key.decode("utf-8", "replace")
 
 

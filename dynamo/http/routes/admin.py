@@ -12,14 +12,14 @@ from dynamo.http.openapi.answers import (
     WITH_BODY,
     Answers,
     answer,
-    done,
-    in_json,
+    empty_response,
     json_of,
-    shared,
+    json_response,
+    response_ref,
 )
 from dynamo.http.openapi.parts import Json
-from dynamo.http.resources.admin import sending, sending_of_key
-from dynamo.http.routes.route import HttpRoute, reported
+from dynamo.http.resources.admin import key_report_handler, report_handler
+from dynamo.http.routes.route import HttpRoute, report_responses
 
 _OF_CLUSTER: Final = {
     "health": ("Health", "Read the verdict on the cluster, and the state of each node"),
@@ -43,7 +43,7 @@ _KEYS: Final = {
 
 _HINTS_WAITED: Final[Answers] = {
     **WHEN_WRITING,
-    "200": in_json("All of them are gone.", "HintsWaited"),
+    "200": json_response("All of them are gone.", "HintsWaited"),
     "503": answer(
         "Some hints are left, or the node cannot answer now.",
         {**json_of("HintsWaited"), **TEXT_BODY},
@@ -54,23 +54,23 @@ _HINTS_WAITED: Final[Answers] = {
 
 def routes() -> Iterator[HttpRoute]:
     """The routes."""
-    yield from _reports()
-    yield from map(_of_cluster, _OF_CLUSTER)
+    yield from _report_routes()
+    yield from map(_cluster_report_route, _OF_CLUSTER)
     for form, key in _KEYS.items():
-        yield from _of_key(form, key)
-    yield from _changes()
+        yield from _key_report_routes(form, key)
+    yield from _cluster_change_routes()
 
 
-def _reports() -> Iterator[HttpRoute]:
+def _report_routes() -> Iterator[HttpRoute]:
     def own(path: str, schema: str, said: str, make: Callable[[Admin], object]) -> HttpRoute:
         return HttpRoute(
             "GET",
             f"/admin/{path}",
-            lambda on: sending(partial(make, on.reports)),
+            lambda on: report_handler(partial(make, on.reports)),
             f"read{schema.removesuffix('Table')}",
             said,
-            reported(schema),
-            needs=_needs(path),
+            report_responses(schema),
+            needs=_required_permissions(path),
             before_join=path != "placement",
         )
 
@@ -101,75 +101,75 @@ def _reports() -> Iterator[HttpRoute]:
         lambda on: on.admin.divergence,
         "readDivergence",
         "Compare the replicas of all partitions.",
-        reported("Divergence"),
+        report_responses("Divergence"),
         ("keys_max", "timeout"),
-        needs=_needs("divergence"),
+        needs=_required_permissions("divergence"),
     )
 
 
-def _needs(report: str) -> tuple[Permission, ...]:
+def _required_permissions(report: str) -> tuple[Permission, ...]:
     if report == "placement":  # needs only a login, since clients read it to route requests
         return ()
     names_keys = report in ("traffic", "divergence", "tombstones", "each/tombstones")
     return (Permission.OBSERVE, Permission.LIST_KEYS) if names_keys else (Permission.OBSERVE,)
 
 
-def _of_cluster(name: str) -> HttpRoute:
+def _cluster_report_route(name: str) -> HttpRoute:
     schema, said = _OF_CLUSTER[name]
     if name in FRESH_S:
         said += f"; callers share an answer for up to {FRESH_S[name]:g} s"
     return HttpRoute(
         "GET",
         f"/admin/{name}",
-        lambda on: sending(on.reports.cluster_reports[name]),
+        lambda on: report_handler(on.reports.cluster_reports[name]),
         f"poll{schema}",
         f"{said}.",
-        reported(schema),
-        needs=_needs(name),
+        report_responses(schema),
+        needs=_required_permissions(name),
     )
 
 
-def _of_key(form: str, key: str) -> Iterator[HttpRoute]:
-    unknown = {"404": shared("UnknownType")}
+def _key_report_routes(form: str, key: str) -> Iterator[HttpRoute]:
+    unknown = {"404": response_ref("UnknownType")}
     yield HttpRoute(
         "GET",
         f"/admin/locate/{key}",
-        lambda on: sending_of_key(on.reports.locate),
+        lambda on: key_report_handler(on.reports.locate),
         f"locate{form}",
         "Read where a key lives: partition, primaries, stand-ins.",
-        {**reported("Place"), **unknown},
+        {**report_responses("Place"), **unknown},
         needs=(Permission.GET_PREFLIST,),
         before_join=True,
     )
     yield HttpRoute(
         "GET",
         f"/admin/local/{key}",
-        lambda on: sending_of_key(on.reports.local_copy),
+        lambda on: key_report_handler(on.reports.local_copy),
         f"readLocal{form}",
         "Read the asked node's own copy of a key, and its hints for it.",
-        reported("Held"),
+        report_responses("Held"),
         needs=(Permission.OBSERVE, Permission.GET),
         before_join=True,
     )
     yield HttpRoute(
         "GET",
         f"/admin/copies/{key}",
-        lambda on: sending_of_key(on.reports.copies),
+        lambda on: key_report_handler(on.reports.copies),
         f"readCopies{form}",
         "Read all copies of a key side by side, and their merge; nothing is repaired.",
-        {**reported("KeyCopies"), **unknown},
+        {**report_responses("KeyCopies"), **unknown},
         needs=(Permission.OBSERVE, Permission.GET),
     )
 
 
-def _changes() -> Iterator[HttpRoute]:
+def _cluster_change_routes() -> Iterator[HttpRoute]:
     yield HttpRoute(
         "DELETE",
         "/admin/members/{node}",
         lambda on: on.admin.remove,
         "removeMember",
         "Remove a node from the cluster for good; others take over its partitions.",
-        {**WHEN_WRITING, "204": done("It is removed.")},
+        {**WHEN_WRITING, "204": empty_response("It is removed.")},
         ("force",),
         needs=(Permission.OPERATE,),
     )
@@ -179,7 +179,7 @@ def _changes() -> Iterator[HttpRoute]:
         lambda on: on.cluster.status,
         "readCluster",
         "Read how far the current move is.",
-        reported("MoveStatus"),
+        report_responses("MoveStatus"),
         needs=(Permission.OBSERVE,),
     )
     yield HttpRoute(
@@ -188,9 +188,9 @@ def _changes() -> Iterator[HttpRoute]:
         lambda on: on.cluster.plan,
         "planChanges",
         "Plan changes of the members; nothing happens yet. Refused if they would cost data.",
-        {**WITH_BODY, "200": in_json("What the changes would do.", "Preview")},
+        {**WITH_BODY, "200": json_response("What the changes would do.", "Preview")},
         needs=(Permission.OPERATE,),
-        body=_body("Changes"),
+        body=_request_body("Changes"),
     )
     yield HttpRoute(
         "POST",
@@ -198,9 +198,9 @@ def _changes() -> Iterator[HttpRoute]:
         lambda on: on.cluster.commit,
         "commitPlan",
         "Begin a plan; refused if the members have changed since.",
-        {**WITH_BODY, "200": in_json("The plan has begun.", "Preview")},
+        {**WITH_BODY, "200": json_response("The plan has begun.", "Preview")},
         needs=(Permission.OPERATE,),
-        body=_body("Commit"),
+        body=_request_body("Commit"),
     )
     yield HttpRoute(
         "POST",
@@ -208,7 +208,7 @@ def _changes() -> Iterator[HttpRoute]:
         lambda on: on.cluster.abort,
         "abortMove",
         "Give up the current move; partitions that have moved stay where they are.",
-        {**WHEN_WRITING, "200": in_json("The cluster afterwards.", "MoveStatus")},
+        {**WHEN_WRITING, "200": json_response("The cluster afterwards.", "MoveStatus")},
         needs=(Permission.OPERATE,),
     )
     yield HttpRoute(
@@ -217,7 +217,7 @@ def _changes() -> Iterator[HttpRoute]:
         lambda on: on.cluster.check_upgrade,
         "checkUpgrade",
         "Read the level of the cluster, and which nodes keep it from a higher one.",
-        reported("UpgradeStatus"),
+        report_responses("UpgradeStatus"),
         needs=(Permission.OBSERVE,),
     )
     yield HttpRoute(
@@ -228,7 +228,7 @@ def _changes() -> Iterator[HttpRoute]:
         "Raise the level of the cluster; older versions cannot run afterwards.",
         {
             **WHEN_WRITING,
-            "200": in_json("The cluster has the highest level.", "UpgradeStatus"),
+            "200": json_response("The cluster has the highest level.", "UpgradeStatus"),
             "409": answer(
                 "A node is down or too old.", TEXT_BODY, ("X-Dynamo-Acks", "X-Dynamo-Definite")
             ),
@@ -237,5 +237,5 @@ def _changes() -> Iterator[HttpRoute]:
     )
 
 
-def _body(schema: str) -> Json:
+def _request_body(schema: str) -> Json:
     return {"required": True, "content": json_of(schema)}

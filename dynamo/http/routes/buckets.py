@@ -12,27 +12,27 @@ from dynamo.http.openapi.answers import (
     Answers,
     answer,
     bodies,
-    done,
-    in_json,
+    empty_response,
     json_of,
-    shared,
+    json_response,
+    response_ref,
 )
 from dynamo.http.openapi.parts import Json
-from dynamo.http.routes.route import BUCKETS, HttpRoute, reported
+from dynamo.http.routes.route import BUCKETS, HttpRoute, report_responses
 
 _CHANGES: Final[Json] = {"required": True, "content": json_of("ChangedProperties")}
 _SHOWN: Final[Answers] = {
     **WITH_FORMS,
-    "200": in_json("All properties.", "ShownProperties"),
-    "404": shared("NoPath"),
+    "200": json_response("All properties.", "ShownProperties"),
+    "404": response_ref("NoPath"),
 }
 _CHANGED: Final[Answers] = {
     **WITH_BODY,
-    "204": done("The properties are changed here, and soon on all nodes."),
+    "204": empty_response("The properties are changed here, and soon on all nodes."),
     "400": answer(
         "What is wrong with the properties.", {**TEXT_BODY, **json_of("Reasons")}, ("Vary",)
     ),
-    "415": shared("NotUnderstood"),
+    "415": response_ref("NotUnderstood"),
 }
 
 
@@ -40,7 +40,7 @@ def routes() -> Iterator[HttpRoute]:
     """The routes."""
     for style, buckets in (("", "/buckets"), ("Typed", "/types/{bucket_type}/buckets")):
         yield _list_buckets(style, buckets)
-        yield from _of_bucket(style, f"{buckets}/{{bucket}}")
+        yield from _bucket_routes(style, f"{buckets}/{{bucket}}")
     yield _list_buckets("Old", "/riak")
     yield HttpRoute(
         "GET",
@@ -48,15 +48,15 @@ def routes() -> Iterator[HttpRoute]:
         lambda on: on.buckets.keys,
         "readOldBucket",
         "Read the properties of a bucket, and list its keys if that is asked for.",
-        _listed("KeyList"),
+        _list_responses("KeyList"),
         ("keys", "prefix", "props", "timeout"),
         needs=(Permission.GET_BUCKET,),
         tag=BUCKETS,
     )
-    yield _change("/riak/{bucket}", "changeOldBucketProperties")
-    yield _read("/types/{bucket_type}/props", "readTypeProperties", "a bucket type")
-    yield _change("/types/{bucket_type}/props", "changeTypeProperties")
-    yield from _of_types("/admin/bucket-types")
+    yield _change_route("/riak/{bucket}", "changeOldBucketProperties")
+    yield _read_route("/types/{bucket_type}/props", "readTypeProperties", "a bucket type")
+    yield _change_route("/types/{bucket_type}/props", "changeTypeProperties")
+    yield from _type_routes("/admin/bucket-types")
 
 
 def _list_buckets(style: str, path: str) -> HttpRoute:
@@ -66,21 +66,21 @@ def _list_buckets(style: str, path: str) -> HttpRoute:
         lambda on: on.buckets.buckets,
         f"list{style}Buckets",
         "List the buckets that hold keys; without `buckets` the list is empty.",
-        _listed("BucketList"),
+        _list_responses("BucketList"),
         ("buckets", "timeout"),
         needs=(Permission.LIST_BUCKETS,),
         tag=BUCKETS,
     )
 
 
-def _of_bucket(style: str, bucket: str) -> Iterator[HttpRoute]:
+def _bucket_routes(style: str, bucket: str) -> Iterator[HttpRoute]:
     yield HttpRoute(
         "GET",
         f"{bucket}/keys",
         lambda on: on.buckets.keys,
         f"list{style}Keys",
         "List the keys of a bucket; without `keys` the answer is an empty object.",
-        _listed("KeyList"),
+        _list_responses("KeyList"),
         ("keys", "prefix", "sloppy_quorum", "timeout"),
         needs=(Permission.LIST_KEYS,),
         tag=BUCKETS,
@@ -91,7 +91,11 @@ def _of_bucket(style: str, bucket: str) -> Iterator[HttpRoute]:
         lambda on: on.buckets.count,
         f"count{style}Keys",
         "Count the keys of a bucket exactly, which reads all of it.",
-        {**WITH_FORMS, "200": in_json("The number.", "KeyTotal"), "404": shared("NoPath")},
+        {
+            **WITH_FORMS,
+            "200": json_response("The number.", "KeyTotal"),
+            "404": response_ref("NoPath"),
+        },
         needs=(Permission.LIST_KEYS,),
         tag=BUCKETS,
     )
@@ -103,40 +107,46 @@ def _of_bucket(style: str, bucket: str) -> Iterator[HttpRoute]:
         "Remove all keys of a bucket, in all regions that share it. Its properties stay.",
         {
             **WHEN_WRITING,
-            "204": done("No earlier key shows any more. The space is freed in the background."),
-            "404": shared("NoPath"),
-            "409": shared("LevelTooLow"),
+            "204": empty_response(
+                "No earlier key shows any more. The space is freed in the background."
+            ),
+            "404": response_ref("NoPath"),
+            "409": response_ref("LevelTooLow"),
         },
         needs=(Permission.LIST_KEYS, Permission.DELETE),
         tag=BUCKETS,
     )
     index = f"{bucket}/index/{{field}}/{{term}}"
-    yield _query(index, f"query{style}Term", "Find the keys that have a term in an index.")
+    yield _query_route(index, f"query{style}Term", "Find the keys that have a term in an index.")
     said = "Find the keys by a range of terms; both ends belong to it."
-    yield _query(f"{index}/{{last_term}}", f"query{style}Range", said)
-    yield _read(f"{bucket}/props", f"read{style}BucketProperties", "a bucket")
-    yield _change(f"{bucket}/props", f"change{style}BucketProperties")
+    yield _query_route(f"{index}/{{last_term}}", f"query{style}Range", said)
+    yield _read_route(f"{bucket}/props", f"read{style}BucketProperties", "a bucket")
+    yield _change_route(f"{bucket}/props", f"change{style}BucketProperties")
     yield HttpRoute(
         "DELETE",
         f"{bucket}/props",
         lambda on: on.buckets.reset_properties,
         f"reset{style}BucketProperties",
         "Reset a bucket to the properties of its type.",
-        {**WHEN_WRITING, "204": done("The bucket is reset."), "404": shared("NoPath")},
+        {
+            **WHEN_WRITING,
+            "204": empty_response("The bucket is reset."),
+            "404": response_ref("NoPath"),
+        },
         needs=(Permission.SET_BUCKET,),
         tag=BUCKETS,
     )
 
 
-def _of_types(types: str) -> Iterator[HttpRoute]:
-    one, unknown = f"{types}/{{bucket_type}}", {"404": shared("UnknownType")}
+def _type_routes(types: str) -> Iterator[HttpRoute]:
+    one, unknown = f"{types}/{{bucket_type}}", {"404": response_ref("UnknownType")}
     yield HttpRoute(
         "GET",
         types,
         lambda on: on.types.list,
         "listTypes",
         "List all bucket types.",
-        reported("TypeList"),
+        report_responses("TypeList"),
         needs=(Permission.GET_BUCKET_TYPE,),
     )
     yield HttpRoute(
@@ -145,7 +155,7 @@ def _of_types(types: str) -> Iterator[HttpRoute]:
         lambda on: on.types.status,
         "readTypeStatus",
         "Read state and properties of a bucket type.",
-        {**reported("TypeStatus"), **unknown},
+        {**report_responses("TypeStatus"), **unknown},
         needs=(Permission.GET_BUCKET_TYPE,),
     )
     yield HttpRoute(
@@ -154,7 +164,7 @@ def _of_types(types: str) -> Iterator[HttpRoute]:
         lambda on: on.types.create,
         "createType",
         "Create a bucket type, or replace one that is not active.",
-        {**WITH_BODY, "204": done("It is created; activate it before use.")},
+        {**WITH_BODY, "204": empty_response("It is created; activate it before use.")},
         needs=(Permission.SET_BUCKET_TYPE,),
         body=_CHANGES,
     )
@@ -164,12 +174,12 @@ def _of_types(types: str) -> Iterator[HttpRoute]:
         lambda on: on.types.activate,
         "activateType",
         "Activate a bucket type; refused until every node knows it.",
-        {**WHEN_WRITING, "200": in_json("It is active.", "TypeActivated"), **unknown},
+        {**WHEN_WRITING, "200": json_response("It is active.", "TypeActivated"), **unknown},
         needs=(Permission.SET_BUCKET_TYPE,),
     )
 
 
-def _query(path: str, name: str, description: str) -> HttpRoute:
+def _query_route(path: str, name: str, description: str) -> HttpRoute:
     forms = {**json_of("QueryResults"), **bodies(multipart_mixed="Text")}
     return HttpRoute(
         "GET",
@@ -182,8 +192,8 @@ def _query(path: str, name: str, description: str) -> HttpRoute:
             "200": answer(
                 "The results; a stream has such an object in each part.", forms, ("Vary",)
             ),
-            "404": shared("NoPath"),
-            "409": shared("LevelTooLow"),
+            "404": response_ref("NoPath"),
+            "409": response_ref("LevelTooLow"),
         },
         (
             *("max_results", "continuation", "return_terms", "term_regex"),
@@ -194,7 +204,7 @@ def _query(path: str, name: str, description: str) -> HttpRoute:
     )
 
 
-def _read(path: str, name: str, of: str) -> HttpRoute:
+def _read_route(path: str, name: str, of: str) -> HttpRoute:
     said = f"Read the properties of {of}."
     return HttpRoute(
         "GET",
@@ -208,7 +218,7 @@ def _read(path: str, name: str, of: str) -> HttpRoute:
     )
 
 
-def _change(path: str, name: str) -> HttpRoute:
+def _change_route(path: str, name: str) -> HttpRoute:
     return HttpRoute(
         "PUT",
         path,
@@ -222,9 +232,9 @@ def _change(path: str, name: str) -> HttpRoute:
     )
 
 
-def _listed(schema: str) -> Answers:
+def _list_responses(schema: str) -> Answers:
     return {
         **WITH_FORMS,
-        "200": in_json("The list; a stream is a run of such objects.", schema),
-        "404": shared("NoPath"),
+        "200": json_response("The list; a stream is a run of such objects.", schema),
+        "404": response_ref("NoPath"),
     }

@@ -5,7 +5,7 @@ from typing import Final
 
 from dynamo.core.bulk import KEYS_MAX
 from dynamo.core.users.permissions import Permission
-from dynamo.http.openapi.answers import WITH_BODY, Answers, in_json, json_of, shared
+from dynamo.http.openapi.answers import WITH_BODY, Answers, json_of, json_response, response_ref
 from dynamo.http.openapi.parameters import EXPIRING, READING, WRITING
 from dynamo.http.openapi.parts import Json
 from dynamo.http.routes.route import OBJECTS, HttpRoute
@@ -15,8 +15,8 @@ _ANY: Final = ("n_val", "sloppy_quorum", "timeout")
 
 _ANSWERS: Final[Answers] = {
     **WITH_BODY,
-    "200": in_json("A result for each key, also for those that failed.", "BulkResults"),
-    "404": shared("UnknownType"),
+    "200": json_response("A result for each key, also for those that failed.", "BulkResults"),
+    "404": response_ref("UnknownType"),
 }
 
 

@@ -16,7 +16,7 @@ from dynamo.http.openapi.answers import (
     answer,
     bodies,
     json_of,
-    shared,
+    response_ref,
 )
 from dynamo.http.openapi.parameters import ANY_OBJECT, EXPIRING, READING, WRITING
 from dynamo.http.routes.route import DATATYPES, HttpRoute
@@ -36,10 +36,10 @@ _NO_KEY: Final = answer(
     {**json_of("MissingDatatype"), **TEXT_BODY},
     _HEADERS,
 )
-_WHEN_READING: Final[Answers] = {**ALWAYS, "400": shared("BadRead")}
+_WHEN_READING: Final[Answers] = {**ALWAYS, "400": response_ref("BadRead")}
 _ANY_DATATYPE: Final[Answers] = {
     "301": answer("The default bucket type has only counters.", TEXT_BODY, ("Location",)),
-    "409": shared("LevelTooLow"),
+    "409": response_ref("LevelTooLow"),
 }
 _UPDATED: Final[Answers] = {
     **WITH_BODY,
@@ -112,7 +112,7 @@ def routes() -> Iterator[HttpRoute]:
             **_WHEN_READING,
             "200": _NUMBER,
             "404": answer("The key is missing, deleted or expired.", TEXT_BODY, _HEADERS),
-            "409": shared("LevelTooLow"),
+            "409": response_ref("LevelTooLow"),
         },
         _READING,
         needs=(Permission.GET,),

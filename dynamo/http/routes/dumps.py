@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from dynamo.core.users.permissions import Permission
-from dynamo.http.openapi.answers import WITH_BODY, Answers, answer, shared
+from dynamo.http.openapi.answers import WITH_BODY, Answers, answer, response_ref
 from dynamo.http.openapi.parts import Json
 from dynamo.http.resources.dumps import MEDIA_TYPE
 from dynamo.http.routes.route import HttpRoute
@@ -22,7 +22,7 @@ _BODY: Final[Json] = {"required": True, "content": BINARY}
 
 def _answers(description: str) -> Answers:
     done = answer(description, BINARY, ("Vary",))
-    return {**WITH_BODY, "200": done, "404": shared("UnknownType")}
+    return {**WITH_BODY, "200": done, "404": response_ref("UnknownType")}
 
 
 def routes() -> Iterator[HttpRoute]:
@@ -53,7 +53,7 @@ def routes() -> Iterator[HttpRoute]:
         lambda on: on.dumps.prepare,
         "prepareRestore",
         "Make the bucket types and properties of a dump.",
-        {**_answers("What was made, and what differs."), "409": shared("LevelTooLow")},
+        {**_answers("What was made, and what differs."), "409": response_ref("LevelTooLow")},
         needs=_RESTORES,
         body=_BODY,
     )

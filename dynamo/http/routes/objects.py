@@ -20,8 +20,8 @@ from dynamo.http.openapi.answers import (
     Answers,
     answer,
     bodies,
-    in_json,
-    shared,
+    json_response,
+    response_ref,
 )
 from dynamo.http.openapi.parameters import (
     ANY_OBJECT,
@@ -44,30 +44,30 @@ _SEVERAL: Final = answer(
 _READ: Final[Answers] = {
     **WITH_FORMS,
     "200": _ONE,
-    "400": shared("BadRead"),  # Riak has no fixed content type for one of these errors
+    "400": response_ref("BadRead"),  # Riak has no fixed content type for one of these errors
     "206": answer(
         "The part that was asked for.", ANY, (*VERSION, "Content-Range", "Accept-Ranges")
     ),
     "300": _SEVERAL,
     "304": answer("The client has it already.", None, ("ETag", "Vary", TTL, PRIMARIES, *OF_OBJECT)),
-    "404": shared("NotFound"),
-    "409": shared("LevelTooLow"),
-    "412": shared("ConditionFailed"),
+    "404": response_ref("NotFound"),
+    "409": response_ref("LevelTooLow"),
+    "412": response_ref("ConditionFailed"),
 }
 _DELETED: Final[Answers] = {
     **WHEN_WRITING,
     "204": answer("A tombstone is stored.", None, ("Vary", *OF_OBJECT)),
-    "400": shared("BadDelete"),
-    "404": shared("NotFound"),
-    "409": shared("LevelTooLow"),
-    "412": shared("ConditionFailed"),
+    "400": response_ref("BadDelete"),
+    "404": response_ref("NotFound"),
+    "409": response_ref("LevelTooLow"),
+    "412": response_ref("ConditionFailed"),
 }
 
 _TOUCHED: Final[Answers] = {
     **WHEN_WRITING,
     "204": answer("The value has its new expiry.", None, (TTL, *OF_OBJECT)),
-    "404": shared("NotFound"),
-    "409": shared("LevelTooLow"),
+    "404": response_ref("NotFound"),
+    "409": response_ref("LevelTooLow"),
 }
 
 _STORING: Final = (*WRITING, *ANY_OBJECT, *EXPIRING, "returnbody", VCLOCK, *DESCRIBING)
@@ -81,9 +81,9 @@ _VALUE: Final[Json] = {
 }
 _WITH_VALUE: Final[Answers] = {
     **WITH_BODY,
-    "404": shared("UnknownType"),
-    "406": shared("NotAcceptable"),
-    "409": shared("LevelTooLow"),
+    "404": response_ref("UnknownType"),
+    "406": response_ref("NotAcceptable"),
+    "409": response_ref("LevelTooLow"),
     "415": answer("`Content-Type` is no media type.", TEXT_BODY),
 }
 _DRAWN: Final[Answers] = {
@@ -96,8 +96,8 @@ _DRAWN: Final[Answers] = {
 }
 _PREFERRED: Final[Answers] = {
     **WITH_FORMS,
-    "200": in_json("The list.", "PreferenceList"),
-    "404": shared("UnknownType"),
+    "200": json_response("The list.", "PreferenceList"),
+    "404": response_ref("UnknownType"),
 }
 
 _KEYS: Final = {
@@ -111,7 +111,7 @@ _KEYS: Final = {
 def routes() -> Iterator[HttpRoute]:
     """The routes."""
     for style, keys in _KEYS.items():
-        yield from _at_key(style, f"{keys}/{{key}}")
+        yield from _key_routes(style, f"{keys}/{{key}}")
         yield HttpRoute(
             "POST",
             keys,
@@ -149,8 +149,8 @@ def routes() -> Iterator[HttpRoute]:
             )
 
 
-def _at_key(style: str, path: str) -> Iterator[HttpRoute]:
-    stored, common = _stored(style, path), (*ANY_OBJECT, *CONDITIONS, EPOCH)
+def _key_routes(style: str, path: str) -> Iterator[HttpRoute]:
+    stored, common = _write_responses(style, path), (*ANY_OBJECT, *CONDITIONS, EPOCH)
     yield HttpRoute(
         "GET",
         path,
@@ -180,7 +180,7 @@ def _at_key(style: str, path: str) -> Iterator[HttpRoute]:
         lambda on: on.objects.store,
         f"store{style}Object",
         "Store an object; with a context it supersedes what that covers, and nothing else.",
-        {**stored, "409": shared("NotUnmodified")},
+        {**stored, "409": response_ref("NotUnmodified")},
         (*_STORING, *common, IF_NOT_MODIFIED),
         needs=(Permission.PUT,),
         tag=OBJECTS,
@@ -199,7 +199,7 @@ def _at_key(style: str, path: str) -> Iterator[HttpRoute]:
     )
 
 
-def _stored(style: str, path: str) -> Answers:
+def _write_responses(style: str, path: str) -> Answers:
     same = {name: f"$request.path.{name}" for name in names_in(path)}
     follow = {
         "readIt": {"operationId": f"read{style}Object", "parameters": same},
@@ -212,5 +212,5 @@ def _stored(style: str, path: str) -> Answers:
             "It is stored; or `returnbody` shows a value without bytes.", None, VERSION, follow
         ),
         "300": _SEVERAL,
-        "412": shared("ConditionFailed"),
+        "412": response_ref("ConditionFailed"),
     }

@@ -5,8 +5,8 @@ from operator import attrgetter
 from typing import Final
 
 from dynamo.core.users.permissions import Permission
-from dynamo.http.openapi.answers import TEXT_BODY, WITH_BODY, answer, in_json, json_of
-from dynamo.http.routes.route import HttpRoute, reported
+from dynamo.http.openapi.answers import TEXT_BODY, WITH_BODY, answer, json_of, json_response
+from dynamo.http.routes.route import HttpRoute, report_responses
 
 _POSTS: Final = {
     "card": ("makeCard", "Naming", "Make the card of this region; the first call names it."),
@@ -27,12 +27,12 @@ def routes() -> Iterator[HttpRoute]:
         lambda on: on.regions.status,
         "readRegions",
         "Read how far the other regions are behind, and what is shared with them.",
-        reported("Regions"),
+        report_responses("Regions"),
         needs=(Permission.OBSERVE,),
     )
     too_low = answer("The level is too low.", TEXT_BODY, ("X-Dynamo-Acks", "X-Dynamo-Definite"))
     for end, (name, body, description) in _POSTS.items():
-        done = in_json("It is done.", "Card" if end == "card" else "Regions")
+        done = json_response("It is done.", "Card" if end == "card" else "Regions")
         yield HttpRoute(
             "POST",
             f"/admin/regions/{end}",

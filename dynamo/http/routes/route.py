@@ -5,7 +5,7 @@ from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
 from dynamo.core.users.permissions import Permission
-from dynamo.http.openapi.answers import ALWAYS, Answers, in_json, shared, with_empty
+from dynamo.http.openapi.answers import ALWAYS, Answers, json_response, response_ref, without_bodies
 from dynamo.http.openapi.parameters import references
 from dynamo.http.openapi.parts import Json
 from dynamo.http.parameters import parse_query
@@ -34,10 +34,10 @@ _SHOWING: Final = {
 """Parameters that make an answer show more, and the permission that this needs."""
 
 _REFUSED: Final[Answers] = {
-    "401": shared("NotLoggedIn"),
-    "414": shared("UriTooLong"),
-    "426": shared("NeedsTls"),
-    "429": shared("TooManyRequests"),
+    "401": response_ref("NotLoggedIn"),
+    "414": response_ref("UriTooLong"),
+    "426": response_ref("NeedsTls"),
+    "429": response_ref("TooManyRequests"),
 }
 
 
@@ -101,7 +101,7 @@ class HttpRoute:
         name, description, answers = self.name, self.description, {**_REFUSED, **self.answers}
         if method == "HEAD":
             name, description = f"{name}Head", f"{description} Headers only."
-            answers = {**with_empty(answers)}
+            answers = {**without_bodies(answers)}
         said: dict[str, object] = {
             "tags": [self.tag],
             "operationId": name,
@@ -122,6 +122,6 @@ def names_in(path: str) -> list[str]:
     return [part[1:-1] for part in path.split("/") if part.startswith("{")]
 
 
-def reported(schema: str) -> Answers:
+def report_responses(schema: str) -> Answers:
     """The answers of a report under `/admin`."""
-    return {**ALWAYS, "200": in_json("As the asked node knows it.", schema)}
+    return {**ALWAYS, "200": json_response("As the asked node knows it.", schema)}

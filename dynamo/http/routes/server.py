@@ -12,10 +12,10 @@ from dynamo.http.openapi.answers import (
     Answers,
     answer,
     bodies,
-    in_json,
     json_of,
+    json_response,
 )
-from dynamo.http.openapi.parts import named
+from dynamo.http.openapi.parts import schema_ref
 from dynamo.http.resources.console import console_file, console_page
 from dynamo.http.routes.route import SERVER, HttpRoute
 
@@ -26,7 +26,7 @@ _RESOURCES: Final[Answers] = {
 }
 _METRICS: Final = answer(
     "All figures, in the text format or as OpenMetrics.",
-    {**TEXT_BODY, "application/openmetrics-text": {"schema": named("Text")}},
+    {**TEXT_BODY, "application/openmetrics-text": {"schema": schema_ref("Text")}},
     ("Vary",),
 )
 _FILE: Final[Answers] = {
@@ -100,7 +100,7 @@ def routes() -> Iterator[HttpRoute]:
         lambda on: on.info.description,
         "readDescription",
         "Read this description.",
-        {**WITH_FORMS, "200": in_json("An OpenAPI 3.1 document.", "Description")},
+        {**WITH_FORMS, "200": json_response("An OpenAPI 3.1 document.", "Description")},
         needs=None,
         tag=SERVER,
         before_join=True,

@@ -10,12 +10,12 @@ from dynamo.http.openapi.answers import (
     TEXT_BODY,
     WITH_BODY,
     answer,
-    done,
-    in_json,
-    shared,
+    empty_response,
+    json_response,
+    response_ref,
 )
 from dynamo.http.openapi.parameters import READING, WRITING
-from dynamo.http.openapi.parts import FLAG, TEXT, WHOLE, of, record
+from dynamo.http.openapi.parts import FLAG, TEXT, WHOLE, record, schema_of
 from dynamo.http.routes.dumps import BINARY
 from dynamo.http.routes.route import BUCKETS, DATATYPES, HttpRoute
 
@@ -25,27 +25,27 @@ _ANY: Final = ("n_val", "sloppy_quorum", "timeout")
 _LIMITS: Final = record(
     "The limits.",
     {
-        "object_bytes_max": of("The node's setting.", WHOLE),
-        "siblings_max": of("The node's setting.", WHOLE),
-        "siblings_bytes_max": of("The node's setting.", WHOLE),
-        "level": of("The cluster's level.", WHOLE),
-        "is_redis_database": of("Whether Redis clients use the bucket.", FLAG),
-        "members_max": of("Of one hash, set, sorted set, list or map.", WHOLE),
-        "time_ms": of("The cluster's time.", WHOLE),
+        "object_bytes_max": schema_of("The node's setting.", WHOLE),
+        "siblings_max": schema_of("The node's setting.", WHOLE),
+        "siblings_bytes_max": schema_of("The node's setting.", WHOLE),
+        "level": schema_of("The cluster's level.", WHOLE),
+        "is_redis_database": schema_of("Whether Redis clients use the bucket.", FLAG),
+        "members_max": schema_of("Of one hash, set, sorted set, list or map.", WHOLE),
+        "time_ms": schema_of("The cluster's time.", WHOLE),
     },
 )
 
 _EDIT: Final = record(
     "One of these, or `field` with `set`, or `member` with `score`.",
     {},
-    set=of("The text of a string that exists, or of `field`.", TEXT),
-    field=of("A field of a hash; without `set` it is removed.", TEXT),
-    add=of("A new member of a set.", TEXT),
-    remove=of("A member to remove.", TEXT),
-    member=of("A member of a sorted set; without `score` it is removed.", TEXT),
-    score=of("The score of `member`.", {"type": "number"}),
-    append=of("A new element for the end of a list.", TEXT),
-    element=of("An element of a list; the first equal one is removed.", TEXT),
+    set=schema_of("The text of a string that exists, or of `field`.", TEXT),
+    field=schema_of("A field of a hash; without `set` it is removed.", TEXT),
+    add=schema_of("A new member of a set.", TEXT),
+    remove=schema_of("A member to remove.", TEXT),
+    member=schema_of("A member of a sorted set; without `score` it is removed.", TEXT),
+    score=schema_of("The score of `member`.", {"type": "number"}),
+    append=schema_of("A new element for the end of a list.", TEXT),
+    element=schema_of("An element of a list; the first equal one is removed.", TEXT),
 )
 
 
@@ -63,7 +63,7 @@ def routes() -> Iterator[HttpRoute]:
                 "200": answer(
                     "As the asked node has them.", {JSON: {"schema": _LIMITS}}, ("Vary",)
                 ),
-                "404": shared("UnknownType"),
+                "404": response_ref("UnknownType"),
             },
             needs=(Permission.GET,),
             tag=BUCKETS,
@@ -77,7 +77,7 @@ def routes() -> Iterator[HttpRoute]:
         {
             **ALWAYS,
             "200": answer("Its value and expiry, in MessagePack.", BINARY, ("Vary",)),
-            "400": shared("BadRead"),
+            "400": response_ref("BadRead"),
             "404": answer("The key holds no value of Redis clients.", TEXT_BODY, ("Vary",)),
         },
         (*READING, *_ANY, "max_results", "continuation"),
@@ -92,7 +92,9 @@ def routes() -> Iterator[HttpRoute]:
         "Store keys of Redis clients, for an import.",
         {
             **WITH_BODY,
-            "200": in_json("A result for each key: 204, or 412 if its value stays.", "BulkResults"),
+            "200": json_response(
+                "A result for each key: 204, or 412 if its value stays.", "BulkResults"
+            ),
         },
         (*WRITING, *_ANY),
         needs=(Permission.PUT,),
@@ -107,7 +109,7 @@ def routes() -> Iterator[HttpRoute]:
         "Change a key of Redis clients, for the console; it keeps its expiry.",
         {
             **WITH_BODY,
-            "204": done("It is changed."),
+            "204": empty_response("It is changed."),
             "412": answer("What was to be replaced or removed is missing.", TEXT_BODY),
         },
         (*WRITING, *_ANY),

@@ -4,9 +4,16 @@ from collections.abc import Iterator
 from typing import Final
 
 from dynamo.core.users.permissions import Permission
-from dynamo.http.openapi.answers import TEXT_BODY, WITH_BODY, Answers, answer, in_json, json_of
+from dynamo.http.openapi.answers import (
+    TEXT_BODY,
+    WITH_BODY,
+    Answers,
+    answer,
+    json_of,
+    json_response,
+)
 from dynamo.http.openapi.parts import Json
-from dynamo.http.routes.route import HttpRoute, reported
+from dynamo.http.routes.route import HttpRoute, report_responses
 
 _NEEDS: Final = (Permission.ADMIN,)
 _ONE: Final = "/admin/users/{user}"
@@ -15,7 +22,7 @@ _CHANGE: Final[Json] = {"required": True, "content": json_of("UserChange")}
 _CHANGED: Final[Answers] = {
     **WITH_BODY,
     **_UNKNOWN,
-    "200": in_json("It is stored here, and sent to all nodes.", "UserChanged"),
+    "200": json_response("It is stored here, and sent to all nodes.", "UserChanged"),
     "409": answer("The cluster is at level 1.", TEXT_BODY, ("X-Dynamo-Acks", "X-Dynamo-Definite")),
 }
 
@@ -28,7 +35,7 @@ def routes() -> Iterator[HttpRoute]:
         lambda on: on.users.rights,
         "readRights",
         "Read what the caller may do.",
-        reported("Rights"),
+        report_responses("Rights"),
         needs=(),
         before_join=True,
     )
@@ -38,7 +45,7 @@ def routes() -> Iterator[HttpRoute]:
         lambda on: on.users.list,
         "listUsers",
         "List all users with their grants.",
-        reported("UserList"),
+        report_responses("UserList"),
         needs=_NEEDS,
     )
     yield HttpRoute(
@@ -47,7 +54,7 @@ def routes() -> Iterator[HttpRoute]:
         lambda on: on.users.read,
         "readUser",
         "Read the grants of a user.",
-        {**reported("UserInfo"), **_UNKNOWN},
+        {**report_responses("UserInfo"), **_UNKNOWN},
         needs=_NEEDS,
     )
     yield HttpRoute(

@@ -34,7 +34,7 @@ class ClientConnections:
         open: the connections.
         tasks: the connections' tasks, each of which ends soon after its connection.
         heads: the memory of their large heads.
-        turned_away: connections that were closed at once, as there were too many.
+        rejected_count: connections that were closed at once, as there were too many.
         is_draining: the next answer on each connection is its last.
         is_stopped: no further request is served.
     """
@@ -43,7 +43,7 @@ class ClientConnections:
         self.open: set[ClientConnection] = set()
         self.tasks: set[asyncio.Task[None]] = set()
         self.heads = LargeHeads()
-        self.turned_away = 0
+        self.rejected_count = 0
         self.is_draining = False
         self.is_stopped = False
         self._connections_max = connections_max
@@ -56,13 +56,13 @@ class ClientConnections:
             self.open.add(client)
             self._none_open.clear()
             return True
-        self.turned_away += 1
+        self.rejected_count += 1
         now_s = asyncio.get_running_loop().time()
         if now_s - self._full_logged_s >= FULL_LOG_PAUSE_S:
             self._full_logged_s = now_s
             log.warning(
                 "too many client connections: new ones are closed",
-                extra={"limit": self._connections_max, "closed": self.turned_away},
+                extra={"limit": self._connections_max, "closed": self.rejected_count},
             )
         return False
 

@@ -25,7 +25,7 @@ from dynamo.http.reply import NOT_IMPLEMENTED, HttpReply, Stream, text
 from dynamo.http.request import HttpRequest
 from dynamo.http.server.body import ArrivingBody
 from dynamo.http.server.clients import ClientConnections
-from dynamo.http.server.heads import UnknownMethod, Unreadable
+from dynamo.http.server.heads import UnknownMethod, UnreadableRequest
 from dynamo.http.server.reader import RequestReader
 from dynamo.http.server.sender import TLS_PIECE_BYTES, Sender
 from dynamo.http.server.shedding import OverloadReplies
@@ -70,19 +70,21 @@ class HttpConnection(asyncio.Protocol):
     ) -> None:
         self._dispatcher = dispatcher
         self._clients = clients
-        self._shedding = shedding
+        self._overload_replies = shedding
         self._loop = asyncio.get_running_loop()
         self._reader = RequestReader(clients.heads, self._on_body_wanted)
         # the admitted request, until it is answered or passed to the task
-        self._admitted: HttpRequest | None = None
-        self._handled: list[Awaitable[HttpReply | Stream]] = []  # the pending answer to `_admitted`
+        self._admitted_request: HttpRequest | None = None
+        self._pending_reply: list[
+            Awaitable[HttpReply | Stream]
+        ] = []  # the pending answer to `_admitted_request`
         self._is_idle = True  # all input is answered, and the next byte begins a request
         self._is_busy = False  # from admission until the answer is sent
         self._is_ending = False  # the last answer has begun
         self._is_reading = True
         self._is_half_closed = False
         # the body of an answered request, to be discarded
-        self._unwanted: ArrivingBody | None = None
+        self._unwanted_body: ArrivingBody | None = None
         self._linger_until_s: float | None = None  # set while input is dropped
         self._task: asyncio.Task[None] | None = None
         self._wake: asyncio.Future[None] | None = None
@@ -99,7 +101,7 @@ class HttpConnection(asyncio.Protocol):
             self.abort()
 
     def data_received(self, data: bytes) -> None:
-        if self._dispatcher.admission.is_closed and self._shed(data):
+        if self._dispatcher.admission.is_closed and self._shed_request(data):
             return
         if self._linger_until_s is not None and data:
             self._deadline_s = min(self._loop.time() + UNREAD_S_MAX, self._linger_until_s)
@@ -108,7 +110,9 @@ class HttpConnection(asyncio.Protocol):
 
     def eof_received(self) -> bool:
         reader = self._reader
-        has_work = reader.requests or reader.unparsed or (self._is_busy and reader.arriving is None)
+        has_work = (
+            reader.requests or reader.unparsed or (self._is_busy and reader.arriving_body is None)
+        )
         # TLS has no half-closed connections.
         if has_work and not (self._dispatcher.admission.is_closed or self._origin.is_encrypted):
             self._is_half_closed = True
@@ -127,16 +131,16 @@ class HttpConnection(asyncio.Protocol):
         self._is_ending = True
         self._timer.cancel()
         self._reader.close()
-        if self._admitted is not None:
+        if self._admitted_request is not None:
             self._dispatcher.admission.end()
-            self._clients.heads.release(self._admitted.large_head_bytes)
-            if isinstance(handled := self._handled.pop(), PendingReply):
+            self._clients.heads.release(self._admitted_request.large_head_bytes)
+            if isinstance(handled := self._pending_reply.pop(), PendingReply):
                 handled.key_request.cancel()
             elif isinstance(handled, Coroutine):
                 handled.close()
         if self._task is not None:
             self._task.cancel()
-        self._admitted = self._unwanted = self._task = self._wake = None
+        self._admitted_request = self._unwanted_body = self._task = self._wake = None
         self._clients.remove(self)
 
     # -- requests --------------------------------------------------------------------------------
@@ -146,7 +150,7 @@ class HttpConnection(asyncio.Protocol):
         reader = self._reader
         self._is_idle = False
         while not self._is_busy and not self._is_ending and self._sender.resumed is None:
-            if self._unwanted is not None and not self._skip(self._unwanted):
+            if self._unwanted_body is not None and not self._skip_body(self._unwanted_body):
                 break
             if self._clients.is_stopped:
                 self._end_with(_STOPPING)
@@ -165,19 +169,19 @@ class HttpConnection(asyncio.Protocol):
                 self._is_idle = reader.is_between_requests
                 break
         if reader.unparsed or not self._is_reading:
-            self._regulate_reading()
+            self._apply_backpressure()
 
-    def _shed(self, data: bytes) -> bool:
+    def _shed_request(self, data: bytes) -> bool:
         """Refuse a request without the parser, if that is possible."""
         if not self._is_idle or self._is_ending or self._clients.is_draining:
             return False
-        if (refusal := self._shedding.refusal_of(data)) is None:
+        if (refusal := self._overload_replies.refusal_of(data)) is None:
             return False
         self._transport.write(refusal)
         self._deadline_s = self._loop.time() + IDLE_S_MAX
         return True
 
-    def _regulate_reading(self) -> None:
+    def _apply_backpressure(self) -> None:
         has_room = len(self._reader.unparsed) <= UNPARSED_BYTES_MAX
         if has_room != self._is_reading and not self._transport.is_closing():
             self._is_reading = has_room
@@ -193,25 +197,25 @@ class HttpConnection(asyncio.Protocol):
             self._finish(request)
             return
         request.origin = self._origin
-        self._admitted = request
+        self._admitted_request = request
         self._is_busy = True
-        self._handled.append(handled := self._dispatcher.handle(request))
+        self._pending_reply.append(handled := self._dispatcher.handle(request))
         if type(handled) is PendingReply:
             handled.key_request.begin(self._on_done)
         else:
             self._wake_task()
 
     def _on_done(self, _key_request: object) -> None:
-        request, ended = self._admitted, self._handled.pop()
+        request, ended = self._admitted_request, self._pending_reply.pop()
         assert request is not None, "otherwise the job is cancelled"
         assert type(ended) is PendingReply
         is_behind = self._transport.get_write_buffer_size()
         reply = ended if is_behind else self._dispatcher.answer_now(request, ended)
         if not isinstance(reply, HttpReply):
-            self._handled.append(reply)
+            self._pending_reply.append(reply)
             self._wake_task()
             return
-        self._admitted, self._is_busy = None, False
+        self._admitted_request, self._is_busy = None, False
         try:
             self._sender.send(request.method, reply, self._open_answer(request, reply.close))
         except Exception:
@@ -230,10 +234,10 @@ class HttpConnection(asyncio.Protocol):
 
     async def _serve(self) -> None:
         sender = self._sender
-        while (request := self._admitted) is not None:
-            self._admitted = on_sent = None
+        while (request := self._admitted_request) is not None:
+            self._admitted_request = on_sent = None
             try:
-                reply, on_sent = await self._dispatcher.answer(request, self._handled.pop())
+                reply, on_sent = await self._dispatcher.answer(request, self._pending_reply.pop())
                 if not isinstance(reply, HttpReply):
                     await self._send_stream(request, reply)
                 elif self._origin.is_encrypted and len(reply.body) > TLS_PIECE_BYTES:
@@ -276,7 +280,7 @@ class HttpConnection(asyncio.Protocol):
         """
         lines = self._dispatcher.common_lines(request)
         reader, body = self._reader, cast("ArrivingBody", request.content)
-        if body is reader.arriving:
+        if body is reader.arriving_body:
             # Close if the body is broken or withheld: the start of the next request is then
             # unknown.
             closes = closes or reader.error is not None or body.expects_continue
@@ -295,36 +299,36 @@ class HttpConnection(asyncio.Protocol):
             self._clients.heads.release(request.large_head_bytes)
         if self._is_ending:
             self._end()
-        elif request.content is not self._reader.arriving:
+        elif request.content is not self._reader.arriving_body:
             self._deadline_s = self._loop.time() + IDLE_S_MAX
         else:
-            self._unwanted = self._reader.arriving
+            self._unwanted_body = self._reader.arriving_body
             self._linger()
 
     def _reply_to_unread(self, error: RequestError) -> HttpReply:
         if isinstance(error, UnknownMethod):
             return NOT_IMPLEMENTED
-        if isinstance(error, Unreadable):
+        if isinstance(error, UnreadableRequest):
             return text(error.status, f"{error}\n")
         return self._dispatcher.error_reply(error, _ANY_METHOD)
 
     # -- bodies ----------------------------------------------------------------------------------
 
     def _on_body_wanted(self) -> None:
-        body = self._reader.arriving
+        body = self._reader.arriving_body
         if body is not None and body.expects_continue:
             body.expects_continue = False
             self._sender.send_continue()
         self.data_received(b"")
 
-    def _skip(self, body: ArrivingBody) -> bool:
+    def _skip_body(self, body: ArrivingBody) -> bool:
         """Discard the received part of an unneeded body. Returns whether the body has ended."""
         body.read_nowait()
-        while self._reader.arriving is body and self._reader.unparsed:
+        while self._reader.arriving_body is body and self._reader.unparsed:
             self._reader.feed(b"")
             body.read_nowait()
         if body.is_eof():
-            self._unwanted = self._linger_until_s = None
+            self._unwanted_body = self._linger_until_s = None
             self._deadline_s = self._loop.time() + IDLE_S_MAX
         return body.is_eof()
 
@@ -351,7 +355,7 @@ class HttpConnection(asyncio.Protocol):
         if self._is_half_closed or self._origin.is_encrypted:
             self._close()
         else:
-            self._regulate_reading()
+            self._apply_backpressure()
             self._linger()
             with suppress(OSError):  # the client has reset the connection
                 self._transport.write_eof()

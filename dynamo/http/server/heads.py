@@ -10,7 +10,7 @@ import msgspec
 from multidict import CIMultiDict
 
 from dynamo.errors import BadRequest, Overloaded
-from dynamo.http.request import VARYING, Derived
+from dynamo.http.request import VARYING, HeaderCache
 
 HEADER_LINE_BYTES_MAX: Final = 64 * 1024
 """Riak accepts 8 KiB. Its clients put all links into one line, and 300 links take 15 KiB."""
@@ -38,7 +38,7 @@ Line = tuple[bytes, bytes]
 """Name and value of a header."""
 
 
-class Unreadable(BadRequest):
+class UnreadableRequest(BadRequest):
     """The input is not a valid HTTP request, or is too large.
 
     Attributes:
@@ -50,18 +50,18 @@ class Unreadable(BadRequest):
         self.status = status
 
 
-class UnknownMethod(Unreadable):
+class UnknownMethod(UnreadableRequest):
     """The request's method is not an HTTP method."""
 
     def __init__(self) -> None:
         super().__init__("not a request: no such method", 501)
 
 
-class Fields(msgspec.Struct, frozen=True):
+class HeaderFields(msgspec.Struct, frozen=True):
     """The decoded headers of a request."""
 
     headers: CIMultiDict[str]
-    derived: Derived
+    derived: HeaderCache
     content_length: int | None
     has_body: bool
     has_host: bool
@@ -69,7 +69,7 @@ class Fields(msgspec.Struct, frozen=True):
     names_connection: bool
 
 
-def fields_of(lines: tuple[Line, ...], *, is_short: bool = False) -> Fields:
+def fields_of(lines: tuple[Line, ...], *, is_short: bool = False) -> HeaderFields:
     """Decode lines that the parser has accepted, and join those of the same name.
 
     For a short head, the decoding of all lines but the `VARYING` ones is cached.
@@ -88,7 +88,7 @@ def fields_of(lines: tuple[Line, ...], *, is_short: bool = False) -> Fields:
     # The parser allows more leading zeros than `int` does.
     length = None if announced is None else int(announced.lstrip("0") or 0)
     has_body = base.has_body or bool(length)
-    return Fields(
+    return HeaderFields(
         headers,
         base.derived,
         length,
@@ -100,22 +100,22 @@ def fields_of(lines: tuple[Line, ...], *, is_short: bool = False) -> Fields:
 
 
 @lru_cache(maxsize=128)
-def cached_fields_of(lines: tuple[Line, ...]) -> Fields:
+def cached_fields_of(lines: tuple[Line, ...]) -> HeaderFields:
     """`fields_of` for a short head. A client sends the same lines with most of its requests."""
     return fields_of(lines, is_short=True)
 
 
-def _steady_fields(lines: tuple[Line, ...]) -> Fields:
+def _steady_fields(lines: tuple[Line, ...]) -> HeaderFields:
     headers = _with_lines(CIMultiDict(), lines)
     # The parser accepts `gzip, chunked`, but decodes only the chunks.
     if (codings := headers.get("Transfer-Encoding", "chunked").lower()) != "chunked":
         status = 501 if codings.endswith("chunked") else 400  # RFC 9112, 6.1 and 6.3
-        raise Unreadable("the only supported Transfer-Encoding is chunked", status)
+        raise UnreadableRequest("the only supported Transfer-Encoding is chunked", status)
     if not _HOST.fullmatch(headers.get("Host", "")):
-        raise Unreadable("not a request: its Host is no host name or address")
-    return Fields(
+        raise UnreadableRequest("not a request: its Host is no host name or address")
+    return HeaderFields(
         headers,
-        Derived(headers),
+        HeaderCache(headers),
         content_length=None,
         has_body="Transfer-Encoding" in headers,
         has_host="Host" in headers,
@@ -134,7 +134,7 @@ def _with_lines(headers: CIMultiDict[str], lines: Iterable[Line]) -> CIMultiDict
         if name not in headers:
             headers[name] = value
         elif name.lower() in _ONCE:
-            raise Unreadable(f"not a request: it has {name} twice")
+            raise UnreadableRequest(f"not a request: it has {name} twice")
         else:
             headers[name] += f", {value}"
     return headers
@@ -147,11 +147,13 @@ def check_bounds(target: bytes, lines: list[Line], size_bytes: int) -> None:
         Unreadable: it is too large.
     """
     if size_bytes > HEAD_BYTES_MAX:
-        raise Unreadable(f"a head has at most {HEAD_BYTES_MAX} bytes", 431)
+        raise UnreadableRequest(f"a head has at most {HEAD_BYTES_MAX} bytes", 431)
     if len(lines) > HEADERS_MAX:
-        raise Unreadable(f"a head has at most {HEADERS_MAX} header lines")
+        raise UnreadableRequest(f"a head has at most {HEADERS_MAX} header lines")
     if len(target) > HEADER_LINE_BYTES_MAX:
-        raise Unreadable(f"a path with its query has at most {HEADER_LINE_BYTES_MAX} bytes", 414)
+        raise UnreadableRequest(
+            f"a path with its query has at most {HEADER_LINE_BYTES_MAX} bytes", 414
+        )
 
 
 def check_lines(lines: list[Line]) -> None:
@@ -162,10 +164,12 @@ def check_lines(lines: list[Line]) -> None:
     """
     for name, value in lines:
         if (size_bytes := len(name) + len(value)) > HEADER_LINE_BYTES_MAX:
-            raise Unreadable(f"a line has at most {HEADER_LINE_BYTES_MAX} bytes, got {size_bytes}")
+            raise UnreadableRequest(
+                f"a line has at most {HEADER_LINE_BYTES_MAX} bytes, got {size_bytes}"
+            )
 
 
-def check_length(method: bytes, fields: Fields) -> None:
+def check_length(method: bytes, fields: HeaderFields) -> None:
     """Check a head of HTTP/1.0, where a body may follow unannounced (RFC 1945, 7.2.2).
 
     The parser would take such a body for empty. A request without `Content-Type` stores no value,
@@ -176,7 +180,9 @@ def check_length(method: bytes, fields: Fields) -> None:
     """
     has_content = method in (b"PUT", b"POST") and "Content-Type" in fields.headers
     if has_content and fields.content_length is None and not fields.has_body:
-        raise Unreadable("a PUT or POST of HTTP/1.0 needs Content-Length, also for no content", 411)
+        raise UnreadableRequest(
+            "a PUT or POST of HTTP/1.0 needs Content-Length, also for no content", 411
+        )
 
 
 def with_host_of(target: str, lines: list[Line]) -> tuple[Line, ...]:
@@ -190,7 +196,7 @@ def with_host_of(target: str, lines: list[Line]) -> tuple[Line, ...]:
     try:
         host = urlsplit(target).netloc.encode()
     except ValueError:
-        raise Unreadable("not a request: its target is no URL") from None
+        raise UnreadableRequest("not a request: its target is no URL") from None
     return tuple((name, host if host and name.lower() == b"host" else old) for name, old in lines)
 
 

@@ -19,7 +19,7 @@ from dynamo.http.server.heads import (
     LargeHeads,
     Line,
     UnknownMethod,
-    Unreadable,
+    UnreadableRequest,
     cached_fields_of,
     check_bounds,
     check_length,
@@ -42,7 +42,7 @@ class RequestReader:
     Attributes:
         requests: the requests whose head is complete, in order. The connection takes them from
             here.
-        arriving: the body of the newest request, while incomplete. After an `error` it stays so.
+        arriving_body: the body of the newest request, while incomplete. After an `error` it stays so.
         unparsed: buffered input, which the next `feed` parses first.
         error: why nothing after `requests` can be read.
         is_between_requests: whether the parser has seen nothing of the next request.
@@ -54,7 +54,7 @@ class RequestReader:
         "_heads",
         "_held_bytes",
         "_lines",
-        "_on_wanted",
+        "_on_body_wanted",
         "_parser",
         "_skipped_framing",
         "_target",
@@ -68,12 +68,12 @@ class RequestReader:
     def __init__(self, heads: LargeHeads, on_wanted: Callable[[], None]) -> None:
         """`on_wanted` is called when a handler needs more of the body that is arriving."""
         self.requests: list[HttpRequest] = []
-        self.arriving: ArrivingBody | None = None
+        self.arriving_body: ArrivingBody | None = None
         self.unparsed = b""
         self.error: RequestError | None = None
         self.is_between_requests = True
         self._heads = heads
-        self._on_wanted = on_wanted
+        self._on_body_wanted = on_wanted
         self._parser: httptools.HttpRequestParser | None = httptools.HttpRequestParser(self)
         self._target = b""
         self._lines: list[Line] = []
@@ -89,8 +89,8 @@ class RequestReader:
         at, end = 0, len(data)
         while at < end and not self.requests and self._parser is not None:
             size = SLICE_BYTES
-            if self.arriving is not None:
-                if self.arriving.unread_bytes >= BODY_AHEAD_BYTES:
+            if self.arriving_body is not None:
+                if self.arriving_body.unread_bytes >= BODY_AHEAD_BYTES:
                     break
                 size = max(size, self._body_left_bytes)
             piece = data[at : at + size] if at or end > size else data
@@ -104,27 +104,27 @@ class RequestReader:
                 if self._head_bytes or self._lines:
                     self._hold_head()
             except (httptools.HttpParserError, RequestError) as error:
-                self._fail(_reason(error))
+                self._fail(_error_reason(error))
             at += size
         self.unparsed = b"" if at >= end or self._parser is None else data[at:]
 
     def close(self) -> None:
         """Drop the queued requests and buffered input, and ignore further input."""
         self._stop_parsing()
-        self.arriving = None
+        self.arriving_body = None
         while self.requests:
             self._heads.release(self.requests.pop().large_head_bytes)
 
     def _stop_parsing(self) -> None:
         self._parser = None
-        self._on_wanted = _nothing  # breaks the reference cycle with the connection
+        self._on_body_wanted = _do_nothing  # breaks the reference cycle with the connection
         self.unparsed = self._target = b""
         self._drop_lines()
 
     def _fail(self, error: RequestError) -> None:
         self.error = error
-        if self.arriving is not None:
-            self.arriving.fail()
+        if self.arriving_body is not None:
+            self.arriving_body.fail()
             if self.requests:  # the request with the broken body is still queued, so drop it
                 self._heads.release(self.requests.pop().large_head_bytes)
         self._stop_parsing()
@@ -184,18 +184,18 @@ class RequestReader:
         may_be_old = fields.names_connection or not keeps_alive
         is_http_1_0 = may_be_old and parser.get_http_version() < "1.1"
         if not fields.has_host and not is_http_1_0:
-            raise Unreadable("not a request: it has no Host")
+            raise UnreadableRequest("not a request: it has no Host")
         if is_http_1_0:
             check_length(parser.get_method(), fields)
         body = NO_BODY
         if fields.has_body or fields.expects_continue:
             expects_continue = fields.expects_continue and not is_http_1_0
-            body = self.arriving = ArrivingBody(self._on_wanted, expects_continue)
+            body = self.arriving_body = ArrivingBody(self._on_body_wanted, expects_continue)
             self._body_left_bytes = fields.content_length or 0
             if is_http_1_0 and fields.content_length is None:
                 keeps_alive = False  # a proxy may not have understood the chunks (RFC 9112, 6.1)
             if parser.should_upgrade():
-                self._skipped_framing = _framing(lines)
+                self._skipped_framing = _framing_headers(lines)
         self.requests.append(
             HttpRequest(
                 parser.get_method().decode(),
@@ -214,31 +214,31 @@ class RequestReader:
         self._head_bytes = self._held_bytes = 0
 
     def on_body(self, piece: bytes) -> None:
-        assert self.arriving is not None
-        self.arriving.add(piece)
+        assert self.arriving_body is not None
+        self.arriving_body.add(piece)
         self._body_left_bytes -= len(piece)
         self._head_bytes = 0
 
     def on_message_complete(self) -> None:
         self.is_between_requests = True
-        if self.arriving is not None and not self._skipped_framing:
-            self.arriving.end()
-            self.arriving = None
+        if self.arriving_body is not None and not self._skipped_framing:
+            self.arriving_body.end()
+            self.arriving_body = None
             if self._lines or self._held_bytes:  # trailers
                 self._drop_lines()
 
 
-def _nothing() -> None:
+def _do_nothing() -> None:
     pass
 
 
-def _framing(lines: list[Line]) -> bytes:
+def _framing_headers(lines: list[Line]) -> bytes:
     """The header lines that say where a body ends."""
     names = (b"content-length", b"transfer-encoding")
     return b"".join([b"%b: %b\r\n" % line for line in lines if line[0].lower() in names])
 
 
-def _reason(error: BaseException) -> RequestError:
+def _error_reason(error: BaseException) -> RequestError:
     """What the client is told about an error of the parser or of its callbacks."""
     if isinstance(error, httptools.HttpParserCallbackError):
         error = error.__context__ or error
@@ -246,4 +246,4 @@ def _reason(error: BaseException) -> RequestError:
         return error.with_traceback(None)  # the traceback would keep the input in memory
     if isinstance(error, httptools.HttpParserInvalidMethodError):
         return UnknownMethod()
-    return Unreadable(f"not a request: {error}")
+    return UnreadableRequest(f"not a request: {error}")

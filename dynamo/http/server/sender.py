@@ -61,7 +61,7 @@ class Sender:
 
     def send(self, method: str, reply: HttpReply, lines: str) -> None:
         """Send a whole answer, with `lines` after its own header lines."""
-        head, body = encoded(method, reply, lines)
+        head, body = encode_reply(method, reply, lines)
         if len(body) > _COPIED_BYTES_MAX:
             self._write(head)
             self._write(body)
@@ -70,7 +70,7 @@ class Sender:
 
     async def send_in_pieces(self, method: str, reply: HttpReply, lines: str) -> None:
         """Like `send` and `drain`, for a large answer over TLS."""
-        head, body = encoded(method, reply, lines)
+        head, body = encode_reply(method, reply, lines)
         self._transport.set_write_buffer_limits(high=TLS_PIECE_BYTES)
         self._write(head)
         deadline_s = asyncio.get_running_loop().time() + SEND_S_MAX
@@ -101,7 +101,7 @@ class Sender:
             self._transport.write(data)
 
 
-def encoded(method: str, reply: HttpReply, lines: str) -> tuple[bytes, bytes]:
+def encode_reply(method: str, reply: HttpReply, lines: str) -> tuple[bytes, bytes]:
     """The head and the body of an answer, with `lines` after its own header lines."""
     status, body = reply.status, reply.body
     if status in _BODILESS:

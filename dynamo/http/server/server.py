@@ -32,8 +32,8 @@ class HttpServer:
         self._clients = clients
         self.dispatcher = Dispatcher(api, self._own_metrics())
         self.connections = ClientConnections(clients.connections_max)
-        self._shedding = OverloadReplies(self.dispatcher)
-        self._listener = Listener(self._connection, clients.backlog, api.tls)
+        self._overload_replies = OverloadReplies(self.dispatcher)
+        self._listener = Listener(self._new_connection, clients.backlog, api.tls)
 
     def _own_metrics(self) -> tuple[Metric, ...]:
         return (
@@ -50,7 +50,7 @@ class HttpServer:
             Count(
                 "http_connections_turned_away",
                 "client connections closed at once, as there were too many",
-                lambda: self.connections.turned_away,
+                lambda: self.connections.rejected_count,
             ),
         )
 
@@ -76,8 +76,8 @@ class HttpServer:
         port: int = self._listener.sockets[0].getsockname()[1]
         return port
 
-    def _connection(self) -> HttpConnection:
-        return HttpConnection(self.dispatcher, self.connections, self._shedding)
+    def _new_connection(self) -> HttpConnection:
+        return HttpConnection(self.dispatcher, self.connections, self._overload_replies)
 
     async def stop(self) -> None:
         """Stop listening, finish the requests in flight, and close all connections."""

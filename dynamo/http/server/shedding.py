@@ -10,7 +10,7 @@ from typing import Final
 
 from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.paths import DATA_PATHS
-from dynamo.http.server.sender import encoded
+from dynamo.http.server.sender import encode_reply
 
 HEAD_BYTES_MAX: Final = 2048
 
@@ -47,7 +47,7 @@ class OverloadReplies:
     def __init__(self, dispatcher: Dispatcher) -> None:
         self._dispatcher = dispatcher
         self._lines = ""
-        self._encoded: dict[tuple[str, bytes], bytes] = {}
+        self._encoded_replies: dict[tuple[str, bytes], bytes] = {}
 
     def refusal_of(self, data: bytes) -> bytes | None:
         """The refusal of `data`, which an idle connection has read; None if it must be parsed."""
@@ -56,7 +56,9 @@ class OverloadReplies:
             return None
         reply, lines = dispatcher.refuse(method), dispatcher.common_lines(None)
         if lines != self._lines:
-            self._lines, self._encoded = lines, {}
-        if (refusal := self._encoded.get((method, reply.body))) is None:
-            refusal = self._encoded[method, reply.body] = b"".join(encoded(method, reply, lines))
+            self._lines, self._encoded_replies = lines, {}
+        if (refusal := self._encoded_replies.get((method, reply.body))) is None:
+            refusal = self._encoded_replies[method, reply.body] = b"".join(
+                encode_reply(method, reply, lines)
+            )
         return refusal

@@ -6,23 +6,23 @@ from multidict import CIMultiDict
 from dynamo.http.negotiation import (
     FAILED,
     NOT_MODIFIED,
-    Current,
+    ResourceState,
+    accepts_gzip,
+    accepts_no_coding,
     byte_range,
     charset_admitted,
     choose,
     guards_write,
     has_read_conditions,
+    precondition_status,
     seconds_of,
-    takes_gzip,
-    takes_nothing,
-    unmet,
 )
 from dynamo.http.render import http_date
 
 NOW_MS = 1_795_000_000_000
 HOUR_MS = 3_600_000
-THERE = Current(exists=True, tag="tag", modified_at_ms=NOW_MS - HOUR_MS + 321)
-GONE = Current(exists=False, tag="", modified_at_ms=0)
+THERE = ResourceState(exists=True, tag="tag", modified_at_ms=NOW_MS - HOUR_MS + 321)
+GONE = ResourceState(exists=False, tag="", modified_at_ms=0)
 TEXT, PARTS, JSON = "text/plain", "multipart/mixed", "application/json"
 
 
@@ -50,7 +50,7 @@ TEXT, PARTS, JSON = "text/plain", "multipart/mixed", "application/json"
     ],
 )
 def test_gzip_is_taken_where_it_ranks_as_high_as_identity(accept_encoding, taken):
-    assert takes_gzip(accept_encoding) is taken
+    assert accepts_gzip(accept_encoding) is taken
 
 
 @pytest.mark.parametrize(
@@ -71,12 +71,12 @@ def test_gzip_is_taken_where_it_ranks_as_high_as_identity(accept_encoding, taken
     ],
 )
 def test_who_refuses_every_encoding_there_is_gets_no_answer(accept_encoding, refused):
-    assert takes_nothing(accept_encoding) is refused
+    assert accepts_no_coding(accept_encoding) is refused
 
 
 @given(accept_encoding=st.text(max_size=300))
 def test_any_accept_encoding_is_an_answer(accept_encoding):
-    assert not (takes_gzip(accept_encoding) and takes_nothing(accept_encoding))
+    assert not (accepts_gzip(accept_encoding) and accepts_no_coding(accept_encoding))
 
 
 @pytest.mark.parametrize(
@@ -167,8 +167,8 @@ def _date(minutes):
 )
 def test_conditions_on_what_is_there(headers, read, write):
     given_headers = CIMultiDict(headers)
-    assert unmet(given_headers, THERE, now_ms=NOW_MS, reading=True) == read
-    assert unmet(given_headers, THERE, now_ms=NOW_MS, reading=False) == write
+    assert precondition_status(given_headers, THERE, now_ms=NOW_MS, reading=True) == read
+    assert precondition_status(given_headers, THERE, now_ms=NOW_MS, reading=False) == write
     assert has_read_conditions(given_headers) or read is None
     assert guards_write(given_headers) or write is None
 
@@ -185,7 +185,7 @@ def test_conditions_on_what_is_there(headers, read, write):
     ],
 )
 def test_conditions_on_what_is_not_there(headers, failed):
-    assert unmet(CIMultiDict(headers), GONE, now_ms=NOW_MS, reading=False) == failed
+    assert precondition_status(CIMultiDict(headers), GONE, now_ms=NOW_MS, reading=False) == failed
 
 
 @pytest.mark.parametrize(

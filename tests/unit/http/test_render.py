@@ -10,7 +10,7 @@ from dynamo.client.headers import read_value, write_headers
 from dynamo.client.multipart import split_parts
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.values import Value
-from dynamo.http.paths import PathNames, Style
+from dynamo.http.paths import PathNames, PathStyle
 from dynamo.http.render import (
     base62,
     http_date,
@@ -64,9 +64,9 @@ def test_links_are_one_line_in_the_style_of_the_path():
         'Link: </buckets/b>; rel="up", </buckets/b/keys/k+1>; riaktag="t",'
         ' </buckets/x%2Cy/keys/%FF>; riaktag="u%2Fv"'
     )
-    old = link_line(replace(HERE, style=Style.OLD), links[:1])
+    old = link_line(replace(HERE, style=PathStyle.OLD), links[:1])
     assert old == 'Link: </riak/b>; rel="up", </riak/b/k+1>; riaktag="t"'
-    typed = replace(HERE, style=Style.TYPES, bucket_type=b"t")
+    typed = replace(HERE, style=PathStyle.TYPES, bucket_type=b"t")
     assert link_line(typed, links) == link_line(HERE, links)
 
 

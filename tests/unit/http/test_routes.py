@@ -5,14 +5,16 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from dynamo.http.paths import PathNames, Paths, Style, decode
+from dynamo.http.paths import PathNames, PathStyle, PathTable, decode
 from dynamo.http.render import location
 from dynamo.http.routes.table import ROUTES
 
-OLD, BUCKETS, TYPES = Style.OLD, Style.BUCKETS, Style.TYPES
+OLD, BUCKETS, TYPES = PathStyle.OLD, PathStyle.BUCKETS, PathStyle.TYPES
 
 # For each path its first operation, without the style in its name.
-resolve = Paths({r.path: re.sub("Old|Typed|WholePath", "", r.name) for r in ROUTES[::-1]}).resolve
+resolve = PathTable(
+    {r.path: re.sub("Old|Typed|WholePath", "", r.name) for r in ROUTES[::-1]}
+).resolve
 
 
 @pytest.mark.parametrize(
@@ -116,7 +118,7 @@ def test_other_paths_name_nothing(path):
 _NAMES = st.binary(min_size=1, max_size=12)
 
 
-@given(bucket_type=_NAMES, bucket=_NAMES, key=_NAMES, style=st.sampled_from(Style))
+@given(bucket_type=_NAMES, bucket=_NAMES, key=_NAMES, style=st.sampled_from(PathStyle))
 @example(bucket_type=b"t", bucket=b"/", key=b"+%2F ", style=TYPES)
 def test_a_location_leads_back_to_its_target(bucket_type, bucket, key, style):
     if style is not TYPES:

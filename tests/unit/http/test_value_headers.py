@@ -10,8 +10,14 @@ from multidict import CIMultiDict
 from dynamo.core.codec import encode_context
 from dynamo.core.ids import Actor
 from dynamo.errors import BadRequest
-from dynamo.http.paths import PathNames, Style
-from dynamo.http.value_headers import context_of, describe, indexes_of, is_media_type, links_of
+from dynamo.http.paths import PathNames, PathStyle
+from dynamo.http.value_headers import (
+    context_of,
+    indexes_of,
+    is_media_type,
+    links_of,
+    parse_value_headers,
+)
 
 HERE = PathNames(bucket=b"b", key=b"k")
 A_COUNT = (
@@ -56,7 +62,7 @@ def test_headers_describe_a_value():
             ("link", '</riak/b/c>;riaktag="!@#%^&*)"'),
         ]
     )
-    described = describe(headers, "text/plain;charset=x")
+    described = parse_value_headers(headers, "text/plain;charset=x")
     value = described.value(b"body", links_of([described.link_line], HERE), 7)
     assert value.body == b"body"
     assert value.content_type == "text/plain; charset=x"
@@ -118,7 +124,7 @@ def test_other_links_are_refused_in_the_style_of_the_path(line):
         'Invalid Link header. Links must be of the form\n</buckets/BUCKET/keys/KEY>; riaktag="TAG"'
     )
     with pytest.raises(BadRequest, match="\n</riak/BUCKET/KEY>; riaktag="):
-        links_of([line], replace(HERE, style=Style.OLD))
+        links_of([line], replace(HERE, style=PathStyle.OLD))
 
 
 def test_no_links_are_links_too():

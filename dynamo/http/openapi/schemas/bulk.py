@@ -6,7 +6,7 @@ from typing import Final
 import msgspec
 
 from dynamo.core import bulk
-from dynamo.http.openapi.parts import TEXT, Json, array, of, record
+from dynamo.http.openapi.parts import TEXT, Json, array, record, schema_of
 from dynamo.http.openapi.schemas.properties import TTL_S
 
 _MEANINGS: Final = {
@@ -31,7 +31,7 @@ _MEANINGS: Final = {
 }
 
 
-def _record(struct: type, description: str, *required: str, **narrower: Json) -> Json:
+def _struct_schema(struct: type, description: str, *required: str, **narrower: Json) -> Json:
     """The schema of a struct. A field that is None is left out, and no number is negative."""
     fields = {}
     made = msgspec.json.schema_components([struct])[1][struct.__name__]
@@ -43,16 +43,18 @@ def _record(struct: type, description: str, *required: str, **narrower: Json) ->
         if (item := field.get("items")) and item.pop("prefixItems", None):
             item["items"] = TEXT  # the tuples have only texts, and few tools know `prefixItems`
         field = narrower.get(name, field)
-        fields[name] = of(_MEANINGS[name], field) if name in _MEANINGS else field
+        fields[name] = schema_of(_MEANINGS[name], field) if name in _MEANINGS else field
     return record(description, {name: fields.pop(name) for name in required}, **fields)
 
 
-def _request(description: str, item: Json) -> Json:
+def _request_schema(description: str, item: Json) -> Json:
     return record(description, {"keys": {**array(item), "maxItems": bulk.KEYS_MAX}})
 
 
-_SIBLING: Final = _record(bulk.BulkSibling, "A value, or a tombstone that is concurrent with one.")
-_RESULT: Final = _record(
+_SIBLING: Final = _struct_schema(
+    bulk.BulkSibling, "A value, or a tombstone that is concurrent with one."
+)
+_RESULT: Final = _struct_schema(
     bulk.BulkResult,
     "What became of one key.",
     "status",
@@ -61,15 +63,17 @@ _RESULT: Final = _record(
 )
 
 SCHEMAS: Final[Mapping[str, Json]] = {
-    "BulkGet": _request("Keys to read.", {"anyOf": [TEXT, _record(bulk.Item, "A key.")]}),
-    "BulkPut": _request(
+    "BulkGet": _request_schema(
+        "Keys to read.", {"anyOf": [TEXT, _struct_schema(bulk.Item, "A key.")]}
+    ),
+    "BulkPut": _request_schema(
         "Values to store; those of one key are stored in order.",
-        _record(bulk.PutItem, "A key and its value.", ttl_s=TTL_S),
+        _struct_schema(bulk.PutItem, "A key and its value.", ttl_s=TTL_S),
     ),
-    "BulkDelete": _request(
-        "Keys to delete.", {"anyOf": [TEXT, _record(bulk.DeleteItem, "A key.")]}
+    "BulkDelete": _request_schema(
+        "Keys to delete.", {"anyOf": [TEXT, _struct_schema(bulk.DeleteItem, "A key.")]}
     ),
-    "BulkResults": _record(
+    "BulkResults": _struct_schema(
         bulk.Results,
         "The results, in the order of the request.",
         *("failed", "results"),

@@ -5,22 +5,22 @@ from typing import Final
 
 from dynamo.core.buckets.property_rules import DATATYPES
 from dynamo.core.datatypes.content import NUMBERS
-from dynamo.http.openapi.parts import BASE64, FLAG, TEXT, Json, array, named, of, record
+from dynamo.http.openapi.parts import BASE64, FLAG, TEXT, Json, array, record, schema_of, schema_ref
 
-_KIND: Final = of("The `datatype` of the bucket type.", {"enum": sorted(DATATYPES)})
+_KIND: Final = schema_of("The `datatype` of the bucket type.", {"enum": sorted(DATATYPES)})
 _INTEGER: Final[Json] = {"type": "integer"}
 _AMOUNT: Final[Json] = {**_INTEGER, "minimum": -NUMBERS[-1], "maximum": NUMBERS[-1]}
 _FIELD: Final[Json] = {"type": "string", "pattern": "^.+_(counter|set|register|flag|map)$"}
-_CONTEXT: Final = of("From a read: removals spare what that read did not show.", BASE64)
+_CONTEXT: Final = schema_of("From a read: removals spare what that read did not show.", BASE64)
 
 _ON_SET: Final = {"add": TEXT, "add_all": array(TEXT), "remove": TEXT, "remove_all": array(TEXT)}
 _ON_MAP: Final[Mapping[str, Json]] = {
     "remove": {"anyOf": [_FIELD, array(_FIELD)]},
-    "update": named("FieldOperations"),
+    "update": schema_ref("FieldOperations"),
 }
 
 
-def _fields(description: str, **by_kind: Json) -> Json:
+def _fields_schema(description: str, **by_kind: Json) -> Json:
     return {
         "type": "object",
         "description": description,
@@ -30,25 +30,27 @@ def _fields(description: str, **by_kind: Json) -> Json:
 
 
 SCHEMAS: Final[Mapping[str, Json]] = {
-    "CounterValue": of("A whole number.", {"type": "string", "pattern": "^[+-]?[0-9]+$"}),
-    "MapValue": _fields(
+    "CounterValue": schema_of("A whole number.", {"type": "string", "pattern": "^[+-]?[0-9]+$"}),
+    "MapValue": _fields_schema(
         "The fields of a map; each name ends in the type of its field.",
         counter=_INTEGER,
         set=array(TEXT),
         register=TEXT,
         flag=FLAG,
-        map=named("MapValue"),
+        map=schema_ref("MapValue"),
     ),
     "Datatype": record(
         "The value of a data type.",
         {"type": _KIND},
-        value=of(
+        value=schema_of(
             "Is left out only after an update of a key that is too large for an answer.",
-            {"anyOf": [_INTEGER, array(TEXT), named("MapValue")]},
+            {"anyOf": [_INTEGER, array(TEXT), schema_ref("MapValue")]},
         ),
-        count=of("All members or fields of the key, if `value` may have only some.", _INTEGER),
-        continuation=of("Asks for the next page; the last has none.", TEXT),
-        context=of("Of a set or map: send it with removals.", BASE64),
+        count=schema_of(
+            "All members or fields of the key, if `value` may have only some.", _INTEGER
+        ),
+        continuation=schema_of("Asks for the next page; the last has none.", TEXT),
+        context=schema_of("Of a set or map: send it with removals.", BASE64),
     ),
     "MissingDatatype": record(
         "The key has no value.", {"type": _KIND, "error": {"const": "notfound"}}
@@ -62,9 +64,9 @@ SCHEMAS: Final[Mapping[str, Json]] = {
             record("Subtracts.", {"decrement": _AMOUNT}),
         ],
     },
-    "FieldOperations": _fields(
+    "FieldOperations": _fields_schema(
         "An operation for each field, which is made if it is missing.",
-        counter=named("CounterOperation"),
+        counter=schema_ref("CounterOperation"),
         set=record("On a set.", {}, **_ON_SET),
         register={"anyOf": [TEXT, record("Assigns.", {"assign": TEXT})]},
         flag={"enum": ["enable", "disable"]},
@@ -73,7 +75,7 @@ SCHEMAS: Final[Mapping[str, Json]] = {
     "DatatypeOperation": {
         "description": "An operation on the bucket type's `datatype`.",
         "anyOf": [
-            named("CounterOperation"),
+            schema_ref("CounterOperation"),
             record("On a set; a gset or hll has no removals.", {}, **_ON_SET, context=_CONTEXT),
             record("On a map; removals come before updates.", {}, **_ON_MAP, context=_CONTEXT),
         ],

@@ -3,10 +3,10 @@
 from collections.abc import Mapping
 from typing import Final
 
-from dynamo.http.openapi.parts import TEXT, Json, array, named, of
+from dynamo.http.openapi.parts import TEXT, Json, array, schema_of, schema_ref
 
 SCHEMAS: Final[Mapping[str, Json]] = {
-    "Names": of(
+    "Names": schema_of(
         "Names as text; bytes that are no UTF-8 are lone surrogates (U+DC80 to U+DCFF).",
         array(TEXT),
     ),
@@ -20,10 +20,10 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         "type": "object",
         "description": "Keys of a bucket, in no order; an error instead if not all could be found.",
         "properties": {
-            "keys": named("Names"),
-            "props": named("Properties"),
-            "error": named("ListError"),
-            "reason": named("ListReason"),
+            "keys": schema_ref("Names"),
+            "props": schema_ref("Properties"),
+            "error": schema_ref("ListError"),
+            "reason": schema_ref("ListReason"),
         },
         "additionalProperties": False,
     },
@@ -31,9 +31,9 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         "type": "object",
         "description": "Buckets of a type; an error instead if not all could be found.",
         "properties": {
-            "buckets": named("Names"),
-            "error": named("ListError"),
-            "reason": named("ListReason"),
+            "buckets": schema_ref("Names"),
+            "error": schema_ref("ListError"),
+            "reason": schema_ref("ListReason"),
         },
         "additionalProperties": False,
     },
@@ -41,15 +41,15 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         "type": "object",
         "description": "Keys in the order of term and key; a full page has a continuation.",
         "properties": {
-            "keys": named("Names"),
+            "keys": schema_ref("Names"),
             "results": array({"type": "object", "additionalProperties": TEXT}),
             "continuation": TEXT,
         },
         "additionalProperties": False,
     },
-    "ListError": of(
+    "ListError": schema_of(
         "Why the list is not complete: `timeout`, `insufficient_vnodes_available`, or a sentence.",
         TEXT,
     ),
-    "ListReason": of("Which nodes could not read their disks, and why.", TEXT),
+    "ListReason": schema_of("Which nodes could not read their disks, and why.", TEXT),
 }

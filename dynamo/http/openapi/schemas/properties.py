@@ -20,7 +20,7 @@ from dynamo.core.buckets.property_rules import (
 )
 from dynamo.core.lifetimes import TTL_S_MAX, TTL_S_MIN
 from dynamo.core.quorum import N_MAX
-from dynamo.http.openapi.parts import FLAG, TEXT, Json, named, of, record, table
+from dynamo.http.openapi.parts import FLAG, TEXT, Json, map_of, record, schema_of, schema_ref
 
 
 def _whole_number(lowest: int, highest: int) -> Json:
@@ -105,13 +105,13 @@ _USES: Final = {
 }
 
 
-def _properties() -> Json:
+def _properties_schema() -> Json:
     shown: dict[str, object] = {
-        "name": of("The bucket's name; not among the properties of a type.", TEXT)
+        "name": schema_of("The bucket's name; not among the properties of a type.", TEXT)
     }
     for name in sorted(known_names()):
         default = {"default": DEFAULTS[name]} if name in DEFAULTS else {}
-        shown[name] = {**_SHOWN.get(name, {}), "description": _use(name), **default}
+        shown[name] = {**_SHOWN.get(name, {}), "description": _describe_property(name), **default}
     return {
         "type": "object",
         "description": "All properties of a bucket or type; names not listed are kept and shown.",
@@ -119,9 +119,11 @@ def _properties() -> Json:
     }
 
 
-def _changes() -> Json:
+def _changes_schema() -> Json:
     taken = {
-        name: of(_use(name), _TAKEN if name in BOOLEANS else _SHOWN.get(name, {}))
+        name: schema_of(
+            _describe_property(name), _TAKEN if name in BOOLEANS else _SHOWN.get(name, {})
+        )
         for name in sorted(known_names())
     }
     return {
@@ -131,23 +133,23 @@ def _changes() -> Json:
     }
 
 
-def _use(name: str) -> str:
+def _describe_property(name: str) -> str:
     checked = name in _SHOWN
     return f"{_USES[name]} Takes {allowed_values(name)}." if checked else _USES[name]
 
 
 SCHEMAS: Final[Mapping[str, Json]] = {
-    "Properties": _properties(),
-    "ShownProperties": record("What GET of properties shows.", {"props": named("Properties")}),
-    "PropertyChanges": _changes(),
+    "Properties": _properties_schema(),
+    "ShownProperties": record("What GET of properties shows.", {"props": schema_ref("Properties")}),
+    "PropertyChanges": _changes_schema(),
     "ChangedProperties": {
         "type": "object",
         "description": "What PUT of properties takes.",
-        "properties": {"props": named("PropertyChanges")},
+        "properties": {"props": schema_ref("PropertyChanges")},
         "required": ["props"],
     },
-    "Reasons": of(
+    "Reasons": schema_of(
         "Why properties are refused, by name; or one word about the type.",
-        {"anyOf": [table(TEXT, "Property to reason."), TEXT]},
+        {"anyOf": [map_of(TEXT, "Property to reason."), TEXT]},
     ),
 }

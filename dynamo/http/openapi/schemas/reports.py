@@ -26,7 +26,7 @@ from dynamo.core.reports.tombstones import Tombstones
 from dynamo.core.reports.traffic import Traffic
 from dynamo.core.reports.verdict import Health
 from dynamo.core.users.changes import UserChange, UserChanged, UserInfo, UserList
-from dynamo.http.openapi.parts import Json, named, or_null, table
+from dynamo.http.openapi.parts import Json, map_of, or_null, schema_ref
 
 _REQUESTS: Final = (
     Changes,
@@ -56,22 +56,29 @@ def schemas() -> Mapping[str, Json]:
         name: {**schema, "required": [*schema["properties"]], "additionalProperties": False}
         if "properties" in schema
         else schema
-        for name, schema in _of_structs(_REPORTS).items()
+        for name, schema in _schemas_of_structs(_REPORTS).items()
     }
-    reports["TypeStatus"]["properties"]["props"] = named("Properties")
+    reports["TypeStatus"]["properties"]["props"] = schema_ref("Properties")
     each = {
-        f"Each{name}": table(or_null(named(name)), "Node to its answer; null if it gave none.")
+        f"Each{name}": map_of(
+            or_null(schema_ref(name)), "Node to its answer; null if it gave none."
+        )
         for name in ("Stats", "Hints", "Tombstones")
     }
-    return {**reports, **_of_structs(_REQUESTS), **each, "Placement": named("RoutingTable")}
+    return {
+        **reports,
+        **_schemas_of_structs(_REQUESTS),
+        **each,
+        "Placement": schema_ref("RoutingTable"),
+    }
 
 
-def _of_structs(structs: tuple[type, ...]) -> dict[str, dict[str, Any]]:
+def _schemas_of_structs(structs: tuple[type, ...]) -> dict[str, dict[str, Any]]:
     made = msgspec.json.schema_components(structs, ref_template="#/components/schemas/{name}")[1]
-    return {name: _described(schema) for name, schema in made.items()}
+    return {name: _with_field_descriptions(schema) for name, schema in made.items()}
 
 
-def _described(schema: dict[str, Any]) -> dict[str, Any]:
+def _with_field_descriptions(schema: dict[str, Any]) -> dict[str, Any]:
     """Move each of the `Attributes` of a class's docstring to its property."""
     if "description" not in schema:  # `python -OO` drops docstrings
         return schema

@@ -3,11 +3,11 @@
 from collections.abc import Mapping
 from typing import Final
 
-from dynamo.http.openapi.parts import TEXT, Json, array, of, table
+from dynamo.http.openapi.parts import TEXT, Json, array, map_of, schema_of
 
 SCHEMAS: Final[Mapping[str, Json]] = {
-    "Resources": table(TEXT, "Resource to path."),
-    "Stats": table(
+    "Resources": map_of(TEXT, "Resource to path."),
+    "Stats": map_of(
         {
             "anyOf": [
                 {"type": ["number", "string", "boolean"]},
@@ -16,5 +16,5 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         },
         "Figure to value: times in microseconds, `_total` since start, others of the last minute.",
     ),
-    "Description": of("This description.", {"type": "object"}),
+    "Description": schema_of("This description.", {"type": "object"}),
 }

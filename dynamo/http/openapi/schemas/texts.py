@@ -3,9 +3,9 @@
 from collections.abc import Mapping
 from typing import Final
 
-from dynamo.http.openapi.parts import TEXT, Json, of
+from dynamo.http.openapi.parts import TEXT, Json, schema_of
 
 SCHEMAS: Final[Mapping[str, Json]] = {
-    "Text": of("A short text.", TEXT),
-    "Page": of("A status as a short HTML page.", TEXT),
+    "Text": schema_of("A short text.", TEXT),
+    "Page": schema_of("A status as a short HTML page.", TEXT),
 }

@@ -12,7 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families as text_fami
 
 from dynamo.core.metrics import Count, Gauge, Histogram, HistogramBuckets
 from dynamo.core.reports.verdict import judge
-from dynamo.http.resources.metrics import Metrics
+from dynamo.http.resources.metrics import MetricsHandler
 from dynamo.node.reports import reports
 from dynamo.node.stats import Counters, Stats
 from dynamo.version import VERSION
@@ -36,7 +36,7 @@ async def _scraped(talk):
 
 def _only(metric):
     """A figure as it comes back."""
-    text = Metrics([metric], "n1", health=None).exposition("").body.decode()
+    text = MetricsHandler([metric], "n1", health=None).exposition("").body.decode()
     return next(family for family in text_families(text) if family.name == f"dynamo_{metric.name}")
 
 
@@ -95,7 +95,7 @@ async def test_the_process_is_told_of_by_the_names_all_programs_use(talk):
 def test_a_scrape_changes_nothing_that_is_counted():
     stats = Stats(lambda: 1000.0)
     stats.get_latency.add(0.25)
-    metrics = Metrics(stats.metrics, "n1", health=None)
+    metrics = MetricsHandler(stats.metrics, "n1", health=None)
     first, second = (metrics.exposition("").body.splitlines() for _ in range(2))
     own = [line for line in first if line.startswith(b"dynamo_")]
     assert own
@@ -187,7 +187,9 @@ _PIECES += ["escaping", "values", "dots", "q", " ", "\t", "x", "\udcff", "-", "1
 
 @given(st.lists(st.sampled_from(_PIECES), max_size=20).map("".join))
 def test_no_accept_header_breaks_a_scrape(accept):
-    reply = Metrics([Count("things", "things", lambda: 1)], "n1", health=None).exposition(accept)
+    reply = MetricsHandler([Count("things", "things", lambda: 1)], "n1", health=None).exposition(
+        accept
+    )
     assert reply.status == 200
     assert b"dynamo_things_total 1.0" in reply.body
     assert reply.head.count("\r\n") == 2
