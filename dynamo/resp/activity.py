@@ -25,7 +25,7 @@ Call: TypeAlias = tuple[CommandSpec[Any], Words, CommandPlan | None]
 
 
 @dataclass(slots=True)
-class Usage:
+class CommandUsage:
     """How often a command was run, and how long its clients have waited in all."""
 
     calls: int = 0
@@ -52,7 +52,7 @@ class SlowCommand(NamedTuple):
     client_name: bytes
 
 
-class Activity:
+class CommandStats:
     """Command statistics since the start of the node.
 
     Attributes:
@@ -62,9 +62,9 @@ class Activity:
     """
 
     def __init__(self) -> None:
-        self.usage = defaultdict[str, Usage](Usage)
+        self.usage = defaultdict[str, CommandUsage](CommandUsage)
         self.slow_total = 0
-        self._kept = Rates(1.0)
+        self._slowlog_rates = Rates(1.0)
         self.slow = deque[SlowCommand](maxlen=SLOW_COMMANDS_MAX)
 
     def count(self, calls: Sequence[Call], took_s: float, now_s: float) -> bool:
@@ -73,4 +73,6 @@ class Activity:
             usage = self.usage[command.name]
             usage.calls += 1
             usage.took_s += took_s
-        return took_s >= SLOW_S and not self._kept.take("", SLOW_PER_S_MAX, now_s, len(calls))
+        return took_s >= SLOW_S and not self._slowlog_rates.take(
+            "", SLOW_PER_S_MAX, now_s, len(calls)
+        )

@@ -15,7 +15,12 @@ from dynamo.api.api import Api
 from dynamo.api.logins import origin_of
 from dynamo.core.ids import Address
 from dynamo.resp.commands import subscriptions
-from dynamo.resp.commands.command import ConnectionBacklog, RedisClient, Socket, Totals
+from dynamo.resp.commands.command import (
+    ConnectionBacklog,
+    ConnectionTotals,
+    RedisClient,
+    SocketInfo,
+)
 from dynamo.resp.session import RedisSession
 
 log = logging.getLogger(__name__)
@@ -62,14 +67,14 @@ class RedisConnection(asyncio.Protocol):
     client: RedisClient
     _transport: asyncio.Transport
 
-    def __init__(self, api: Api, clients: ConnectionRegistry, totals: Totals) -> None:
+    def __init__(self, api: Api, clients: ConnectionRegistry, totals: ConnectionTotals) -> None:
         self._api = api
         self._clients = clients
         self._totals = totals
         self._loop = asyncio.get_running_loop()
         self._session: RedisSession | None = None  # None once no more input is taken
         self._task: asyncio.Task[None] | None = None
-        self._woken: asyncio.Future[None] | None = None
+        self._wakeup: asyncio.Future[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._counted_bytes = 0
         self._is_idle = False  # the task waits for the next command, and for nothing else
@@ -85,13 +90,13 @@ class RedisConnection(asyncio.Protocol):
             self._transport.write(_TOO_MANY)
             transport.close()
             return
-        self._totals.made += 1
+        self._totals.accepted += 1
         now_s = self._api.stopwatch_s()
         self.client = client = RedisClient(
             self._api,
             origin_of(transport),
             self._api.answer_memory(),
-            self._totals.made,
+            self._totals.accepted,
             self._totals,
             _socket_of(transport, now_s),
             active_s=now_s,
@@ -107,7 +112,7 @@ class RedisConnection(asyncio.Protocol):
         self._totals.received_bytes += len(data)
         if (session := self._session) is not None:
             session.feed(data)
-            self._regulate(session)
+            self._apply_backpressure(session)
             if self._is_idle and not (self._counted_bytes or self._clients.is_stopped):
                 self._is_idle, self._has_key_request = False, session.begin(self._on_done)
                 if self._has_key_request and not session.has_input:
@@ -159,9 +164,9 @@ class RedisConnection(asyncio.Protocol):
             self._transport.close()
         self._wake()
 
-    def leave(self) -> None:
+    def close_gracefully(self) -> None:
         """Answer the commands that have begun, and close."""
-        self.client.is_leaving = True
+        self.client.is_closing = True
         self._wake()
 
     def abort(self) -> None:
@@ -187,10 +192,10 @@ class RedisConnection(asyncio.Protocol):
         try:
             while not (self._is_broken or self._transport.is_closing()):
                 session.is_stopping = self._clients.is_stopped
-                if not session.is_begun and (client.is_leaving or self._is_over_limit):
+                if not session.is_begun and (client.is_closing or self._is_over_limit):
                     break
                 if session.is_begun or session.has_input:
-                    await self._answer(session)
+                    await self._answer_batch(session)
                     client.memory.release()
                 elif self._has_ended or session.is_stopping:
                     break
@@ -215,7 +220,7 @@ class RedisConnection(asyncio.Protocol):
             self._session = None
             self._close()
 
-    async def _answer(self, session: RedisSession) -> None:
+    async def _answer_batch(self, session: RedisSession) -> None:
         """Run one batch, and wait until the client takes its replies."""
         before = session.commands
         replies = await session.answer()
@@ -235,41 +240,41 @@ class RedisConnection(asyncio.Protocol):
         if mailbox:
             mailbox.release()
         if session.has_input:
-            self._regulate(session)
+            self._apply_backpressure(session)
             await asyncio.sleep(0)  # yield to other clients, since commands without keys never do
 
     async def _wait(self, session: RedisSession) -> None:
         """Wait for the client, which has a deadline if it holds memory or has not logged in."""
-        self._regulate(session)
+        self._apply_backpressure(session)
         if self._is_over_limit and not self._is_blocked:
             return
         if not (self._is_blocked or self._counted_bytes or session.awaits_login):
             self._set_timer(None)
         elif self._timer is None:
             self._set_timer(STALL_S_MAX)
-        self._woken = self._loop.create_future()
+        self._wakeup = self._loop.create_future()
         self._is_idle = self._timer is None and not session.is_begun
-        await self._woken
+        await self._wakeup
 
     def _on_wait(self) -> None:
         """Keep reading during a blocking pop, since only a read detects a disconnect."""
         assert self._session is not None
-        self._regulate(self._session)
+        self._apply_backpressure(self._session)
         self._set_timer(STALL_S_MAX if self._counted_bytes else None)
         self._end_needless_wait()
 
     def _end_needless_wait(self) -> None:
         """End a blocking pop if its client is leaving, or a disconnect would go unnoticed."""
         if self._session is not None and (waiter := self.client.waiter) is not None:
-            is_sent_away = self.client.is_leaving or self._clients.is_stopped
+            is_sent_away = self.client.is_closing or self._clients.is_stopped
             if is_sent_away or self._has_ended or self._is_paused:
                 waiter.end()
 
     def _wake(self) -> None:
         self._end_needless_wait()
         self._is_idle, self._is_wake_due = False, self._has_key_request
-        if not self._has_key_request and self._woken is not None and not self._woken.done():
-            self._woken.set_result(None)
+        if not self._has_key_request and self._wakeup is not None and not self._wakeup.done():
+            self._wakeup.set_result(None)
 
     def _send(self, data: bytes | bytearray) -> None:
         if data and not self._transport.is_closing():
@@ -284,7 +289,7 @@ class RedisConnection(asyncio.Protocol):
         output_bytes += self.client.mailbox.size_bytes if self.client.mailbox else 0
         return ConnectionBacklog(session.held_bytes, output_bytes, session.queued)
 
-    def _regulate(self, session: RedisSession) -> None:
+    def _apply_backpressure(self, session: RedisSession) -> None:
         """Account for the buffered input, and pause or resume reading."""
         held_bytes = session.held_bytes
         is_large = held_bytes > FREE_BYTES
@@ -329,8 +334,8 @@ class RedisConnection(asyncio.Protocol):
                 transport.write_eof()
 
 
-def _socket_of(transport: asyncio.BaseTransport, now_s: float) -> Socket:
+def _socket_of(transport: asyncio.BaseTransport, now_s: float) -> SocketInfo:
     ends = [transport.get_extra_info(end) or ("?", 0) for end in ("peername", "sockname")]
     peer, local = (str(Address(*end[:2])) for end in ends)
     socket = transport.get_extra_info("socket")
-    return Socket(peer, local, socket.fileno() if socket else -1, now_s)
+    return SocketInfo(peer, local, socket.fileno() if socket else -1, now_s)

@@ -36,39 +36,39 @@ class SentinelFailover:
         self._timer: asyncio.TimerHandle | None = None
         self._nodes: dict[NodeId, Address] = {}
         self._nodes_before: dict[NodeId, Address] = {}
-        self._looks_since_change = 0
-        self._lacking: set[Bucket] = set()  # databases without a quorum at the last check
+        self._checks_since_change = 0
+        self._lacking_quorum: set[Bucket] = set()  # databases without a quorum at the last check
         self._given_up: set[Bucket] = set()
 
     def start(self) -> None:
         """Check now, and then every `LOOK_S`."""
         self._timer = asyncio.get_running_loop().call_later(LOOK_S, self.start)
-        self._announce()
-        self._send_away()
+        self._announce_master()
+        self._disconnect_clients()
 
     def stop(self) -> None:
         """Stop the periodic check."""
         if self._timer is not None:
             self._timer.cancel()
 
-    def _announce(self) -> None:
-        self._looks_since_change += 1
+    def _announce_master(self) -> None:
+        self._checks_since_change += 1
         if (nodes := self._readiness.redis_nodes()) != self._nodes:
-            self._nodes_before, self._nodes, self._looks_since_change = self._nodes, nodes, 0
-        if self._looks_since_change not in (0, REPEAT_LOOKS):
+            self._nodes_before, self._nodes, self._checks_since_change = self._nodes, nodes, 0
+        if self._checks_since_change not in (0, REPEAT_LOOKS):
             return
         for connection in self._connections():
             if not (client := connection.client).subscriptions:
                 continue
             if nodes:
-                sentinel.switch(client, self._nodes_before or nodes, nodes)
+                sentinel.send_switch_master(client, self._nodes_before or nodes, nodes)
             elif not subscriptions.needs_no_quorum(client):
-                connection.leave()
+                connection.close_gracefully()
 
-    def _send_away(self) -> None:
+    def _disconnect_clients(self) -> None:
         """Close the connections to databases that lacked a quorum at two checks in a row."""
         lacking = self._readiness.databases_without_quorum()
-        given_up, self._lacking = lacking & self._lacking, lacking
+        given_up, self._lacking_quorum = lacking & self._lacking_quorum, lacking
         new, self._given_up = given_up - self._given_up, given_up
         if not new:
             return
@@ -76,4 +76,4 @@ class SentinelFailover:
         for connection in self._connections():
             client = connection.client
             if client.database in new and not subscriptions.needs_no_quorum(client):
-                connection.leave()
+                connection.close_gracefully()

@@ -26,7 +26,7 @@ _REFERENCE_BYTES: Final = 8
 _OBJECT_BYTES: Final = 128
 
 
-class Outlet(Protocol):
+class SubscriberConnection(Protocol):
     """The connection of a subscriber."""
 
     @property
@@ -80,14 +80,14 @@ class Mailbox:
         size_bytes: the bytes that are queued because they could not be written at once.
     """
 
-    def __init__(self, outlet: Outlet, memory: MailboxMemory) -> None:
+    def __init__(self, outlet: SubscriberConnection, memory: MailboxMemory) -> None:
         self.size_bytes = 0
         self._outlet = outlet
         self._memory = memory
         self._loop = asyncio.get_running_loop()
-        self._new: list[bytes] = []  # received in this turn of the event loop
-        self._waiting = deque[bytes]()
-        self._written_bytes = 0  # how much of `_waiting[0]` is already written
+        self._new_pieces: list[bytes] = []  # received in this turn of the event loop
+        self._waiting_pieces = deque[bytes]()
+        self._written_bytes = 0  # how much of `_waiting_pieces[0]` is already written
         self._due_bytes = 0  # queued bytes that may be written; the rest wait for `release`
         self._is_held = self._is_closed = False
 
@@ -95,10 +95,10 @@ class Mailbox:
         """Queue a message, to be written in the next turn of the event loop."""
         protocol = self._outlet.protocol
         if (pieces := delivery.encoded.get(protocol)) is None:
-            pieces = delivery.encoded[protocol] = _encoded(delivery, protocol)
-        if not self._new:
+            pieces = delivery.encoded[protocol] = _encode_delivery(delivery, protocol)
+        if not self._new_pieces:
             self._loop.call_soon(self.flush)
-        self._new += pieces
+        self._new_pieces += pieces
 
     def hold(self) -> None:
         """Keep further messages back until `release`, because a reply has to come before them."""
@@ -112,11 +112,16 @@ class Mailbox:
 
     def flush(self) -> None:
         """Write as much as the connection takes."""
-        new, self._new = self._new, []
-        if self._is_closed or not (new or self._waiting):
+        new, self._new_pieces = self._new_pieces, []
+        if self._is_closed or not (new or self._waiting_pieces):
             return
         size_bytes = sum(map(len, new))
-        if self._waiting or self._is_held or self._outlet.is_blocked or size_bytes > _WRITE_BYTES:
+        if (
+            self._waiting_pieces
+            or self._is_held
+            or self._outlet.is_blocked
+            or size_bytes > _WRITE_BYTES
+        ):
             self._queue(new, size_bytes)
             while self._due_bytes and not self._outlet.is_blocked:
                 self._outlet.write(self._take(min(self._due_bytes, _WRITE_BYTES)))
@@ -126,8 +131,8 @@ class Mailbox:
 
     def close(self) -> None:
         """Drop all queued and future messages."""
-        while self._waiting:
-            self._memory.remove(self._waiting.pop())
+        while self._waiting_pieces:
+            self._memory.remove(self._waiting_pieces.pop())
         self._memory.behind.pop(self, None)
         self.size_bytes, self._due_bytes, self._is_closed = 0, 0, True
 
@@ -135,7 +140,7 @@ class Mailbox:
         for piece in pieces:
             self._memory.add(piece)
         self._memory.behind[self] = None
-        self._waiting += pieces
+        self._waiting_pieces += pieces
         self.size_bytes += size_bytes
         if not self._is_held:
             self._due_bytes = self.size_bytes
@@ -145,23 +150,25 @@ class Mailbox:
         self._due_bytes -= size_bytes
         parts = []
         while size_bytes:
-            parts.append(self._waiting[0][self._written_bytes : self._written_bytes + size_bytes])
+            parts.append(
+                self._waiting_pieces[0][self._written_bytes : self._written_bytes + size_bytes]
+            )
             size_bytes -= len(parts[-1])
             self._written_bytes += len(parts[-1])
-            if self._written_bytes == len(self._waiting[0]):
-                self._memory.remove(self._waiting.popleft())
+            if self._written_bytes == len(self._waiting_pieces[0]):
+                self._memory.remove(self._waiting_pieces.popleft())
                 self._written_bytes = 0
-        if not self._waiting:
+        if not self._waiting_pieces:
             del self._memory.behind[self]
         return b"".join(parts)
 
     def _enforce_bounds(self) -> None:
         if self.size_bytes > BYTES_MAX:
-            self.overflow()
+            self.close_on_overflow()
         while self._memory.size_bytes > ALL_BYTES_MAX:
-            max(self._memory.behind, key=lambda mailbox: mailbox.size_bytes).overflow()
+            max(self._memory.behind, key=lambda mailbox: mailbox.size_bytes).close_on_overflow()
 
-    def overflow(self) -> None:
+    def close_on_overflow(self) -> None:
         """Close the connection, so that its client knows that it has missed messages."""
         log.warning("a slow subscriber is closed", extra={"waiting_bytes": self.size_bytes})
         self._memory.closed += 1
@@ -169,7 +176,7 @@ class Mailbox:
         self._outlet.abort()
 
 
-def _encoded(delivery: Delivery, protocol: int) -> Sequence[bytes]:
+def _encode_delivery(delivery: Delivery, protocol: int) -> Sequence[bytes]:
     (name, is_pattern), channel, message = delivery.topic, delivery.channel, delivery.message
     head = b">" if protocol == 3 else b"*"
     if is_pattern:

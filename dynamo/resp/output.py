@@ -21,7 +21,7 @@ _SMALL_BYTES: Final = 256  # replies up to this size are exempt from the memory 
 _COPIED_BYTES_PER_STEP: Final = 1024
 
 
-async def encoded(
+async def encode_replies(
     client: RedisClient, batch: Sequence[CommandPlan], replies: Iterable[Reply]
 ) -> bytearray:
     """Encode the replies. Their bytes reuse the memory that was reserved for the values read."""
@@ -44,8 +44,8 @@ async def encoded(
                     await pace.pause()
         except DynamoError as error:
             doubt = OutcomeUnknown(f"the command was run, but {error}")
-            had_effect = plans.writes(plan) or client.published > published
-            failure = plans.failure(client, doubt if had_effect else error)
+            had_effect = plans.may_write(plan) or client.published > published
+            failure = plans.failure_reply(client, doubt if had_effect else error)
             output[start:] = b"".join(chain.from_iterable(encode(failure, client.protocol)))
         published = client.published
     memory.shrink_to(len(output))

@@ -42,7 +42,7 @@ class CommandLimits(NamedTuple):
     line_bytes_max: int
 
 
-class Malformed(Exception):
+class MalformedCommand(Exception):
     """The input breaks the protocol or a limit. Nothing after it can be read."""
 
 
@@ -56,10 +56,10 @@ class Parser:
     def __init__(self) -> None:
         self.command_bytes = 0
         self._data = b""
-        self._at = 0
+        self._offset = 0
         self._chunks: list[bytes] = []  # joined to `_data` once `_wanted_bytes` have arrived
         self._chunks_bytes = 0
-        self._wanted_bytes = 1  # bytes needed after `_at` before parsing can go on
+        self._wanted_bytes = 1  # bytes needed after `_offset` before parsing can go on
         self._words: list[bytes] = []
         self._words_left = 0
 
@@ -71,7 +71,7 @@ class Parser:
     @property
     def has_input(self) -> bool:
         """Whether enough input has arrived for `take` to make progress."""
-        return len(self._data) - self._at + self._chunks_bytes >= self._wanted_bytes
+        return len(self._data) - self._offset + self._chunks_bytes >= self._wanted_bytes
 
     def feed(self, data: bytes) -> None:
         """Add bytes that have arrived."""
@@ -87,21 +87,21 @@ class Parser:
         Raises:
             Malformed: it is no command, or exceeds the limits.
         """
-        while (joined := len(self._data) - self._at) + self._chunks_bytes >= self._wanted_bytes:
+        while (joined := len(self._data) - self._offset) + self._chunks_bytes >= self._wanted_bytes:
             if joined < self._wanted_bytes:
-                self._data, self._at = b"".join([self._data[self._at :], *self._chunks]), 0
+                self._data, self._offset = b"".join([self._data[self._offset :], *self._chunks]), 0
                 self._chunks, self._chunks_bytes = [], 0
             self._wanted_bytes = 1
-            words = self._short(limits) or self._parse(limits)
-            if words is None or self._at == len(self._data):
-                self._data, self._at = self._data[self._at :], 0
+            words = self._parse_short(limits) or self._parse(limits)
+            if words is None or self._offset == len(self._data):
+                self._data, self._offset = self._data[self._offset :], 0
             if words is not None:
                 return words
         return None
 
-    def _short(self, limits: CommandLimits) -> list[bytes] | None:
+    def _parse_short(self, limits: CommandLimits) -> list[bytes] | None:
         """The fast path of `_parse`, for a short, complete command without CRLF in a word."""
-        at = self._at
+        at = self._offset
         head, _, rest = self._data[at : at + _SHORT_BYTES].partition(b"\r\n")
         count = _COUNTS.get(head)
         if count is None or count > limits.words_max or self._words_left:
@@ -114,50 +114,50 @@ class Parser:
             return None
         if size_bytes > limits.bytes_max:
             return None
-        self._at, self.command_bytes = at + len(head) + 2 + len(rest) - len(unread), size_bytes
+        self._offset, self.command_bytes = at + len(head) + 2 + len(rest) - len(unread), size_bytes
         return words
 
     def _parse(self, limits: CommandLimits) -> list[bytes] | None:
         data = self._data
         if not self._words_left:
             self.command_bytes = 0
-            if data[self._at] != _ARRAY:
-                return self._inline(limits)
-            count, start = self._header("multibulk")
+            if data[self._offset] != _ARRAY:
+                return self._parse_inline(limits)
+            count, start = self._parse_header("multibulk")
             if not start:
                 return None
             if count > limits.words_max:
-                raise Malformed(f"invalid multibulk length: the most is {limits.words_max}")
-            self._at, self._words, self._words_left = start, [], max(count, 0)
+                raise MalformedCommand(f"invalid multibulk length: the most is {limits.words_max}")
+            self._offset, self._words, self._words_left = start, [], max(count, 0)
         while self._words_left:
-            if self._at == len(data):
+            if self._offset == len(data):
                 return None
-            if data[self._at] != _STRING:
-                raise Malformed(f"expected '$', got '{chr(data[self._at])}'")
-            length, start = self._header("bulk")
+            if data[self._offset] != _STRING:
+                raise MalformedCommand(f"expected '$', got '{chr(data[self._offset])}'")
+            length, start = self._parse_header("bulk")
             if not start:
                 return None
             size_bytes, end = self.command_bytes + length + WORD_BYTES, start + length
             if length < 0:
-                raise Malformed("invalid bulk length")
+                raise MalformedCommand("invalid bulk length")
             if size_bytes > limits.bytes_max:
-                raise Malformed(
+                raise MalformedCommand(
                     f"invalid bulk length: a command has {limits.bytes_max} bytes at most"
                 )
             if end + 2 > len(data):
-                self._wanted_bytes = end + 2 - self._at
+                self._wanted_bytes = end + 2 - self._offset
                 return None
             if data[end : end + 2] != b"\r\n":
-                raise Malformed("a string is longer than its length says")
+                raise MalformedCommand("a string is longer than its length says")
             self._words.append(data[start:end])
-            self._at, self.command_bytes = end + 2, size_bytes
+            self._offset, self.command_bytes = end + 2, size_bytes
             self._words_left -= 1
         words, self._words = self._words, []
         return words
 
-    def _header(self, what: str) -> tuple[int, int]:
+    def _parse_header(self, what: str) -> tuple[int, int]:
         """The number in the next line, and the offset after that line; (0, 0) if incomplete."""
-        data, at = self._data, self._at
+        data, at = self._data, self._offset
         end = data.find(b"\r\n", at, at + _HEADER_BYTES_MAX)
         if end < 0 and len(data) - at < _HEADER_BYTES_MAX:
             self._wanted_bytes = len(data) - at + 1
@@ -165,39 +165,39 @@ class Parser:
         digits = data[at + 1 : max(end, 0)]
         number = _LENGTHS.get(digits) or parse_number(digits)
         if number is None:
-            raise Malformed(f"invalid {what} length")
+            raise MalformedCommand(f"invalid {what} length")
         return number, end + 2
 
-    def _inline(self, limits: CommandLimits) -> list[bytes] | None:
-        data, at = self._data, self._at
+    def _parse_inline(self, limits: CommandLimits) -> list[bytes] | None:
+        data, at = self._data, self._offset
         if data.startswith(b"\0\0", at):  # the hello of a node, which has no line end
-            raise Malformed("this port is for Redis clients, not for nodes")
+            raise MalformedCommand("this port is for Redis clients, not for nodes")
         end = data.find(b"\n", at, at + limits.line_bytes_max)
         if end < 0:
             if len(data) - at >= limits.line_bytes_max:
-                raise Malformed("too big inline request")
+                raise MalformedCommand("too big inline request")
             self._wanted_bytes = len(data) - at + 1
             return None
-        words = _split(data[at:end].strip())
-        self._at, self.command_bytes = end + 1, end - at + WORD_BYTES * len(words)
+        words = _split_inline(data[at:end].strip())
+        self._offset, self.command_bytes = end + 1, end - at + WORD_BYTES * len(words)
         if len(words) > limits.words_max or self.command_bytes > limits.bytes_max:
-            raise Malformed("too big inline request")
+            raise MalformedCommand("too big inline request")
         return words
 
 
-def _split(line: bytes) -> list[bytes]:
+def _split_inline(line: bytes) -> list[bytes]:
     """The words of an inline command, with the quotes and escapes of `redis-cli`."""
     words, at = [], 0
     while at < len(line):
         found = _INLINE_WORD.match(line, at)
         if found is None:
-            raise Malformed("unbalanced quotes in request")
+            raise MalformedCommand("unbalanced quotes in request")
         bare, double, single = found.groups(b"")
-        words.append(bare + _ESCAPE.sub(_unescaped, double) + single.replace(b"\\'", b"'"))
+        words.append(bare + _ESCAPE.sub(_unescape, double) + single.replace(b"\\'", b"'"))
         at = found.end()
     return words
 
 
-def _unescaped(found: re.Match[bytes]) -> bytes:
+def _unescape(found: re.Match[bytes]) -> bytes:
     code = found[1]
     return bytes([int(code[1:], 16)]) if len(code) == 3 else _ESCAPED.get(code, code)

@@ -27,10 +27,10 @@ async def run(client: RedisClient, plans: Sequence[CommandPlan]) -> Iterable[Rep
         if key_requests
         else []
     )
-    return _replies(client, plans, of_plans, iter(done))
+    return _render_replies(client, plans, of_plans, iter(done))
 
 
-def _replies(
+def _render_replies(
     client: RedisClient,
     plans: Sequence[CommandPlan],
     of_plans: Sequence[Sequence[Step]],
@@ -39,13 +39,13 @@ def _replies(
     """Render the replies in order. Rendering publishes messages, so they follow earlier writes."""
     for plan, key_requests in zip(plans, of_plans, strict=True):
         reply = reply_of(client, plan, key_requests, done := [next(rest) for _ in key_requests])
-        if isinstance(reply, Failure) and writes(plan):
+        if isinstance(reply, Failure) and may_write(plan):
             client.has_failed_write |= any(isinstance(one, DynamoError) for one in done)
         yield reply
     client.has_failed_write = False
 
 
-def joined(plans: Sequence[CommandPlan]) -> CommandPlan:
+def join_plans(plans: Sequence[CommandPlan]) -> CommandPlan:
     """Join plans for EXEC, which replies with all their replies, or one error if a key fails."""
 
     def render(outcomes: Sequence[Outcome]) -> Reply:
@@ -56,19 +56,19 @@ def joined(plans: Sequence[CommandPlan]) -> CommandPlan:
     return CommandPlan(steps, render)
 
 
-def writes(plan: CommandPlan) -> bool:
+def may_write(plan: CommandPlan) -> bool:
     """Whether a plan may change a key."""
     return not is_read([operation for _, operation in plan.steps])
 
 
-def failure(client: RedisClient, error: Failure | DynamoError) -> Failure:
+def failure_reply(client: RedisClient, error: Failure | DynamoError) -> Failure:
     """The reply to a command that raised an error."""
     if isinstance(error, Failure):
         return error.with_traceback(None)
     if isinstance(error, QuorumError):
         client.api.cluster.explain_quorum_error(error)
         if client.api.readiness.databases_without_quorum([client.database]):
-            client.is_leaving = True  # see failover.py
+            client.is_closing = True  # see failover.py
     return reply_to(error)
 
 
@@ -95,7 +95,7 @@ def reply_of(
     if len(done) == 1 and not isinstance(done[0], DynamoError):
         return plan.render(done[0])
     if (error := failure_of(key_requests, done)) is not None:
-        return failure(client, error)
+        return failure_reply(client, error)
     by_key = {
         key: iter(outcomes)
         for (key, _), outcomes in zip(key_requests, done, strict=True)

@@ -6,7 +6,7 @@ from dynamo.api.api import Api
 from dynamo.core.metrics import Count, Gauge
 from dynamo.net.listener import Listener
 from dynamo.net.ports import redis_port
-from dynamo.resp.commands.command import Totals
+from dynamo.resp.commands.command import ConnectionTotals
 from dynamo.resp.connection import ConnectionRegistry, RedisConnection
 from dynamo.resp.failover import SentinelFailover
 
@@ -26,7 +26,7 @@ class RespServer:
             clients: the connections of all front ends; whoever owns them ends them.
             backlog: the most connections that wait to be accepted.
         """
-        self.totals = totals = Totals(started_s=asyncio.get_running_loop().time())
+        self.totals = totals = ConnectionTotals(started_s=asyncio.get_running_loop().time())
         self._readiness = api.readiness
         self._failover = SentinelFailover(
             api, lambda: [one for one in clients.open if isinstance(one, RedisConnection)]

@@ -24,7 +24,7 @@ from dynamo.resp.activity import Call
 from dynamo.resp.commands import slowlog, subscriptions, watching
 from dynamo.resp.commands.command import TIMEOUT_S, RedisClient
 from dynamo.resp.commands.table import Command, find
-from dynamo.resp.parser import CommandLimits, Malformed, Parser
+from dynamo.resp.parser import CommandLimits, MalformedCommand, Parser
 from dynamo.resp.transaction import Transaction
 
 BATCH_MAX: Final = 64
@@ -65,7 +65,9 @@ class RedisSession:
         self.feed = self._parser.feed
         self._limits = CommandLimits(WORDS_MAX, client.api.config.object_bytes_max, _LINE_BYTES_MAX)
         self._transaction: Transaction | None = None
-        self._put_back: Words | None = None  # a parsed command that must wait for the next batch
+        self._put_back_words: Words | None = (
+            None  # a parsed command that must wait for the next batch
+        )
         self._operations = client.api.operations
         self._batch: list[CommandPlan] = []
         self._batch_bytes = 0
@@ -74,19 +76,19 @@ class RedisSession:
         self._calls: list[Call] = []  # the commands of the batch that were not refused
         self._began_s = 0.0
         # The batch's last command, if the command or its check must be awaited.
-        self._waiting: tuple[Command, Words, Awaitable[None] | None] | None = None
+        self._waiting_command: tuple[Command, Words, Awaitable[None] | None] | None = None
         self._key_request: KeyRequest[Sequence[Outcome]] | None = None
         self._replies: list[Reply] | None = None  # set if the batch has run but is not encoded yet
 
     @property
     def is_begun(self) -> bool:
         """Whether commands were taken from the input, and are not answered."""
-        return bool(self._batch or self._waiting)
+        return bool(self._batch or self._waiting_command)
 
     @property
     def has_input(self) -> bool:
         """Whether `answer` may have something to do."""
-        return self._put_back is not None or self._parser.has_input
+        return self._put_back_words is not None or self._parser.has_input
 
     @property
     def held_bytes(self) -> int:
@@ -115,8 +117,10 @@ class RedisSession:
         After True the caller must call `end`, and after False `answer`.
         """
         client, batch = self._client, self._batch
-        self._collect()
-        if len(batch) == 1 == len(batch[0].steps) and not (self._waiting or client.pace.is_due):
+        self._collect_batch()
+        if len(batch) == 1 == len(batch[0].steps) and not (
+            self._waiting_command or client.pace.is_due
+        ):
             key, operation = batch[0].steps[0]
             self._key_request = self._operations.begin(
                 key, operation, TIMEOUT_S, client.memory, on_done
@@ -134,7 +138,7 @@ class RedisSession:
             reply = plans.reply_of(client, plan, [(key, [operation])], [done])
         else:
             reply = plan.render(done)
-        may_send = may_send and not (client.is_leaving or client.deliveries)
+        may_send = may_send and not (client.is_closing or client.deliveries)
         if not may_send or (data := short(reply, client.protocol)) is None:
             self._replies = [reply]
             return None
@@ -146,22 +150,24 @@ class RedisSession:
         """Run the next batch. Returns its replies, which `RedisClient.memory` holds."""
         client, batch = self._client, self._batch
         if not self.is_begun:
-            self._collect()
+            self._collect_batch()
         replies, self._replies = self._replies, None
-        if self._waiting is not None:
-            (command, words, check), self._waiting = self._waiting, None
+        if self._waiting_command is not None:
+            (command, words, check), self._waiting_command = self._waiting_command, None
             try:
                 if check is not None:
                     await check
                 if command.run is None or self._transaction is not None:
                     self._add(command, words)
                 else:
-                    replies = [await self._run_alone(command, words)]
+                    replies = [await self._run_unbatched(command, words)]
                     batch.append(ready(replies[0]))
             except (Failure, DynamoError) as error:
                 self._refuse(command, error)
         await client.pace.pause()
-        encoded = await output.encoded(client, batch, replies or await plans.run(client, batch))
+        encoded = await output.encode_replies(
+            client, batch, replies or await plans.run(client, batch)
+        )
         while client.deliveries:
             await client.deliveries.pop().wait()
         self.commands += len(batch)
@@ -181,28 +187,28 @@ class RedisSession:
         self._batch.clear()
         self._batch_bytes = 0
 
-    def _collect(self) -> None:
+    def _collect_batch(self) -> None:
         """Plan the commands that have arrived, stopping at the first that must be awaited."""
         client = self._client
         self._began_s = self._stopwatch_s()
         for _ in range(BATCH_MAX):
             command = None
             try:
-                if (words := self._next()) is None:
+                if (words := self._next_command()) is None:
                     return
                 if not words:
                     continue
                 command = find(words)
                 if command.run is not None and self._batch:
-                    self._put_back = words
+                    self._put_back_words = words
                     return
                 if (check := self._check(command, words)) or command.run is not None:
-                    self._waiting = command, words, check
+                    self._waiting_command = command, words, check
                     return
                 self._add(command, words)
             except (Failure, DynamoError) as error:
                 self._refuse(command, error)
-            if not self._parser.has_input or client.is_leaving or client.pace.is_due:
+            if not self._parser.has_input or client.is_closing or client.pace.is_due:
                 return
 
     def _add(self, command: Command, words: Words) -> None:
@@ -217,21 +223,21 @@ class RedisSession:
         self._calls.append((command, words, plan))
 
     def _refuse(self, command: Command | None, error: Failure | DynamoError) -> None:
-        self._batch.append(ready(plans.failure(self._client, error)))
+        self._batch.append(ready(plans.failure_reply(self._client, error)))
         self._abort(command)
         if command and command.changes_connection and isinstance(error, _FOR_LOAD):
-            self._client.is_leaving = True
+            self._client.is_closing = True
 
-    def _next(self) -> Words | None:
-        if (words := self._put_back) is not None:
-            self._put_back = None
+    def _next_command(self) -> Words | None:
+        if (words := self._put_back_words) is not None:
+            self._put_back_words = None
             return words
         try:
             words = self._parser.take(BEFORE_LOGIN if self.awaits_login else self._limits)
             if words and words[0].lower() in _OF_HTTP:
-                raise Malformed("this port speaks the Redis protocol, not HTTP")
-        except Malformed as error:
-            self._client.is_leaving = True
+                raise MalformedCommand("this port speaks the Redis protocol, not HTTP")
+        except MalformedCommand as error:
+            self._client.is_closing = True
             when = " before a login" if self.awaits_login else ""
             raise Failure(f"ERR Protocol error: {error}{when}") from None
         if words is not None:
@@ -268,7 +274,7 @@ class RedisSession:
         if self._checks_logins:
             self._logins.count(self._client.credentials, self._client.origin, keys)
 
-    async def _run_alone(self, command: Command, words: Words) -> Reply:
+    async def _run_unbatched(self, command: Command, words: Words) -> Reply:
         assert command.run is not None
         self._count(1 if command.needs else 0)
         self._calls.append((command, words, None))
@@ -284,10 +290,10 @@ class RedisSession:
         transaction, watched = self._transaction, self._client.watched
         if command.plan is not None and transaction is None:
             plan = command.plan(self._client, words)
-            return plan if watched is None else watching.in_order(plan, watched)
+            return plan if watched is None else watching.with_ordered_reads(plan, watched)
         match command.name:
             case "quit":
-                self._client.is_leaving = True
+                self._client.is_closing = True
             case "multi" if transaction is None:
                 self._transaction = Transaction()
             case "multi":
@@ -305,7 +311,7 @@ class RedisSession:
                 self._end_transaction()
                 self._batch_bytes += transaction.size_bytes
                 plan = transaction.plan(self._client)
-                return plan if watched is None else watching.if_unchanged(plan, watched)
+                return plan if watched is None else watching.plan_if_unchanged(plan, watched)
             case _:
                 self._queue(transaction, command, words)
                 return ready(_QUEUED)

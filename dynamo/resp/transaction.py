@@ -43,5 +43,5 @@ class Transaction:
             try:
                 all_plans.append(command.plan(client, words))
             except (Failure, DynamoError) as error:
-                all_plans.append(ready(plans.failure(client, error)))
-        return plans.joined(all_plans)
+                all_plans.append(ready(plans.failure_reply(client, error)))
+        return plans.join_plans(all_plans)

@@ -29,27 +29,27 @@ class Catalogue:
         self._rows = rows
 
     @cached_property
-    def _by_name(self) -> dict[bytes, CommandSpec[Any]]:
+    def _rows_by_name(self) -> dict[bytes, CommandSpec[Any]]:
         """The rows by name, plus a row for each command that has only subcommands."""
         rows = {row.name.encode(): row for row in self._rows()}
         families = (name.partition(b"|")[0] for name in rows if b"|" in name)
         return {name: CommandSpec[Any](name.decode(), -2, ()) for name in families} | rows
 
     @cached_property
-    def _described(self) -> dict[bytes, Reply]:
+    def _descriptions(self) -> dict[bytes, Reply]:
         def described(name: bytes) -> Reply:
-            below = [described(one) for one in self._by_name if one.startswith(name + b"|")]
-            return [*_description(self._by_name[name]), below]
+            below = [described(one) for one in self._rows_by_name if one.startswith(name + b"|")]
+            return [*_description(self._rows_by_name[name]), below]
 
-        return {name: described(name) for name in self._by_name}
+        return {name: described(name) for name in self._rows_by_name}
 
     @cached_property
     def _commands(self) -> list[Reply]:
-        return [one for name, one in self._described.items() if b"|" not in name]
+        return [one for name, one in self._descriptions.items() if b"|" not in name]
 
     def info(self, _: RedisClient, words: Words) -> CommandPlan:
         """COMMAND, and COMMAND INFO [name ...]."""
-        return ready([self._described.get(name.lower()) for name in words[2:]] or self._commands)
+        return ready([self._descriptions.get(name.lower()) for name in words[2:]] or self._commands)
 
     def count(self, _: RedisClient, __: Words) -> CommandPlan:
         """COMMAND COUNT."""
@@ -65,15 +65,17 @@ class Catalogue:
                 raise unsupported("COMMAND LIST filters only by PATTERN")
             pattern = words[4].lower()
         matches = Pattern(pattern, client.pace).matches_key
-        return CommandPlan((), lambda _: [*filter(matches, self._by_name)])
+        return CommandPlan((), lambda _: [*filter(matches, self._rows_by_name)])
 
     def keys(self, _: RedisClient, words: Words) -> CommandPlan:
         """COMMAND GETKEYS command [argument ...]."""
         words, name = words[2:], words[2].lower()
-        row = self._by_name.get(b"%b|%b" % (name, words[1].lower())) or self._by_name.get(name)
+        row = self._rows_by_name.get(b"%b|%b" % (name, words[1].lower())) or self._rows_by_name.get(
+            name
+        )
         if row is None:
             raise Failure("ERR Invalid command specified")
-        if _positions(row) == _NO_KEYS and not _count_at(row):
+        if _key_positions(row) == _NO_KEYS and not _count_at(row):
             raise Failure("ERR The command has no key arguments")
         try:
             row.require_arity(words)
@@ -87,7 +89,7 @@ def keys_in(row: CommandSpec[Any], words: Words) -> Words:
     if at := _count_at(row):
         count = max(parse_number(words[at]) or 0, 0)
         return words[at + 1 :][:count]
-    first, last, step = _positions(row)
+    first, last, step = _key_positions(row)
     return words[first : last + 1 or None : step] if step else []
 
 
@@ -96,7 +98,7 @@ def _count_at(row: CommandSpec[Any]) -> int:
     return _KEY_COUNT_AT if is_script else row.key_count_at
 
 
-def _positions(row: CommandSpec[Any]) -> tuple[int, int, int]:
+def _key_positions(row: CommandSpec[Any]) -> tuple[int, int, int]:
     return row.keys or ((1, 1, 1) if row.needs and {*row.needs} <= _OF_ONE_KEY else _NO_KEYS)
 
 
@@ -116,11 +118,11 @@ def _description(row: CommandSpec[Any]) -> list[Reply]:
     categories = [StatusReply(_CATEGORIES[flag]) for flag in flags if flag in _CATEGORIES]
     specifications = _key_specifications(row, b"RO" if reads else b"RW")
     name, shown = row.name.encode(), [*map(StatusReply, flags)]
-    return [name, row.arity, shown, *_positions(row), categories, [], specifications]
+    return [name, row.arity, shown, *_key_positions(row), categories, [], specifications]
 
 
 def _key_specifications(row: CommandSpec[Any], access: bytes) -> Reply:
-    first, last, step = _positions(row)
+    first, last, step = _key_positions(row)
     if at := _count_at(row):
         first, kind = at, b"keynum"
         how = {b"keynumidx": 0, b"firstkey": 1, b"keystep": 1}

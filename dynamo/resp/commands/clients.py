@@ -38,23 +38,23 @@ def info(client: RedisClient, _: Words) -> CommandPlan:
     """CLIENT INFO."""
     client.pace.steps += _LINE_STEPS
     connected = client.totals.clients.get(client.number)
-    return ready(Prose(_line(client, connected[1]() if connected else _NO_BACKLOG)))
+    return ready(Prose(_client_line(client, connected[1]() if connected else _NO_BACKLOG)))
 
 
-async def listed(client: RedisClient, words: Words) -> Reply:
+async def list_clients(client: RedisClient, words: Words) -> Reply:
     """CLIENT LIST [TYPE type | ID id [id ...]]."""
-    is_wanted, sees_all = _filter(words[2:]), client.may(Permission.OBSERVE)
+    is_wanted, sees_all = _parse_filter(words[2:]), client.has_permission(Permission.OBSERVE)
     lines = []
     for other, backlog in [*client.totals.clients.values()]:
         if is_wanted(other) and (sees_all or _user(other) == _user(client)):
-            lines.append(_line(other, backlog()))
+            lines.append(_client_line(other, backlog()))
             client.memory.add(len(lines[-1]))
         client.pace.steps += _LINE_STEPS
         await client.pace.pause()
     return Prose(b"".join(lines))
 
 
-def _filter(options: Words) -> Callable[[RedisClient], bool]:
+def _parse_filter(options: Words) -> Callable[[RedisClient], bool]:
     match [*(word.upper() for word in options[:1]), *options[1:]]:
         case []:
             return lambda _: True
@@ -72,7 +72,7 @@ def _user(client: RedisClient) -> str | None:
     return client.api.logins.name_of(client.credentials)
 
 
-def _line(client: RedisClient, backlog: ConnectionBacklog) -> bytes:
+def _client_line(client: RedisClient, backlog: ConnectionBacklog) -> bytes:
     socket, now_s = client.socket, client.api.stopwatch_s()
     patterns = sum(one.is_pattern for one in client.subscriptions)
     flags = "P" * bool(client.subscriptions) + "x" * (backlog.queued >= 0)
@@ -80,18 +80,18 @@ def _line(client: RedisClient, backlog: ConnectionBacklog) -> bytes:
     user = _user(client) or ("" if client.api.logins.is_required else "default")
     return (
         f"id={client.number} addr={socket.peer} laddr={socket.local} fd={socket.descriptor}"
-        f" name={_plain(client.name)} age={int(now_s - socket.connected_s)}"
+        f" name={_sanitize(client.name)} age={int(now_s - socket.connected_s)}"
         f" idle={int(now_s - client.active_s)} flags={flags or 'N'}"
         f" db={client.database.bucket.decode()} sub={len(client.subscriptions) - patterns}"
         f" psub={patterns} ssub=0 multi={backlog.queued} qbuf={backlog.input_bytes} qbuf-free=0"
         f" argv-mem=0 multi-mem=0 obl=0 oll=0 omem={backlog.output_bytes}"
         f" tot-mem={backlog.input_bytes + backlog.output_bytes} cmd={client.last_command}"
-        f" user={_plain(user.encode())} resp={client.protocol}"
-        f" lib-name={_plain(client.library.get(b'lib-name'))}"
-        f" lib-ver={_plain(client.library.get(b'lib-ver'))}\n"
+        f" user={_sanitize(user.encode())} resp={client.protocol}"
+        f" lib-name={_sanitize(client.library.get(b'lib-name'))}"
+        f" lib-ver={_sanitize(client.library.get(b'lib-ver'))}\n"
     ).encode()
 
 
-def _plain(text: bytes | None) -> str:
+def _sanitize(text: bytes | None) -> str:
     """Text from a client, with "?" for each character that could start a new field or line."""
     return _NOT_PLAIN.sub(b"?", text or b"").decode()

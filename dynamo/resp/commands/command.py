@@ -17,8 +17,8 @@ from dynamo.core.commands.replies import Reply, Several
 from dynamo.core.ids import KEY_BYTES_MAX, TAG_BYTE, Bucket, Key, encode_key
 from dynamo.core.users.permissions import ANY, Permission, Scope
 from dynamo.core.users.rates import Rates
-from dynamo.resp.activity import Activity
-from dynamo.resp.mailbox import Mailbox, MailboxMemory, Outlet
+from dynamo.resp.activity import CommandStats
+from dynamo.resp.mailbox import Mailbox, MailboxMemory, SubscriberConnection
 
 TIMEOUT_S: Final = 4.0
 """The timeout of a command with keys. redis-py and go-redis give up after 5 s, and retry."""
@@ -33,12 +33,12 @@ class ConnectionBacklog(NamedTuple):
 
 
 @dataclass(slots=True)
-class Totals:
+class ConnectionTotals:
     """Totals over all Redis connections of a node, since its start.
 
     Attributes:
         clients: the connected clients, by their numbers.
-        logged: keeps a mistake that clients repeat from filling the log.
+        log_rates: keeps a mistake that clients repeat from filling the log.
         rejected: connections that were closed at once, as there were too many.
         input_bytes: the input now buffered beyond each connection's free allowance.
     """
@@ -47,10 +47,10 @@ class Totals:
     clients: dict[int, tuple["RedisClient", Callable[[], ConnectionBacklog]]] = field(
         default_factory=dict
     )
-    activity: Activity = field(default_factory=Activity)
-    logged: Rates = field(default_factory=lambda: Rates(LOG_PAUSE_S))
+    activity: CommandStats = field(default_factory=CommandStats)
+    log_rates: Rates = field(default_factory=lambda: Rates(LOG_PAUSE_S))
     mailboxes: MailboxMemory = field(default_factory=MailboxMemory)
-    made: int = 0
+    accepted: int = 0
     rejected: int = 0
     commands: int = 0
     received_bytes: int = 0
@@ -63,7 +63,7 @@ class Totals:
         return len(self.clients)
 
 
-class Socket(NamedTuple):
+class SocketInfo(NamedTuple):
     """The addresses of a client's socket, and since when it is connected."""
 
     peer: str = ""
@@ -96,8 +96,8 @@ class RedisClient:
     origin: ConnectionOrigin
     memory: AnswerMemory
     number: int
-    totals: Totals = field(default_factory=Totals)
-    socket: Socket = field(default_factory=Socket)
+    totals: ConnectionTotals = field(default_factory=ConnectionTotals)
+    socket: SocketInfo = field(default_factory=SocketInfo)
     name: bytes | None = None
     library: dict[bytes, bytes] = field(default_factory=dict)
     last_command: str = "NULL"
@@ -106,19 +106,19 @@ class RedisClient:
     database: Bucket = DATABASES[0]
     credentials: LoginCredentials | None = None
     watched: WatchedKey | None = None
-    is_leaving: bool = False
+    is_closing: bool = False
     waiter: Waiter | None = None
     on_wait: Callable[[], None] = lambda: None
     pace: WorkBudget = field(default_factory=WorkBudget)
     subscriptions: dict[Topic, None] = field(default_factory=dict)
-    outlet: Outlet | None = None
+    outlet: SubscriberConnection | None = None
     mailbox: Mailbox | None = None
     published: int = 0
     has_failed_write: bool = False  # whether an earlier write of the current batch failed
     deliveries: list[asyncio.Event] = field(default_factory=list)
 
     @property
-    def only_listens(self) -> bool:
+    def is_in_subscriber_mode(self) -> bool:
         """Whether the client has subscribed in RESP2, where messages look like replies."""
         return bool(self.subscriptions) and self.protocol == 2
 
@@ -144,7 +144,7 @@ class RedisClient:
             encode_key(key)  # may raise, before any other key of the command is written
         return key
 
-    def may(self, permission: Permission, scope: Scope = ANY) -> bool:
+    def has_permission(self, permission: Permission, scope: Scope = ANY) -> bool:
         """Whether the client's user has a permission."""
         return bool(self.api.logins.granted_permissions(self.credentials, (permission,), scope))
 
@@ -163,5 +163,5 @@ Runner: TypeAlias = Callable[[RedisClient, Words], Awaitable[Reply]]
 
 def hang_up(client: RedisClient) -> Reply:
     """Close without a reply. Unlike an error, this makes a client try its next Sentinel."""
-    client.is_leaving = True
+    client.is_closing = True
     return Several(())

@@ -117,7 +117,7 @@ def ping(client: RedisClient, words: Words) -> CommandPlan:
     """PING [message], and ECHO message."""
     if len(words) > 2:
         raise wrong_count("ping")
-    if client.only_listens:
+    if client.is_in_subscriber_mode:
         return ready([b"pong", b"".join(words[1:])])
     return ready(words[1] if len(words) == 2 else StatusReply(b"PONG"))
 

@@ -23,7 +23,7 @@ _FIELD_STEPS: Final = 2
 
 def info(client: RedisClient, words: Words) -> CommandPlan:
     """INFO [section ...]."""
-    titles = _titles(words)
+    titles = _section_titles(words)
 
     def render(_: object) -> Reply:
         texts = []
@@ -42,7 +42,7 @@ def info(client: RedisClient, words: Words) -> CommandPlan:
     return CommandPlan((), render)
 
 
-def counted(
+def prefetch_counts(
     client: RedisClient, words: Words, check: Awaitable[None] | None
 ) -> Awaitable[None] | None:
     """What INFO must await: the login check, and then the key counts if it shows them."""
@@ -52,10 +52,10 @@ def counted(
             await check
         await client.api.databases.count()
 
-    return count() if {"Keyspace", "Dynamo"} & {*_titles(words)} else check
+    return count() if {"Keyspace", "Dynamo"} & {*_section_titles(words)} else check
 
 
-def _titles(words: Words) -> list[str]:
+def _section_titles(words: Words) -> list[str]:
     asked = {word.lower() for word in words[1:]} or {b"default"}
     return [
         title
@@ -65,7 +65,7 @@ def _titles(words: Words) -> list[str]:
     ]
 
 
-def _server(client: RedisClient) -> _Fields:
+def _server_section(client: RedisClient) -> _Fields:
     uptime_s = int(asyncio.get_running_loop().time() - client.totals.started_s)
     return {
         "redis_version": REDIS_VERSION,
@@ -79,7 +79,7 @@ def _server(client: RedisClient) -> _Fields:
     }
 
 
-def _memory(client: RedisClient) -> _Fields:
+def _memory_section(client: RedisClient) -> _Fields:
     memory_bytes = client.api.admin.resident_bytes()
     return {
         "used_memory": memory_bytes,
@@ -90,12 +90,12 @@ def _memory(client: RedisClient) -> _Fields:
     }
 
 
-def _stats(client: RedisClient) -> _Fields:
+def _stats_section(client: RedisClient) -> _Fields:
     totals = client.totals
     expired, evicted = client.api.databases.removal_counts()
     kinds = Counter(topic.is_pattern for topic in client.api.pubsub.topics())
     return {
-        "total_connections_received": totals.made,
+        "total_connections_received": totals.accepted,
         "total_commands_processed": totals.commands,
         "total_net_input_bytes": totals.received_bytes,
         "total_net_output_bytes": totals.sent_bytes,
@@ -109,7 +109,7 @@ def _stats(client: RedisClient) -> _Fields:
     }
 
 
-def _commands(client: RedisClient) -> _Fields:
+def _commandstats_section(client: RedisClient) -> _Fields:
     return {
         f"cmdstat_{name}": f"calls={one.calls},usec={us:.0f},usec_per_call={us / one.calls:.2f}"
         for name, one in client.totals.activity.usage.items()
@@ -117,27 +117,27 @@ def _commands(client: RedisClient) -> _Fields:
     }
 
 
-def _counts(client: RedisClient) -> dict[str, KeyCount | None]:
+def _key_counts(client: RedisClient) -> dict[str, KeyCount | None]:
     """The key counts of the databases that the client may see."""
-    sees_all = client.may(Permission.OBSERVE)
+    sees_all = client.has_permission(Permission.OBSERVE)
     return {
         f"db{database.bucket.decode()}": count
         for database, count in client.api.databases.counts.items()
-        if sees_all or client.may(Permission.LIST_KEYS, database)
+        if sees_all or client.has_permission(Permission.LIST_KEYS, database)
     }
 
 
-def _keyspace(client: RedisClient) -> _Fields:
+def _keyspace_section(client: RedisClient) -> _Fields:
     return {
         name: f"keys={count.keys},expires={count.expiring},avg_ttl={count.mean_ttl_ms}"
-        for name, count in _counts(client).items()
+        for name, count in _key_counts(client).items()
         if count and count.keys
     }
 
 
-def _scopes(client: RedisClient) -> _Fields:
+def _scopes_section(client: RedisClient) -> _Fields:
     """Scope and accuracy of INFO. Not part of `Keyspace`, where tools expect only databases."""
-    counts = _counts(client).values()
+    counts = _key_counts(client).values()
     accuracy = "estimated" if any(one and one.is_estimate for one in counts) else "counted"
     if not counts or None in counts:
         accuracy = "unknown"
@@ -149,17 +149,17 @@ def _scopes(client: RedisClient) -> _Fields:
 
 
 _SECTIONS: Final[dict[str, Callable[[RedisClient], _Fields]]] = {
-    "Server": _server,
+    "Server": _server_section,
     "Clients": lambda client: {
         "connected_clients": client.totals.open,
         "blocked_clients": client.api.pops.blocked_clients,
     },
-    "Memory": _memory,
+    "Memory": _memory_section,
     "Persistence": lambda client: {"loading": int(not client.api.serving)},
-    "Stats": _stats,
+    "Stats": _stats_section,
     "Replication": lambda _: {"role": "master", "connected_slaves": 0},
-    "Commandstats": _commands,
+    "Commandstats": _commandstats_section,
     "Cluster": lambda _: {"cluster_enabled": 0},
-    "Dynamo": _scopes,
-    "Keyspace": _keyspace,
+    "Dynamo": _scopes_section,
+    "Keyspace": _keyspace_section,
 }

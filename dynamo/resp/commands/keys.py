@@ -21,7 +21,7 @@ async def scan(client: RedisClient, words: Words) -> Reply:
     """SCAN cursor [MATCH pattern] [COUNT n] [TYPE kind]."""
     cursor = cursor_of(words[1])
     count, pattern, kind = scan_options(client, words[2:], takes_type=True)
-    cursor, names = await _scanned(client, cursor, count, pattern)
+    cursor, names = await _scan_page(client, cursor, count, pattern)
     if kind is not None:
         names = await client.api.databases.filter_by_kind(client.database, names, kind)
     return [b"%d" % cursor, names]
@@ -29,14 +29,14 @@ async def scan(client: RedisClient, words: Words) -> Reply:
 
 async def keys(client: RedisClient, words: Words) -> Reply:
     """KEYS pattern."""
-    _, names = await _scanned(client, 0, None, Pattern(words[1], client.pace))
+    _, names = await _scan_page(client, 0, None, Pattern(words[1], client.pace))
     return names
 
 
-async def _scanned(
+async def _scan_page(
     client: RedisClient, cursor: int, count: int | None, pattern: Pattern
 ) -> tuple[int, list[bytes]]:
-    select = partial(_matching, client, pattern)
+    select = partial(_matching_names, client, pattern)
     return await client.api.databases.scan(
         client.database, cursor, count, select, client.memory, pattern.prefix
     )
@@ -56,7 +56,7 @@ async def flush(client: RedisClient, words: Words) -> Reply:
     return OK
 
 
-async def _matching(client: RedisClient, pattern: Pattern, names: list[bytes]) -> list[bytes]:
+async def _matching_names(client: RedisClient, pattern: Pattern, names: list[bytes]) -> list[bytes]:
     found = []
     for name in names:
         if pattern.matches_key(name):

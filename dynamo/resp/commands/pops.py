@@ -29,7 +29,7 @@ async def _run(
             request, PopClient(waiter, client.memory, TIMEOUT_S, check)
         )
     finally:
-        client.is_leaving |= waiter.is_ended
+        client.is_closing |= waiter.is_ended
     if popped is None:
         return NO_ARRAY if request.wait_s else request.missing
     return request.plan(client, popped.key).render([popped.outcome])

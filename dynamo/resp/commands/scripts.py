@@ -60,7 +60,7 @@ def evaluate(client: RedisClient, words: Words) -> CommandPlan:
     return CommandPlan([(client.key(keys[0]), script)] if keys else (), render)
 
 
-def fetched(
+def prefetch_script(
     client: RedisClient, words: Words, check: Awaitable[None] | None
 ) -> Awaitable[None] | None:
     """What EVALSHA must await: the login check, and then the fetch of an uncached script."""

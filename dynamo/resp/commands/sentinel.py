@@ -39,7 +39,7 @@ class _Server(NamedTuple):
         return {b"name": name, b"ip": host, b"port": port, b"runid": run_id, b"flags": flags}
 
 
-def _ranked(client: RedisClient, nodes: Mapping[NodeId, Address]) -> list[_Server]:
+def _ranked_servers(client: RedisClient, nodes: Mapping[NodeId, Address]) -> list[_Server]:
     """The nodes in the order in which this client should use them."""
     host = client.origin.host.removeprefix("::ffff:")  # so that IPv4 and IPv6 listeners agree
 
@@ -49,7 +49,7 @@ def _ranked(client: RedisClient, nodes: Mapping[NodeId, Address]) -> list[_Serve
     return [_Server(node, nodes[node]) for node in sorted(nodes, key=score, reverse=True)]
 
 
-def _answer(render: Callable[[RedisClient, Sequence[_Server]], Reply]) -> Runner:
+def _subcommand_runner(render: Callable[[RedisClient, Sequence[_Server]], Reply]) -> Runner:
     """Make the runner of a subcommand, which checks the master's name if one is given."""
 
     async def run(client: RedisClient, words: Words) -> Reply:
@@ -59,7 +59,7 @@ def _answer(render: Callable[[RedisClient, Sequence[_Server]], Reply]) -> Runner
                 f"ERR No such master with that name: this cluster is '{api.cluster_name}',"
                 f" not '{quoted(words[2])}'"
             )
-        if servers := _ranked(client, api.readiness.redis_nodes()):
+        if servers := _ranked_servers(client, api.readiness.redis_nodes()):
             return render(client, servers)
         if api.serving:
             api.databases.require_usable()  # report this error, since every node would have it
@@ -68,7 +68,7 @@ def _answer(render: Callable[[RedisClient, Sequence[_Server]], Reply]) -> Runner
     return run
 
 
-def _others(client: RedisClient, servers: Sequence[_Server]) -> Sequence[_Server]:
+def _other_servers(client: RedisClient, servers: Sequence[_Server]) -> Sequence[_Server]:
     return [one for one in servers if one.node != client.api.config.node_id][:OTHERS_MAX]
 
 
@@ -93,20 +93,20 @@ def _master(client: RedisClient, servers: Sequence[_Server]) -> Reply:
     return servers[0].fields(client.api.cluster_name.encode(), b"master") | {
         b"role-reported": b"master",
         b"num-slaves": b"%d" % len(_followers(servers)),
-        b"num-other-sentinels": b"%d" % len(_others(client, servers)),
+        b"num-other-sentinels": b"%d" % len(_other_servers(client, servers)),
         b"quorum": b"1",
     }
 
 
 def _sentinels(client: RedisClient, servers: Sequence[_Server]) -> Reply:
-    return [one.fields(one.node.encode(), b"sentinel") for one in _others(client, servers)]
+    return [one.fields(one.node.encode(), b"sentinel") for one in _other_servers(client, servers)]
 
 
-_address: Final = _answer(lambda _, servers: servers[0].host_and_port)
-master: Final = _answer(_master)
-masters: Final = _answer(lambda client, servers: [_master(client, servers)])
-sentinels: Final = _answer(_sentinels)
-replicas: Final = _answer(_replicas)
+_address: Final = _subcommand_runner(lambda _, servers: servers[0].host_and_port)
+master: Final = _subcommand_runner(_master)
+masters: Final = _subcommand_runner(lambda client, servers: [_master(client, servers)])
+sentinels: Final = _subcommand_runner(_sentinels)
+replicas: Final = _subcommand_runner(_replicas)
 
 
 async def address(client: RedisClient, words: Words) -> Reply:
@@ -118,15 +118,15 @@ async def address(client: RedisClient, words: Words) -> Reply:
         return await _address(client, words)
     except Failure:
         api, asked = client.api, words[2][:128].decode(errors="replace")
-        if not client.totals.logged.take("master", 1, api.stopwatch_s()):
+        if not client.totals.log_rates.take("master", 1, api.stopwatch_s()):
             fields = {"client": client.origin.host, "asked": asked, "master": api.cluster_name}
             log.warning("a Redis client asks Sentinel for an unknown master", extra=fields)
         return Encoded(b"*-1\r\n") if client.protocol == 2 else None
 
 
-def switch(
+def send_switch_master(
     client: RedisClient, before: Mapping[NodeId, Address], now: Mapping[NodeId, Address]
 ) -> None:
     """Send a subscriber `+switch-master` with the node it should use, even if unchanged."""
-    old, new = (_ranked(client, nodes)[0].host_and_port for nodes in (before, now))
+    old, new = (_ranked_servers(client, nodes)[0].host_and_port for nodes in (before, now))
     subscriptions.switch_master(client, b" ".join([client.api.cluster_name.encode(), *old, *new]))

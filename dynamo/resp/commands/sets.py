@@ -17,7 +17,7 @@ async def sinter(client: RedisClient, words: Words) -> Reply:
     if not small:
         raise too_many()
     common = set.intersection(*small.values())
-    return SetReply(sorted(common.intersection(*await _among(client, large, common))))
+    return SetReply(sorted(common.intersection(*await _intersections(client, large, common))))
 
 
 async def sdiff(client: RedisClient, words: Words) -> Reply:
@@ -26,13 +26,15 @@ async def sdiff(client: RedisClient, words: Words) -> Reply:
     if words[1] in large:
         raise too_many()
     rest = small[words[1]].difference(*(small[name] for name in small.keys() & words[2:]))
-    return SetReply(sorted(rest.difference(*await _among(client, large, rest))))
+    return SetReply(sorted(rest.difference(*await _intersections(client, large, rest))))
 
 
 RUNNERS: Final[dict[str, Runner]] = {"sinter": sinter, "sdiff": sdiff}
 
 
-async def _among(client: RedisClient, names: Words, members: set[bytes]) -> list[set[bytes]]:
+async def _intersections(
+    client: RedisClient, names: Words, members: set[bytes]
+) -> list[set[bytes]]:
     """The intersection of `members` with each of the named sets."""
     if not (names and members):
         return []

@@ -32,7 +32,7 @@ def add(client: RedisClient, calls: Sequence[Call], took_s: float) -> None:
             took_us=round(took_s * 1e6),
             name=name,
             database=client.database,
-            keys=[*map(_cut, _keys_of(call))],
+            keys=[*map(_truncate_key, _keys_of(call))],
             arguments=len(call[1]) - len(name),
             address=client.socket.peer,
             client_name=client.name or b"",
@@ -49,7 +49,7 @@ def _keys_of(call: Call) -> Sequence[bytes]:
     return (words[1:] if lists_keys else keys_in(command, words))[:KEYS_MAX]
 
 
-def _cut(key: bytes) -> bytes:
+def _truncate_key(key: bytes) -> bytes:
     more = len(key) - KEY_BYTES_MAX
     return key if more <= 0 else b"%b... (%d more bytes)" % (key[:KEY_BYTES_MAX], more)
 
@@ -63,14 +63,14 @@ def get(client: RedisClient, words: Words) -> CommandPlan:
 
     def render(_: object) -> Reply:
         entries = [*islice(client.totals.activity.slow, None if count < 0 else count)]
-        return Lazy(len(entries), (_shown(client, entry) for entry in entries))
+        return Lazy(len(entries), (_entry_reply(client, entry) for entry in entries))
 
     return CommandPlan((), render)
 
 
-def _shown(client: RedisClient, entry: SlowCommand) -> Reply:
+def _entry_reply(client: RedisClient, entry: SlowCommand) -> Reply:
     words = [*entry.name]
-    if client.may(Permission.LIST_KEYS, entry.database):
+    if client.has_permission(Permission.LIST_KEYS, entry.database):
         words += entry.keys
     if (more := entry.arguments + len(entry.name) - len(words)) > 0:
         words.append(b"... (%d more arguments)" % more)

@@ -44,7 +44,7 @@ _WHILE_SUBSCRIBED: Final = frozenset(
 )
 
 
-def admitted(
+def admit_publish(
     client: RedisClient, words: Words, check: Awaitable[None] | None
 ) -> Awaitable[None] | None:
     """Check grant and rate limit before a PUBLISH is queued, so that a refusal aborts its MULTI."""
@@ -178,7 +178,7 @@ def _recipient(client: RedisClient) -> Recipient:
 
 def require_allowed(client: RedisClient, command: str) -> None:
     """Refuse a command whose reply the client could not tell from a message."""
-    if client.only_listens and command not in _WHILE_SUBSCRIBED:
+    if client.is_in_subscriber_mode and command not in _WHILE_SUBSCRIBED:
         raise Failure(
             f"ERR Can't execute '{command}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT"
             " / RESET are allowed in this context"

@@ -76,9 +76,9 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command("watch", -2, _GET, run=watching.watch, keys=(1, -1, 1), changes_connection=True),
     Command("unwatch", 1, _LOGIN, watching.unwatch),
     # for operators and their tools
-    Command("info", -1, _LOGIN, info.info, waits_for=info.counted),
+    Command("info", -1, _LOGIN, info.info, waits_for=info.prefetch_counts),
     Command("client|info", 2, _LOGIN, clients.info),
-    Command("client|list", -2, _LOGIN, run=clients.listed),
+    Command("client|list", -2, _LOGIN, run=clients.list_clients),
     Command("slowlog|get", -2, _OBSERVE, slowlog.get, is_for_all=True),
     Command("slowlog|len", 2, _OBSERVE, slowlog.length, is_for_all=True),
     Command("slowlog|reset", 2, _OPERATE, slowlog.reset, is_for_all=True),
@@ -97,7 +97,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command("sentinel|slaves", 3, _LOGIN, run=sentinel.replicas),
     Command("role", 1, _LOGIN, lambda _, __: ready([b"master", 0, []])),
     # channels, whose grants the commands check themselves
-    Command("publish", 3, _LOGIN, subscriptions.publish, waits_for=subscriptions.admitted),
+    Command("publish", 3, _LOGIN, subscriptions.publish, waits_for=subscriptions.admit_publish),
     Command("pubsub|channels", -2, _LOGIN, subscriptions.introspect),
     Command("pubsub|numsub", -2, _LOGIN, subscriptions.introspect),
     Command("pubsub|numpat", 2, _LOGIN, subscriptions.introspect),
@@ -114,8 +114,8 @@ COMMANDS: Final[tuple[Command, ...]] = (
     # scripts
     Command("eval", -3, _SCRIPT, scripts.evaluate),
     Command("eval_ro", -3, _SCRIPT, scripts.evaluate),
-    Command("evalsha", -3, _SCRIPT, scripts.evaluate, waits_for=scripts.fetched),
-    Command("evalsha_ro", -3, _SCRIPT, scripts.evaluate, waits_for=scripts.fetched),
+    Command("evalsha", -3, _SCRIPT, scripts.evaluate, waits_for=scripts.prefetch_script),
+    Command("evalsha_ro", -3, _SCRIPT, scripts.evaluate, waits_for=scripts.prefetch_script),
     Command("script|load", 3, _SCRIPT, run=scripts.load),
     Command("script|exists", -3, _SCRIPT, run=scripts.exists),
     Command("script|kill", 2, _SCRIPT, scripts.kill),

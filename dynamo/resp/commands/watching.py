@@ -39,13 +39,17 @@ def unwatch(client: RedisClient, _: Words) -> CommandPlan:
     return ready(OK)
 
 
-def in_order(plan: CommandPlan, watched: WatchedKey) -> CommandPlan:
+def with_ordered_reads(plan: CommandPlan, watched: WatchedKey) -> CommandPlan:
     """Make reads of the watched key ordered. A plain read could see a write ordered after EXEC."""
     reads = any(key == watched.key and type(one) is Look for key, one in plan.steps)
-    return _checking(plan, watched.key, None) if reads and watched.version is not None else plan
+    return (
+        _with_version_check(plan, watched.key, None)
+        if reads and watched.version is not None
+        else plan
+    )
 
 
-def if_unchanged(plan: CommandPlan, watched: WatchedKey) -> CommandPlan:
+def plan_if_unchanged(plan: CommandPlan, watched: WatchedKey) -> CommandPlan:
     """The plan of an EXEC after a WATCH. Raises a `Failure` if the WATCH cannot protect it."""
     if watched.version is None:
         raise Failure("EXECABORT Transaction discarded because its WATCH has failed.")
@@ -55,10 +59,10 @@ def if_unchanged(plan: CommandPlan, watched: WatchedKey) -> CommandPlan:
                 f"the MULTI had no effect: it can write only the watched key, and not"
                 f" '{quoted(key.key)}', {_ACROSS_KEYS}"
             )
-    return _checking(plan, watched.key, watched.version)
+    return _with_version_check(plan, watched.key, watched.version)
 
 
-def _checking(plan: CommandPlan, key: Key, version: int | None) -> CommandPlan:
+def _with_version_check(plan: CommandPlan, key: Key, version: int | None) -> CommandPlan:
     def render(outcomes: Sequence[Outcome]) -> Reply:
         return plan.render(outcomes[1:]) if outcomes[0].refusal is None else NO_ARRAY
 

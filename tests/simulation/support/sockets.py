@@ -4,7 +4,7 @@ import asyncio
 from collections import deque
 
 from dynamo.http.server.clients import ClientConnections
-from dynamo.resp.commands.command import Totals
+from dynamo.resp.commands.command import ConnectionTotals
 from dynamo.resp.connection import RedisConnection
 from tests.simulation.support.process import ProcessDied
 from tests.simulation.support.redis_clients import Error
@@ -42,7 +42,7 @@ class RedisSocket(asyncio.Transport):
         if self._is_closed:
             raise ProcessDied(self.node)
         if self._connection is None:
-            self._connection = RedisConnection(self._api, ClientConnections(1), Totals())
+            self._connection = RedisConnection(self._api, ClientConnections(1), ConnectionTotals())
             self._connection.connection_made(self)
             # The timer keeps the connection's task from the garbage collector, as a server does.
             asyncio.get_running_loop().call_later(LIFE_S, self.close)

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.resp.parser import WORD_BYTES, CommandLimits, Malformed, Parser
+from dynamo.resp.parser import WORD_BYTES, CommandLimits, MalformedCommand, Parser
 from dynamo.rpc.frames import frame
 from tests.unit.resp.talk import encoded
 
@@ -43,7 +43,7 @@ def parsed(*chunks):
                 found.append(words)
             assert not parser.has_input
             assert parser.held_bytes <= LIMITS.bytes_max + 2 * 24
-    except Malformed as error:
+    except MalformedCommand as error:
         found.append(str(error))
     return found
 
@@ -99,5 +99,5 @@ def test_an_error_comes_as_soon_as_it_shows(data, said):
 def test_the_hello_of_a_node_is_refused_at_once():
     parser = Parser()
     parser.feed(frame(b"hello"))
-    with pytest.raises(Malformed):
+    with pytest.raises(MalformedCommand):
         parser.take(LIMITS)
