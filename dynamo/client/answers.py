@@ -59,11 +59,11 @@ class Answer:
     body: bytes
 
 
-def failure(answer: Answer, *, read: bool) -> ClientError | RequestError | None:
+def server_error(answer: Answer, *, read: bool) -> ClientError | RequestError | None:
     """The error for an answer with a status of 500 or more; None for others."""
     if answer.status < 500:
         return None
-    text = _text(answer)
+    text = _body_text(answer)
     definite = read or answer.headers.get("x-dynamo-definite", "").lower() == "true"
     acks_text = answer.headers.get("x-dynamo-acks", "")
     acks = int(acks_text) if _COUNT.fullmatch(acks_text) else None
@@ -85,7 +85,7 @@ def failure(answer: Answer, *, read: bool) -> ClientError | RequestError | None:
     return Unavailable(answer.status, text, acks=acks, definite=definite)
 
 
-def found(
+def parse_found(
     answer: Answer, *, read: bool, resolve: Resolver[T] | None, codec: Codec[T] = NO_CODEC
 ) -> Found[T]:
     """The result of a read, or of a write that returns the value.
@@ -95,7 +95,7 @@ def found(
         BadAnswer: malformed.
     """
     try:
-        parts = _parts(answer)
+        parts = _sibling_parts(answer)
         return Found(
             siblings=tuple(read_value(*part) for part in parts),
             ttls_s=tuple(read_ttl_s(headers) for headers, _ in parts),
@@ -109,7 +109,7 @@ def found(
         raise
 
 
-def was_there(answer: Answer) -> bool:
+def key_existed(answer: Answer) -> bool:
     """Whether a delete or a touch found a value.
 
     Raises:
@@ -172,15 +172,15 @@ def expect(answer: Answer, *statuses: int, read: bool) -> None:
     if _is_unknown_path(answer):
         raise Refused(404, "no such bucket type is active, or the endpoint does not know the path")
     if answer.status == 404 and answer.body.startswith(b"Unknown bucket type: "):
-        raise Refused(404, f"{_text(answer)}; {_UNKNOWN_TYPE_REMEDY}")
+        raise Refused(404, f"{_body_text(answer)}; {_UNKNOWN_TYPE_REMEDY}")
     if answer.status in _REMEDIES:
-        raise Denied(answer.status, f"{_text(answer).rstrip('.')}; {_REMEDIES[answer.status]}")
+        raise Denied(answer.status, f"{_body_text(answer).rstrip('.')}; {_REMEDIES[answer.status]}")
     if answer.status == 429:
         wait = answer.headers.get("retry-after", "")
-        raise RateLimited(_text(answer), float(wait) if _COUNT.fullmatch(wait) else 1.0)
+        raise RateLimited(_body_text(answer), float(wait) if _COUNT.fullmatch(wait) else 1.0)
     if 400 <= answer.status < 500:
-        raise Refused(answer.status, _text(answer))
-    raise BadAnswer(f"unexpected status {answer.status}: {_text(answer)}", definite=read)
+        raise Refused(answer.status, _body_text(answer))
+    raise BadAnswer(f"unexpected status {answer.status}: {_body_text(answer)}", definite=read)
 
 
 def json_object(answer: Answer, *, read: bool = True) -> JsonObject:
@@ -194,13 +194,13 @@ def json_object(answer: Answer, *, read: bool = True) -> JsonObject:
     try:
         parsed = json.loads(answer.body)
     except (ValueError, RecursionError) as error:
-        raise BadAnswer(f"not JSON: {_text(answer)}", definite=read) from error
+        raise BadAnswer(f"not JSON: {_body_text(answer)}", definite=read) from error
     if not isinstance(parsed, dict):
-        raise BadAnswer(f"not a JSON object: {_text(answer)}", definite=read)
+        raise BadAnswer(f"not a JSON object: {_body_text(answer)}", definite=read)
     return parsed
 
 
-def _parts(answer: Answer) -> Sequence[tuple[Mapping[str, str], bytes]]:
+def _sibling_parts(answer: Answer) -> Sequence[tuple[Mapping[str, str], bytes]]:
     """The headers and the body of each sibling."""
     if is_not_found(answer):
         return ()
@@ -218,5 +218,5 @@ def _is_unknown_path(answer: Answer) -> bool:
     return answer.status == 404 and answer.headers.get("content-type") == "text/html"
 
 
-def _text(answer: Answer) -> str:
+def _body_text(answer: Answer) -> str:
     return answer.body.decode("utf-8", "replace").strip()[:_TEXT_MAX]

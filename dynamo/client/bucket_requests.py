@@ -8,7 +8,7 @@ from dynamo.client.answers import Answer, is_served
 from dynamo.client.errors import BadAnswer, Unsupported
 from dynamo.client.headers import RECEIPT, SESSION, TTL, id_header
 from dynamo.client.listing import NameStream
-from dynamo.client.loading import Loads
+from dynamo.client.loading import SingleFlightLoads
 from dynamo.client.network.connections import Connections
 from dynamo.client.options import KeyOptions, parameters_of
 from dynamo.client.paths import Name, Option, name_bytes
@@ -37,7 +37,7 @@ class ClientParts:
 
     connections: Connections
     timeout_s: float
-    loads: Loads
+    loads: SingleFlightLoads
     endpoints: int = 1
     checked: set[Bucket] = field(default_factory=set)
     warned: set[Bucket] = field(default_factory=set)
@@ -66,7 +66,7 @@ class ClientParts:
 class BucketRequests:
     """The requests for the keys of one bucket."""
 
-    shared: ClientParts
+    client_parts: ClientParts
     bucket: Bucket
     on_receipt: OnReceipt | None
 
@@ -92,7 +92,7 @@ class BucketRequests:
             )
         if (request_id := options.get("request_id")) is not None:
             request = replace(request, headers={**request.headers, **id_header(request_id)})
-        answer = await self._traced(request, options.get("timeout_s"))
+        answer = await self._exchange_traced(request, options.get("timeout_s"))
         if session is not None and is_served(answer):
             if SESSION not in answer.headers:
                 raise Unsupported("the session was ignored", definite=request.is_read)
@@ -101,16 +101,16 @@ class BucketRequests:
             raise Unsupported("the value is stored, but does not expire")
         return answer
 
-    async def _traced(self, request: ClientRequest, timeout_s: float | None) -> Answer:
+    async def _exchange_traced(self, request: ClientRequest, timeout_s: float | None) -> Answer:
         if self.on_receipt is None:
-            return await self.shared.exchange(request, timeout_s)
+            return await self.client_parts.exchange(request, timeout_s)
         request = replace(request, options=[*request.options, ("trace", True)])
         try:
-            answer = await self.shared.exchange(request, timeout_s)
+            answer = await self.client_parts.exchange(request, timeout_s)
         except DynamoError as error:
-            _report(error.receipt, self.on_receipt)
+            _report_receipt(error.receipt, self.on_receipt)
             raise
-        _report(answer.headers.get(RECEIPT, ""), self.on_receipt)
+        _report_receipt(answer.headers.get(RECEIPT, ""), self.on_receipt)
         return answer
 
 
@@ -118,7 +118,7 @@ def _sets_expiry(options: Mapping[str, object]) -> bool:
     return options.get("ttl_s") not in (None, 0, "0")
 
 
-def _report(receipt: str, on_receipt: OnReceipt) -> None:
+def _report_receipt(receipt: str, on_receipt: OnReceipt) -> None:
     if receipt:
         with contextlib.suppress(CodecError):  # a malformed receipt must not fail the request
             on_receipt(decode_receipt(receipt))

@@ -9,26 +9,26 @@ from typing import Generic, TypeVar, Unpack
 from dynamo.client.answers import (
     Answer,
     expect,
-    found,
+    key_existed,
+    parse_found,
     require_route,
-    was_there,
 )
 from dynamo.client.bucket_requests import LISTING_S as LISTING_S
 from dynamo.client.bucket_requests import BucketRequests
 from dynamo.client.bucket_requests import OnReceipt as OnReceipt
 from dynamo.client.bulk.reads import read_pages
 from dynamo.client.bulk.writes import Put, delete_many, put_many
-from dynamo.client.codecs import Codec, T, decoded, encoded
+from dynamo.client.codecs import Codec, T, decode_with, encode_with
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
 from dynamo.client.headers import TTL, VCLOCK, write_headers
-from dynamo.client.indexes import Indexes, entries_beside, indexed
+from dynamo.client.indexes import Indexes, entries_beside, with_indexes
 from dynamo.client.options import (
     DeleteOptions,
     PutOptions,
     ReadOptions,
     UpdateOptions,
     check_options,
-    only,
+    select_options,
 )
 from dynamo.client.paths import Name, key_path
 from dynamo.client.requests import ClientRequest
@@ -67,7 +67,7 @@ class BucketClient(WholeBucket, Generic[T]):
         place = self._requests.key(key)
         request = ClientRequest(method="GET", path=key_path(place), headers=_ACCEPT)
         answer = await self._requests.ask(place, request, options, ReadOptions)
-        return found(answer, read=True, resolve=self._resolve, codec=self._codec)
+        return parse_found(answer, read=True, resolve=self._resolve, codec=self._codec)
 
     async def put(
         self,
@@ -91,7 +91,7 @@ class BucketClient(WholeBucket, Generic[T]):
         Raises:
             Refused: with status 412, `if_none_match` was given and the key has a value.
         """
-        written = indexed(encoded(value, self._codec, content_type), indexes)
+        written = with_indexes(encode_with(value, self._codec, content_type), indexes)
         expect(await self._write(key, written, context, if_none_match, options), 204, read=False)
 
     async def put_returning(
@@ -106,9 +106,9 @@ class BucketClient(WholeBucket, Generic[T]):
         **options: Unpack[PutOptions],
     ) -> Found[T]:
         """Like `put`, but return the state after the write, with the context for the next one."""
-        written = indexed(encoded(value, self._codec, content_type), indexes)
+        written = with_indexes(encode_with(value, self._codec, content_type), indexes)
         answer = await self._write(key, written, context, if_none_match, options, returns=True)
-        return found(answer, read=False, resolve=self._resolve, codec=self._codec)
+        return parse_found(answer, read=False, resolve=self._resolve, codec=self._codec)
 
     async def delete(
         self, key: Name, *, context: Context | None = None, **options: Unpack[DeleteOptions]
@@ -125,7 +125,7 @@ class BucketClient(WholeBucket, Generic[T]):
         place = self._requests.key(key)
         headers = {} if context is None else {VCLOCK: str(context)}
         request = ClientRequest(method="DELETE", path=key_path(place), headers=headers)
-        return was_there(await self._requests.ask(place, request, options, DeleteOptions))
+        return key_existed(await self._requests.ask(place, request, options, DeleteOptions))
 
     async def get_many(
         self, keys: Iterable[Name], **options: Unpack[ReadOptions]
@@ -185,7 +185,7 @@ class BucketClient(WholeBucket, Generic[T]):
         place = self._requests.key(key)
         request = ClientRequest(method="POST", path=f"{key_path(place)}/touch", is_idempotent=True)
         answer = await self._requests.ask(place, request, options, UpdateOptions)
-        return was_there(require_route(answer, "touch"))
+        return key_existed(require_route(answer, "touch"))
 
     async def update(
         self,
@@ -219,7 +219,7 @@ class BucketClient(WholeBucket, Generic[T]):
         """
         check_options(options, UpdateOptions)
         asked_at_s = time.monotonic()  # before the read, so a slow answer cannot extend the TTL
-        seen = await self.get(key, **only(options, ReadOptions))
+        seen = await self.get(key, **select_options(options, ReadOptions))
         before = seen.value
         kept = entries_beside(seen.siblings, before, self._codec)
         changed = change(before)
@@ -228,12 +228,12 @@ class BucketClient(WholeBucket, Generic[T]):
         if self._resolve is not None:
             await self._check_resolver(options.get("timeout_s"))
         content_type = before.content_type if isinstance(before, Value) else None
-        value = encoded(changed, self._codec, content_type)
+        value = encode_with(changed, self._codec, content_type)
         if kept and not isinstance(changed, Value):
             value = replace(value, indexes=(*value.indexes, *kept))
-        value = indexed(value, indexes)
-        after = decoded(value, self._codec)
-        put, expires_at_s = only(options, PutOptions), None
+        value = with_indexes(value, indexes)
+        after = decode_with(value, self._codec)
+        put, expires_at_s = select_options(options, PutOptions), None
         if keep_ttl and seen:
             put["ttl_s"] = put["ttl_jitter"] = None
             if seen.ttl_s is None:
@@ -262,20 +262,24 @@ class BucketClient(WholeBucket, Generic[T]):
         check_options(options, UpdateOptions)
 
         async def read_again_or_load() -> Value:
-            seen = await self.get(key, **only(options, ReadOptions))  # a load may just have ended
+            seen = await self.get(
+                key, **select_options(options, ReadOptions)
+            )  # a load may just have ended
             if (cached := _newest(seen.siblings)) is not None:
                 return cached
             loaded = load()
-            value = encoded(await loaded if inspect.isawaitable(loaded) else loaded, self._codec)
-            await self.put(key, value, context=seen.context, **only(options, PutOptions))
+            value = encode_with(
+                await loaded if inspect.isawaitable(loaded) else loaded, self._codec
+            )
+            await self.put(key, value, context=seen.context, **select_options(options, PutOptions))
             return value
 
-        value = _newest((await self.get(key, **only(options, ReadOptions))).siblings)
+        value = _newest((await self.get(key, **select_options(options, ReadOptions))).siblings)
         if value is None:
-            wait_s = options.get("timeout_s") or self._shared.timeout_s
+            wait_s = options.get("timeout_s") or self._client_parts.timeout_s
             place = self._requests.key(key)
-            value = await self._shared.loads.share(place, read_again_or_load, wait_s)
-        return decoded(value, self._codec)
+            value = await self._client_parts.loads.join_or_load(place, read_again_or_load, wait_s)
+        return decode_with(value, self._codec)
 
     def counter(self, key: Name) -> CounterKey:
         """The counter of this key. The bucket's type must have the datatype `counter`."""

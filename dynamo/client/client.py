@@ -22,7 +22,7 @@ from dynamo.client.bucket_requests import LISTING_S, BucketRequests, ClientParts
 from dynamo.client.buckets import BucketClient
 from dynamo.client.codecs import NO_CODEC, Codec, T
 from dynamo.client.errors import Unavailable
-from dynamo.client.loading import Loads
+from dynamo.client.loading import SingleFlightLoads
 from dynamo.client.mistakes import warn_of_misspelt
 from dynamo.client.network.connections import Connections, LoopConnections
 from dynamo.client.network.endpoints import Endpoints
@@ -96,14 +96,17 @@ class Client:
             credentials.require_safe(url)
         connect = partial(Transport, known, credentials, direct=direct, all_members=all_members)
         connections = self._connections_type(connect)
-        self._shared = ClientParts(
-            connections, checked_timeout_s(timeout_s), Loads(connections), len(known.urls)
+        self._client_parts = ClientParts(
+            connections,
+            checked_timeout_s(timeout_s),
+            SingleFlightLoads(connections),
+            len(known.urls),
         )
-        self.users = Users(self._shared)
-        self.regions = RegionAdmin(self._shared)
+        self.users = Users(self._client_parts)
+        self.regions = RegionAdmin(self._client_parts)
 
     async def __aenter__(self) -> Self:
-        self._shared.connections.enter()
+        self._client_parts.connections.enter()
         return self
 
     async def __aexit__(
@@ -112,7 +115,7 @@ class Client:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        await self._shared.connections.leave()
+        await self._client_parts.connections.leave()
 
     if not TYPE_CHECKING:  # a type checker should still refuse a plain `with`
 
@@ -125,7 +128,7 @@ class Client:
 
     async def close(self) -> None:
         """Close the connections now, without waiting for the end of all `with` blocks."""
-        await self._shared.connections.close()
+        await self._client_parts.connections.close()
 
     def bucket(
         self,
@@ -155,34 +158,34 @@ class Client:
                 f"codec must be dynamo.JSON, dynamo.TEXT or a Codec, not {codec!r:.80}"
             )
         bucket = Bucket(name_bytes(bucket_type), name_bytes(name))
-        return BucketClient(BucketRequests(self._shared, bucket, on_receipt), codec, resolve)
+        return BucketClient(BucketRequests(self._client_parts, bucket, on_receipt), codec, resolve)
 
     def list_buckets(
         self, *, bucket_type: Name = DEFAULT_BUCKET_TYPE, timeout_s: float = LISTING_S
     ) -> AsyncIterator[str]:
         """The buckets of a type that have a value, in no order. Costly: it asks all nodes."""
-        return self._shared.names(type_path(name_bytes(bucket_type)), "buckets", timeout_s)
+        return self._client_parts.names(type_path(name_bytes(bucket_type)), "buckets", timeout_s)
 
     async def ping(self) -> None:
         """Check that a node answers."""
         request = ClientRequest(method="GET", path="/ping")
-        expect(await self._shared.exchange(request), 200, read=True)
+        expect(await self._client_parts.exchange(request), 200, read=True)
 
     async def stats(self) -> JsonObject:
         """The statistics of a node, with Riak's names."""
-        return await self._report("/stats")
+        return await self._get_report("/stats")
 
     async def members(self) -> JsonObject:
         """The members of the cluster."""
-        return await self._report("/admin/members")
+        return await self._get_report("/admin/members")
 
     async def hints(self) -> JsonObject:
         """The hints that a node holds for other nodes."""
-        return await self._report("/admin/hints")
+        return await self._get_report("/admin/hints")
 
     async def each(self, report: Literal["stats", "hints", "tombstones"]) -> JsonObject:
         """A report of every member, by name, collected by one node; None if it gave none."""
-        return await self._report(f"/admin/each/{report}")
+        return await self._get_report(f"/admin/each/{report}")
 
     async def wait_for_hints(self, wait_s: float) -> bool:
         """Wait until the current hints of a node are gone. Returns False if `wait_s` was too short.
@@ -192,7 +195,7 @@ class Client:
         option: tuple[Option, ...] = (("timeout_s", f"{wait_s:.3f}"),)
         request = ClientRequest(method="POST", path="/admin/hints/wait", options=option)
         try:
-            answer = await self._shared.exchange(request)
+            answer = await self._client_parts.exchange(request)
         except Unavailable as error:
             if error.status == 503:
                 return False
@@ -202,19 +205,19 @@ class Client:
 
     async def ring(self) -> JsonObject:
         """The owner of each partition."""
-        return await self._report("/admin/ring")
+        return await self._get_report("/admin/ring")
 
     async def placement(self) -> JsonObject:
         """The nodes that serve each partition, and their addresses."""
-        return await self._report("/admin/placement")
+        return await self._get_report("/admin/placement")
 
     async def health(self) -> JsonObject:
         """Whether data is safe and what to do, and the state of each node."""
-        return await self._report("/admin/health")
+        return await self._get_report("/admin/health")
 
     async def cluster(self) -> JsonObject:
         """Each node's share of the data, and the progress of any rebalancing."""
-        return await self._report("/admin/cluster")
+        return await self._get_report("/admin/cluster")
 
     async def plan_changes(self, changes: Mapping[str, object]) -> JsonObject:
         """Preview a change of the members, such as `{"leave": ["n2"]}`. Nothing happens yet.
@@ -242,7 +245,7 @@ class Client:
 
     async def check_upgrade(self) -> JsonObject:
         """The cluster's level, and the obstacles to an upgrade. Changes nothing."""
-        return await self._report("/admin/cluster/upgrade")
+        return await self._get_report("/admin/cluster/upgrade")
 
     async def upgrade(self) -> JsonObject:
         """Raise the cluster's level. After that, no node can go back to an older release.
@@ -260,20 +263,20 @@ class Client:
             body=json.dumps(body).encode(),
             is_idempotent=is_idempotent,
         )
-        answer = await self._shared.exchange(request)
+        answer = await self._client_parts.exchange(request)
         return json_object(answer, read=False)
 
     async def divergence(self, *, keys_max: int) -> JsonObject:
         """Whether the replicas of each partition are equal, and some of the keys that differ."""
-        return await self._report("/admin/divergence", ("keys_max", str(keys_max)))
+        return await self._get_report("/admin/divergence", ("keys_max", str(keys_max)))
 
     async def tombstones(self) -> JsonObject:
         """The number of deleted keys that a node holds, and why it cannot collect them yet."""
-        return await self._report("/admin/tombstones")
+        return await self._get_report("/admin/tombstones")
 
     async def bucket_types(self) -> JsonObject:
         """All bucket types, and whether they are active."""
-        return await self._report("/admin/bucket-types")
+        return await self._get_report("/admin/bucket-types")
 
     async def bucket_type(self, name: str) -> JsonObject:
         """The status and properties of a bucket type.
@@ -281,7 +284,7 @@ class Client:
         Raises:
             Refused: there is no such type; `status` is 404.
         """
-        return await self._report(_admin_type_path(name))
+        return await self._get_report(_admin_type_path(name))
 
     async def create_bucket_type(
         self, name: str, properties: JsonObject, *, allow_unknown: bool = False
@@ -303,7 +306,7 @@ class Client:
         """
         path = f"{_admin_type_path(name)}/activate"
         request = ClientRequest(method="POST", path=path, is_idempotent=True)
-        answer = await self._shared.exchange(request)
+        answer = await self._client_parts.exchange(request)
         return json_object(answer, read=False).get("was_active") is not True
 
     async def update_bucket_type(
@@ -314,7 +317,7 @@ class Client:
         Raises:
             Refused: the type is not active, or a change is not allowed.
         """
-        await self._put_properties(f"/types/{_quoted(name)}/props", properties, allow_unknown)
+        await self._put_properties(f"/types/{_quoted_type(name)}/props", properties, allow_unknown)
 
     async def _put_properties(self, path: str, properties: JsonObject, allow_unknown: bool) -> None:
         if not allow_unknown:
@@ -326,7 +329,7 @@ class Client:
             body=json.dumps({"props": properties}).encode(),
             is_idempotent=True,
         )
-        expect(await self._shared.exchange(request), 204, read=False)
+        expect(await self._client_parts.exchange(request), 204, read=False)
 
     async def remove(self, node: str, *, even_if_up: bool = False) -> None:
         """Remove a node from the cluster for good.
@@ -337,18 +340,18 @@ class Client:
         force: tuple[Option, ...] = (("force", "true"),) if even_if_up else ()
         path = f"/admin/members/{quote(node, safe='')}"
         request = ClientRequest(method="DELETE", path=path, options=force)
-        expect(await self._shared.exchange(request), 204, read=False)
+        expect(await self._client_parts.exchange(request), 204, read=False)
 
-    async def _report(self, path: str, *options: Option) -> JsonObject:
+    async def _get_report(self, path: str, *options: Option) -> JsonObject:
         request = ClientRequest(method="GET", path=path, options=options)
-        return json_object(await self._shared.exchange(request))
+        return json_object(await self._client_parts.exchange(request))
 
 
 def _admin_type_path(name: str) -> str:
-    return f"/admin/bucket-types/{_quoted(name)}"
+    return f"/admin/bucket-types/{_quoted_type(name)}"
 
 
-def _quoted(name: str) -> str:
+def _quoted_type(name: str) -> str:
     """The name of a bucket type as part of a path.
 
     Raises:

@@ -33,7 +33,9 @@ class Codec(Generic[T]):
     decode: Callable[[Value], T]
 
 
-def encoded(given: T | Value | bytes, codec: Codec[T], content_type: str | None = None) -> Value:
+def encode_with(
+    given: T | Value | bytes, codec: Codec[T], content_type: str | None = None
+) -> Value:
     """The value to store. A `Value` is stored as it is.
 
     Raises:
@@ -48,7 +50,7 @@ def encoded(given: T | Value | bytes, codec: Codec[T], content_type: str | None 
     return replace(value, content_type=content_type) if content_type else value
 
 
-def decoded(value: Value, codec: Codec[T]) -> T:
+def decode_with(value: Value, codec: Codec[T]) -> T:
     """The object that a value holds.
 
     Raises:

@@ -83,7 +83,7 @@ def read_value(headers: Mapping[str, str], body: bytes) -> Value:
             for name, text in headers.items()
             if name.startswith(_META)
         ),
-        links=_links(headers.get("link", "")),
+        links=_parse_links(headers.get("link", "")),
         indexes=tuple(
             (name.removeprefix(_INDEX), term)
             for name, text in headers.items()
@@ -148,7 +148,7 @@ def _link_text(link: Link) -> str:
     return f'</buckets/{bucket}/keys/{key}>; riaktag="{tag}"'
 
 
-def _links(text: str) -> tuple[Link, ...]:
+def _parse_links(text: str) -> tuple[Link, ...]:
     """The links in a `Link` header, without the one to the bucket (`rel="up"`)."""
     links = []
     for entry in text.split(",") if text else ():
@@ -161,9 +161,9 @@ def _links(text: str) -> tuple[Link, ...]:
             continue
         if len(names) != 5 or (names[1], names[3]) != ("buckets", "keys"):
             raise BadAnswer(f"Link cannot be read: {entry[:80]!r}")
-        links.append((_name(names[2]), _name(names[4]), _name(tag)))
+        links.append((_unquote_name(names[2]), _unquote_name(names[4]), _unquote_name(tag)))
     return tuple(links)
 
 
-def _name(text: str) -> bytes:
+def _unquote_name(text: str) -> bytes:
     return unquote_to_bytes(text.replace("+", " "))

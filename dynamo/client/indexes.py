@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from dynamo.client.answers import json_object
 from dynamo.client.bucket_requests import ClientParts
-from dynamo.client.codecs import NO_CODEC, Codec, T, encoded
+from dynamo.client.codecs import NO_CODEC, Codec, T, encode_with
 from dynamo.client.errors import BadAnswer
 from dynamo.client.paths import name_bytes, query_path
 from dynamo.client.requests import ClientRequest
@@ -38,7 +38,7 @@ class Page(NamedTuple):
     continuation: str | None
 
 
-def indexed(value: Value, indexes: Indexes | None) -> Value:
+def with_indexes(value: Value, indexes: Indexes | None) -> Value:
     """The value with these index entries, which replace its entries for the same fields.
 
     Raises:
@@ -53,7 +53,7 @@ def indexed(value: Value, indexes: Indexes | None) -> Value:
     for field, terms in given.items():
         is_one = isinstance(terms, str | bytes) or not isinstance(terms, Iterable)
         for term in [terms] if is_one else terms:  # type: ignore[union-attr]
-            if _NOT_IN_A_HEADER.search(text := _text(field, term)):
+            if _NOT_IN_A_HEADER.search(text := _term_text(field, term)):
                 raise BadRequest(
                     f"the term {text!r:.80} of {field} cannot be empty, begin or end with a space,"
                     " or have one after a comma; give several terms as a list"
@@ -68,7 +68,7 @@ def entries_beside(
     """The siblings' index entries, except for fields that the codec derives from `value`."""
     entries = [entry for sibling in siblings for entry in sibling.indexes]
     if entries and value is not None and codec is not NO_CODEC:
-        own = {field for field, _ in encoded(value, codec).indexes}
+        own = {field for field, _ in encode_with(value, codec).indexes}
         entries = [entry for entry in entries if entry[0] not in own]
     return [*dict.fromkeys(entries)]
 
@@ -79,7 +79,7 @@ def _field(field: object) -> str:
     return field.lower()
 
 
-def _text(field: str, term: object) -> str:
+def _term_text(field: str, term: object) -> str:
     text = str(term) if type(term) is int else term
     if not isinstance(text, str) or (field.endswith("_int") and not _INTEGER.fullmatch(text)):
         kind = "an integer" if field.endswith("_int") else "text"
@@ -93,16 +93,18 @@ class Query:
     def __init__(
         self, shared: ClientParts, bucket: str, field: str, first: Term, last: Term | None
     ) -> None:
-        self._shared = shared
+        self._client_parts = shared
         self._field = field = field if field == "$key" else _field(field)
-        terms = [name_bytes(_text(field, one)) for one in (first, first if last is None else last)]
+        terms = [
+            name_bytes(_term_text(field, one)) for one in (first, first if last is None else last)
+        ]
         self._path = query_path(bucket, name_bytes(field), *terms)
 
     async def page(self, size: int, continuation: str | None, timeout_s: float | None) -> Page:
         """The first page, or the page after `continuation`."""
         options = [("max_results", size), ("continuation", continuation), ("return_terms", True)]
         request = ClientRequest(method="GET", path=self._path, options=options)
-        said = json_object(await self._shared.exchange(request, timeout_s))
+        said = json_object(await self._client_parts.exchange(request, timeout_s))
         match said.get("keys"), said.get("results"), said.get("continuation"):
             case [*keys], None, str() | None as following:
                 pairs = [(key, key) for key in keys]

@@ -13,7 +13,7 @@ _Outcome = Value | Exception | None
 """None: the loading caller was cancelled, so another must take over."""
 
 
-class Loads:
+class SingleFlightLoads:
     """The loads in progress in one client, for all its tasks and threads."""
 
     def __init__(self, connections: Connections) -> None:
@@ -21,7 +21,9 @@ class Loads:
         # Keyed by process id too: a forked child inherits entries that nothing in it will finish.
         self._running: dict[tuple[int, Key], Future[_Outcome]] = {}
 
-    async def share(self, key: Key, load: Callable[[], Awaitable[Value]], wait_s: float) -> Value:
+    async def join_or_load(
+        self, key: Key, load: Callable[[], Awaitable[Value]], wait_s: float
+    ) -> Value:
         """Wait for the load of `key` that is in progress, or run `load` if there is none.
 
         Raises:

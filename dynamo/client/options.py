@@ -87,7 +87,7 @@ def check_options(options: KeyOptions, kind: type[KeyOptions]) -> None:
         raise BadRequest("session must be a Session; `Session(token)` makes one of a token")
 
 
-def only(options: KeyOptions, kind: type[_O]) -> _O:
+def select_options(options: KeyOptions, kind: type[_O]) -> _O:
     """The subset of `options` that `kind` declares."""
     known = kind.__annotations__.keys()
     return cast("_O", {name: value for name, value in options.items() if name in known})

@@ -40,7 +40,7 @@ def type_path(bucket_type: bytes) -> str:
         BadRequest: the name is empty or too long.
     """
     encode_bucket(Bucket(bucket_type, b"any"))
-    return "" if bucket_type == DEFAULT_BUCKET_TYPE else f"/types/{_quoted(bucket_type)}"
+    return "" if bucket_type == DEFAULT_BUCKET_TYPE else f"/types/{_quote_segment(bucket_type)}"
 
 
 def bucket_path(bucket: Bucket) -> str:
@@ -50,7 +50,7 @@ def bucket_path(bucket: Bucket) -> str:
         BadRequest: a name is empty or too long.
     """
     encode_bucket(bucket)  # checks the limits without a round trip
-    return f"{type_path(bucket.bucket_type)}/buckets/{_quoted(bucket.bucket)}"
+    return f"{type_path(bucket.bucket_type)}/buckets/{_quote_segment(bucket.bucket)}"
 
 
 def key_path(key: Key, resource: Literal["keys", "datatypes", "counters", "redis"] = "keys") -> str:
@@ -60,7 +60,9 @@ def key_path(key: Key, resource: Literal["keys", "datatypes", "counters", "redis
         BadRequest: a name is empty or too long.
     """
     encode_key(key)
-    return f"{bucket_path(Bucket(key.bucket_type, key.bucket))}/{resource}/{_quoted(key.key)}"
+    return (
+        f"{bucket_path(Bucket(key.bucket_type, key.bucket))}/{resource}/{_quote_segment(key.key)}"
+    )
 
 
 def query_path(bucket: str, field: bytes, first: bytes, last: bytes) -> str:
@@ -71,7 +73,7 @@ def query_path(bucket: str, field: bytes, first: bytes, last: bytes) -> str:
     """
     if not last:
         raise BadRequest("the term of a query cannot be empty")
-    return f"{bucket}/index/{_quoted(field)}/{_quoted(first or bytes(1))}/{_quoted(last)}"
+    return f"{bucket}/index/{_quote_segment(field)}/{_quote_segment(first or bytes(1))}/{_quote_segment(last)}"
 
 
 def admin_path(report: str, key: Key) -> str:
@@ -81,21 +83,23 @@ def admin_path(report: str, key: Key) -> str:
         BadRequest: a name is empty or too long.
     """
     encode_key(key)
-    names = (_quoted(name) for name in key)
+    names = (_quote_segment(name) for name in key)
     return "/admin/{}/types/{}/buckets/{}/keys/{}".format(report, *names)
 
 
 def query_text(options: Iterable[Option]) -> str:
     """Options as `name=value&...`, without those that are None."""
-    return "&".join(f"{name}={_in_query(value)}" for name, value in options if value is not None)
+    return "&".join(
+        f"{name}={_quote_query_value(value)}" for name, value in options if value is not None
+    )
 
 
-def _in_query(value: object) -> str:
+def _quote_query_value(value: object) -> str:
     if isinstance(value, bool):
         return str(value).lower()
     return quote(value if isinstance(value, bytes) else str(value))
 
 
-def _quoted(name: bytes) -> str:
+def _quote_segment(name: bytes) -> str:
     # Some proxies resolve a segment of only dots like a directory.
     return quote(name, safe="") if name.strip(b".") else "%2E" * len(name)

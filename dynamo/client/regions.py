@@ -26,7 +26,7 @@ class RegionAdmin:
     """
 
     def __init__(self, shared: ClientParts) -> None:
-        self._shared = shared
+        self._client_parts = shared
 
     async def status(self) -> Regions:
         """How far the other regions are behind, and what is shared with them."""
@@ -84,12 +84,12 @@ class RegionAdmin:
     async def wait(self, region: str, timeout_s: float = 60.0) -> Regions:
         """Wait until another region has all writes that were acknowledged here before the call."""
         request = _post("wait", Awaited(region=region, timeout_s=timeout_s), is_idempotent=False)
-        return await self._ask(request, Regions, timeout_s + self._shared.timeout_s)
+        return await self._ask(request, Regions, timeout_s + self._client_parts.timeout_s)
 
     async def _ask(
         self, request: ClientRequest, kind: type[_T], timeout_s: float | None = None
     ) -> _T:
-        answer = require_route(await self._shared.exchange(request, timeout_s), "regions")
+        answer = require_route(await self._client_parts.exchange(request, timeout_s), "regions")
         expect(answer, 200, read=request.is_read)
         try:
             return msgspec.json.decode(answer.body, type=kind)

@@ -61,10 +61,10 @@ async def members_of(client: Client) -> Members:
     Raises:
         ClientError: no node answers, or the answer is malformed.
     """
-    return checked(await client.members(), Members)
+    return parse_report(await client.members(), Members)
 
 
-def checked(report: JsonObject, cls: type[_T]) -> _T:
+def parse_report(report: JsonObject, cls: type[_T]) -> _T:
     """Convert a report to `cls`, without the fields that `cls` does not have.
 
     Raises:

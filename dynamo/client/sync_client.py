@@ -18,7 +18,7 @@ from dynamo.client.buckets import BucketClient
 from dynamo.client.client import Client
 from dynamo.client.codecs import NO_CODEC, Codec, T
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
-from dynamo.client.network.blocking import BlockingConnections, finish, iterate
+from dynamo.client.network.blocking import BlockingConnections, iterate, run_blocking
 from dynamo.client.paths import Name
 from dynamo.client.regions import RegionAdmin
 from dynamo.client.users import Users
@@ -38,7 +38,7 @@ class _Wrapper(Generic[_A]):
         self._wrapped = wrapped
 
 
-def _wrapping(
+def _wrap_method(
     method: Callable[Concatenate[Any, _P], _A], convert: Callable[[_A], _R]
 ) -> Callable[Concatenate[_Wrapper[Any], _P], _R]:
     """A method that calls `method` of the wrapped object, and converts its result."""
@@ -50,107 +50,107 @@ def _wrapping(
     return run
 
 
-def _blocking(
+def _blocking_method(
     method: Callable[Concatenate[Any, _P], Awaitable[_R]],
 ) -> Callable[Concatenate[_Wrapper[Any], _P], _R]:
-    return _wrapping(method, finish)
+    return _wrap_method(method, run_blocking)
 
 
-def _iterating(
+def _iterator_method(
     method: Callable[Concatenate[Any, _P], AsyncIterator[_R]],
 ) -> Callable[Concatenate[_Wrapper[Any], _P], Iterator[_R]]:
-    return _wrapping(method, iterate)
+    return _wrap_method(method, iterate)
 
 
 class SyncCounterKey(_Wrapper[CounterKey]):
     """A counter; see `CounterKey`."""
 
-    get = _blocking(CounterKey.get)
-    increment = _blocking(CounterKey.increment)
+    get = _blocking_method(CounterKey.get)
+    increment = _blocking_method(CounterKey.increment)
 
 
 class SyncSetKey(_Wrapper[SetKey]):
     """A set; see `SetKey`."""
 
-    get = _blocking(SetKey.get)
-    contains = _blocking(SetKey.contains)
-    count = _blocking(SetKey.count)
-    page = _blocking(SetKey.page)
-    add = _blocking(SetKey.add)
-    remove = _blocking(SetKey.remove)
+    get = _blocking_method(SetKey.get)
+    contains = _blocking_method(SetKey.contains)
+    count = _blocking_method(SetKey.count)
+    page = _blocking_method(SetKey.page)
+    add = _blocking_method(SetKey.add)
+    remove = _blocking_method(SetKey.remove)
 
 
 class SyncMapKey(_Wrapper[MapKey]):
     """A map; see `MapKey`."""
 
-    get = _blocking(MapKey.get)
-    fields = _blocking(MapKey.fields)
-    count = _blocking(MapKey.count)
-    page = _blocking(MapKey.page)
-    update = _blocking(MapKey.update)
+    get = _blocking_method(MapKey.get)
+    fields = _blocking_method(MapKey.fields)
+    count = _blocking_method(MapKey.count)
+    page = _blocking_method(MapKey.page)
+    update = _blocking_method(MapKey.update)
 
 
 class SyncHllKey(_Wrapper[HllKey]):
     """A HyperLogLog; see `HllKey`."""
 
-    get = _blocking(HllKey.get)
-    add = _blocking(HllKey.add)
+    get = _blocking_method(HllKey.get)
+    add = _blocking_method(HllKey.add)
 
 
 class SyncBucketClient(_Wrapper[BucketClient[T]]):
     """One bucket of a cluster; see `BucketClient`. Created by `SyncClient.bucket`."""
 
-    get = _blocking(BucketClient[T].get)
-    put = _blocking(BucketClient[T].put)
-    put_returning = _blocking(BucketClient[T].put_returning)
-    delete = _blocking(BucketClient.delete)
-    get_many = _blocking(BucketClient[T].get_many)
-    get_each = _iterating(BucketClient[T].get_each)
-    put_many = _blocking(BucketClient[T].put_many)
-    delete_many = _blocking(BucketClient.delete_many)
-    touch = _blocking(BucketClient.touch)
-    update = _blocking(BucketClient[T].update)
-    get_or_load = _blocking(BucketClient[T].get_or_load)
-    counter = _wrapping(BucketClient.counter, SyncCounterKey)
-    set = _wrapping(BucketClient.set, SyncSetKey)
-    map = _wrapping(BucketClient.map, SyncMapKey)
-    hll = _wrapping(BucketClient.hll, SyncHllKey)
-    list_keys = _iterating(BucketClient.list_keys)
-    query = _iterating(BucketClient.query)
-    query_page = _blocking(BucketClient.query_page)
-    properties = _blocking(BucketClient.properties)
-    set_properties = _blocking(BucketClient.set_properties)
-    reset_properties = _blocking(BucketClient.reset_properties)
-    count_keys = _blocking(BucketClient.count_keys)
-    flush = _blocking(BucketClient.flush)
-    locate = _blocking(BucketClient.locate)
-    local = _blocking(BucketClient.local)
+    get = _blocking_method(BucketClient[T].get)
+    put = _blocking_method(BucketClient[T].put)
+    put_returning = _blocking_method(BucketClient[T].put_returning)
+    delete = _blocking_method(BucketClient.delete)
+    get_many = _blocking_method(BucketClient[T].get_many)
+    get_each = _iterator_method(BucketClient[T].get_each)
+    put_many = _blocking_method(BucketClient[T].put_many)
+    delete_many = _blocking_method(BucketClient.delete_many)
+    touch = _blocking_method(BucketClient.touch)
+    update = _blocking_method(BucketClient[T].update)
+    get_or_load = _blocking_method(BucketClient[T].get_or_load)
+    counter = _wrap_method(BucketClient.counter, SyncCounterKey)
+    set = _wrap_method(BucketClient.set, SyncSetKey)
+    map = _wrap_method(BucketClient.map, SyncMapKey)
+    hll = _wrap_method(BucketClient.hll, SyncHllKey)
+    list_keys = _iterator_method(BucketClient.list_keys)
+    query = _iterator_method(BucketClient.query)
+    query_page = _blocking_method(BucketClient.query_page)
+    properties = _blocking_method(BucketClient.properties)
+    set_properties = _blocking_method(BucketClient.set_properties)
+    reset_properties = _blocking_method(BucketClient.reset_properties)
+    count_keys = _blocking_method(BucketClient.count_keys)
+    flush = _blocking_method(BucketClient.flush)
+    locate = _blocking_method(BucketClient.locate)
+    local = _blocking_method(BucketClient.local)
 
 
 class SyncRegions(_Wrapper[RegionAdmin]):
     """The regions of a cluster; see `RegionAdmin`."""
 
-    status = _blocking(RegionAdmin.status)
-    card = _blocking(RegionAdmin.card)
-    add = _blocking(RegionAdmin.add)
-    turn = _blocking(RegionAdmin.turn)
-    share = _blocking(RegionAdmin.share)
-    share_channels = _blocking(RegionAdmin.share_channels)
-    wait = _blocking(RegionAdmin.wait)
+    status = _blocking_method(RegionAdmin.status)
+    card = _blocking_method(RegionAdmin.card)
+    add = _blocking_method(RegionAdmin.add)
+    turn = _blocking_method(RegionAdmin.turn)
+    share = _blocking_method(RegionAdmin.share)
+    share_channels = _blocking_method(RegionAdmin.share_channels)
+    wait = _blocking_method(RegionAdmin.wait)
 
 
 class SyncUsers(_Wrapper[Users]):
     """The users of a cluster; see `Users`."""
 
-    all = _blocking(Users.all)
-    get = _blocking(Users.get)
-    add = _blocking(Users.add)
-    set_password = _blocking(Users.set_password)
-    drop_old_password = _blocking(Users.drop_old_password)
-    limit = _blocking(Users.limit)
-    grant = _blocking(Users.grant)
-    revoke = _blocking(Users.revoke)
-    remove = _blocking(Users.remove)
+    all = _blocking_method(Users.all)
+    get = _blocking_method(Users.get)
+    add = _blocking_method(Users.add)
+    set_password = _blocking_method(Users.set_password)
+    drop_old_password = _blocking_method(Users.drop_old_password)
+    limit = _blocking_method(Users.limit)
+    grant = _blocking_method(Users.grant)
+    revoke = _blocking_method(Users.revoke)
+    remove = _blocking_method(Users.remove)
 
 
 class _BlockingClient(Client):
@@ -198,11 +198,11 @@ class SyncClient(_Wrapper[Client]):
         self.regions = SyncRegions(client.regions)
 
     def __enter__(self) -> Self:
-        finish(self._wrapped.__aenter__())
+        run_blocking(self._wrapped.__aenter__())
         return self
 
     def __exit__(self, *_: object) -> None:
-        finish(self._wrapped.__aexit__(None, None, None))
+        run_blocking(self._wrapped.__aexit__(None, None, None))
 
     if not TYPE_CHECKING:  # a type checker should still refuse `async with`
 
@@ -226,28 +226,28 @@ class SyncClient(_Wrapper[Client]):
         )
         return SyncBucketClient(bucket)
 
-    close = _blocking(Client.close)
-    list_buckets = _iterating(Client.list_buckets)
-    ping = _blocking(Client.ping)
-    stats = _blocking(Client.stats)
-    members = _blocking(Client.members)
-    hints = _blocking(Client.hints)
-    each = _blocking(Client.each)
-    wait_for_hints = _blocking(Client.wait_for_hints)
-    ring = _blocking(Client.ring)
-    placement = _blocking(Client.placement)
-    health = _blocking(Client.health)
-    cluster = _blocking(Client.cluster)
-    plan_changes = _blocking(Client.plan_changes)
-    commit_plan = _blocking(Client.commit_plan)
-    abort_move = _blocking(Client.abort_move)
-    check_upgrade = _blocking(Client.check_upgrade)
-    upgrade = _blocking(Client.upgrade)
-    divergence = _blocking(Client.divergence)
-    tombstones = _blocking(Client.tombstones)
-    bucket_types = _blocking(Client.bucket_types)
-    bucket_type = _blocking(Client.bucket_type)
-    create_bucket_type = _blocking(Client.create_bucket_type)
-    activate_bucket_type = _blocking(Client.activate_bucket_type)
-    update_bucket_type = _blocking(Client.update_bucket_type)
-    remove = _blocking(Client.remove)
+    close = _blocking_method(Client.close)
+    list_buckets = _iterator_method(Client.list_buckets)
+    ping = _blocking_method(Client.ping)
+    stats = _blocking_method(Client.stats)
+    members = _blocking_method(Client.members)
+    hints = _blocking_method(Client.hints)
+    each = _blocking_method(Client.each)
+    wait_for_hints = _blocking_method(Client.wait_for_hints)
+    ring = _blocking_method(Client.ring)
+    placement = _blocking_method(Client.placement)
+    health = _blocking_method(Client.health)
+    cluster = _blocking_method(Client.cluster)
+    plan_changes = _blocking_method(Client.plan_changes)
+    commit_plan = _blocking_method(Client.commit_plan)
+    abort_move = _blocking_method(Client.abort_move)
+    check_upgrade = _blocking_method(Client.check_upgrade)
+    upgrade = _blocking_method(Client.upgrade)
+    divergence = _blocking_method(Client.divergence)
+    tombstones = _blocking_method(Client.tombstones)
+    bucket_types = _blocking_method(Client.bucket_types)
+    bucket_type = _blocking_method(Client.bucket_type)
+    create_bucket_type = _blocking_method(Client.create_bucket_type)
+    activate_bucket_type = _blocking_method(Client.activate_bucket_type)
+    update_bucket_type = _blocking_method(Client.update_bucket_type)
+    remove = _blocking_method(Client.remove)

@@ -25,7 +25,7 @@ class Users:
     """
 
     def __init__(self, shared: ClientParts) -> None:
-        self._shared = shared
+        self._client_parts = shared
 
     async def all(self) -> list[UserInfo]:
         """All users, by name."""
@@ -89,7 +89,7 @@ class Users:
         return await self._ask(request, UserChanged)
 
     async def _ask(self, request: ClientRequest, kind: type[_T]) -> _T:
-        answer = require_route(await self._shared.exchange(request), "users")
+        answer = require_route(await self._client_parts.exchange(request), "users")
         expect(answer, 200, read=request.is_read)
         try:
             return msgspec.json.decode(answer.body, type=kind)

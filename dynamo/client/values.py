@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Generic, cast
 
-from dynamo.client.codecs import NO_CODEC, Codec, T, decoded
+from dynamo.client.codecs import NO_CODEC, Codec, T, decode_with
 from dynamo.client.errors import Conflict
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
@@ -103,7 +103,7 @@ class Found(Generic[T]):
     @property
     def values(self) -> tuple[T, ...]:
         """The siblings that are not tombstones, as the codec reads them."""
-        return tuple(decoded(each, self.codec) for each in self.siblings if not each.deleted)
+        return tuple(decode_with(each, self.codec) for each in self.siblings if not each.deleted)
 
     @property
     def ttl_s(self) -> float | None:

@@ -27,7 +27,7 @@ class WholeBucket:
 
     def __init__(self, requests: BucketRequests) -> None:
         self._requests = requests
-        self._shared = requests.shared
+        self._client_parts = requests.client_parts
         self._path = bucket_path(requests.bucket)
 
     async def list_keys(
@@ -40,7 +40,7 @@ class WholeBucket:
         """The keys that begin with `prefix`. Without a prefix, the whole bucket is read."""
         start = None if prefix is None else name_bytes(prefix)
         options = ("sloppy_quorum", sloppy_quorum), ("prefix", start)
-        async for key in self._shared.names(self._path, "keys", timeout_s, *options):
+        async for key in self._client_parts.names(self._path, "keys", timeout_s, *options):
             # nodes before 0.3.0 ignore the prefix
             if not start or name_bytes(key).startswith(start):
                 yield key
@@ -48,7 +48,7 @@ class WholeBucket:
     async def count_keys(self, *, timeout_s: float = LISTING_S) -> int:
         """The exact number of keys. The nodes read the whole bucket for it."""
         request = ClientRequest(method="GET", path=f"{self._path}/count")
-        count = json_object(await self._shared.exchange(request, timeout_s)).get("count")
+        count = json_object(await self._client_parts.exchange(request, timeout_s)).get("count")
         if not isinstance(count, int):
             raise BadAnswer("a count of keys without 'count'", definite=True)
         return count
@@ -56,7 +56,7 @@ class WholeBucket:
     async def flush(self, *, timeout_s: float | None = None) -> None:
         """Remove all keys, in all regions that share the bucket. Its properties stay."""
         request = ClientRequest(method="POST", path=f"{self._path}/flush")
-        expect(await self._shared.exchange(request, timeout_s), 204, read=False)
+        expect(await self._client_parts.exchange(request, timeout_s), 204, read=False)
 
     def query(
         self, field: str, first: Term, last: Term | None = None, *, timeout_s: float | None = None
@@ -66,7 +66,7 @@ class WholeBucket:
         They come in the order of terms and keys, once for each term that matches. The field `$key`
         has the keys themselves as its terms. `timeout_s` holds for each page.
         """
-        return Query(self._shared, self._path, field, first, last).keys(timeout_s)
+        return Query(self._client_parts, self._path, field, first, last).keys(timeout_s)
 
     async def query_page(
         self,
@@ -79,13 +79,13 @@ class WholeBucket:
         timeout_s: float | None = None,
     ) -> Page:
         """One page of `query`, with its terms. Pass a page's `continuation` to get the next."""
-        query = Query(self._shared, self._path, field, first, last)
+        query = Query(self._client_parts, self._path, field, first, last)
         return await query.page(size, continuation, timeout_s)
 
     async def properties(self, *, timeout_s: float | None = None) -> JsonObject:
         """The bucket's properties, by name."""
         request = ClientRequest(method="GET", path=f"{self._path}/props")
-        properties = json_object(await self._shared.exchange(request, timeout_s)).get("props")
+        properties = json_object(await self._client_parts.exchange(request, timeout_s)).get("props")
         if not isinstance(properties, dict):
             raise BadAnswer("bucket properties without 'props'", definite=True)
         return properties
@@ -105,28 +105,30 @@ class WholeBucket:
         request = ClientRequest(
             method="PUT", path=path, headers=headers, body=body, is_idempotent=True
         )
-        expect(await self._shared.exchange(request), 204, read=False)
+        expect(await self._client_parts.exchange(request), 204, read=False)
 
     async def reset_properties(self) -> None:
         """Reset the bucket to the properties of its type."""
         request = ClientRequest(method="DELETE", path=f"{self._path}/props", is_idempotent=True)
-        expect(await self._shared.exchange(request), 204, read=False)
+        expect(await self._client_parts.exchange(request), 204, read=False)
 
     async def locate(self, key: Name) -> JsonObject:
         """The partition of `key` and the nodes that hold it."""
-        return await self._report("locate", key)
+        return await self._get_report("locate", key)
 
     async def local(self, key: Name) -> JsonObject:
         """The copy of `key` on the node that answers."""
-        return await self._report("local", key)
+        return await self._get_report("local", key)
 
-    async def _report(self, report: str, key: Name) -> JsonObject:
+    async def _get_report(self, report: str, key: Name) -> JsonObject:
         path = admin_path(report, self._requests.key(key))
-        return json_object(await self._shared.exchange(ClientRequest(method="GET", path=path)))
+        return json_object(
+            await self._client_parts.exchange(ClientRequest(method="GET", path=path))
+        )
 
     async def _check_resolver(self, timeout_s: float | None) -> None:
         """Warn, once for a client and bucket, if a resolver will never see siblings."""
-        bucket, checked = self._requests.bucket, self._shared.checked
+        bucket, checked = self._requests.bucket, self._client_parts.checked
         if bucket in checked or len(checked) >= _CHECKED_MAX:
             return
         checked.add(bucket)
@@ -138,7 +140,7 @@ class WholeBucket:
             warn_of_idle_resolver(bucket.bucket.decode(errors="replace"), properties)
 
     def _warn_of_dropped_expiry(self) -> None:
-        bucket, warned = self._requests.bucket, self._shared.warned
+        bucket, warned = self._requests.bucket, self._client_parts.warned
         if bucket not in warned and len(warned) < _CHECKED_MAX:
             warned.add(bucket)
             warn_of_dropped_expiry(bucket.bucket.decode(errors="replace"))

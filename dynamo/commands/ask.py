@@ -20,7 +20,7 @@ from dynamo.client.client import Client
 from dynamo.client.indexes import Indexes
 from dynamo.client.options import PutOptions
 from dynamo.client.paths import Quorum
-from dynamo.client.reports import Holder, Located, checked
+from dynamo.client.reports import Holder, Located, parse_report
 from dynamo.client.values import Context, Found
 from dynamo.commands.printing import Exit, one_line, print_json, print_receipt, table_of
 from dynamo.core.values import Value
@@ -63,7 +63,7 @@ async def locate(target: KeyTarget, console: Console, *, as_json: bool) -> Exit:
     if as_json:
         print_json(report)
         return Exit.DONE
-    located = checked(report, Located)
+    located = parse_report(report, Located)
     console.print(f"partition {located.partition}")
     if located.coordinator is not None:
         console.print(f"{located.coordinator} coordinates it, in term {located.term}")

@@ -12,7 +12,7 @@ import click
 from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
 from dynamo.client.errors import Refused
-from dynamo.client.reports import checked
+from dynamo.client.reports import parse_report
 from dynamo.commands import key_options as options
 from dynamo.commands.key_options import examples
 from dynamo.commands.printing import Exit, print_json
@@ -203,7 +203,7 @@ async def _status(urls: Sequence[str], name: str, *, as_json: bool) -> Exit:
                 raise
             click.echo(f"{name} is not an existing bucket type", err=True)
             return Exit.NOT_FOUND
-    seen = checked(report, BucketTypeStatus)
+    seen = parse_report(report, BucketTypeStatus)
     if as_json:
         print_json(report)
     else:
@@ -227,7 +227,7 @@ def _describe(seen: BucketTypeStatus) -> str:
 async def _list(urls: Sequence[str], *, as_json: bool) -> Exit:
     async with Client(urls, timeout_s=ANSWER_S_MAX, **credentials()) as client:
         report = await client.bucket_types()
-    seen = checked(report, Types)
+    seen = parse_report(report, Types)
     if as_json:
         print_json(report)
         return Exit.DONE

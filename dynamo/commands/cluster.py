@@ -9,7 +9,7 @@ import click
 
 from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
-from dynamo.client.reports import checked
+from dynamo.client.reports import parse_report
 from dynamo.commands.moves_printing import print_preview, print_status
 from dynamo.commands.printing import Exit, print_json
 from dynamo.commands.upgrade import upgrade
@@ -139,7 +139,7 @@ def change(urls: list[str], plan: str | None, as_json: bool, **changes: object) 
         raise click.UsageError("--commit takes the changes from its plan: leave the others out")
     else:
         answer = _ask(urls, lambda client: client.commit_plan(plan))
-    preview = checked(answer, Preview)
+    preview = parse_report(answer, Preview)
     if as_json:
         print_json(answer)
     elif plan is None:
@@ -159,7 +159,7 @@ def change(urls: list[str], plan: str | None, as_json: bool, **changes: object) 
 def status(urls: list[str], wait_s: float | None, as_json: bool) -> None:
     """Show each node's part of the ring, and the progress of a move (rebalancing)."""
     answer = _ask(urls, lambda client: _when_settled(client, wait_s or 0.0))
-    now = checked(answer, MoveStatus)
+    now = parse_report(answer, MoveStatus)
     if as_json:
         print_json(answer)
     else:
@@ -176,7 +176,7 @@ def abort(urls: list[str]) -> None:
     Partitions that have moved stay where they are, and so do new weights and zones. Copies of dead
     nodes and for a changed n_val are made anyway.
     """
-    now = checked(_ask(urls, Client.abort_move), MoveStatus)
+    now = parse_report(_ask(urls, Client.abort_move), MoveStatus)
     click.echo("the move is given up; `dynamo cluster change` plans to even out the shares")
     print_status(now)
 
@@ -194,7 +194,7 @@ async def _when_settled(client: Client, wait_s: float) -> JsonObject:
     until_s = clock_s() + wait_s
     while True:
         answer = await client.cluster()
-        if clock_s() >= until_s or _is_settled(checked(answer, MoveStatus)):
+        if clock_s() >= until_s or _is_settled(parse_report(answer, MoveStatus)):
             return answer
         await asyncio.sleep(POLL_S)
 

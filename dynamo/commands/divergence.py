@@ -10,7 +10,7 @@ from rich.table import Table
 
 from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
-from dynamo.client.reports import checked
+from dynamo.client.reports import parse_report
 from dynamo.commands import key_options as options
 from dynamo.commands.printing import Exit, print_json, printable, table_of
 from dynamo.core.reports.divergence import ComparedPartition, Divergence
@@ -42,7 +42,7 @@ def divergence(urls: list[str], keys_max: int, as_json: bool) -> None:
     are equal, else 5.
     """
     report = asyncio.run(_ask(urls, keys_max))
-    seen = checked(report, Divergence)
+    seen = parse_report(report, Divergence)
     if as_json:
         print_json(report)
     else:

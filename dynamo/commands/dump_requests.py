@@ -85,7 +85,7 @@ class DumpClient(Client):
         self, request: ClientRequest, feature: str, timeout_s: float | None = None
     ) -> Answer:
         """Send a request, with failover. Raises `Unsupported` if the node's release is too old."""
-        return require_route(await self._shared.exchange(request, timeout_s), feature)
+        return require_route(await self._client_parts.exchange(request, timeout_s), feature)
 
     async def post(self, path: str, asked: object, shape: type[_T]) -> _T:
         """POST a MessagePack request, with failover, and decode the answer as `shape`."""

@@ -7,7 +7,7 @@ from typing import Final
 import click
 import msgspec
 
-from dynamo.client.reports import checked
+from dynamo.client.reports import parse_report
 from dynamo.commands import key_options as options
 from dynamo.commands.one_node import POLL_S, one_node, warn_of_silence
 from dynamo.commands.printing import Exit, print_json, table_of
@@ -50,7 +50,7 @@ def hints(ctx: click.Context, urls: list[str], as_json: bool) -> None:
 
 async def _ask(urls: Sequence[str]) -> _Each:
     async with one_node(urls) as asked:
-        return checked(await asked.each("hints"), _Each)
+        return parse_report(await asked.each("hints"), _Each)
 
 
 def _print(each: _Each) -> None:
@@ -111,7 +111,7 @@ async def _wait(urls: Sequence[str], timeout_s: float) -> Mapping[str, _Counts |
             async with one_node(urls) as asked:
                 if asked.is_old:
                     await asyncio.sleep(began_s + OLD_AGE_S_MAX - clock_s())
-                each = checked(await asked.client.each("hints"), _Each)
+                each = parse_report(await asked.client.each("hints"), _Each)
         except DynamoError:  # it may be restarting
             each = dict.fromkeys(each)
         for node, of in each.items():

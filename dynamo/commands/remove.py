@@ -8,7 +8,7 @@ import click
 import msgspec
 
 from dynamo.client.client import Client
-from dynamo.client.reports import checked
+from dynamo.client.reports import parse_report
 from dynamo.core.moves.report import MoveStatus
 from dynamo.core.reports.wording import many
 from dynamo.errors import DynamoError
@@ -47,8 +47,8 @@ async def _warn_of_loss(urls: Sequence[str], node: str) -> None:
     """Warn if keys or replicas are lost when a node is removed, or if that is not known."""
     try:
         async with Client(urls, timeout_s=STATUS_S_MAX, **credentials()) as client:
-            status = checked(await client.cluster(), MoveStatus)
-            partitions = checked(await client.stats(), _Ring).ring_num_partitions
+            status = parse_report(await client.cluster(), MoveStatus)
+            partitions = parse_report(await client.stats(), _Ring).ring_num_partitions
     except DynamoError:
         click.echo(f"it is not known whether {node} has the last replica of any keys", err=True)
         return

@@ -8,7 +8,7 @@ import click
 import msgspec
 from rich.filesize import decimal
 
-from dynamo.client.reports import HintUsage, checked
+from dynamo.client.reports import HintUsage, parse_report
 from dynamo.commands import key_options as options
 from dynamo.commands.one_node import POLL_S, one_node
 from dynamo.commands.printing import Exit, print_json, printable, table_of
@@ -95,9 +95,9 @@ async def _ask(urls: Sequence[str]) -> _Seen:
         try:
             reports = await asyncio.gather(asked.client.health(), asked.client.each("stats"))
         except DynamoError:
-            own = checked(await asked.client.stats(), HintUsage)
+            own = parse_report(await asked.client.stats(), HintUsage)
             return _Seen(asked.members, None, {asked.members.node: own})
-    health = checked(reports[0], Health)
+    health = parse_report(reports[0], Health)
     if asked.is_old:
         verdict = msgspec.structs.replace(
             health.verdict,
@@ -105,7 +105,7 @@ async def _ask(urls: Sequence[str]) -> _Seen:
             can_wait="Unknown. Ask a node that is upgraded.",
         )
         health = msgspec.structs.replace(health, verdict=verdict)
-    return _Seen(asked.members, health, checked(reports[1], dict[NodeId, HintUsage | None]))
+    return _Seen(asked.members, health, parse_report(reports[1], dict[NodeId, HintUsage | None]))
 
 
 def _print_json(seen: _Seen) -> None:

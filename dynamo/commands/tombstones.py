@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 import click
 
 from dynamo.client.answers import JsonObject
-from dynamo.client.reports import checked
+from dynamo.client.reports import parse_report
 from dynamo.commands import key_options as options
 from dynamo.commands.one_node import one_node
 from dynamo.commands.printing import print_json, printable, table_of
@@ -25,7 +25,7 @@ def tombstones(urls: list[str], as_json: bool) -> None:
     each key, one node takes care of this.
     """
     reports = asyncio.run(_ask(urls))
-    each = checked(reports, dict[str, Tombstones | None])
+    each = parse_report(reports, dict[str, Tombstones | None])
     if as_json:
         print_json(reports)
         return

@@ -18,7 +18,7 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-from dynamo.client.reports import Load, Members, checked, members_of, seen_up
+from dynamo.client.reports import Load, Members, members_of, parse_report, seen_up
 from dynamo.commands.up_first_steps import print_first_steps
 from dynamo.commands.up_moves import MoveLines
 from dynamo.core.ids import NodeId
@@ -197,7 +197,7 @@ async def _watch(cluster: LocalCluster, console: Console, stopping: asyncio.Even
 async def _moved(moves: MoveLines, node: NodeProcess) -> list[str]:
     try:
         async with node.client(ASK_S_MAX) as client:
-            report = checked(await client.cluster(), MoveStatus)
+            report = parse_report(await client.cluster(), MoveStatus)
     except DynamoError:
         return []
     return moves.after(report, asyncio.get_running_loop().time())
@@ -242,7 +242,7 @@ async def _ask(node: NodeProcess) -> _Answer | None:
         async with node.client(ASK_S_MAX) as client:
             members, stats = await members_of(client), await client.stats()
         pid = stats.get("os_pid")
-        return _Answer(members, checked(stats, Load), pid if isinstance(pid, int) else 0)
+        return _Answer(members, parse_report(stats, Load), pid if isinstance(pid, int) else 0)
     except DynamoError:
         return None
 

@@ -9,7 +9,7 @@ import click
 from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
 from dynamo.client.errors import Refused
-from dynamo.client.reports import checked
+from dynamo.client.reports import parse_report
 from dynamo.core.cluster.levels import LEVEL_MAX, UpgradeStatus, obstacles_in_words
 from dynamo.terminal.options import asks_nodes, credentials
 from dynamo.version import VERSION
@@ -55,7 +55,7 @@ def _ask(urls: Sequence[str], request: Callable[[Client], Awaitable[JsonObject]]
             return await request(client)
 
     try:
-        return checked(asyncio.run(asked()), UpgradeStatus)
+        return parse_report(asyncio.run(asked()), UpgradeStatus)
     except Refused as error:
         if error.status != 404:
             raise

@@ -20,7 +20,7 @@ from pathlib import Path
 import pytest
 
 from dynamo.client.client import Client
-from dynamo.client.reports import Located, checked, members_of
+from dynamo.client.reports import Located, members_of, parse_report
 from dynamo.local.cluster import LocalCluster
 from dynamo.storage.disk.directory import FORMAT_VERSION
 from tests.cluster.harness import eventually, free_base_port, unpack
@@ -57,7 +57,7 @@ async def primaries_of(client):
     async def of_bucket(name, bucket):
         # All at once: one by one, they take long on a busy machine.
         reports = await asyncio.gather(*map(bucket.locate, VALUES[name]))
-        located = [checked(report, Located).primaries for report in reports]
+        located = [parse_report(report, Located).primaries for report in reports]
         return dict(zip(VALUES[name], ([one.node for one in key] for key in located), strict=True))
 
     return {name: await of_bucket(name, bucket) for name, bucket in buckets_of(client).items()}

@@ -6,7 +6,7 @@ import pickle
 import pytest
 
 from dynamo import OutOfSpace, QuorumError
-from dynamo.client.answers import Answer, failure
+from dynamo.client.answers import Answer, server_error
 from dynamo.client.network.endpoints import Endpoints
 from dynamo.client.network.failover import Failover
 from dynamo.client.requests import ClientRequest
@@ -29,7 +29,7 @@ def refusal(definite):
 def test_it_reaches_the_client_with_all_its_facts(definite):
     reply = http.reply_to(to_error(to_failed(refusal(definite))), "PUT")
     headers = dict(line.lower().split(": ") for line in reply.head.splitlines())
-    error = failure(Answer(status=reply.status, headers=headers, body=reply.body), read=False)
+    error = server_error(Answer(status=reply.status, headers=headers, body=reply.body), read=False)
     assert (reply.status, "retry-after" in headers) == (507, False)
     assert type(error) is OutOfSpace
     assert vars(error) == vars(refusal(definite))

@@ -13,7 +13,7 @@ from typing import Any, Final, Generic, Literal, TypeVar
 from msgspec import Struct
 from msgspec.json import Decoder
 
-from dynamo.client.answers import Answer, expect, failure, require_route
+from dynamo.client.answers import Answer, expect, require_route, server_error
 from dynamo.client.bucket_requests import BucketRequests
 from dynamo.client.errors import BadAnswer, BulkError, RateLimited, Refused, Unreachable
 from dynamo.client.options import KeyOptions, parameters_of
@@ -48,14 +48,14 @@ class BulkOperation(Generic[_Given, _Done]):
         kind: of the options that it takes.
         encode: the name and the JSON of what the caller gave; raises `BadRequest`.
         decode: the result of a key that did not fail.
-        alone: the single request for a value that is too large for a bulk request.
+        send_singly: the single request for a value that is too large for a bulk request.
     """
 
     name: Literal["get", "put", "delete"]
     kind: type[KeyOptions]
     encode: Callable[[_Given], tuple[bytes, bytes]]
     decode: Callable[[BulkResult], _Done]
-    alone: Callable[[_Given], Awaitable[_Done]]
+    send_singly: Callable[[_Given], Awaitable[_Done]]
 
 
 class BulkCall(Generic[_Given, _Done]):
@@ -73,15 +73,15 @@ class BulkCall(Generic[_Given, _Done]):
             raise BadRequest("session and request_id are for requests for a single key")
         if isinstance(given, str | bytes) or not isinstance(given, Iterable):
             raise BadRequest(f"{operation.name}_many takes a collection, got {given!r:.80}")
-        self._shared = requests.shared
+        self._client_parts = requests.client_parts
         timeout_s = options.get("timeout_s")
         self._timeout_s = checked_timeout_s(
-            self._shared.timeout_s if timeout_s is None else timeout_s
+            self._client_parts.timeout_s if timeout_s is None else timeout_s
         )
         self._path = f"{bucket_path(requests.bucket)}/bulk/{operation.name}"
         self._operation = operation
         self._is_read = operation.name == "get"
-        self._given = given
+        self._items = given
         self._is_begun = False
         self._has_failed = False
 
@@ -92,8 +92,8 @@ class BulkCall(Generic[_Given, _Done]):
             Refused: as for `each`.
             BulkError: any other failure.
         """
-        self._given = list(self._given)  # so that an iterator cannot raise after some writes
-        results: list[Any] = [None] * len(self._given)
+        self._items = list(self._items)  # so that an iterator cannot raise after some writes
+        results: list[Any] = [None] * len(self._items)
         async for entry, result in self.each():
             results[entry.place] = result
         if any(isinstance(result, DynamoError) for result in results):
@@ -109,7 +109,7 @@ class BulkCall(Generic[_Given, _Done]):
         page: list[BulkEntry[_Given]] = []
         names: set[bytes] = set()  # a page writes each key once, so retries cannot reorder
         size_bytes = 0
-        for place, given in enumerate(self._given):
+        for place, given in enumerate(self._items):
             try:
                 entry = BulkEntry(place, given, *self._operation.encode(given))
             except BadRequest as error:
@@ -131,8 +131,8 @@ class BulkCall(Generic[_Given, _Done]):
     ) -> AsyncIterator[tuple[BulkEntry[_Given], _Done | DynamoError]]:
         """Send a page and yield its results. Keys that fail or do not fit are sent again."""
         if page and len(page[0].item) >= _PAGE_BYTES_MAX:
-            yield await self._alone(page.pop())
-        left_s, endpoints = self._timeout_s, self._shared.endpoints
+            yield await self._send_singly(page.pop())
+        left_s, endpoints = self._timeout_s, self._client_parts.endpoints
         at_once = KEYS_MAX
         while page:
             asked, began_s = page[:at_once], time.monotonic()
@@ -155,14 +155,14 @@ class BulkCall(Generic[_Given, _Done]):
                 elif result.status == 413 and self._is_read:
                     left_out.append(entry)
                 else:
-                    yield entry, self._decoded(result)
+                    yield entry, self._decode_result(result)
             if len(left_out) == len(asked):
-                yield await self._alone(left_out.pop(0))
+                yield await self._send_singly(left_out.pop(0))
             page = failed + left_out + page[at_once:]
             if len(page) > len(failed):  # large values: ask for twice as many keys as just fitted
                 left_s, at_once = self._timeout_s, 2 * (len(asked) - len(left_out))
 
-    def _decoded(self, result: BulkResult) -> _Done | DynamoError:
+    def _decode_result(self, result: BulkResult) -> _Done | DynamoError:
         if result.error is not None:
             return error_of(result, is_read=self._is_read)
         try:
@@ -182,7 +182,9 @@ class BulkCall(Generic[_Given, _Done]):
             body=b'{"keys":[%b]}' % b",".join([entry.item for entry in page]),
             is_query=self._is_read,
         )
-        answer = require_route(await self._shared.exchange(request, timeout_s), "bulk requests")
+        answer = require_route(
+            await self._client_parts.exchange(request, timeout_s), "bulk requests"
+        )
         expect(answer, 200, read=self._is_read)
         try:
             results = from_json(answer.body, _RESULTS).results
@@ -192,13 +194,13 @@ class BulkCall(Generic[_Given, _Done]):
             raise BadAnswer(f"{len(results)} results for {len(page)} keys", definite=self._is_read)
         return results
 
-    async def _alone(
+    async def _send_singly(
         self, entry: BulkEntry[_Given]
     ) -> tuple[BulkEntry[_Given], _Done | DynamoError]:
         self._is_begun = True
         try:
             self._check_no_failure()
-            return entry, await self._operation.alone(entry.given)
+            return entry, await self._operation.send_singly(entry.given)
         except DynamoError as error:
             return entry, error
 
@@ -219,4 +221,4 @@ def error_of(result: BulkResult, *, is_read: bool) -> DynamoError:
         return RateLimited(said, result.retry_after_s or 1.0)
     headers = {"x-dynamo-definite": str(result.definite), "x-dynamo-acks": str(result.acks)}
     answer = Answer(status=result.status, headers=headers, body=said.encode(errors="replace"))
-    return failure(answer, read=is_read) or Refused(result.status, said)
+    return server_error(answer, read=is_read) or Refused(result.status, said)

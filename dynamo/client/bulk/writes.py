@@ -6,8 +6,8 @@ from typing import Any, NamedTuple
 from dynamo.client.answers import only_stand_ins
 from dynamo.client.bucket_requests import BucketRequests
 from dynamo.client.bulk.pages import BulkCall, BulkOperation, key_bytes
-from dynamo.client.codecs import Codec, encoded
-from dynamo.client.indexes import Indexes, indexed
+from dynamo.client.codecs import Codec, encode_with
+from dynamo.client.indexes import Indexes, with_indexes
 from dynamo.client.options import DeleteOptions, PutOptions
 from dynamo.client.paths import Name
 from dynamo.client.values import Context
@@ -50,8 +50,8 @@ async def put_many(
             raise BadRequest(f"ttl_s {wrong['ttl_s']}")
         name = key_bytes(key)
         text, binary = text_or_binary(name)
-        item = PutItem(text, binary, *fields_of(indexed(encoded(value, codec), indexes)))
-        item.ttl_s, item.context = ttl_s, _token(context)
+        item = PutItem(text, binary, *fields_of(with_indexes(encode_with(value, codec), indexes)))
+        item.ttl_s, item.context = ttl_s, _context_token(context)
         return name, to_json(item)
 
     def alone(given: tuple[Name, Any] | Put) -> Awaitable[None]:
@@ -68,7 +68,7 @@ async def delete_many(
     requests: BucketRequests, keys: Iterable[_Delete], options: DeleteOptions
 ) -> list[bool]:
     """See `BucketClient.delete_many`."""
-    operation = BulkOperation("delete", DeleteOptions, _encode_delete, _was_there, _too_large)
+    operation = BulkOperation("delete", DeleteOptions, _encode_delete, _key_existed, _too_large)
     return await BulkCall(requests, operation, keys, options).run()
 
 
@@ -80,7 +80,7 @@ def _as_put(given: object) -> Put:
     raise BadRequest(f"a write is a pair of key and value, or a Put; got {given!r:.80}")
 
 
-def _token(context: object) -> bytes | None:
+def _context_token(context: object) -> bytes | None:
     if context is None:
         return None
     if not isinstance(context, Context):
@@ -91,10 +91,10 @@ def _token(context: object) -> bytes | None:
 def _encode_delete(given: _Delete) -> tuple[bytes, bytes]:
     key, context = given if isinstance(given, tuple) and len(given) == 2 else (given, None)
     name = key_bytes(key)
-    return name, to_json(DeleteItem(*text_or_binary(name), _token(context)))
+    return name, to_json(DeleteItem(*text_or_binary(name), _context_token(context)))
 
 
-def _was_there(result: BulkResult) -> bool:
+def _key_existed(result: BulkResult) -> bool:
     if result.primaries == 0:
         raise only_stand_ins()
     return result.status == 204

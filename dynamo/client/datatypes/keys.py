@@ -37,7 +37,13 @@ from dynamo.client.datatypes.operations import (
 )
 from dynamo.client.errors import BadAnswer, Refused
 from dynamo.client.headers import read_ttl_s
-from dynamo.client.options import KeyOptions, ReadOptions, UpdateOptions, check_options, only
+from dynamo.client.options import (
+    KeyOptions,
+    ReadOptions,
+    UpdateOptions,
+    check_options,
+    select_options,
+)
 from dynamo.client.paths import Name, Option, key_path
 from dynamo.client.requests import ClientRequest
 from dynamo.client.values import Context
@@ -90,7 +96,7 @@ class DataTypeKey(Generic[_V]):
         # Buckets without a type have only the counters of Riak 1.4, which are plain numbers.
         self._is_plain = self._key.bucket_type == DEFAULT_BUCKET_TYPE
         if self._is_plain and "counter" not in self._kinds:
-            raise self._needs_type("the bucket has no type")
+            raise self._wrong_type_error("the bucket has no type")
         self._path = key_path(self._key, "counters" if self._is_plain else "datatypes")
 
     async def get(self, **options: Unpack[ReadOptions]) -> Fetched[_V]:
@@ -99,7 +105,7 @@ class DataTypeKey(Generic[_V]):
 
     async def _get(self, query: list[Option], options: KeyOptions) -> Fetched[_V]:
         request = ClientRequest(method="GET", path=self._path, options=query)
-        return self._fetched(await self._ask(request, options, ReadOptions), read=True)
+        return self._parse_fetched(await self._ask(request, options, ReadOptions), read=True)
 
     async def _update(self, operation: Json, options: KeyOptions, *, returns: bool) -> Answer:
         request = ClientRequest(
@@ -130,7 +136,7 @@ class DataTypeKey(Generic[_V]):
 
     async def _read_before_removal(self, options: KeyOptions) -> Fetched[_V]:
         check_options(options, UpdateOptions)
-        seen = await self._get([("max_results", 1)], only(options, ReadOptions))
+        seen = await self._get([("max_results", 1)], select_options(options, ReadOptions))
         if not seen.exists and not seen.reached_primary:
             raise only_stand_ins()
         return seen
@@ -140,19 +146,19 @@ class DataTypeKey(Generic[_V]):
     ) -> Answer:
         answer = await self._requests.ask(self._key, request, options, kind)
         if answer.status in (403, 404) and answer.body.startswith(b"Bucket datatype"):
-            raise self._needs_type("the bucket's type has no datatype")
+            raise self._wrong_type_error("the bucket's type has no datatype")
         if answer.status == 409 and b"allow_mult" in answer.body:
-            raise self._needs_type("the bucket has no type, and not allow_mult")
+            raise self._wrong_type_error("the bucket has no type, and not allow_mult")
         invalid = _INVALID.match(answer.body) if answer.status == 400 else None
         # The error quotes the start of the update, so it is about the key and not a map's field.
         if invalid and (request.body or b"").startswith(invalid["start"]):
             held = invalid["kind"].decode()
             if held not in self._kinds or (held == "gset" and b"remove" in invalid["start"]):
                 reason = f"the bucket's type has the datatype {held}, which cannot do this"
-                raise Refused(400, str(self._needs_type(reason)))
+                raise Refused(400, str(self._wrong_type_error(reason)))
         return require_route(answer, "data types")
 
-    def _fetched(self, answer: Answer, *, read: bool) -> Fetched[_V]:
+    def _parse_fetched(self, answer: Answer, *, read: bool) -> Fetched[_V]:
         exists = not is_not_found(answer)
         if exists:
             expect(answer, 200, read=read)
@@ -173,9 +179,9 @@ class DataTypeKey(Generic[_V]):
                 )
         except (ValueError, LookupError, TypeError, RecursionError, DynamoError) as error:
             raise BadAnswer(f"not the value of a data type: {error!r}", definite=read) from error
-        raise self._needs_type(f"the bucket's type has the datatype {said['type']}")
+        raise self._wrong_type_error(f"the bucket's type has the datatype {said['type']}")
 
-    def _needs_type(self, reason: str) -> BadRequest:
+    def _wrong_type_error(self, reason: str) -> BadRequest:
         kind = self._kinds[0]
         return BadRequest(
             f"{reason}; name a bucket type with the datatype {kind}, such as that of"
@@ -197,7 +203,7 @@ class CounterKey(DataTypeKey[int]):
         After an error that is not `definite`, the increment may have been counted.
         """
         answer = await self._update(counter_operation(by), options, returns=True)
-        return self._fetched(answer, read=False).value
+        return self._parse_fetched(answer, read=False).value
 
 
 class CollectionKey(DataTypeKey[_V]):
@@ -233,12 +239,14 @@ class SetKey(CollectionKey[frozenset[str]]):
 
     async def contains(self, member: str, **options: Unpack[ReadOptions]) -> bool:
         """Whether the set has a member. Only that one is read."""
-        _singly("contains", (member,))
+        _require_strings("contains", (member,))
         return member in (await self._get([("member", member)], options)).value
 
     async def add(self, *members: str, **options: Unpack[UpdateOptions]) -> None:
         """Add members. Safe to repeat."""
-        await self._apply(set_operation(Members(add=_singly("add", members))), None, options)
+        await self._apply(
+            set_operation(Members(add=_require_strings("add", members))), None, options
+        )
 
     async def remove(
         self, *members: str, context: Context | None = None, **options: Unpack[UpdateOptions]
@@ -248,7 +256,7 @@ class SetKey(CollectionKey[frozenset[str]]):
         Without a context, the client reads the key first. A member that is added again concurrently
         stays. A missing member is not an error.
         """
-        operation = set_operation(Members(remove=_singly("remove", members)))
+        operation = set_operation(Members(remove=_require_strings("remove", members)))
         if context is None:
             seen = await self._read_before_removal(options)
             if not seen.exists:
@@ -266,7 +274,9 @@ class HllKey(DataTypeKey[int]):
 
     async def add(self, *members: str, **options: Unpack[UpdateOptions]) -> None:
         """Count members. Safe to repeat."""
-        await self._apply(set_operation(Members(add=_singly("add", members))), None, options)
+        await self._apply(
+            set_operation(Members(add=_require_strings("add", members))), None, options
+        )
 
 
 class MapKey(CollectionKey[dict[str, Any]]):
@@ -283,7 +293,7 @@ class MapKey(CollectionKey[dict[str, Any]]):
         self, name: str, *more: str, **options: Unpack[ReadOptions]
     ) -> Fetched[dict[str, Any]]:
         """As `get`, with only the fields that have these names."""
-        names = _singly("fields", (name, *more))
+        names = _require_strings("fields", (name, *more))
         typed = [f"{one}_{kind}" for one in names for kind in FIELD_KINDS.values()]
         return await self._get([("member", one) for one in typed], options)
 
@@ -303,7 +313,7 @@ class MapKey(CollectionKey[dict[str, Any]]):
         await self._apply(operation, context, options)
 
 
-def _singly(method: str, members: tuple[str, ...]) -> tuple[str, ...]:
+def _require_strings(method: str, members: tuple[str, ...]) -> tuple[str, ...]:
     """Check that each argument of `method` is a string. Raises `BadRequest` otherwise."""
     for member in members:
         if not isinstance(member, str):

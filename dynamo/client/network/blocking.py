@@ -26,7 +26,7 @@ from dynamo.errors import BadRequest
 _R = TypeVar("_R")
 
 
-def finish(work: Awaitable[_R]) -> _R:
+def run_blocking(work: Awaitable[_R]) -> _R:
     """The result of a coroutine that waits only for `BlockingConnections`."""
     steps = work.__await__()
     try:
@@ -42,7 +42,7 @@ def iterate(items: AsyncIterator[_R]) -> Iterator[_R]:
     """The items of an iterator that waits only for `BlockingConnections`."""
     while True:
         try:
-            yield finish(anext(items))
+            yield run_blocking(anext(items))
         except StopAsyncIteration:
             return
 
@@ -55,18 +55,18 @@ class BlockingConnections:
 
     def __init__(self, connect: Callable[[], Transport]) -> None:
         self._connect = connect
-        self._by_pid: dict[int, _Process] = {}
+        self._by_pid: dict[int, _ProcessState] = {}
         # The finalizer is skipped at exit, so that the application's `atexit` functions can still
         # use the client.
         weakref.finalize(self, _drop_own, self._by_pid).atexit = False
 
     def enter(self) -> None:
-        process = self._process()
+        process = self._process_state()
         with process.lock:
             process.users += 1
 
     async def leave(self) -> None:
-        process = self._process()
+        process = self._process_state()
         with process.lock:
             # A forked child may leave a block that its parent entered.
             process.users = users = max(0, process.users - 1)
@@ -74,27 +74,27 @@ class BlockingConnections:
             process.close()
 
     async def close(self) -> None:
-        self._process().close()
+        self._process_state().close()
 
     async def exchange(self, request: ClientRequest, timeout_s: float) -> Answer:
         def work(transport: Transport) -> Awaitable[Answer]:
             return transport.exchange(request, timeout_s)
 
         try:
-            _, call = self._process().start(work, timeout_s, is_read=request.is_read)
+            _, call = self._process_state().start(work, timeout_s, is_read=request.is_read)
         except _NoThread:
             if asyncio._get_running_loop() is not None:
                 raise
         else:
             return call.result()
         with asyncio.Runner(loop_factory=new_loop) as runner:
-            return runner.run(self._alone(work))
+            return runner.run(self._run_without_worker(work))
 
     async def stream(self, request: ClientRequest, timeout_s: float) -> AsyncIterator[bytes]:
         async def opened(transport: Transport) -> AsyncIterator[bytes]:
             return transport.stream(request, timeout_s)
 
-        process = self._process()
+        process = self._process_state()
         worker, opening = process.start(opened, timeout_s, is_read=True)
         chunks = opening.result()
         while chunk := process.resume(worker, lambda _: anext(chunks, b""), timeout_s).result():
@@ -103,7 +103,7 @@ class BlockingConnections:
     async def wait(self, future: Future[_R], timeout_s: float) -> _R:
         return future.result(timeout_s)
 
-    async def _alone(self, work: Work[_R]) -> _R:
+    async def _run_without_worker(self, work: Work[_R]) -> _R:
         """Do `work` without the background thread, on connections of its own."""
         transport = self._connect()
         try:
@@ -111,12 +111,12 @@ class BlockingConnections:
         finally:
             await transport.close()
 
-    def _process(self) -> "_Process":
+    def _process_state(self) -> "_ProcessState":
         pid = os.getpid()
-        return self._by_pid.get(pid) or self._by_pid.setdefault(pid, _Process(self._connect))
+        return self._by_pid.get(pid) or self._by_pid.setdefault(pid, _ProcessState(self._connect))
 
 
-def _drop_own(by_pid: "dict[int, _Process]") -> None:
+def _drop_own(by_pid: "dict[int, _ProcessState]") -> None:
     if (process := by_pid.get(os.getpid())) and (worker := process.take_worker()):
         worker.stop()
 
@@ -125,7 +125,7 @@ class _NoThread(Unreachable):
     """No thread can be started, as in an `atexit` function of Python 3.12."""
 
 
-class _Process:
+class _ProcessState:
     """The state of one process. A forked child gets its own, as it may inherit a held lock."""
 
     def __init__(self, connect: Callable[[], Transport]) -> None:

@@ -47,7 +47,7 @@ class Connections(Protocol):
 
 
 @dataclass(slots=True)
-class _Opened:
+class _LoopTransport:
     transport: Transport
     pid: int
     users: int = 0
@@ -58,37 +58,37 @@ class LoopConnections:
 
     def __init__(self, connect: Callable[[], Transport]) -> None:
         self._connect = connect
-        self._by_loop: dict[asyncio.AbstractEventLoop, _Opened] = {}
+        self._by_loop: dict[asyncio.AbstractEventLoop, _LoopTransport] = {}
 
     def enter(self) -> None:
         loop = asyncio.get_running_loop()
         if loop not in self._by_loop:
-            self._by_loop[loop] = _Opened(self._connect(), os.getpid())
-        self._opened().users += 1
+            self._by_loop[loop] = _LoopTransport(self._connect(), os.getpid())
+        self._loop_transport().users += 1
 
     async def leave(self) -> None:
         with suppress(BadRequest):  # already closed, or owned by the parent process
-            opened = self._opened()
+            opened = self._loop_transport()
             opened.users -= 1
             if opened.users == 0:
                 await self.close()
 
     async def close(self) -> None:
         with suppress(BadRequest):
-            opened = self._opened()
+            opened = self._loop_transport()
             del self._by_loop[asyncio.get_running_loop()]
             await opened.transport.close()
 
     async def exchange(self, request: ClientRequest, timeout_s: float) -> Answer:
-        return await self._opened().transport.exchange(request, timeout_s)
+        return await self._loop_transport().transport.exchange(request, timeout_s)
 
     def stream(self, request: ClientRequest, timeout_s: float) -> AsyncIterator[bytes]:
-        return self._opened().transport.stream(request, timeout_s)
+        return self._loop_transport().transport.stream(request, timeout_s)
 
     async def wait(self, future: Future[_R], timeout_s: float) -> _R:
         return await asyncio.wait_for(asyncio.wrap_future(future), timeout_s)
 
-    def _opened(self) -> _Opened:
+    def _loop_transport(self) -> _LoopTransport:
         try:
             opened = self._by_loop[asyncio.get_running_loop()]
         except (KeyError, RuntimeError):  # RuntimeError: no loop is running, as after a fork

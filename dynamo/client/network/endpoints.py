@@ -38,20 +38,20 @@ class Endpoints:
         if not urls:
             raise ConfigError("no endpoint given")
         self.urls = tuple(origin_of(url) for url in urls)
-        self._rest_s = rest_s
-        self._seen: dict[str, _Observation] = {}
-        self._turn = 0
+        self._cooldown_s = rest_s
+        self._observations: dict[str, _Observation] = {}
+        self._rotation = 0
 
     def order(self, preferred: Sequence[str] = ()) -> list[str]:
         """The `preferred` URLs and all endpoints, in the order to try them."""
-        turn = self._turn
-        self._turn = (turn + 1) % len(self.urls)
+        turn = self._rotation
+        self._rotation = (turn + 1) % len(self.urls)
         urls = dict.fromkeys((*preferred, *self.urls[turn:], *self.urls[:turn]))
         return self.order_by_failure(list(urls))
 
     def forget_all_but(self, urls: Sequence[str]) -> None:
         """Drop the observations of all other URLs, so that these are not pinged any more."""
-        self._seen = {url: seen for url in urls if (seen := self._seen.get(url))}
+        self._observations = {url: seen for url in urls if (seen := self._observations.get(url))}
 
     def order_by_failure(self, urls: Sequence[str]) -> list[str]:
         """These endpoints in the same order, with failed ones at the end."""
@@ -64,22 +64,26 @@ class Endpoints:
 
     def due_for_ping(self, now_s: float) -> list[str]:
         """The endpoints that failed at least `rest_s` ago; none if there is only one endpoint."""
-        if len(self.urls) == 1 and len(self._seen) <= 1:
+        if len(self.urls) == 1 and len(self._observations) <= 1:
             return []
-        return [url for url, at_s in self._failed_at_s().items() if now_s - at_s >= self._rest_s]
+        return [
+            url for url, at_s in self._failed_at_s().items() if now_s - at_s >= self._cooldown_s
+        ]
 
-    def answers(self, url: str, now_s: float) -> bool | None:
+    def answered_recently(self, url: str, now_s: float) -> bool | None:
         """Whether an endpoint answered within the last `SEEN_S`; None if it was not tried then."""
-        seen = self._seen.get(url)
+        seen = self._observations.get(url)
         return seen.answered if seen is not None and now_s - seen.at_s < SEEN_S else None
 
     def record(self, url: str, now_s: float, *, answered: bool) -> None:
         """Record whether an endpoint has answered."""
-        self._seen[url] = _Observation(answered, now_s)
+        self._observations[url] = _Observation(answered, now_s)
 
     def _failed_at_s(self) -> dict[str, float]:
         # A copy, because another thread may record an endpoint meanwhile.
-        return {url: seen.at_s for url, seen in self._seen.copy().items() if not seen.answered}
+        return {
+            url: seen.at_s for url, seen in self._observations.copy().items() if not seen.answered
+        }
 
 
 def origin_of(url: str) -> str:

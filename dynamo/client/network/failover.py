@@ -127,9 +127,11 @@ class Failover:
         """
         now_s = self._now_s()
         pings = [
-            self._start_ping(url) for url in urls if self._endpoints.answers(url, now_s) is None
+            self._start_ping(url)
+            for url in urls
+            if self._endpoints.answered_recently(url, now_s) is None
         ]
-        seen = self._endpoints.answers(urls[0], now_s)
+        seen = self._endpoints.answered_recently(urls[0], now_s)
         if seen is None:
             done, _ = await asyncio.wait({pings[0]}, timeout=patience_s)
             return any(ping.result() for ping in done if not ping.cancelled())

@@ -53,9 +53,9 @@ class ClientRouter:
         self._scheme = "https" if any(u.startswith("https:") for u in endpoints.urls) else "http"
         self._now_s = asyncio.get_running_loop().time
         self._table: RoutingTable | None = None
-        self._named: dict[str, str] = {}  # endpoint -> the node id that it reported
+        self._node_by_endpoint: dict[str, str] = {}  # endpoint -> the node id that it reported
         self._urls: dict[str, str] = {}  # node id -> URL
-        self._unknown: set[str] = set()  # endpoints whose node is not known
+        self._unknown_endpoints: set[str] = set()  # endpoints whose node is not known
         self._avoided_until_s: dict[str, float] = {}
         self._fetches: dict[str, asyncio.Task[None]] = {}
         self._renews_at_s = 0.0
@@ -94,7 +94,7 @@ class ClientRouter:
         if is_later and url not in self._fetches and self._now_s() >= self._renews_at_s:
             self._renews_at_s = self._now_s() + FETCH_PAUSE_S
             self._start_fetch(url)
-        for unknown in self._unknown:
+        for unknown in self._unknown_endpoints:
             self._start_fetch(unknown)
 
     def _start_fetch(self, url: str) -> None:
@@ -111,22 +111,24 @@ class ClientRouter:
         if self._table is None or table.epoch > self.epoch:
             self._table = table
             # An address that led to a node that is gone may lead to its successor now.
-            self._named = {at: node for at, node in self._named.items() if node in table.members}
+            self._node_by_endpoint = {
+                at: node for at, node in self._node_by_endpoint.items() if node in table.members
+            }
         if url in self._endpoints.urls:
-            self._named[url] = table.node
-        self._match(self._table)
+            self._node_by_endpoint[url] = table.node
+        self._match_urls(self._table)
 
-    def _match(self, table: RoutingTable) -> None:
+    def _match_urls(self, table: RoutingTable) -> None:
         """Find the URL of each member."""
         advertised = {}
         for node, address in table.members.items():
             with suppress(ConfigError):
                 advertised[origin_of(f"{self._scheme}://{address}")] = node
-        nodes = advertised | self._named
+        nodes = advertised | self._node_by_endpoint
         given = self._endpoints.urls
         usable = [*filter(self._may_use, advertised), *given] if self._may_use else given
         self._urls = {nodes[url]: url for url in usable if url in nodes}
-        self._unknown = set(given) - nodes.keys()
+        self._unknown_endpoints = set(given) - nodes.keys()
         self._endpoints.forget_all_but(usable)
         for url in self._avoided_until_s.keys() - usable:
             del self._avoided_until_s[url]

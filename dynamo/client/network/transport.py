@@ -11,7 +11,7 @@ from functools import partial
 import aiohttp
 from yarl import URL
 
-from dynamo.client.answers import Answer, expect, failure, json_object
+from dynamo.client.answers import Answer, expect, json_object, server_error
 from dynamo.client.errors import BadAnswer, Lost, NoAnswer, Unreachable
 from dynamo.client.headers import EPOCH, RECEIPT
 from dynamo.client.network.endpoints import Endpoints
@@ -66,13 +66,13 @@ class Transport:
         )
         # Pings must not wait for a connection while many requests wait for answers.
         self._pings = aiohttp.ClientSession(connector=connector(limit=0))
-        self._failover = Failover(endpoints, self._answers)
+        self._failover = Failover(endpoints, self._answers_ping)
         may_use = credentials.may_go_to if all_members else None
-        self._routing = ClientRouter(endpoints, self._placement, may_use=may_use)
+        self._router = ClientRouter(endpoints, self._fetch_placement, may_use=may_use)
         self._is_direct = direct and (all_members or len(endpoints.urls) > 1)
 
     async def close(self) -> None:
-        await self._routing.close()
+        await self._router.close()
         await self._failover.close()
         await self._pings.close()
         await self._session.close()
@@ -87,29 +87,33 @@ class Transport:
         """
         deadline_s = self._now_s() + checked_timeout_s(timeout_s)
         if request.encoded_key is None or not self._is_direct:
-            return await self._failover.first(request, deadline_s, partial(self._whole, request))
-        primaries = self._routing.primaries(request.encoded_key)
-        request = replace(request, headers={**request.headers, EPOCH: str(self._routing.epoch)})
-        ask = partial(self._routed, request)
+            return await self._failover.first(
+                request, deadline_s, partial(self._send_and_read, request)
+            )
+        primaries = self._router.primaries(request.encoded_key)
+        request = replace(request, headers={**request.headers, EPOCH: str(self._router.epoch)})
+        ask = partial(self._send_routed, request)
         return await self._failover.first(request, deadline_s, ask, primaries)
 
-    async def _whole(self, request: ClientRequest, attempt: Attempt) -> Answer:
+    async def _send_and_read(self, request: ClientRequest, attempt: Attempt) -> Answer:
         with _translate_errors(request, attempt.url):
             async with asyncio.timeout(attempt.answer_s):
                 return await _read(await self._open(request, attempt), read=request.is_read)
 
-    async def _routed(self, request: ClientRequest, attempt: Attempt) -> Answer:
+    async def _send_routed(self, request: ClientRequest, attempt: Attempt) -> Answer:
         try:
-            answer = await self._whole(request, attempt)
+            answer = await self._send_and_read(request, attempt)
         except DynamoError:
-            self._routing.failed(attempt.url)
+            self._router.failed(attempt.url)
             raise
-        self._routing.answered(attempt.url, answer.headers.get(EPOCH, ""))
+        self._router.answered(attempt.url, answer.headers.get(EPOCH, ""))
         return answer
 
-    async def _placement(self, url: str) -> RoutingTable:
+    async def _fetch_placement(self, url: str) -> RoutingTable:
         attempt = Attempt(url=url, dial_s=_PLACEMENT_S_MAX, answer_s=_PLACEMENT_S_MAX)
-        answer = await self._whole(ClientRequest(method="GET", path="/admin/placement"), attempt)
+        answer = await self._send_and_read(
+            ClientRequest(method="GET", path="/admin/placement"), attempt
+        )
         return decode_table(json_object(answer))
 
     async def stream(self, request: ClientRequest, timeout_s: float) -> AsyncIterator[bytes]:
@@ -142,7 +146,7 @@ class Transport:
         finally:
             response.close()
 
-    async def _answers(self, url: str) -> bool:
+    async def _answers_ping(self, url: str) -> bool:
         """Whether an endpoint answers a ping, with any status."""
         try:
             async with self._pings.get(f"{url}/ping", allow_redirects=False):
@@ -177,7 +181,7 @@ def _time_left(request: ClientRequest) -> list[Option]:
     return [("ttl_s", f"{left_s:.3f}"), ("ttl_jitter", 0)]
 
 
-class _Ended(aiohttp.ClientError):
+class _ConnectionEnded(aiohttp.ClientError):
     """A connection ended during a request. aiohttp does not retry after this error."""
 
 
@@ -195,7 +199,7 @@ async def _send_once(
     except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError):
         raise
     except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as error:
-        raise _Ended(str(error) or "the server closed it") from error
+        raise _ConnectionEnded(str(error) or "the server closed it") from error
 
 
 @contextmanager
@@ -244,7 +248,7 @@ async def _read(response: aiohttp.ClientResponse, *, read: bool) -> Answer:
         name = name.lower()
         headers[name] = f"{headers[name]}, {text}" if name in headers else text
     answer = Answer(status=response.status, headers=headers, body=bytes(body))
-    error = failure(answer, read=read)
+    error = server_error(answer, read=read)
     if error is not None:
         error.receipt = headers.get(RECEIPT, "")
         raise error

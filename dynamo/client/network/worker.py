@@ -95,14 +95,14 @@ class Worker:
         """
         self.is_running = False
         self._failure = f"nothing happened for {_START_S_MAX:g} s"
-        self._ident = 0
+        self._thread_id = 0
         self._stopping = asyncio.Event()
         self._tasks: set[asyncio.Future[Any]] = set()
         self._busy_until_s = 0.0
-        self._starting = unpatched(_thread, "allocate_lock")()
-        self._starting.acquire()
+        self._start_lock = unpatched(_thread, "allocate_lock")()
+        self._start_lock.acquire()
         self._join = start_thread(lambda: self._run(connect), "dynamo-client")
-        self._starting.acquire(timeout=_START_S_MAX)
+        self._start_lock.acquire(timeout=_START_S_MAX)
         if not self.is_running:
             self._stopping.set()  # in case the thread starts late
             raise Unreachable(f"the client's background thread did not start: {self._failure}")
@@ -136,11 +136,11 @@ class Worker:
         with suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(self._stopping.set)
         # A finalizer may call this in the worker thread, which cannot join itself.
-        if unpatched(_thread, "get_ident")() != self._ident:
+        if unpatched(_thread, "get_ident")() != self._thread_id:
             self._join(GRACE_S)
 
     def _run(self, connect: Callable[[], Transport]) -> None:
-        self._ident = unpatched(_thread, "get_ident")()
+        self._thread_id = unpatched(_thread, "get_ident")()
         try:
             # Made here, because gevent ties sockets and selectors to the thread that makes them.
             with asyncio.Runner(loop_factory=new_loop) as runner:
@@ -150,14 +150,14 @@ class Worker:
             if self.is_running:
                 raise
             self._failure = str(error)
-            self._starting.release()
+            self._start_lock.release()
         finally:
             self.is_running = False
 
     async def _serve(self, connect: Callable[[], Transport]) -> None:
         self._transport = connect()
         self.is_running = True
-        self._starting.release()
+        self._start_lock.release()
         await self._stopping.wait()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await self._transport.close()  # not in a `finally`, which a forked child could also run

@@ -2,7 +2,14 @@
 
 import pytest
 
-from dynamo.client.answers import Answer, expect, failure, found, json_object, was_there
+from dynamo.client.answers import (
+    Answer,
+    expect,
+    json_object,
+    key_existed,
+    parse_found,
+    server_error,
+)
 from dynamo.client.errors import BadAnswer, Refused, Unavailable
 from dynamo.client.values import Context
 from dynamo.core.values import Value
@@ -23,13 +30,13 @@ def value_answer(status: int, body: bytes = b"", content_type: str = "text/plain
 
 
 def test_a_200_is_one_value() -> None:
-    shown = found(value_answer(200, b"hello"), read=True, resolve=None)
+    shown = parse_found(value_answer(200, b"hello"), read=True, resolve=None)
     assert shown.value == Value(body=b"hello", content_type="text/plain")
     assert shown.context == CONTEXT
 
 
 def test_a_204_with_a_context_is_an_empty_value() -> None:
-    shown = found(value_answer(204), read=False, resolve=None)
+    shown = parse_found(value_answer(204), read=False, resolve=None)
     assert shown.value == Value(body=b"", content_type="text/plain")
 
 
@@ -39,7 +46,9 @@ def test_a_300_is_siblings_and_a_tombstone_is_one_of_them() -> None:
         b"\r\n--x\r\nContent-Type: application/octet-stream\r\nX-Riak-Deleted: true\r\n\r\n"
         b"\r\n--x--\r\n"
     )
-    shown = found(value_answer(300, body, "multipart/mixed; boundary=x"), read=True, resolve=None)
+    shown = parse_found(
+        value_answer(300, body, "multipart/mixed; boundary=x"), read=True, resolve=None
+    )
     assert shown.siblings == (
         Value(body=b"A", content_type="text/plain"),
         Value(body=b"", deleted=True),
@@ -48,19 +57,19 @@ def test_a_300_is_siblings_and_a_tombstone_is_one_of_them() -> None:
 
 
 def test_a_missing_key_is_an_answer() -> None:
-    shown = found(answer(404, b"not found\n"), read=True, resolve=None)
+    shown = parse_found(answer(404, b"not found\n"), read=True, resolve=None)
     assert (shown.siblings, shown.context) == ((), None)
 
 
 def test_a_deleted_key_has_a_context_but_no_value() -> None:
     gone = answer(404, b"not found\n", x_riak_deleted="true", x_riak_vclock="AQI=")
-    shown = found(gone, read=True, resolve=None)
+    shown = parse_found(gone, read=True, resolve=None)
     assert (shown.siblings, shown.context) == ((), CONTEXT)
 
 
 def test_a_404_for_another_reason_is_an_error() -> None:
     with pytest.raises(Refused) as caught:
-        found(answer(404, b"Unknown bucket type: nosuch"), read=True, resolve=None)
+        parse_found(answer(404, b"Unknown bucket type: nosuch"), read=True, resolve=None)
     assert caught.value.status == 404
     assert caught.value.definite
 
@@ -80,25 +89,25 @@ def test_a_404_for_another_reason_is_an_error() -> None:
 @pytest.mark.parametrize("read", [True, False])
 def test_a_malformed_answer_is_definite_only_for_reads(nonsense: Answer, read: bool) -> None:
     with pytest.raises(BadAnswer) as caught:
-        found(nonsense, read=read, resolve=None)
+        parse_found(nonsense, read=read, resolve=None)
     assert caught.value.definite is read
 
 
 def test_a_delete_tells_whether_there_was_something() -> None:
-    assert was_there(answer(204))
-    assert not was_there(answer(404, b"not found\n"))
+    assert key_existed(answer(204))
+    assert not key_existed(answer(404, b"not found\n"))
     with pytest.raises(Refused):
-        was_there(answer(403, b"no"))
+        key_existed(answer(403, b"no"))
 
 
 def test_below_500_nothing_failed() -> None:
-    assert all(failure(answer(status), read=False) is None for status in (200, 300, 404, 499))
+    assert all(server_error(answer(status), read=False) is None for status in (200, 300, 404, 499))
 
 
 @pytest.mark.parametrize("what", ["R", "PR", "W", "PW", "DW", "node_confirms"])
 def test_an_unsatisfied_quorum_tells_its_numbers(what: str) -> None:
     body = f"{what}-value unsatisfied: 1/2\nstored by 3 nodes; it may still take effect\n"
-    error = failure(answer(503, body.encode(), x_dynamo_acks="3"), read=False)
+    error = server_error(answer(503, body.encode(), x_dynamo_acks="3"), read=False)
     assert isinstance(error, QuorumError)
     assert (error.what, error.got, error.needed, error.definite) == (what, 1, 2, False)
     assert error.acks == 3
@@ -106,13 +115,13 @@ def test_an_unsatisfied_quorum_tells_its_numbers(what: str) -> None:
 
 def test_a_timeout_tells_how_many_acknowledged() -> None:
     body = b"request timed out\nstored by 1 node; it may still take effect\n"
-    error = failure(answer(503, body, x_dynamo_acks="1"), read=False)
+    error = server_error(answer(503, body, x_dynamo_acks="1"), read=False)
     assert isinstance(error, DeadlineExceeded)
     assert (error.acks, error.definite) == (1, False)
 
 
 def test_any_other_failure_keeps_status_and_text() -> None:
-    error = failure(answer(500, b"Error:\noverload\n", x_dynamo_acks="2"), read=False)
+    error = server_error(answer(500, b"Error:\noverload\n", x_dynamo_acks="2"), read=False)
     assert isinstance(error, Unavailable)
     assert (error.status, error.acks, error.definite) == (500, 2, False)
     assert "overload" in str(error)
@@ -126,13 +135,13 @@ def test_any_other_failure_keeps_status_and_text() -> None:
 def test_a_failed_write_is_definite_only_if_the_server_says_so(
     text: bytes, header: str, read: bool, definite: bool
 ) -> None:
-    error = failure(answer(503, text, x_dynamo_definite=header), read=read)
+    error = server_error(answer(503, text, x_dynamo_definite=header), read=read)
     assert error is not None
     assert error.definite is definite
 
 
 def test_a_silent_server_acknowledged_nothing_we_know_of() -> None:
-    error = failure(answer(502, b"x", x_dynamo_acks="many"), read=False)
+    error = server_error(answer(502, b"x", x_dynamo_acks="many"), read=False)
     assert isinstance(error, Unavailable)
     assert error.acks is None
 
@@ -151,7 +160,7 @@ def test_an_unexpected_status_is_a_bad_answer() -> None:
 
 def test_a_number_of_acks_that_is_too_long_is_unknown():
     digits = "9" * 5000
-    error = failure(answer(503, x_dynamo_acks=digits), read=False)
+    error = server_error(answer(503, x_dynamo_acks=digits), read=False)
     assert isinstance(error, Unavailable)
     assert error.acks is None
 
@@ -163,5 +172,5 @@ def test_json_that_is_nested_too_deeply_is_a_bad_answer():
 
 def test_the_reason_for_a_missed_quorum_is_kept():
     body = b"W-value unsatisfied: 1/2\nadd nodes\nstored by 1 node; it may still take effect\n"
-    error = failure(answer(503, body), read=False)
+    error = server_error(answer(503, body), read=False)
     assert (error.reason, error.__notes__) == ("add nodes", ["add nodes"])

@@ -3,7 +3,7 @@
 import pytest
 
 from dynamo import JSON, TEXT, Client, Value
-from dynamo.client.codecs import decoded, encoded
+from dynamo.client.codecs import decode_with, encode_with
 from dynamo.client.errors import Undecodable
 from dynamo.errors import BadRequest
 from tests.unit.client.scripted import STORED, node, says, shows
@@ -13,7 +13,7 @@ from tests.unit.client.scripted import STORED, node, says, shows
     ("codec", "data"), [(JSON, {"é": [1.5, None, "\udcff"]}), (JSON, "1"), (TEXT, ""), (TEXT, "🍎")]
 )
 def test_what_is_written_is_read(codec, data):
-    assert decoded(encoded(data, codec), codec) == data
+    assert decode_with(encode_with(data, codec), codec) == data
 
 
 def test_the_name_of_a_codec_is_not_taken_for_one():
@@ -22,7 +22,7 @@ def test_the_name_of_a_codec_is_not_taken_for_one():
 
 
 def test_text_is_read_in_its_charset():
-    assert decoded(Value(body=b"\xe9", content_type="text/plain; charset=latin-1"), TEXT) == "é"
+    assert decode_with(Value(body=b"\xe9", content_type="text/plain; charset=latin-1"), TEXT) == "é"
 
 
 @pytest.mark.parametrize(
@@ -30,7 +30,7 @@ def test_text_is_read_in_its_charset():
 )
 def test_what_a_codec_cannot_write_is_refused(codec, wrong):
     with pytest.raises(BadRequest):
-        encoded(wrong, codec)
+        encode_with(wrong, codec)
 
 
 @pytest.mark.parametrize(
@@ -45,7 +45,7 @@ def test_what_a_codec_cannot_write_is_refused(codec, wrong):
 )
 def test_what_a_codec_cannot_read_is_an_error_that_has_the_value(codec, value):
     with pytest.raises(Undecodable) as failed:
-        decoded(value, codec)
+        decode_with(value, codec)
     assert failed.value.value == value
 
 

@@ -40,8 +40,8 @@ def test_an_observation_is_current_for_a_moment() -> None:
     endpoints = Endpoints([A, B, C], rest_s=2)
     endpoints.record(A, 10.0, answered=True)
     endpoints.record(B, 10.0, answered=False)
-    assert [endpoints.answers(url, 10.0) for url in (A, B, C)] == [True, False, None]
-    assert [endpoints.answers(url, 10.0 + SEEN_S) for url in (A, B)] == [None, None]
+    assert [endpoints.answered_recently(url, 10.0) for url in (A, B, C)] == [True, False, None]
+    assert [endpoints.answered_recently(url, 10.0 + SEEN_S) for url in (A, B)] == [None, None]
 
 
 def test_a_trailing_slash_is_no_path() -> None:
