@@ -56,13 +56,13 @@ async def set_n_val(plan: BenchPlan, n_val: int) -> None:
     said = "no node answered in time"
     with suppress(TimeoutError):
         async with asyncio.timeout(ANSWERS_S):
-            said = await _set(plan, body, headers)
+            said = await _set_properties(plan, body, headers)
             if not said:
                 return
     raise ConfigError(f"n_val of bucket {plan.bucket!r} cannot be set; {said}")
 
 
-async def _set(plan: BenchPlan, body: str, headers: dict[str, str]) -> str:
+async def _set_properties(plan: BenchPlan, body: str, headers: dict[str, str]) -> str:
     """The answer of the last node that refused; "" if a node accepted."""
     said = "no node given"
     async with _session(plan) as session:
@@ -86,7 +86,7 @@ async def keys_by_primary(plan: BenchPlan, keys: list[bytes]) -> dict[NodeAddres
     Raises:
         ConfigError: no node tells the placement, or there are fewer connections than primaries.
     """
-    table = await _placement(plan)
+    table = await _fetch_placement(plan)
     try:
         members = {
             name: NodeAddress.parse(f"{_scheme(plan)}://{at}") for name, at in table.members.items()
@@ -106,7 +106,7 @@ async def keys_by_primary(plan: BenchPlan, keys: list[bytes]) -> dict[NodeAddres
     return shares
 
 
-async def _placement(plan: BenchPlan) -> RoutingTable:
+async def _fetch_placement(plan: BenchPlan) -> RoutingTable:
     with suppress(TimeoutError):
         async with asyncio.timeout(ANSWERS_S), _session(plan) as session:
             for node in plan.nodes:
@@ -126,12 +126,12 @@ async def find_processes(plan: BenchPlan) -> NodeProcesses:
 
 async def _ask_all(plan: BenchPlan) -> NodeProcesses:
     async with _session(plan) as session:
-        nodes = await _members(session, plan)
+        nodes = await _fetch_members(session, plan)
         if not nodes:
             return NodeProcesses(unknown="no node reports the members")
         pids = set()
         for node in nodes:
-            if not _is_here(node):
+            if not _is_local(node):
                 return NodeProcesses(unknown=f"node {node} is on another machine")
             if plan.credentials.headers and node not in plan.nodes:
                 return NodeProcesses(unknown=f"the login is not sent to {node}; add it to --node")
@@ -146,7 +146,7 @@ async def _ask_all(plan: BenchPlan) -> NodeProcesses:
     return NodeProcesses(pids=tuple(sorted(pids)))
 
 
-async def _members(session: aiohttp.ClientSession, plan: BenchPlan) -> list[NodeAddress]:
+async def _fetch_members(session: aiohttp.ClientSession, plan: BenchPlan) -> list[NodeAddress]:
     for node in plan.nodes:
         try:
             document = await _get(session, node, "/admin/members")
@@ -188,7 +188,7 @@ def parse_members(document: object) -> list[NodeAddress]:
     return nodes
 
 
-def _is_here(node: NodeAddress) -> bool:
+def _is_local(node: NodeAddress) -> bool:
     try:
         return ip_address(node.host).is_loopback
     except ValueError:

@@ -46,14 +46,14 @@ _QUORUMS = {
 """The quorum options and their help."""
 
 
-def _nodes(urls: list[str]) -> tuple[NodeAddress, ...]:
+def _parse_nodes(urls: list[str]) -> tuple[NodeAddress, ...]:
     try:
         return tuple(map(NodeAddress.parse, urls))
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="'--node'") from error
 
 
-def _pids(context: click.Context, option: click.Parameter, text: str) -> tuple[int, ...]:
+def _parse_pids(context: click.Context, option: click.Parameter, text: str) -> tuple[int, ...]:
     try:
         pids = tuple(int(pid) for pid in text.split(",")) if text else ()
     except ValueError as error:
@@ -163,7 +163,7 @@ def _quorum_options(command: _F) -> _F:
     "pids",
     metavar="PID,PID",
     default="",
-    callback=_pids,
+    callback=_parse_pids,
     help="Process ids of the nodes, to measure their CPU time; by default, the nodes are asked.",
 )
 @click.option(
@@ -202,7 +202,7 @@ def bench(
     they run on this machine.
     """
     plan = BenchPlan(
-        nodes=_nodes(urls),
+        nodes=_parse_nodes(urls),
         bucket_type=bucket_type,
         bucket=bucket,
         connections=connections,
@@ -229,7 +229,7 @@ def bench(
         )
     with _result_file(json_path) as file:
         try:
-            with _display() as progress:
+            with _progress_display() as progress:
                 env = BenchEnvironment(
                     now_s=time.perf_counter, own_cpu_s=time.process_time, progress=progress
                 )
@@ -257,7 +257,7 @@ def _result_file(path: Path | None) -> Iterator[IO[str] | None]:
 
 
 @contextmanager
-def _display() -> Iterator[Callable[[str, float, int], None]]:
+def _progress_display() -> Iterator[Callable[[str, float, int], None]]:
     """Show a progress bar if standard error is a terminal."""
     console = plain_console(stderr=True, fitted=True)
     columns = (

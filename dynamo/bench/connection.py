@@ -13,14 +13,14 @@ import httptools
 
 from dynamo.bench.pool import Pool
 from dynamo.bench.requests import BenchRequests
-from dynamo.bench.schedule import NextRequest, RequestSchedule, Work
+from dynamo.bench.schedule import NextRequest, RequestSchedule, Workload
 from dynamo.bench.tally import BenchResults
 
 _REFUSAL_BYTES_MAX = 300
 
 
 @dataclass(slots=True, kw_only=True)
-class Phase:
+class PhaseState:
     """The state that all connections share during one phase of a run.
 
     Attributes:
@@ -31,7 +31,7 @@ class Phase:
     """
 
     pace: RequestSchedule
-    work: Work
+    work: Workload
     tally: BenchResults
     keys: list[bytes]
     now_s: Callable[[], float]
@@ -50,7 +50,7 @@ class BenchConnection(asyncio.Protocol):
         has_worked: at least one answer has arrived.
     """
 
-    def __init__(self, phase: Phase, requests: BenchRequests) -> None:
+    def __init__(self, phase: PhaseState, requests: BenchRequests) -> None:
         self.ended = asyncio.Event()
         self.sent_s: float | None = None
         self.leave = False
@@ -60,7 +60,7 @@ class BenchConnection(asyncio.Protocol):
         self._requests = requests
         self._parser = httptools.HttpResponseParser(self)
         self._transport: asyncio.Transport | None = None
-        self._choice = NextRequest(False, 0)
+        self._current_request = NextRequest(False, 0)
         self._began_s = 0.0
         self._broken_by = "connection lost"
 
@@ -90,7 +90,7 @@ class BenchConnection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)  # a connection has both directions
-        self._next(self._phase.now_s())
+        self._next_request(self._phase.now_s())
 
     def data_received(self, data: bytes) -> None:
         try:
@@ -102,8 +102,10 @@ class BenchConnection(asyncio.Protocol):
         self._phase.idle.discard(self._requests, self)
         if self.sent_s is not None:
             now_s = self._phase.now_s()
-            self._phase.tally.broke(self._choice.is_write, self._broken_by, self._began_s, now_s)
-            self._phase.work.failed(self._choice)
+            self._phase.tally.record_no_answer(
+                self._current_request.is_write, self._broken_by, self._began_s, now_s
+            )
+            self._phase.work.failed(self._current_request)
             self.sent_s = None
         self.ended.set()
 
@@ -116,7 +118,7 @@ class BenchConnection(asyncio.Protocol):
         now_s = self._phase.now_s()
         self.sent_s = None
         self.has_worked = True
-        choice = self._choice
+        choice = self._current_request
         status = self._parser.get_status_code()
         ok = self._phase.tally.ended(choice.is_write, status, self._began_s, now_s)
         if not ok:
@@ -128,7 +130,7 @@ class BenchConnection(asyncio.Protocol):
 
     # -- one request -----------------------------------------------------------------------------
 
-    def _next(self, now_s: float) -> None:
+    def _next_request(self, now_s: float) -> None:
         began_s = self._phase.pace.next(now_s)
         if began_s is None:
             self._phase.idle.add(self._requests, self)
@@ -141,7 +143,7 @@ class BenchConnection(asyncio.Protocol):
         self._send(request, choice, began_s, now_s)
 
     def _send(self, request: bytes, choice: NextRequest, began_s: float, now_s: float) -> None:
-        self._choice = choice
+        self._current_request = choice
         self._began_s = began_s
         self.sent_s = now_s
         assert self._transport is not None
@@ -149,13 +151,13 @@ class BenchConnection(asyncio.Protocol):
             self._transport.write(request)
 
     def _after_answer(self, ok: bool, now_s: float) -> None:
-        self._next(now_s)
+        self._next_request(now_s)
 
 
 class PreloadConnection(BenchConnection):
     """A connection that stores the server's text when a request is rejected as invalid."""
 
-    def __init__(self, phase: Phase, requests: BenchRequests) -> None:
+    def __init__(self, phase: PhaseState, requests: BenchRequests) -> None:
         super().__init__(phase, requests)
         self._body = b""
 
@@ -173,9 +175,9 @@ class PreloadConnection(BenchConnection):
 class ContextConnection(BenchConnection):
     """A connection that reads the key before each write, and sends the context with the write."""
 
-    def __init__(self, phase: Phase, requests: BenchRequests) -> None:
+    def __init__(self, phase: PhaseState, requests: BenchRequests) -> None:
         super().__init__(phase, requests)
-        self._then: NextRequest | None = None
+        self._pending_write: NextRequest | None = None
         self._context = b""
 
     def on_header(self, name: bytes, text: bytes) -> None:
@@ -183,14 +185,14 @@ class ContextConnection(BenchConnection):
             self._context = text
 
     def _start_request(self, choice: NextRequest, began_s: float, now_s: float) -> None:
-        self._then = choice if choice.is_write else None
+        self._pending_write = choice if choice.is_write else None
         self._context = b""
         super()._start_request(NextRequest(False, choice.key), began_s, now_s)
 
     def _after_answer(self, ok: bool, now_s: float) -> None:
-        choice, self._then = self._then, None
+        choice, self._pending_write = self._pending_write, None
         if choice is None or not ok:
-            self._next(now_s)
+            self._next_request(now_s)
             return
         key = self._phase.keys[choice.key]
         # Without a value there is no context.

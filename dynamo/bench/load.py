@@ -5,7 +5,7 @@ import ssl
 from collections.abc import Sequence
 from contextlib import suppress
 
-from dynamo.bench.connection import BenchConnection, Phase
+from dynamo.bench.connection import BenchConnection, PhaseState
 from dynamo.bench.plan import BenchPlan
 from dynamo.bench.requests import BenchRequests
 from dynamo.bench.schedule import TICK_S, OpenLoop
@@ -44,33 +44,33 @@ class NodeSelector:
     def __init__(self, *, nodes: int, home: int) -> None:
         self.home = home
         self._order = [(home + step) % nodes for step in range(nodes)]
-        self._rests_until_s = [0.0] * nodes
-        self._rest_s = [REST_S_MIN] * nodes
+        self._paused_until_s = [0.0] * nodes
+        self._pause_s = [REST_S_MIN] * nodes
 
     def pick(self, now_s: float) -> tuple[int, float]:
         """The node to dial next, and the time to wait before; 0 unless all nodes are pausing."""
-        node = min(self._order, key=lambda node: max(0.0, self._rests_until_s[node] - now_s))
-        return node, max(0.0, self._rests_until_s[node] - now_s)
+        node = min(self._order, key=lambda node: max(0.0, self._paused_until_s[node] - now_s))
+        return node, max(0.0, self._paused_until_s[node] - now_s)
 
     def failed(self, node: int, now_s: float) -> None:
         """Pause a node that failed."""
-        self._rests_until_s[node] = now_s + self._rest_s[node]
-        self._rest_s[node] = min(REST_S_MAX, self._rest_s[node] * 2)
+        self._paused_until_s[node] = now_s + self._pause_s[node]
+        self._pause_s[node] = min(REST_S_MAX, self._pause_s[node] * 2)
 
     def worked(self, node: int) -> None:
         """Reset the pause of a node that answered."""
-        self._rest_s[node] = REST_S_MIN
+        self._pause_s[node] = REST_S_MIN
 
     def should_return(self, node: int, now_s: float) -> bool:
         """Whether a connection to `node` should go back to its first choice."""
-        return node != self.home and now_s >= self._rests_until_s[self.home]
+        return node != self.home and now_s >= self._paused_until_s[self.home]
 
 
 class LoadPhase:
     """The connections during one phase of a run."""
 
     def __init__(
-        self, plan: BenchPlan, phases: Sequence[Phase], kind: type[BenchConnection]
+        self, plan: BenchPlan, phases: Sequence[PhaseState], kind: type[BenchConnection]
     ) -> None:
         """Dial nothing yet. `phases` is one for all nodes, or one for each with its own keys."""
         self._plan = plan
@@ -123,7 +123,7 @@ class LoadPhase:
                     async with asyncio.timeout(CLOSE_S):
                         await connection.ended.wait()
 
-    async def _dial(self, node: int, phase: Phase) -> BenchConnection | None:
+    async def _dial(self, node: int, phase: PhaseState) -> BenchConnection | None:
         address = self._plan.nodes[node]
         connection = self._kind(phase, self._requests[node])
         try:
@@ -136,7 +136,7 @@ class LoadPhase:
                 )
         except OSError as error:
             connection.connection_lost(error)  # uvloop omits this if it was made just too late
-            self._phase.tally.dials_failed[_reason(error)] += 1
+            self._phase.tally.dials_failed[_failure_reason(error)] += 1
             return None
         return connection
 
@@ -167,7 +167,7 @@ class LoadPhase:
             await asyncio.sleep(pause_s)
 
 
-def _reason(error: OSError) -> str:
+def _failure_reason(error: OSError) -> str:
     if isinstance(error, TimeoutError):
         return "timeout"
     if isinstance(error, ssl.SSLCertVerificationError):

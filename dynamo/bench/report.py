@@ -55,7 +55,7 @@ def to_table(summary: BenchSummary) -> Group:
     for name, operation in summary.operations.items():
         if operation.ok or operation.failed:
             table.add_row(name, *_cells(operation))
-    lines = (Text(line, no_wrap=True, overflow="ignore") for line in _lines(summary))
+    lines = (Text(line, no_wrap=True, overflow="ignore") for line in _summary_lines(summary))
     return Group(table, *lines)
 
 
@@ -68,7 +68,7 @@ def _cells(operation: OperationSummary) -> list[str]:
     return [*cells, *(f"{value:.2f}" for value in values)]
 
 
-def _lines(summary: BenchSummary) -> list[str]:
+def _summary_lines(summary: BenchSummary) -> list[str]:
     lines = [
         f"total: {summary.ok:,} ok and {summary.failed:,} failed in {summary.duration_s:g} s,"
         f" {summary.ok_per_s:,.0f} ok/s"
@@ -78,11 +78,11 @@ def _lines(summary: BenchSummary) -> list[str]:
             lines.append(f"{name}, answered after the deadline: {operation.late:,}")
         bad = {status: count for status, count in operation.statuses.items() if status >= 300}
         if bad:
-            lines.append(f"{name}, answers other than 2xx: {_counts(bad)}")
+            lines.append(f"{name}, answers other than 2xx: {_format_counts(bad)}")
         if operation.failures:
-            lines.append(f"{name}, no answer: {_counts(operation.failures)}")
+            lines.append(f"{name}, no answer: {_format_counts(operation.failures)}")
     if summary.dials_failed:
-        lines.append(f"failed connections (nothing sent): {_counts(summary.dials_failed)}")
+        lines.append(f"failed connections (nothing sent): {_format_counts(summary.dials_failed)}")
     if summary.never_sent:
         lines.append(f"due but not sent, because no connection was free: {summary.never_sent:,}")
     nodes_us = summary.cpu.nodes_us
@@ -101,5 +101,5 @@ def _lines(summary: BenchSummary) -> list[str]:
     return lines
 
 
-def _counts(counts: Mapping[int, int] | Mapping[str, int]) -> str:
+def _format_counts(counts: Mapping[int, int] | Mapping[str, int]) -> str:
     return ", ".join(f"{name}: {count:,}" for name, count in counts.items())

@@ -7,13 +7,18 @@ from math import inf
 from random import Random
 
 from dynamo.bench.cluster import NodeProcesses, find_processes, keys_by_primary, set_n_val
-from dynamo.bench.connection import BenchConnection, ContextConnection, Phase, PreloadConnection
+from dynamo.bench.connection import (
+    BenchConnection,
+    ContextConnection,
+    PhaseState,
+    PreloadConnection,
+)
 from dynamo.bench.cpu import cpu_s, rss_bytes
 from dynamo.bench.load import LoadPhase
 from dynamo.bench.plan import BenchPlan
 from dynamo.bench.pool import Pool
 from dynamo.bench.requests import key_names
-from dynamo.bench.schedule import ClosedLoop, EveryKeyOnce, Mix, OpenLoop
+from dynamo.bench.schedule import ClosedLoop, EveryKeyOnce, OpenLoop, ReadWriteMix
 from dynamo.bench.summary import BenchSummary, CpuUse, summarize
 from dynamo.bench.tally import BenchResults
 from dynamo.errors import DynamoError
@@ -72,7 +77,9 @@ async def _preload(plan: BenchPlan, env: BenchEnvironment, shares: list[list[byt
     tally = BenchResults(start_s=env.now_s())
     pace = ClosedLoop(end_s=inf)
     phases = [
-        Phase(pace=pace, work=EveryKeyOnce(keys=len(keys)), tally=tally, keys=keys, now_s=env.now_s)
+        PhaseState(
+            pace=pace, work=EveryKeyOnce(keys=len(keys)), tally=tally, keys=keys, now_s=env.now_s
+        )
         for keys in shares
     ]
     load = LoadPhase(plan, phases, PreloadConnection)
@@ -94,7 +101,7 @@ async def _preload(plan: BenchPlan, env: BenchEnvironment, shares: list[list[byt
     if tally.ok < plan.keys:
         raise BenchFailed(
             f"preload: {tally.ok} of {plan.keys} keys written, then no success for"
-            f" {plan.timeout_s:g} s ({tally.blame() or 'no answer'})"
+            f" {plan.timeout_s:g} s ({tally.describe_failures() or 'no answer'})"
         )
 
 
@@ -116,9 +123,9 @@ async def _measure(
     )
     rng, idle = Random(plan.seed), Pool[BenchConnection]()
     phases = [
-        Phase(
+        PhaseState(
             pace=pace,
-            work=Mix(keys=len(keys), read_fraction=plan.read_fraction, rng=rng),
+            work=ReadWriteMix(keys=len(keys), read_fraction=plan.read_fraction, rng=rng),
             tally=tally,
             keys=keys,
             now_s=env.now_s,

@@ -29,7 +29,7 @@ class RequestSchedule(Protocol):
         """The instant from which the next request's latency counts; None if none is due now."""
 
 
-class Work(Protocol):
+class Workload(Protocol):
     """Decides what requests do."""
 
     def next(self) -> NextRequest | None:
@@ -56,26 +56,26 @@ class OpenLoop:
         self._rate = rate
         self._start_s = start_s
         self._end_s = end_s
-        self._given = 0
+        self._issued_count = 0
 
     def next(self, now_s: float) -> float | None:
-        due_s = self._start_s + self._given / self._rate
+        due_s = self._start_s + self._issued_count / self._rate
         if (
             due_s > now_s + TICK_S
             or due_s >= self._end_s
             or not self._start_s <= now_s < self._end_s
         ):
             return None
-        self._given += 1
+        self._issued_count += 1
         return min(due_s, now_s)
 
     def never_sent(self) -> int:
         """The number of requests that were due before the end while no connection was free."""
         due = int((self._end_s - self._start_s) * self._rate + 0.5)
-        return max(0, due - self._given)
+        return max(0, due - self._issued_count)
 
 
-class Mix:
+class ReadWriteMix:
     """Endless reads and writes of random keys."""
 
     def __init__(self, *, keys: int, read_fraction: float, rng: Random) -> None:
@@ -94,10 +94,10 @@ class EveryKeyOnce:
     """One successful write of each key; failed writes are repeated."""
 
     def __init__(self, *, keys: int) -> None:
-        self._left = deque(range(keys))
+        self._keys_left = deque(range(keys))
 
     def next(self) -> NextRequest | None:
-        return NextRequest(True, self._left.popleft()) if self._left else None
+        return NextRequest(True, self._keys_left.popleft()) if self._keys_left else None
 
     def failed(self, choice: NextRequest) -> None:
-        self._left.append(choice.key)
+        self._keys_left.append(choice.key)

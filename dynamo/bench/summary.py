@@ -44,7 +44,7 @@ class OperationSummary:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CpuUse:
-    """CPU seconds used in the measured time; the fields are as in `Cpu`."""
+    """CPU seconds used in the measured time; the fields are as in `CpuPerOperation`."""
 
     node_pids: tuple[int, ...]
     nodes_s: float | None
@@ -53,7 +53,7 @@ class CpuUse:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Cpu:
+class CpuPerOperation:
     """CPU time per successful operation, in the measured time.
 
     Attributes:
@@ -70,7 +70,7 @@ class Cpu:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Second:
+class SecondCounts:
     """The answers that arrived in one second of the measured time."""
 
     second: int
@@ -97,9 +97,9 @@ class BenchSummary:
     ok_per_s: float
     operations: Mapping[str, OperationSummary]
     dials_failed: Mapping[str, int]
-    cpu: Cpu
+    cpu: CpuPerOperation
     rss_bytes_max: Mapping[int, int]
-    seconds: tuple[Second, ...]
+    seconds: tuple[SecondCounts, ...]
 
 
 def summarize(
@@ -112,7 +112,8 @@ def summarize(
 ) -> BenchSummary:
     """Compute the result from a tally and the CPU times of `duration_s` of load."""
     operations = {
-        str(operation): _operation(answers, duration_s) for operation, answers in tally.operations()
+        str(operation): _summarize_operation(answers, duration_s)
+        for operation, answers in tally.operations()
     }
     ok = sum(operation.ok for operation in operations.values())
     us_per_operation = 1e6 / max(1, ok)
@@ -125,18 +126,18 @@ def summarize(
         ok_per_s=ok / duration_s,
         operations=operations,
         dials_failed=dict(tally.dials_failed),
-        cpu=Cpu(
+        cpu=CpuPerOperation(
             node_pids=cpu.node_pids,
             nodes_us=None if cpu.nodes_s is None else cpu.nodes_s * us_per_operation,
             unknown=cpu.unknown,
             load_us=cpu.load_s * us_per_operation,
         ),
         rss_bytes_max=dict(rss_bytes_max),
-        seconds=_seconds(tally, duration_s),
+        seconds=_counts_by_second(tally, duration_s),
     )
 
 
-def _operation(answers: OperationTally, duration_s: float) -> OperationSummary:
+def _summarize_operation(answers: OperationTally, duration_s: float) -> OperationSummary:
     counts = answers.latency_counts()
     ok = sum(counts.values())
     statuses = {status: count for status, count in enumerate(answers.statuses) if count}
@@ -145,13 +146,13 @@ def _operation(answers: OperationTally, duration_s: float) -> OperationSummary:
         late=answers.late,
         failed=sum(statuses.values()) - ok - answers.late + answers.failures.total(),
         ok_per_s=ok / duration_s,
-        latencies=_latencies(counts) if ok else None,
+        latencies=_summarize_latencies(counts) if ok else None,
         statuses=statuses,
         failures=dict(answers.failures),
     )
 
 
-def _latencies(counts: Mapping[int, int]) -> BenchLatencies:
+def _summarize_latencies(counts: Mapping[int, int]) -> BenchLatencies:
     latencies_us = sorted(counts)
     up_to = list(accumulate(counts[latency_us] for latency_us in latencies_us))
     total = up_to[-1]
@@ -170,11 +171,11 @@ def _latencies(counts: Mapping[int, int]) -> BenchLatencies:
     )
 
 
-def _seconds(tally: BenchResults, duration_s: float) -> tuple[Second, ...]:
+def _counts_by_second(tally: BenchResults, duration_s: float) -> tuple[SecondCounts, ...]:
     # The last answers may arrive after the end, and count in the second of their arrival.
     last = max([ceil(duration_s) - 1, *tally.ok_by_second, *tally.failed_by_second])
     return tuple(
-        Second(
+        SecondCounts(
             second=second,
             ok=tally.ok_by_second[second],
             failed=tally.failed_by_second[second],

@@ -27,17 +27,17 @@ class OperationTally:
         self.latencies_us = array("L")
         self.statuses = [0] * _STATUS_MAX
         self.failures: Counter[str] = Counter()
-        self._folded: Counter[int] = Counter()
+        self._counts_by_latency: Counter[int] = Counter()
 
     def fold(self) -> None:
         """Count equal latencies together, so that memory does not grow with the run."""
-        self._folded.update(self.latencies_us)
+        self._counts_by_latency.update(self.latencies_us)
         del self.latencies_us[:]
 
     def latency_counts(self) -> dict[int, int]:
         """The number of successful requests by latency in microseconds."""
         self.fold()
-        return dict(self._folded)
+        return dict(self._counts_by_latency)
 
 
 class BenchResults:
@@ -81,7 +81,7 @@ class BenchResults:
             self.failed_by_second[int(now_s - self.start_s)] += 1
         return ok
 
-    def broke(self, is_write: bool, reason: str, began_s: float, now_s: float) -> None:
+    def record_no_answer(self, is_write: bool, reason: str, began_s: float, now_s: float) -> None:
         """Record a request that got no answer."""
         if began_s >= self.start_s:
             self._operations[is_write].failures[reason] += 1
@@ -93,7 +93,7 @@ class BenchResults:
             if len(operation.latencies_us) > _FOLD_AT:
                 operation.fold()
 
-    def blame(self) -> str:
+    def describe_failures(self) -> str:
         """A list of all failures and their numbers, as text; "" if there are none."""
         reasons = Counter(self.dials_failed)
         for _, answers in self.operations():

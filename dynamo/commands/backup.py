@@ -77,7 +77,7 @@ def back_up(source: Path, copy: Path, console: Console, *, compact: bool) -> Non
         raise StorageError(f"cannot make a backup in {copy}: {error.strerror}") from error
 
     def say_unreadable() -> None:
-        _empty(copy)
+        _empty_directory(copy)
         sys.stderr.write(f"Error: cannot copy {source}: a page of its data cannot be read\n")
         sys.stderr.flush()
 
@@ -85,7 +85,7 @@ def back_up(source: Path, copy: Path, console: Console, *, compact: bool) -> Non
         with last_words(say_unreadable):
             _copy(source, copy, console, is_cluster=is_cluster, compact=compact)
     except BaseException as error:
-        _empty(copy)
+        _empty_directory(copy)
         if isinstance(error, OSError):
             raise StorageError(f"cannot copy {source} to {copy}: {error}") from error
         raise
@@ -93,7 +93,7 @@ def back_up(source: Path, copy: Path, console: Console, *, compact: bool) -> Non
     console.print(f"copied {source} to {copy}, {decimal(size)}")
 
 
-def _empty(directory: Path) -> None:
+def _empty_directory(directory: Path) -> None:
     for entry in directory.iterdir():
         shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
 

@@ -33,7 +33,7 @@ ANSWER_S_MAX = 30.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Listed:
+class TypeListEntry:
     """One entry in the list of bucket types."""
 
     name: str
@@ -41,10 +41,10 @@ class Listed:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Types:
+class TypeListReply:
     """All bucket types, the default type first."""
 
-    types: tuple[Listed, ...]
+    types: tuple[TypeListEntry, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -227,7 +227,7 @@ def _describe(seen: BucketTypeStatus) -> str:
 async def _list(urls: Sequence[str], *, as_json: bool) -> Exit:
     async with Client(urls, timeout_s=ANSWER_S_MAX, **credentials()) as client:
         report = await client.bucket_types()
-    seen = parse_report(report, Types)
+    seen = parse_report(report, TypeListReply)
     if as_json:
         print_json(report)
         return Exit.DONE

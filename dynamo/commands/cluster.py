@@ -24,38 +24,42 @@ POLL_S: Final = 0.5
 _json_option = click.option("--json", "as_json", is_flag=True, help="Print the answer as JSON.")
 
 
-def _names(_ctx: click.Context, _option: click.Parameter, given: Sequence[str]) -> list[str]:
-    return [*map(_node, _listed(given))]
+def _parse_names(_ctx: click.Context, _option: click.Parameter, given: Sequence[str]) -> list[str]:
+    return [*map(_parse_node, _split_commas(given))]
 
 
-def _listed(given: Sequence[str]) -> list[str]:
+def _split_commas(given: Sequence[str]) -> list[str]:
     return [item.strip() for items in given for item in items.split(",")]
 
 
-def _node(name: str) -> str:
+def _parse_node(name: str) -> str:
     if not is_node_id(name):
         raise click.BadParameter(f"{name!r} is not the name of a node")
     return name
 
 
-def _pairs(_ctx: click.Context, option: click.Parameter, given: Sequence[str]) -> dict[str, str]:
+def _parse_pairs(
+    _ctx: click.Context, option: click.Parameter, given: Sequence[str]
+) -> dict[str, str]:
     pairs: dict[str, str] = {}
-    for pair in _listed(given):
+    for pair in _split_commas(given):
         node, equals, value = pair.partition("=")
         if not equals or node in pairs or not value.isprintable():
             raise click.BadParameter(f"needs {option.metavar} once for each node, got {pair!r}")
-        pairs[_node(node)] = value
+        pairs[_parse_node(node)] = value
     return pairs
 
 
-def _successors(
+def _parse_successors(
     ctx: click.Context, option: click.Parameter, given: Sequence[str]
 ) -> dict[str, str]:
-    return {old: _node(new) for old, new in _pairs(ctx, option, given).items()}
+    return {old: _parse_node(new) for old, new in _parse_pairs(ctx, option, given).items()}
 
 
-def _weights(ctx: click.Context, option: click.Parameter, given: Sequence[str]) -> dict[str, int]:
-    pairs = _pairs(ctx, option, given)
+def _parse_weights(
+    ctx: click.Context, option: click.Parameter, given: Sequence[str]
+) -> dict[str, int]:
+    pairs = _parse_pairs(ctx, option, given)
     return {
         node: click.IntRange(0, WEIGHT_MAX)(weight, option, ctx) for node, weight in pairs.items()
     }
@@ -81,42 +85,42 @@ Examples:
     "--join",
     metavar="NODES",
     multiple=True,
-    callback=_names,
+    callback=_parse_names,
     help="Add these nodes, which wait to join.",
 )
 @click.option(
     "--leave",
     metavar="NODES",
     multiple=True,
-    callback=_names,
+    callback=_parse_names,
     help="Decommission these nodes: they hand over their data, and exit.",
 )
 @click.option(
     "--replace",
     metavar="OLD=NEW",
     multiple=True,
-    callback=_successors,
+    callback=_parse_successors,
     help="NEW takes the partitions of OLD, which leaves, or counts as dead if it does not answer.",
 )
 @click.option(
     "--dead",
     metavar="NODES",
     multiple=True,
-    callback=_names,
+    callback=_parse_names,
     help="Remove these nodes, which will never return; the others take over their partitions.",
 )
 @click.option(
     "--weight",
     metavar="NODE=NUMBER",
     multiple=True,
-    callback=_weights,
+    callback=_parse_weights,
     help="How much data it holds relative to other nodes; 0 makes it a gateway.",
 )
 @click.option(
     "--zone",
     metavar="NODE=ZONE",
     multiple=True,
-    callback=_pairs,
+    callback=_parse_pairs,
     help="The new zone of its machine.",
 )
 @click.option(
@@ -143,9 +147,9 @@ def change(urls: list[str], plan: str | None, as_json: bool, **changes: object) 
     if as_json:
         print_json(answer)
     elif plan is None:
-        print_preview(preview, _command("change", "--commit", preview.plan))
+        print_preview(preview, _suggested_command("change", "--commit", preview.plan))
     else:
-        click.echo(f"plan {plan} has begun; to follow it: {_command('status')}")
+        click.echo(f"plan {plan} has begun; to follow it: {_suggested_command('status')}")
 
 
 @cluster.command()
@@ -158,7 +162,7 @@ def change(urls: list[str], plan: str | None, as_json: bool, **changes: object) 
 @_json_option
 def status(urls: list[str], wait_s: float | None, as_json: bool) -> None:
     """Show each node's part of the ring, and the progress of a move (rebalancing)."""
-    answer = _ask(urls, lambda client: _when_settled(client, wait_s or 0.0))
+    answer = _ask(urls, lambda client: _wait_until_settled(client, wait_s or 0.0))
     now = parse_report(answer, MoveStatus)
     if as_json:
         print_json(answer)
@@ -189,7 +193,7 @@ def _ask(urls: Sequence[str], request: Callable[[Client], Awaitable[JsonObject]]
     return asyncio.run(asked())
 
 
-async def _when_settled(client: Client, wait_s: float) -> JsonObject:
+async def _wait_until_settled(client: Client, wait_s: float) -> JsonObject:
     clock_s = asyncio.get_running_loop().time
     until_s = clock_s() + wait_s
     while True:
@@ -203,6 +207,6 @@ def _is_settled(now: MoveStatus) -> bool:
     return now.is_settled and not any(node.refills for node in now.nodes)
 
 
-def _command(*arguments: str) -> str:
+def _suggested_command(*arguments: str) -> str:
     """A `dynamo cluster` command line to suggest, with this command's connection options."""
     return shlex.join(["dynamo", "cluster", *arguments, *repeated_options()])

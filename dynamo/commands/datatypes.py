@@ -21,19 +21,19 @@ _members = click.argument("members", metavar="MEMBER...", nargs=-1, required=Tru
 _amount = click.argument("amount", type=click.IntRange(min=0), default=1)
 
 
-def _updates(command: Command) -> Command:
+def _update_options(command: Command) -> Command:
     return options.target(options.ttl(options.w(command)))
 
 
 @contextmanager
-def _bucket(target: KeyTarget) -> Iterator[SyncBucketClient]:
+def _open_bucket(target: KeyTarget) -> Iterator[SyncBucketClient]:
     with SyncClient(
         target.urls, timeout_s=target.timeout_s, direct=False, **credentials()
     ) as client:
         yield client.bucket(target.bucket, bucket_type=target.bucket_type)
 
 
-def _group(kind: str, summary: str, *uses: str) -> click.Group:
+def _command_group(kind: str, summary: str, *uses: str) -> click.Group:
     """The commands for one data type, with `get`. `kind` also names the client's method."""
     create = f'dynamo bucket-type create {kind}s \'{{"datatype":"{kind}"}}\''
     group = click.Group(
@@ -48,7 +48,7 @@ def _group(kind: str, summary: str, *uses: str) -> click.Group:
     @options.as_json
     def get(target: KeyTarget, r: Quorum | None, as_json: bool) -> None:
         """Print the value. The exit status is 4 if the key does not exist."""
-        with _bucket(target) as bucket:
+        with _open_bucket(target) as bucket:
             _print(getattr(bucket, kind)(target.key).get(r=r), as_json=as_json)
 
     return group
@@ -82,7 +82,7 @@ def _as_json(value: Any) -> Json:  # noqa: ANN401  the value of any data type
 
 # -- counters ------------------------------------------------------------------------------------
 
-counter = _group(
+counter = _command_group(
     "counter",
     "Read and change a counter.",
     "dynamo counter increment --type counters visits home",
@@ -91,26 +91,26 @@ counter = _group(
 
 
 @counter.command()
-@_updates
+@_update_options
 @_amount
 def increment(target: KeyTarget, ttl_s: float | None, w: Quorum | None, amount: int) -> None:
     """Add AMOUNT, 1 by default, and print the sum."""
-    with _bucket(target) as bucket:
+    with _open_bucket(target) as bucket:
         click.echo(bucket.counter(target.key).increment(amount, **write_options(w, ttl_s)))
 
 
 @counter.command()
-@_updates
+@_update_options
 @_amount
 def decrement(target: KeyTarget, ttl_s: float | None, w: Quorum | None, amount: int) -> None:
     """Subtract AMOUNT, 1 by default, and print the rest."""
-    with _bucket(target) as bucket:
+    with _open_bucket(target) as bucket:
         click.echo(bucket.counter(target.key).increment(-amount, **write_options(w, ttl_s)))
 
 
 # -- sets and HyperLogLogs -----------------------------------------------------------------------
 
-set_ = _group(
+set_ = _command_group(
     "set",
     "Read and change a set, or a grow-only set (gset).",
     "dynamo set add --type sets carts alice milk bread",
@@ -119,26 +119,26 @@ set_ = _group(
 
 
 @set_.command()
-@_updates
+@_update_options
 @_members
 def add(target: KeyTarget, ttl_s: float | None, w: Quorum | None, members: Sequence[str]) -> None:
     """Add members."""
-    with _bucket(target) as bucket:
+    with _open_bucket(target) as bucket:
         bucket.set(target.key).add(*members, **write_options(w, ttl_s))
 
 
 @set_.command()
-@_updates
+@_update_options
 @_members
 def remove(
     target: KeyTarget, ttl_s: float | None, w: Quorum | None, members: Sequence[str]
 ) -> None:
     """Remove members. One that is missing is no error."""
-    with _bucket(target) as bucket:
+    with _open_bucket(target) as bucket:
         bucket.set(target.key).remove(*members, **write_options(w, ttl_s))
 
 
-hll = _group(
+hll = _command_group(
     "hll",
     "Estimate a number of different members (HyperLogLog).",
     "dynamo hll add --type hlls visitors home alice bob",
@@ -147,17 +147,17 @@ hll = _group(
 
 
 @hll.command(name="add")
-@_updates
+@_update_options
 @_members
 def count(target: KeyTarget, ttl_s: float | None, w: Quorum | None, members: Sequence[str]) -> None:
     """Count members; each only once."""
-    with _bucket(target) as bucket:
+    with _open_bucket(target) as bucket:
         bucket.hll(target.key).add(*members, **write_options(w, ttl_s))
 
 
 # -- maps ----------------------------------------------------------------------------------------
 
-map_ = _group(
+map_ = _command_group(
     "map",
     "Read and change a map of registers, flags, counters and sets.",
     "dynamo map update --type maps users alice --assign address.city Oslo --increment visits 1",
@@ -166,7 +166,7 @@ map_ = _group(
 
 
 @map_.command()
-@_updates
+@_update_options
 @click.option("--assign", nargs=2, multiple=True, metavar="FIELD TEXT", help="Set a register.")
 @click.option("--enable", multiple=True, metavar="FIELD", help="Set a flag to true.")
 @click.option("--disable", multiple=True, metavar="FIELD", help="Set a flag to false.")
@@ -183,14 +183,14 @@ def update(
 
     Each option may be repeated. A FIELD such as `address.city` is a field of a nested map.
     """
-    changes = _nested(_changes(given))
+    changes = _nest_changes(_map_changes(given))
     if not changes:
         raise click.UsageError("give at least one change, such as --assign FIELD TEXT")
-    with _bucket(target) as bucket:
+    with _open_bucket(target) as bucket:
         bucket.map(target.key).update(changes, **write_options(w, ttl_s))
 
 
-def _changes(given: dict[str, Sequence[Any]]) -> Iterator[tuple[str, object]]:
+def _map_changes(given: dict[str, Sequence[Any]]) -> Iterator[tuple[str, object]]:
     yield from given["assign"]
     for option, change in (("enable", True), ("disable", False), ("delete", None)):
         yield from ((field, change) for field in given[option])
@@ -201,7 +201,7 @@ def _changes(given: dict[str, Sequence[Any]]) -> Iterator[tuple[str, object]]:
         yield field, Members(add=added, remove=removed)
 
 
-def _nested(changes: Iterator[tuple[str, object]]) -> dict[str, Any]:
+def _nest_changes(changes: Iterator[tuple[str, object]]) -> dict[str, Any]:
     root: dict[str, Any] = {}
     for field, change in changes:
         *outer, name = field.split(".")

@@ -39,7 +39,7 @@ from dynamo.terminal.options import STANDARD_OUTPUT, OutputPath, asks_nodes
 
 
 @dataclass(slots=True)
-class _Written:
+class _DumpProgress:
     """The progress of a dump."""
 
     header: DumpHeader | None = None
@@ -89,7 +89,7 @@ def dump(
     """
     selection = selection_of(bucket_type, bucket, prefix)
 
-    def write(out: BinaryIO, written: _Written) -> None:
+    def write(out: BinaryIO, written: _DumpProgress) -> None:
         asyncio.run(_dump(urls, selection, out, written, retry_s, best_effort))
 
     if not is_stream(file):
@@ -101,7 +101,7 @@ def dump(
         with stream(file) as out:
             if out.isatty():
                 raise click.UsageError("a dump is not for a terminal: use a pipe, or name a file")
-            write(out, written := _Written())
+            write(out, written := _DumpProgress())
         to = ""
     if written.may_lack:
         ProgressLine.say("warning: too few nodes answered, so acknowledged writes may be missing")
@@ -111,8 +111,8 @@ def dump(
 
 
 def _to_file(
-    path: Path, write: Callable[[BinaryIO, _Written], None], *, resume: bool
-) -> tuple[_Written, int]:
+    path: Path, write: Callable[[BinaryIO, _DumpProgress], None], *, resume: bool
+) -> tuple[_DumpProgress, int]:
     """Write FILE.partial and rename it to FILE. Returns the dump's totals and its size."""
     partial = partial_of(path)
     if os.path.lexists(path):
@@ -120,7 +120,7 @@ def _to_file(
     if resume and not partial.exists():
         raise click.ClickException(f"there is no {partial} to resume: leave out --resume")
     with whole_file(path) as out:
-        written = _resumed(out) if resume else _Written()
+        written = _resume_partial_file(out) if resume else _DumpProgress()
         written.has_stale_end = True
         try:
             write(out, written)
@@ -133,9 +133,9 @@ def _to_file(
         return written, out.tell()
 
 
-def _resumed(out: BinaryIO) -> _Written:
+def _resume_partial_file(out: BinaryIO) -> _DumpProgress:
     """Seek to the end of a partial file's last valid frame, and return the progress so far."""
-    written, end = _Written(), 0
+    written, end = _DumpProgress(), 0
     with suppress(CodecError):
         reader = FrameReader(out.read)
         written.header = reader.header
@@ -152,7 +152,7 @@ async def _dump(
     urls: list[str],
     selection: Selection,
     out: BinaryIO,
-    written: _Written,
+    written: _DumpProgress,
     retry_s: float,
     best_effort: bool,
 ) -> None:

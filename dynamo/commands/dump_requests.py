@@ -139,7 +139,7 @@ class ProgressLine:
     """Shows progress on standard error: in one updated line on a terminal, else every 10 s."""
 
     def __init__(self, what: str, partitions: int) -> None:
-        self._what = what
+        self._label = what
         self._partitions = partitions
         self._is_terminal = sys.stderr.isatty()
         self._every_s = 0.2 if self._is_terminal else 10.0
@@ -149,7 +149,7 @@ class ProgressLine:
         """Report the current partition and the number of keys so far."""
         if time.monotonic() >= self._next_s:
             self._next_s = time.monotonic() + self._every_s
-            line = f"{self._what}: {100 * partition // self._partitions} %, {many(keys, 'key')}"
+            line = f"{self._label}: {100 * partition // self._partitions} %, {many(keys, 'key')}"
             shown = f"\x1b[K{line}\r" if self._is_terminal else f"{line}\n"
             click.echo(shown, unguarded(sys.stderr), nl=False)
 

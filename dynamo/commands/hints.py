@@ -9,7 +9,7 @@ import msgspec
 
 from dynamo.client.reports import parse_report
 from dynamo.commands import key_options as options
-from dynamo.commands.one_node import POLL_S, one_node, warn_of_silence
+from dynamo.commands.one_node import POLL_S, one_node, warn_of_silent_nodes
 from dynamo.commands.printing import Exit, print_json, table_of
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.holdings import Hints
@@ -66,7 +66,7 @@ def _print(each: _Each) -> None:
     if silent or len(heard) == 1:  # name the nodes: one that has not joined reports only itself
         none = f"{subject(heard, 'holds', 'hold')} no hints" if heard else "no node answered"
     plain_console().print(table if table.row_count else none)
-    warn_of_silence(silent)
+    warn_of_silent_nodes(silent)
 
 
 @hints.command(epilog=options.examples("dynamo hints wait", "dynamo hints wait --timeout-s 300"))
@@ -90,7 +90,7 @@ def wait(urls: list[str], timeout_s: float) -> None:
         for target, count in (counts or {}).items()
     ]:
         click.echo(f"hints are left: {', '.join(held)}", err=True)
-    warn_of_silence([node for node, counts in left.items() if counts is None])
+    warn_of_silent_nodes([node for node, counts in left.items() if counts is None])
     if left:
         raise SystemExit(Exit.UNSETTLED)
     click.echo("all hints are delivered")

@@ -29,12 +29,12 @@ def examples(*lines: str) -> str:
     return "\b\n" + "\n  ".join(["Examples:" if len(lines) > 1 else "Example:", *lines])
 
 
-def _quorum(ctx: click.Context, param: click.Parameter, given: str | None) -> Quorum | None:
+def _parse_quorum(ctx: click.Context, param: click.Parameter, given: str | None) -> Quorum | None:
     text = quorum_text(ctx, param, given)
     return cast("Quorum | None", int(text) if text is not None and text.isdecimal() else text)
 
 
-def _seconds(ctx: click.Context, param: click.Parameter, given: str | None) -> float | None:
+def _parse_seconds(ctx: click.Context, param: click.Parameter, given: str | None) -> float | None:
     if given is None:
         return None
     if (duration := _DURATION.fullmatch(given)) is None:
@@ -42,7 +42,9 @@ def _seconds(ctx: click.Context, param: click.Parameter, given: str | None) -> f
     return float(duration[1]) * _UNIT_S[duration[2]]
 
 
-def _entries(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> Entries:
+def _parse_index_entries(
+    ctx: click.Context, param: click.Parameter, given: tuple[str, ...]
+) -> Entries:
     entries: Entries = {}
     for entry in given:
         field, _, term = entry.partition("=")
@@ -57,7 +59,12 @@ def _entries(ctx: click.Context, param: click.Parameter, given: tuple[str, ...])
 def index(help_text: str) -> Callable[[Command], Command]:
     """The option `--index`, passed on as `indexes`."""
     return click.option(
-        "--index", "indexes", multiple=True, callback=_entries, metavar="FIELD=TERM", help=help_text
+        "--index",
+        "indexes",
+        multiple=True,
+        callback=_parse_index_entries,
+        metavar="FIELD=TERM",
+        help=help_text,
     )
 
 
@@ -81,13 +88,13 @@ context = click.option(
 )
 r = click.option(
     "-r",
-    callback=_quorum,
+    callback=_parse_quorum,
     metavar="QUORUM",
     help="Number of replicas that must answer; default: the bucket's.",
 )
 w = click.option(
     "-w",
-    callback=_quorum,
+    callback=_parse_quorum,
     metavar="QUORUM",
     help="Number of replicas that must have stored it on disk; default: the bucket's.",
 )
@@ -100,7 +107,7 @@ trace = click.option(
 ttl = click.option(
     "--ttl",
     "ttl_s",
-    callback=_seconds,
+    callback=_parse_seconds,
     metavar="TIME",
     help="Expire after this time: seconds, or 30m, 12h, 7d; 0 for never. Default: the bucket's.",
 )

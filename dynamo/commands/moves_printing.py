@@ -39,21 +39,21 @@ def print_status(status: MoveStatus) -> None:
     needed, reached = status.majority.needed, status.majority.reached
     if reached < needed:
         notes.append(("no majority", f"changes need {needed} members, and {reached} answer"))
-    if not status.moves and (leaving := ",".join(_in_state(status, "leaving"))):
+    if not status.moves and (leaving := ",".join(_nodes_in_state(status, "leaving"))):
         notes.append(("leaving", f"{leaving}: until all new replicas have confirmed the copies"))
         if silent := ",".join(node.node for node in status.nodes if node.bytes_now is None):
             notes.append(("", f"no answer from {silent}"))
-    if waiting := ",".join(sorted({*status.waiting} - {*_in_state(status, "joining")})):
+    if waiting := ",".join(sorted({*status.waiting} - {*_nodes_in_state(status, "joining")})):
         notes.append(("not taken in", f"{waiting}: dynamo cluster change --join {waiting}"))
     if shared := status.zones_shared:
         shown = " ".join(map(str, shared[:_PARTITIONS_SHOWN_MAX]))
         more = " ..." if len(shared) > _PARTITIONS_SHOWN_MAX else ""
         notes.append(("less safe", f"{len(shared)} partitions lack a zone: {shown}{more}"))
     notes += [("note", note) for note in status.notes]
-    _print(f"epoch {status.epoch}   {progress(status)}", status.nodes, notes)
+    _print(f"epoch {status.epoch}   {progress_line(status)}", status.nodes, notes)
 
 
-def progress(status: MoveStatus) -> str:
+def progress_line(status: MoveStatus) -> str:
     """The progress of a move, in one line."""
     if not status.moves:
         return "a new n_val is not placed yet" if status.resize_due else "nothing moves"
@@ -66,7 +66,7 @@ def progress(status: MoveStatus) -> str:
     )
 
 
-def _in_state(status: MoveStatus, state: State) -> list[str]:
+def _nodes_in_state(status: MoveStatus, state: State) -> list[str]:
     return [node.node for node in status.nodes if node.state == state]
 
 
@@ -77,22 +77,27 @@ def _print(headline: str, nodes: Sequence[NodeShare], notes: list[tuple[str, str
     for node in grouped(nodes):
         numbers = map(str, (node.weight, node.copies_now, node.copies_then))
         room = "?" if node.room_bytes is None else decimal(node.room_bytes)
-        names = (node.node, *[node.machine or node.node] * has_machines, _state(node), node.zone)
+        names = (
+            node.node,
+            *[node.machine or node.node] * has_machines,
+            _state_text(node),
+            node.zone,
+        )
         table.add_row(*map(printable, names), *numbers, decimal(node.bytes_then), room)
     console = plain_console()
     console.print(headline)
     console.print(table)
-    for label, note in (*_zones(nodes), *notes):
+    for label, note in (*_zone_lines(nodes), *notes):
         console.print(printable(f"{label:<12}  {note}"))
 
 
-def _state(node: NodeShare) -> str:
+def _state_text(node: NodeShare) -> str:
     if node.bytes_now is None and node.state in ("member", "leaving"):
         return f"{node.state}, no answer"
     return f"{node.state}, refilling" if node.refills else node.state
 
 
-def _zones(nodes: Sequence[NodeShare]) -> list[tuple[str, str]]:
+def _zone_lines(nodes: Sequence[NodeShare]) -> list[tuple[str, str]]:
     zones = sorted({node.zone for node in nodes})
     lines = []
     for zone in zones if len(zones) > 1 else ():

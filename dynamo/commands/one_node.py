@@ -60,7 +60,7 @@ async def one_node(urls: Sequence[str]) -> AsyncIterator[OneNode]:
         yield OneNode(client, await members_of(client))
 
 
-def warn_of_silence(nodes: Sequence[str]) -> None:
+def warn_of_silent_nodes(nodes: Sequence[str]) -> None:
     """Warn that a report is incomplete because these nodes did not answer."""
     if nodes:
         click.echo(f"no answer from {', '.join(nodes)}: what is held there is not known", err=True)

@@ -27,7 +27,7 @@ def parse_properties(ctx: click.Context, param: click.Parameter, given: str) -> 
     Accepts the object itself, or `@` and the name of a file that contains it.
     """
     try:
-        said = json.loads(_content(given[1:]) if given.startswith("@") else given)
+        said = json.loads(_read_file(given[1:]) if given.startswith("@") else given)
     except (ValueError, RecursionError) as error:
         where = given if given.startswith("@") else "it"
         raise click.BadParameter(f"{where.removeprefix('@')} is not JSON: {error}") from error
@@ -40,7 +40,7 @@ def parse_properties(ctx: click.Context, param: click.Parameter, given: str) -> 
     return said
 
 
-def _content(file: str) -> str:
+def _read_file(file: str) -> str:
     try:
         with open(file, "rb") as opened:
             return read_text(opened)

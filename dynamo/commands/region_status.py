@@ -42,14 +42,14 @@ def _notes(report: Regions) -> Iterator[str]:
             yield f"{one.name} is behind: {one.waits_for}"
         if (slow := one.slow_key) and not slow.problem:
             part = f"{slow.arrived_bytes / max(slow.size_bytes, 1):.0%}"
-            yield f"{one.name} has {part} of {_described(slow)}"
+            yield f"{one.name} has {part} of {_describe_slow_key(slow)}"
     for it in report.shares:
         if it.other_deletes:
             others = ", ".join(it.other_deletes)
             yield f"{it.name}: deletes {it.deletes} in {report.name}, but not in {others}"
 
 
-def _described(slow: SlowKey) -> str:
+def _describe_slow_key(slow: SlowKey) -> str:
     name = f"the key {slow.key!r:.200}" if slow.key else "a key"
     size_mb, waited_s = slow.size_bytes / 1e6, slow.waited_ms / 1000
     return f"{name} in {slow.bucket} ({size_mb:,.1f} MB, waiting for {waited_s:,.0f} s)"
@@ -65,7 +65,9 @@ def problems_in(report: Regions) -> list[str]:
             if report.dead_keys(one.name) >= PAUSE_KEYS_MIN:
                 found.append(f"dead keys pile up: `dynamo region pause {one.name}` bounds them")
         if one.slow_key and one.slow_key.problem:
-            found.append(f"{one.name} lacks {_described(one.slow_key)}: {one.slow_key.problem}")
+            found.append(
+                f"{one.name} lacks {_describe_slow_key(one.slow_key)}: {one.slow_key.problem}"
+            )
         found += [f"{it.sentence} {it.to_do}" for it in warnings_of(report.name, one)]
     found += [
         f"{name} does not share the channels {shared.prefix!r}: run `dynamo region share"

@@ -75,7 +75,9 @@ def _ask(urls: Sequence[str], request: Callable[[RegionAdmin], Awaitable[_T]]) -
         ) from error
 
 
-def _confirmed(urls: Sequence[str], name: str, among: Sequence[str], claims: str = "") -> set[str]:
+def _confirm_change(
+    urls: Sequence[str], name: str, among: Sequence[str], claims: str = ""
+) -> set[str]:
     """On a terminal, ask before a change of sharing that may be irreversible.
 
     Returns what was confirmed: "leaving", "takeover", both or nothing.
@@ -136,7 +138,7 @@ def add(urls: list[str], file: BinaryIO) -> None:
     )
 
 
-def _shared(bucket_type: str, bucket: str) -> str:
+def _shared_bucket_type(bucket_type: str, bucket: str) -> str:
     if not (bucket_type or bucket):
         raise click.UsageError("give --type, --bucket, or both; or --channels")
     return bucket_type or "default"
@@ -150,7 +152,7 @@ def _share_channels(urls: Sequence[str], prefix: str, among: Sequence[str], *res
     click.echo(f"{here} shares these channels with {others}; each region needs this command")
 
 
-def _name(bucket_type: str, bucket: str) -> str:
+def _share_name(bucket_type: str, bucket: str) -> str:
     return "/".join(filter(None, (bucket_type, bucket)))
 
 
@@ -203,8 +205,10 @@ def share(
     if prefix:
         _share_channels(urls, prefix, among, bucket_type, bucket, claims, deletes)
         return
-    named = _shared(bucket_type, bucket)
-    confirmed = {"takeover"} if yes else _confirmed(urls, _name(named, bucket), among, claims)
+    named = _shared_bucket_type(bucket_type, bucket)
+    confirmed = (
+        {"takeover"} if yes else _confirm_change(urls, _share_name(named, bucket), among, claims)
+    )
     report = _ask(
         urls,
         lambda it: it.share(
@@ -237,8 +241,8 @@ def unshare(urls: list[str], bucket_type: str, bucket: str, prefix: str, yes: bo
     if prefix:
         _share_channels(urls, prefix, (), bucket_type, bucket)
         return
-    named = _shared(bucket_type, bucket)
-    confirmed = set() if yes else _confirmed(urls, _name(named, bucket), ())
+    named = _shared_bucket_type(bucket_type, bucket)
+    confirmed = set() if yes else _confirm_change(urls, _share_name(named, bucket), ())
     report = _ask(urls, lambda regions: regions.share(named, bucket, among=()))
     _warn(report, confirmed)
     if report.name:

@@ -18,7 +18,7 @@ STATUS_S_MAX: Final = 4.0
 TIMEOUT_S: Final = 10.0
 
 
-class _Ring(msgspec.Struct):
+class _RingReport(msgspec.Struct):
     ring_num_partitions: Annotated[int, msgspec.Meta(ge=1)]
 
 
@@ -48,7 +48,7 @@ async def _warn_of_loss(urls: Sequence[str], node: str) -> None:
     try:
         async with Client(urls, timeout_s=STATUS_S_MAX, **credentials()) as client:
             status = parse_report(await client.cluster(), MoveStatus)
-            partitions = parse_report(await client.stats(), _Ring).ring_num_partitions
+            partitions = parse_report(await client.stats(), _RingReport).ring_num_partitions
     except DynamoError:
         click.echo(f"it is not known whether {node} has the last replica of any keys", err=True)
         return

@@ -82,16 +82,16 @@ def restore(
         raise click.UsageError("`-` needs a pipe: name a file")
     if check or file.seekable():
         start = 0 if check else file.tell()
-        with _reading(file, "Nothing was restored."):
-            said = _checked(_reader(file), selection)
+        with _name_file_in_errors(file, "Nothing was restored."):
+            said = _verify_dump(_open_reader(file), selection)
         ProgressLine.say(said, err=not check)
         if check:
             return
         file.seek(start)
     outcomes: Counter[Outcome] = Counter()
     try:
-        with _reading(file, ""):
-            reader = _reader(file)
+        with _name_file_in_errors(file, ""):
+            reader = _open_reader(file)
             may_lack = asyncio.run(
                 _restore(urls, reader, selection, outcomes, retry_s, undelete, keep_properties)
             )
@@ -108,7 +108,7 @@ def restore(
 
 
 @contextmanager
-def _reading(file: BinaryIO, consequence: str) -> Iterator[None]:
+def _name_file_in_errors(file: BinaryIO, consequence: str) -> Iterator[None]:
     """Name the file in the errors of reading it."""
     name = "the input" if file is sys.stdin.buffer else file.name
     try:
@@ -118,7 +118,7 @@ def _reading(file: BinaryIO, consequence: str) -> Iterator[None]:
         raise click.ClickException(f"cannot use {name}: {why}. {consequence}".rstrip()) from error
 
 
-def _reader(file: BinaryIO) -> FrameReader:
+def _open_reader(file: BinaryIO) -> FrameReader:
     """A reader for a dump. Raises `CodecError` if the file is not a dump."""
     start = b""
 
@@ -132,7 +132,7 @@ def _reader(file: BinaryIO) -> FrameReader:
     return FrameReader(read)
 
 
-def _checked(reader: FrameReader, selection: Selection) -> str:
+def _verify_dump(reader: FrameReader, selection: Selection) -> str:
     """Read a whole dump, and describe it.
 
     Raises:
@@ -183,7 +183,7 @@ async def _restore(
         entries = [entry for entry in header.buckets if selection.includes(entry.name)]
         header = replace(header, selection=selection, buckets=entries)
     async with DumpClient(await without_older_nodes(urls, "/admin/restore")) as client:
-        _report(
+        _print_notes(
             await client.post("/admin/restore", Preparation(header, keep_properties), RestoreNotes)
         )
         progress = ProgressLine("restoring", header.partitions)
@@ -202,7 +202,7 @@ async def _restore(
     return may_lack
 
 
-def _report(prepared: RestoreNotes) -> None:
+def _print_notes(prepared: RestoreNotes) -> None:
     if prepared.conflicts:
         raise click.ClickException(
             "\n".join(

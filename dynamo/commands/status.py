@@ -27,12 +27,12 @@ _COLUMNS: Final = ("state", "replicas", "data", "free space", "hints", "version"
 _UNKNOWN: Final = "?"
 
 
-class _Seen(NamedTuple):
+class _StatusReports(NamedTuple):
     """The reports of the node that was asked. `health` is None while it starts or stops."""
 
     members: Members
     health: Health | None
-    hint_rooms: Mapping[NodeId, HintUsage | None]
+    hint_usages: Mapping[NodeId, HintUsage | None]
 
     @property
     def exit(self) -> Exit:
@@ -66,7 +66,7 @@ def status(urls: list[str], check: bool, wait_s: float | None, as_json: bool) ->
     upgrade` raises. "replicas" counts the partitions of which a node holds a replica, and "hints"
     the writes that it keeps for other nodes.
     """
-    seen = asyncio.run(_when_well(urls, wait_s or 0.0))
+    seen = asyncio.run(_wait_until_healthy(urls, wait_s or 0.0))
     if as_json:
         _print_json(seen)
     else:
@@ -75,7 +75,7 @@ def status(urls: list[str], check: bool, wait_s: float | None, as_json: bool) ->
         raise SystemExit(seen.exit)
 
 
-async def _when_well(urls: Sequence[str], wait_s: float) -> _Seen:
+async def _wait_until_healthy(urls: Sequence[str], wait_s: float) -> _StatusReports:
     clock_s = asyncio.get_running_loop().time
     until_s = clock_s() + wait_s
     while clock_s() < until_s:
@@ -90,13 +90,13 @@ async def _when_well(urls: Sequence[str], wait_s: float) -> _Seen:
     return await _ask(urls)
 
 
-async def _ask(urls: Sequence[str]) -> _Seen:
+async def _ask(urls: Sequence[str]) -> _StatusReports:
     async with one_node(urls) as asked:
         try:
             reports = await asyncio.gather(asked.client.health(), asked.client.each("stats"))
         except DynamoError:
             own = parse_report(await asked.client.stats(), HintUsage)
-            return _Seen(asked.members, None, {asked.members.node: own})
+            return _StatusReports(asked.members, None, {asked.members.node: own})
     health = parse_report(reports[0], Health)
     if asked.is_old:
         verdict = msgspec.structs.replace(
@@ -105,10 +105,12 @@ async def _ask(urls: Sequence[str]) -> _Seen:
             can_wait="Unknown. Ask a node that is upgraded.",
         )
         health = msgspec.structs.replace(health, verdict=verdict)
-    return _Seen(asked.members, health, parse_report(reports[1], dict[NodeId, HintUsage | None]))
+    return _StatusReports(
+        asked.members, health, parse_report(reports[1], dict[NodeId, HintUsage | None])
+    )
 
 
-def _print_json(seen: _Seen) -> None:
+def _print_json(seen: _StatusReports) -> None:
     health, vitals = seen.health, seen.vitals
     nodes = {} if health is None else {one.node: one for one in health.nodes}
     members = []
@@ -117,8 +119,8 @@ def _print_json(seen: _Seen) -> None:
         more = {
             "up_say": sum(member.node not in one.unreached for one in others),
             "asked": len(others),
-            "runs_twice_at": _runs_twice_at(member, seen),
-            "hint_room": seen.hint_rooms.get(member.node),
+            "runs_twice_at": _duplicate_address(member, seen),
+            "hint_room": seen.hint_usages.get(member.node),
             "health": nodes.get(member.node),
         }
         members.append(msgspec.structs.asdict(member) | more)
@@ -132,14 +134,14 @@ def _print_json(seen: _Seen) -> None:
     print_json(msgspec.to_builtins(report))
 
 
-def _runs_twice_at(member: Member, seen: _Seen) -> list[str]:
+def _duplicate_address(member: Member, seen: _StatusReports) -> list[str]:
     """The addresses of all processes with the name of a member; empty if there is only one."""
     said = (member.duplicate, *(one.duplicates.get(member.node) for one in seen.vitals.values()))
     duplicates = {address for address in said if address is not None}
     return sorted({member.rpc, *duplicates}) if duplicates else []
 
 
-def _print(seen: _Seen) -> None:
+def _print(seen: _StatusReports) -> None:
     members, health = seen.members, seen.health
     console = plain_console()
     machines = {member.machine or member.node for member in members.present}
@@ -155,9 +157,9 @@ def _print(seen: _Seen) -> None:
         one = nodes.get(member.node)
         cells = (
             *[member.machine or member.node] * has_machines,
-            _state(member, one, seen),
+            _state_text(member, one, seen),
             _UNKNOWN if one is None else str(one.partitions),
-            *_figures(seen.vitals.get(member.node), seen.hint_rooms.get(member.node)),
+            *_usage_cells(seen.vitals.get(member.node), seen.hint_usages.get(member.node)),
             (one and one.version) or _UNKNOWN,
         )
         table.add_row(*map(printable, (member.node, *cells, member.zone, member.http, member.rpc)))
@@ -169,7 +171,7 @@ def _print(seen: _Seen) -> None:
         console.print(printable(f"{said}; see docs/security.md."))
 
 
-def _state(member: Member, one: NodeHealth | None, seen: _Seen) -> str:
+def _state_text(member: Member, one: NodeHealth | None, seen: _StatusReports) -> str:
     if one is None or seen.health is None:
         return "not serving" if member.node == seen.members.node else _UNKNOWN
     verdict = seen.health.verdict
@@ -181,7 +183,7 @@ def _state(member: Member, one: NodeHealth | None, seen: _Seen) -> str:
     return verdict.troubles.get(one.node, "no report" if one.vitals is None else usual)
 
 
-def _figures(vitals: Vitals | None, room: HintUsage | None) -> tuple[str, str, str]:
+def _usage_cells(vitals: Vitals | None, room: HintUsage | None) -> tuple[str, str, str]:
     """The table cells for a node's data, free space and hints."""
     if vitals is None:
         return _UNKNOWN, _UNKNOWN, _UNKNOWN
@@ -193,9 +195,9 @@ def _figures(vitals: Vitals | None, room: HintUsage | None) -> tuple[str, str, s
     return decimal(vitals.held_bytes), decimal(vitals.room_bytes), ", ".join(hints)
 
 
-def _notes(seen: _Seen) -> Iterator[str]:
+def _notes(seen: _StatusReports) -> Iterator[str]:
     for member in seen.members.present:
-        if addresses := _runs_twice_at(member, seen):
+        if addresses := _duplicate_address(member, seen):
             said = f"{member.node} runs twice, at {' and '.join(addresses)}: stop one of the two"
             yield f"{said}, and give it a node_id of its own"
     if stuck := {node: one.expired for node, one in seen.vitals.items() if one.expired.obstacle}:

@@ -32,7 +32,7 @@ def tombstones(urls: list[str], as_json: bool) -> None:
     table = table_of("node", "tombstones", "to collect", "waiting", "reason", "example key")
     for node, report in each.items():
         numbers = (node, str(report.held), str(report.owned)) if report else (node, "no answer", "")
-        first, *others = (report and [*_waits(report)]) or [()]
+        first, *others = (report and [*_wait_reason_rows(report)]) or [()]
         table.add_row(*numbers, *map(printable, first))
         for row in others:
             table.add_row("", "", "", *map(printable, row))
@@ -47,7 +47,7 @@ async def _ask(urls: Sequence[str]) -> JsonObject:
         return await asked.each("tombstones")
 
 
-def _waits(report: Tombstones) -> Iterator[tuple[str, ...]]:
+def _wait_reason_rows(report: Tombstones) -> Iterator[tuple[str, ...]]:
     """One table row for each reason why tombstones are not collected yet."""
     for wait in report.waits:
         more = f", {report.settling_s_max:.0f} s at most" if wait.reason == "settling" else ""

@@ -55,7 +55,7 @@ class NodeView:
 
     Attributes:
         state: the state of the process that was started here.
-        up_by: the number of other nodes that can reach it.
+        seen_up_by: the number of other nodes that can reach it.
         asked: the number of other nodes that answered.
         load: its client requests; None if it does not answer.
         other_pid: process id of the node if its first process has ended and a user started it
@@ -64,7 +64,7 @@ class NodeView:
     """
 
     state: ProcessState
-    up_by: int
+    seen_up_by: int
     asked: int
     load: Load | None
     other_pid: int | None = None
@@ -80,9 +80,9 @@ class NodeView:
         """Whether the other nodes consider this node up or suspected, in a few words."""
         if self.asked == 0:
             return "seen by nobody"
-        if self.up_by == self.asked:
+        if self.seen_up_by == self.asked:
             return "up"
-        return "suspected by all" if self.up_by == 0 else "suspected by some"
+        return "suspected by all" if self.seen_up_by == 0 else "suspected by some"
 
 
 async def run_up(cluster: LocalCluster, console: Console) -> int:
@@ -126,13 +126,13 @@ async def _left_running(cluster: LocalCluster) -> list[str]:
     died = [node for node in cluster.nodes.values() if node.state is ProcessState.DIED]
     now = await _observe(cluster, died)
     return [
-        f"{node.node_id} still runs{_as_process(pid)}; it was started by hand, so stop it by hand"
+        f"{node.node_id} still runs{_pid_suffix(pid)}; it was started by hand, so stop it by hand"
         for node in died
         if (pid := now[node.node_id].other_pid) is not None
     ]
 
 
-def _as_process(pid: int) -> str:
+def _pid_suffix(pid: int) -> str:
     return f" as process {pid}" if pid else ""
 
 
@@ -183,7 +183,7 @@ async def _watch(cluster: LocalCluster, console: Console, stopping: asyncio.Even
                 for line in events(node, before.get(node.node_id), now[node.node_id]):
                     console.print(line)
             answering = [cluster.nodes[name] for name in now if now[name].load is not None]
-            for line in await _moved(moves, answering[0]) if answering else ():
+            for line in await _move_lines(moves, answering[0]) if answering else ():
                 console.print(line)
             if live is not None:
                 live.update(overview(cluster, now, console), refresh=True)
@@ -194,13 +194,13 @@ async def _watch(cluster: LocalCluster, console: Console, stopping: asyncio.Even
             await run_unless_stopped(stopping, asyncio.sleep(REFRESH_S))
 
 
-async def _moved(moves: MoveLines, node: NodeProcess) -> list[str]:
+async def _move_lines(moves: MoveLines, node: NodeProcess) -> list[str]:
     try:
         async with node.client(ASK_S_MAX) as client:
             report = parse_report(await client.cluster(), MoveStatus)
     except DynamoError:
         return []
-    return moves.after(report, asyncio.get_running_loop().time())
+    return moves.new_lines(report, asyncio.get_running_loop().time())
 
 
 async def _observe(cluster: LocalCluster, nodes: Sequence[NodeProcess]) -> dict[NodeId, NodeView]:
@@ -219,7 +219,7 @@ async def _observe(cluster: LocalCluster, nodes: Sequence[NodeProcess]) -> dict[
         is_it = answer is not None and answer.members.node == node_id
         views[node_id] = NodeView(
             state=state,
-            up_by=up_by,
+            seen_up_by=up_by,
             asked=asked,
             load=None if answer is None else answer.load,
             other_pid=answer.pid if answer is not None and died and is_it else None,
@@ -228,7 +228,7 @@ async def _observe(cluster: LocalCluster, nodes: Sequence[NodeProcess]) -> dict[
     return views
 
 
-class _Answer(NamedTuple):
+class _NodeSelfReport(NamedTuple):
     """A node's report about itself; `pid` is 0 if it reports none."""
 
     members: Members
@@ -236,13 +236,15 @@ class _Answer(NamedTuple):
     pid: int
 
 
-async def _ask(node: NodeProcess) -> _Answer | None:
+async def _ask(node: NodeProcess) -> _NodeSelfReport | None:
     try:
         # a new client, since each start changes the login
         async with node.client(ASK_S_MAX) as client:
             members, stats = await members_of(client), await client.stats()
         pid = stats.get("os_pid")
-        return _Answer(members, parse_report(stats, Load), pid if isinstance(pid, int) else 0)
+        return _NodeSelfReport(
+            members, parse_report(stats, Load), pid if isinstance(pid, int) else 0
+        )
     except DynamoError:
         return None
 
@@ -251,17 +253,17 @@ def events(node: NodeProcess, before: NodeView | None, now: NodeView) -> list[st
     """The event lines for a node whose state changed from `before` to `now`."""
     lines = []
     if now.state is ProcessState.DIED and (before is None or before.state is not now.state):
-        ending = _ending(node.exit_status)
+        ending = _describe_exit(node.exit_status)
         lines.append(f"{node.node_id} died, {ending}; last in its log: {node.last_words()}")
         lines.append(f"  start it again with: dynamo serve --config {node.settings_path}")
     if now.other_pid is not None and (before is None or before.other_pid is None):
-        lines.append(f"{node.node_id} serves again{_as_process(now.other_pid)}, started by hand")
+        lines.append(f"{node.node_id} serves again{_pid_suffix(now.other_pid)}, started by hand")
     if now.asked and now.opinion != ("up" if before is None else before.opinion):
         lines.append(f"{node.node_id} is {now.opinion}")
     return lines
 
 
-def _ending(exit_status: int | None) -> str:
+def _describe_exit(exit_status: int | None) -> str:
     if exit_status is not None and exit_status < 0:
         return f"ended by {signal.Signals(-exit_status).name}"
     return f"exit status {exit_status}"
@@ -275,14 +277,14 @@ def overview(cluster: LocalCluster, now: Mapping[NodeId, NodeView], console: Con
     shown = shown[: len(shown) - hidden]
     unbounded = console.options.update(width=_COLUMNS_MAX)
     for with_pid, with_load in ((True, True), (False, True), (False, False)):
-        table = _columns(shown, now, with_pid=with_pid, with_load=with_load)
+        table = _node_table(shown, now, with_pid=with_pid, with_load=with_load)
         if console.measure(table, options=unbounded).maximum <= console.width:
             break
     hint = [Text(f"{hidden} more nodes; enlarge the window to see them")] if hidden else []
     return Group(table, *hint)
 
 
-def _columns(
+def _node_table(
     nodes: Sequence[NodeProcess],
     now: Mapping[NodeId, NodeView],
     *,
@@ -303,7 +305,7 @@ def _columns(
             node.url.partition("://")[2],
             *([str(pid)] if with_pid else []),
             Text(view.process, style=_COLOURS[view.state] if view.other_pid is None else "yellow"),
-            f"up: {view.up_by} of {view.asked}",
+            f"up: {view.seen_up_by} of {view.asked}",
             *(map(str, load) if with_load else ()),
         )
     return table

@@ -3,7 +3,7 @@
 import math
 from collections import defaultdict
 
-from dynamo.commands.moves_printing import progress
+from dynamo.commands.moves_printing import progress_line
 from dynamo.core.ids import NodeId
 from dynamo.core.moves.report import MoveStatus
 
@@ -15,22 +15,22 @@ class MoveLines:
     """Reports each move's plan once, then its progress, then its end."""
 
     def __init__(self) -> None:
-        self._aim: dict[NodeId, int] | None = None
+        self._target: dict[NodeId, int] | None = None
         self._was_moving = False
         self._progress = ""
         self._progress_s = -math.inf
 
-    def after(self, report: MoveStatus, now_s: float) -> list[str]:
+    def new_lines(self, report: MoveStatus, now_s: float) -> list[str]:
         """The lines for what is new in a report."""
         aim = {share.node: share.copies_then for share in report.nodes if share.copies_then}
-        before, self._aim = self._aim, aim
+        before, self._target = self._target, aim
         was_moving, self._was_moving = self._was_moving, bool(report.moves)
         if not report.moves:
             # A move of little data may begin and end between two reports.
             has_ended = was_moving or before not in (None, aim)
             return [f"nothing moves any more; {len(aim)} nodes hold the data"] if has_ended else []
         is_new = not was_moving or aim != before
-        lines = _plan(report) if is_new else []
+        lines = _plan_lines(report) if is_new else []
         line = _progress(report)
         if is_new or (line != self._progress and now_s - self._progress_s >= PROGRESS_S):
             self._progress, self._progress_s = line, now_s
@@ -38,7 +38,7 @@ class MoveLines:
         return lines
 
 
-def _plan(report: MoveStatus) -> list[str]:
+def _plan_lines(report: MoveStatus) -> list[str]:
     alike: dict[tuple[int, int], list[str]] = defaultdict(list)
     for share in report.nodes:
         if share.copies_now != share.copies_then:
@@ -52,4 +52,4 @@ def _plan(report: MoveStatus) -> list[str]:
 
 def _progress(report: MoveStatus) -> str:
     waits = [f"; {wait.partitions} partitions wait for {wait.node}" for wait in report.waits]
-    return f"moving: {progress(report)}{''.join(waits)}"
+    return f"moving: {progress_line(report)}{''.join(waits)}"

@@ -14,7 +14,7 @@ from dynamo.commands.region_options import region_names
 from dynamo.commands.up import REFRESH_S, on_stop_signals, run_unless_stopped
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import ProcessState
-from dynamo.local.regions import NODES_DEFAULT, NODES_MAX, Distance, first_of, local_regions
+from dynamo.local.regions import NODES_DEFAULT, NODES_MAX, DelayProxy, first_of, local_regions
 
 
 def up_regions(
@@ -48,7 +48,7 @@ async def _run(
     async with AsyncExitStack() as running:
 
         async def start() -> None:
-            starting = local_regions(data_dir, names, base_port, cluster, Distance(delay_s))
+            starting = local_regions(data_dir, names, base_port, cluster, DelayProxy(delay_s))
             regions.update(await running.enter_async_context(starting))
 
         if not await run_unless_stopped(stopping, start()):

@@ -59,10 +59,10 @@ def user() -> None:
 def add(urls: list[str], admin: bool, choose: bool, save: Path | None, name: str) -> None:
     """Add a user, and print its password once. It may do nothing before `dynamo grant`."""
     chosen = _prepare_password(choose, save)
-    with _users(urls) as users:
+    with _users_client(urls) as users:
         changed = users.add(name, password=chosen, permissions=Permission if admin else ())
-    _hand_over(name, changed, chosen, save)
-    _finish(f"{name} is added", changed, save)
+    _output_password(name, changed, chosen, save)
+    _report_change(f"{name} is added", changed, save)
 
 
 @user.command(
@@ -87,13 +87,15 @@ def password(
     if drop_old and (choose or save or keep_old):
         raise click.UsageError("--drop-old sets no password: leave out the other options")
     chosen = _prepare_password(choose, save)
-    with _users(urls) as users:
+    with _users_client(urls) as users:
         if drop_old:
-            _finish(f"{name} has one password", users.drop_old_password(name))
+            _report_change(f"{name} has one password", users.drop_old_password(name))
             return
         changed = users.set_password(name, chosen, keep_old=keep_old)
-    _hand_over(name, changed, chosen, save)
-    _finish(f"{name} has a new password{'; the old one still works' * keep_old}", changed, save)
+    _output_password(name, changed, chosen, save)
+    _report_change(
+        f"{name} has a new password{'; the old one still works' * keep_old}", changed, save
+    )
 
 
 @user.command(epilog=examples("dynamo user limit shop 2000"))
@@ -102,8 +104,8 @@ def password(
 @click.argument("requests", type=click.IntRange(0, RATE_MAX))
 def limit(urls: list[str], name: str, requests: int) -> None:
     """Limit a user to REQUESTS a second at each node; 0 for no limit."""
-    with _users(urls) as users:
-        _finish(f"{name} has {_limit_text(requests)}", users.limit(name, requests))
+    with _users_client(urls) as users:
+        _report_change(f"{name} has {_limit_text(requests)}", users.limit(name, requests))
 
 
 @user.command(epilog=examples("dynamo user remove shop"))
@@ -111,8 +113,8 @@ def limit(urls: list[str], name: str, requests: int) -> None:
 @click.argument("name")
 def remove(urls: list[str], name: str) -> None:
     """Remove a user with its passwords and grants."""
-    with _users(urls) as users:
-        _finish(f"{name} is removed", users.remove(name))
+    with _users_client(urls) as users:
+        _report_change(f"{name} is removed", users.remove(name))
 
 
 @user.command("list", epilog=examples("dynamo user list"))
@@ -120,7 +122,7 @@ def remove(urls: list[str], name: str) -> None:
 @as_json
 def list_users(urls: list[str], as_json: bool) -> None:
     """List all users."""
-    with _users(urls) as users:
+    with _users_client(urls) as users:
         found = users.all()
     if as_json:
         print_json({"users": msgspec.to_builtins(found)})
@@ -137,12 +139,12 @@ def list_users(urls: list[str], as_json: bool) -> None:
 @click.argument("name")
 def show(urls: list[str], as_json: bool, name: str) -> None:
     """Show the grants and the limit of a user."""
-    with _users(urls) as users:
+    with _users_client(urls) as users:
         found = users.get(name)
     if as_json:
         print_json(msgspec.to_builtins(found))
     else:
-        click.echo(_described(found))
+        click.echo(_describe_user(found))
 
 
 @click.command(
@@ -158,10 +160,10 @@ def show(urls: list[str], as_json: bool, name: str) -> None:
 @click.argument("words", nargs=-1, metavar="PERMISSION,... on any|TYPE [BUCKET] to USER")
 def grant(urls: list[str], words: Sequence[str]) -> None:
     """Grant permissions on everything, on a bucket type, or on one bucket."""
-    name, permissions, scope = _parsed(words, "to")
-    with _users(urls) as users:
+    name, permissions, scope = _parse_grant(words, "to")
+    with _users_client(urls) as users:
         changed = users.grant(name, permissions, *scope)
-    _finish(_described(changed.user), changed)
+    _report_change(_describe_user(changed.user), changed)
 
 
 @click.command(epilog=examples("dynamo revoke riak_kv.put on default carts from shop"))
@@ -169,17 +171,17 @@ def grant(urls: list[str], words: Sequence[str]) -> None:
 @click.argument("words", nargs=-1, metavar="PERMISSION,... on any|TYPE [BUCKET] from USER")
 def revoke(urls: list[str], words: Sequence[str]) -> None:
     """Take permissions away, exactly as they were granted. Prints the grants that are left."""
-    name, permissions, scope = _parsed(words, "from")
-    with _users(urls) as users:
+    name, permissions, scope = _parse_grant(words, "from")
+    with _users_client(urls) as users:
         changed = users.revoke(name, permissions, *scope)
-    _finish(_described(changed.user), changed)
+    _report_change(_describe_user(changed.user), changed)
 
 
-def _parsed(words: Sequence[str], preposition: str) -> tuple[str, list[str], list[str]]:
+def _parse_grant(words: Sequence[str], preposition: str) -> tuple[str, list[str], list[str]]:
     """Parse Riak's grant syntax into the user, the permissions, and the bucket type and bucket."""
     match words:
         case [permissions, "on", place, word, name] if "/" in place:  # TYPE/BUCKET, as in errors
-            return _parsed([permissions, "on", *place.split("/", 1), word, name], preposition)
+            return _parse_grant([permissions, "on", *place.split("/", 1), word, name], preposition)
         # An empty name, as from an unset variable of a shell, would widen the grant.
         case [permissions, "on", *scope, word, name] if (
             word == preposition and len(scope) in (1, 2) and all(scope)
@@ -191,7 +193,7 @@ def _parsed(words: Sequence[str], preposition: str) -> tuple[str, list[str], lis
 
 
 @contextmanager
-def _users(urls: Sequence[str]) -> Iterator[SyncUsers]:
+def _users_client(urls: Sequence[str]) -> Iterator[SyncUsers]:
     try:
         with SyncClient(urls, **credentials()) as client:
             yield client.users
@@ -227,7 +229,9 @@ def _prepare_password(choose: bool, save: Path | None) -> str | None:
     return chosen
 
 
-def _hand_over(name: str, changed: UserChanged, chosen: str | None, save: Path | None) -> None:
+def _output_password(
+    name: str, changed: UserChanged, chosen: str | None, save: Path | None
+) -> None:
     """Save the password, or print it if it was generated."""
     if save == STANDARD_OUTPUT:
         click.echo(f"{name}:{chosen or changed.password}")
@@ -245,7 +249,7 @@ def _hand_over(name: str, changed: UserChanged, chosen: str | None, save: Path |
         click.echo(changed.password)
 
 
-def _finish(done: str, changed: UserChanged, save: Path | None = None) -> None:
+def _report_change(done: str, changed: UserChanged, save: Path | None = None) -> None:
     # Use stderr if stdout has the password or login, so that `$(...)` captures only that.
     click.echo(done, err=changed.password is not None or save == STANDARD_OUTPUT)
     for warning in changed.warnings:
@@ -259,7 +263,7 @@ def _finish(done: str, changed: UserChanged, save: Path | None = None) -> None:
         raise SystemExit(Exit.UNSETTLED)
 
 
-def _described(info: UserInfo | None) -> str:
+def _describe_user(info: UserInfo | None) -> str:
     if info is None:
         return "the user was removed meanwhile"
     old = ", and its old password still works" * info.has_old_password

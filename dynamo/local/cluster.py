@@ -21,7 +21,7 @@ from dynamo.errors import ConfigError, StartupError
 from dynamo.local import locks
 from dynamo.local.cluster_directory import ADMIN_LOGIN, DATA, ClusterDirectory, number_of
 from dynamo.local.node_process import COMMAND, READY_S_MAX, NodeProcess, ProcessState
-from dynamo.local.settling import POLL_S, ask_removed, unsettled, until_connected
+from dynamo.local.settling import POLL_S, ask_removed, until_connected, why_unsettled
 from dynamo.net.ports import http_port, redis_port, rpc_port
 from dynamo.settings import Settings, load_shared, write_shared
 
@@ -96,8 +96,8 @@ class LocalCluster:
         self._count = nodes
         self._base_port = base_port
         self._fresh = fresh
-        self._shared = shared
-        self._adjust = adjust
+        self._shared_settings = shared
+        self._adjust_config = adjust
         self._command = command
         self._serves_redis = serves_redis
         self.is_secure = secure
@@ -116,7 +116,7 @@ class LocalCluster:
     @property
     def founders(self) -> int:
         """The number of nodes at the first start. Only known while the cluster runs."""
-        return self._opened().founders
+        return self._locked_directory().founders
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -143,10 +143,10 @@ class LocalCluster:
         try:
             self._prepare()
             await self._start(list(self.nodes.values()))
-            if self._opened().is_new:
+            if self._locked_directory().is_new:
                 await self.settled(SETTLED_S_MAX + _READY_S_EACH * len(self.nodes))
             if self.is_secure:
-                await locks.make_admin(self.data_dir, self._serving()[0])
+                await locks.make_admin(self.data_dir, self._serving_nodes()[0])
         except BaseException:
             await self.stop()
             raise
@@ -164,16 +164,16 @@ class LocalCluster:
             ConfigError: the port numbers get too high.
             StartupError: a port is in use, or a node does not start. The others go on running.
         """
-        directory = self._opened()
+        directory = self._locked_directory()
         node_ids = directory.unused_ids(count)
         of_nodes = [replace(one, node=adjust(one.node)) for one in self._settings(node_ids)]
         self._require_startable(of_nodes)
-        self._certify(of_nodes)
+        self._issue_certificates(of_nodes)
         directory.add(node_ids)
         seeds = tuple(map(self._seed, node_ids))
         for node in self.nodes.values():  # its present seeds may all be gone at its next start
             node.reconfigure(lambda config: replace(config, seeds=config.seeds + seeds))
-        added = [self._make(settings) for settings in of_nodes]
+        added = [self._make_node(settings) for settings in of_nodes]
         await self._start(added)
         return added
 
@@ -183,7 +183,7 @@ class LocalCluster:
         Raises:
             TimeoutError: not in time.
         """
-        serving = self._serving()
+        serving = self._serving_nodes()
         async with asyncio.timeout(timeout_s):
             for node in serving:
                 await until_connected(node, {peer.node_id for peer in serving})
@@ -199,16 +199,16 @@ class LocalCluster:
         why = "no node answered"
         try:
             async with asyncio.timeout(timeout_s):
-                while why := await self._unsettled():  # noqa: ASYNC110  of other processes
+                while why := await self._why_unsettled():  # noqa: ASYNC110  of other processes
                     await asyncio.sleep(POLL_S)
         except TimeoutError:
             raise StartupError(f"the cluster is not settled after {timeout_s:g} s: {why}") from None
-        await self.drop(await ask_removed(self._serving()[:1]))
+        await self.drop(await ask_removed(self._serving_nodes()[:1]))
 
     async def drop(self, removed: Set[str]) -> list[NodeProcess]:
         """Stop the nodes that the cluster reports as removed, for good. Returns them."""
         with suppress(StartupError):  # on a full disk; the next start finds them out again
-            self._opened().note_removed(removed)
+            self._locked_directory().note_removed(removed)
         gone = [node for node in self.nodes.values() if node.node_id in removed]
         for node in gone:
             await node.stop()
@@ -222,17 +222,17 @@ class LocalCluster:
             self._directory.close()
             self._directory = None
 
-    def _opened(self) -> ClusterDirectory:
+    def _locked_directory(self) -> ClusterDirectory:
         assert self._directory is not None, "the cluster does not run"
         return self._directory
 
-    def _serving(self) -> list[NodeProcess]:
+    def _serving_nodes(self) -> list[NodeProcess]:
         return [node for node in self.nodes.values() if node.state is ProcessState.SERVING]
 
-    async def _unsettled(self) -> str:
-        serving = self._serving()
+    async def _why_unsettled(self) -> str:
+        serving = self._serving_nodes()
         expected = {node.node_id for node in serving if node.config.join == "auto"}
-        return await unsettled(serving, expected)
+        return await why_unsettled(serving, expected)
 
     async def _start(self, nodes: Sequence[NodeProcess]) -> None:
         for node in reversed(nodes):  # the founder last, since it waits only briefly for others
@@ -245,7 +245,7 @@ class LocalCluster:
                 await node.ready(max(deadline_s - now_s(), _READY_S_EACH))
             except StartupError as error:
                 failures[node.node_id] = error
-        await self.drop(await ask_removed(self._serving()))
+        await self.drop(await ask_removed(self._serving_nodes()))
         for node_id, failure in failures.items():
             if node_id in self.nodes:
                 raise failure
@@ -257,17 +257,17 @@ class LocalCluster:
         directory = ClusterDirectory(self.data_dir, nodes=self._count, fresh=self._fresh)
         self._directory = directory
         self.is_secure |= (directory.path / ADMIN_LOGIN).exists()
-        self._shared = shared = self._shared or _load_shared(directory)
+        self._shared_settings = shared = self._shared_settings or _load_shared(directory)
         of_nodes = self._settings(directory.node_ids)
         directory.require_same_cluster(shared.cluster.name, shared.cluster.partitions)
         self._require_startable(of_nodes)
-        self._certify(of_nodes)
+        self._issue_certificates(of_nodes)
         _save_shared(shared, directory)
         self.nodes.clear()
         for settings in of_nodes:
-            self._make(settings)
+            self._make_node(settings)
 
-    def _certify(self, of_nodes: Sequence[Settings]) -> None:
+    def _issue_certificates(self, of_nodes: Sequence[Settings]) -> None:
         if self.is_secure:
             configs = [settings.node for settings in of_nodes]
             locks.issue_certificates(self.data_dir, of_nodes[0].cluster.name, configs)
@@ -275,13 +275,13 @@ class LocalCluster:
     def _require_startable(self, of_nodes: Sequence[Settings]) -> None:
         for settings in of_nodes:
             config = settings.node
-            self._opened().require_idle(config.node_id)
+            self._locked_directory().require_idle(config.node_id)
             for port, whom in ((http_port(config), "HTTP"), (rpc_port(config), "the peers")):
                 purpose = f"{whom} of {config.node_id}"
                 port._replace(purpose=purpose, port_setting="--base-port").require_free()
 
-    def _make(self, settings: Settings) -> NodeProcess:
-        directory = self._opened()
+    def _make_node(self, settings: Settings) -> NodeProcess:
+        directory = self._locked_directory()
         home = directory.node_directory(settings.node.node_id)
         node = NodeProcess(settings, home, directory.lock_fd, command=self._command)
         if node.log_path.exists():
@@ -290,8 +290,8 @@ class LocalCluster:
         return node
 
     def _settings(self, node_ids: Sequence[NodeId]) -> list[Settings]:
-        assert self._shared is not None
-        directory = self._opened()
+        assert self._shared_settings is not None
+        directory = self._locked_directory()
         known = dict.fromkeys([_FOUNDER, *directory.node_ids, *node_ids])
         count = max(map(number_of, known))
         highest = self._base_port + RPC_PORT_OFFSET + count - 1
@@ -301,22 +301,22 @@ class LocalCluster:
                 f" {65535 - highest + self._base_port}"
             )
         seeds = tuple(map(self._seed, known))
-        cluster = _limit_replicas(self._shared.cluster, directory.founders)
+        cluster = _limit_replicas(self._shared_settings.cluster, directory.founders)
         configs = [replace(self._config(node), seeds=seeds) for node in node_ids]
         if self._serves_redis:
             configs = list(map(_with_redis_port, configs))
         if self.is_secure:
-            configs = list(map(locks.locked, configs))
-        return [Settings(cluster=cluster, node=self._adjust(config)) for config in configs]
+            configs = list(map(locks.with_tls_and_logins, configs))
+        return [Settings(cluster=cluster, node=self._adjust_config(config)) for config in configs]
 
     def _seed(self, node_id: NodeId) -> Seed:
         return Seed(node_id, self._config(node_id).advertised_rpc)
 
     def _config(self, node_id: NodeId) -> NodeConfig:
-        assert self._shared is not None
+        assert self._shared_settings is not None
         port = self._base_port + number_of(node_id) - 1
         return replace(
-            self._shared.node,
+            self._shared_settings.node,
             node_id=node_id,
             data_dir=Path(DATA),
             http_port=port,

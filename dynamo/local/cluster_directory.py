@@ -5,7 +5,7 @@
     data_dir/n1/log           its standard output and error; log.old is from the previous run
     data_dir/n1/data/         its data
     data_dir/dynamo-up.toml   the settings shared by all nodes, as last given
-    data_dir/members.json     exists once nodes were added or removed; see `_History`
+    data_dir/members.json     exists once nodes were added or removed; see `_ClusterHistory`
     data_dir/certs/           with admin.login, of a secure cluster; see `locks.py`
 
 The node processes inherit the locked file. The lock is released when all of them have ended, in any
@@ -48,7 +48,7 @@ NODES_DEFAULT: Final = 5
 _NAME: Final = r"n[1-9][0-9]{0,3}"
 
 
-class _History(msgspec.Struct, frozen=True):
+class _ClusterHistory(msgspec.Struct, frozen=True):
     """The facts about a cluster that cannot be derived from its nodes' directories.
 
     Attributes:
@@ -96,7 +96,7 @@ class ClusterDirectory:
         """
         self.path = path.absolute()
         with _as_startup_error(self.path):
-            self._make()
+            self._make_directory()
             self.lock_fd = self._lock()
         try:
             with _as_startup_error(self.path):
@@ -145,7 +145,7 @@ class ClusterDirectory:
             StartupError: the directory is not writable.
         """
         if removed := set(node_ids).intersection(self.node_ids):
-            self._save(_History(self.founders, self._history.removed | removed))
+            self._save(_ClusterHistory(self.founders, self._history.removed | removed))
             self.node_ids = [node for node in self.node_ids if node not in removed]
 
     @property
@@ -207,7 +207,7 @@ class ClusterDirectory:
             directory.mkdir(DIRECTORY_MODE, exist_ok=True)
         return directory
 
-    def _make(self) -> None:
+    def _make_directory(self) -> None:
         self.path.mkdir(DIRECTORY_MODE, exist_ok=True)
         names = os.listdir(self.path)
         if names and MARKER not in names:
@@ -223,12 +223,12 @@ class ClusterDirectory:
         except BlockingIOError:
             os.close(fd)
             raise StartupError(
-                f"{self.path} is in use by{self._holder()} or nodes of it that still run"
+                f"{self.path} is in use by{self._lock_holder()} or nodes of it that still run"
                 f" (see: pgrep -af {self.path})"
             ) from None
         return fd
 
-    def _holder(self) -> str:
+    def _lock_holder(self) -> str:
         try:
             return f" process {int(json.loads((self.path / MARKER).read_bytes())['process'])}"
         except (ValueError, KeyError, TypeError, OSError):
@@ -254,20 +254,20 @@ class ClusterDirectory:
     def _highest_number(self) -> int:
         return max((number for number, _ in self._node_directories()), default=0)
 
-    def _begin(self, nodes: int | None) -> tuple[_History, list[NodeId]]:
+    def _begin(self, nodes: int | None) -> tuple[_ClusterHistory, list[NodeId]]:
         count = nodes or self._highest_number() or NODES_DEFAULT
         for number, directory in list(self._node_directories()):
             if number > count:
                 shutil.rmtree(directory)  # left by a start that ended before it stored anything
         (self.path / HISTORY).unlink(missing_ok=True)
-        return _History(count), _ids(count)
+        return _ClusterHistory(count), _ids(count)
 
-    def _read(self) -> tuple[_History, list[NodeId]]:
+    def _read(self) -> tuple[_ClusterHistory, list[NodeId]]:
         highest = self._highest_number()
         try:
-            history = msgspec.json.decode((self.path / HISTORY).read_bytes(), type=_History)
+            history = msgspec.json.decode((self.path / HISTORY).read_bytes(), type=_ClusterHistory)
         except FileNotFoundError:
-            history = _History(highest)
+            history = _ClusterHistory(highest)
         except (msgspec.DecodeError, UnicodeError) as error:
             raise StartupError(f"{self.path / HISTORY} is damaged: {error}") from error
         node_ids = [node for node in _ids(highest) if node not in history.removed]
@@ -275,7 +275,7 @@ class ClusterDirectory:
             raise StartupError(f"all nodes of {self.path} were removed; begin anew with --fresh")
         return history, node_ids
 
-    def _save(self, history: _History) -> None:
+    def _save(self, history: _ClusterHistory) -> None:
         with _as_startup_error(self.path):
             text = msgspec.json.encode(history, order="sorted").decode()
             replace_file(self.path / HISTORY, f"{text}\n")

@@ -24,7 +24,7 @@ ADMIN: Final = "admin"
 _ASK_S_MAX: Final = 10.0
 
 
-def locked(config: NodeConfig) -> NodeConfig:
+def with_tls_and_logins(config: NodeConfig) -> NodeConfig:
     """The settings of a node with TLS and logins."""
     certs_dir = f"../{CERTS}/{config.node_id}"
     return replace(config, certs_dir=certs_dir, peer_tls="require", logins="required")

@@ -37,12 +37,12 @@ def configs_of(config: NodeConfig, processes: int) -> list[NodeConfig]:
         ConfigError: the node ids would be too long, or the ports would overlap or be too high.
     """
     _check_fit(config, processes)
-    configs = [_of_process(config, number) for number in range(1, processes + 1)]
+    configs = [_config_of_process(config, number) for number in range(1, processes + 1)]
     seeds = config.seeds or tuple(Seed(one.node_id, one.advertised_rpc) for one in configs)
     return [replace(one, machine=config.machine or config.node_id, seeds=seeds) for one in configs]
 
 
-def _of_process(config: NodeConfig, number: int) -> NodeConfig:
+def _config_of_process(config: NodeConfig, number: int) -> NodeConfig:
     if number == 1:
         return config
     advertised_port = config.redis_advertise_port

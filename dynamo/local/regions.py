@@ -1,7 +1,7 @@
 """Several local clusters that are linked as regions, for `dynamo up --regions`.
 
 Each region has a directory named after it, and ports `PORTS_APART` above the previous region's. Its
-peer ports are followed by its link ports, and then by the ports of the `Distance` proxies in front
+peer ports are followed by its link ports, and then by the ports of the `DelayProxy` proxies in front
 of those.
 """
 
@@ -34,22 +34,22 @@ _PIECE_BYTES: Final = 256 * 1024
 _PIECES_MAX: Final = 256
 
 
-class Distance:
+class DelayProxy:
     """A TCP proxy that delays the bytes in each direction."""
 
     def __init__(self, delay_s: float) -> None:
         self._delay_s = delay_s
-        self._passing: set[asyncio.Task[object]] = set()
+        self._relay_tasks: set[asyncio.Task[object]] = set()
 
     @asynccontextmanager
-    async def before(self, target: Address, port: int) -> AsyncIterator[Address]:
+    async def listen_for(self, target: Address, port: int) -> AsyncIterator[Address]:
         """Proxy `port` on the target's host to the target.
 
         Raises `StartupError` if it is in use.
         """
         address = Address(target.host, port)
         try:
-            server = await asyncio.start_server(lambda *ends: self._pass(target, *ends), *address)
+            server = await asyncio.start_server(lambda *ends: self._relay(target, *ends), *address)
         except OSError as error:
             raise Port(address, "the delay", "[node] rpc_host", "--base-port").explain(
                 error
@@ -58,17 +58,17 @@ class Distance:
             yield address
         finally:
             server.close()
-            for task in self._passing:
+            for task in self._relay_tasks:
                 task.cancel()
-            await asyncio.gather(*self._passing, return_exceptions=True)
+            await asyncio.gather(*self._relay_tasks, return_exceptions=True)
 
-    async def _pass(
+    async def _relay(
         self, target: Address, near: asyncio.StreamReader, back: asyncio.StreamWriter
     ) -> None:
         task = asyncio.current_task()
         assert task is not None
-        self._passing.add(task)
-        task.add_done_callback(self._passing.discard)
+        self._relay_tasks.add(task)
+        task.add_done_callback(self._relay_tasks.discard)
         async with AsyncExitStack() as closing:
             closing.callback(back.close)
             closing.enter_context(suppress(OSError, ExceptionGroup, asyncio.CancelledError))
@@ -115,7 +115,7 @@ def admin_of(cluster: LocalCluster) -> Client:
     return first_of(cluster).client(ASK_S_MAX, as_admin=True)
 
 
-def _make(data_dir: Path) -> None:
+def _make_directory(data_dir: Path) -> None:
     try:
         data_dir.mkdir(DIRECTORY_MODE, exist_ok=True)
     except OSError as error:
@@ -128,7 +128,7 @@ async def local_regions(
     names: Sequence[str],
     base_port: int,
     cluster: Callable[..., LocalCluster],
-    distance: Distance,
+    distance: DelayProxy,
 ) -> AsyncIterator[dict[str, LocalCluster]]:
     """Start and link regions, and stop them at the end. Shares from earlier runs remain.
 
@@ -137,7 +137,7 @@ async def local_regions(
     Raises:
         DynamoError: a cluster does not start, or refuses the card of another.
     """
-    _make(data_dir)
+    _make_directory(data_dir)
     async with AsyncExitStack() as running:
         regions, cards = {}, {}
         for place, name in enumerate(names):
@@ -147,7 +147,7 @@ async def local_regions(
             addresses = []
             for node in one.nodes.values():
                 far_port = node.config.link_port + NODES_MAX
-                far = distance.before(node.config.link_address, far_port)
+                far = distance.listen_for(node.config.link_address, far_port)
                 addresses.append(str(await running.enter_async_context(far)))
             async with admin_of(one) as client:
                 cards[name] = await client.regions.card(name, addresses)

@@ -44,7 +44,7 @@ async def until_connected(node: NodeProcess, peers: Set[str]) -> None:
         await asyncio.sleep(POLL_S)
 
 
-async def unsettled(nodes: Iterable[NodeProcess], expected: Set[str]) -> str:
+async def why_unsettled(nodes: Iterable[NodeProcess], expected: Set[str]) -> str:
     """Why the cluster is not at rest; "" if it is.
 
     Args:

@@ -87,7 +87,7 @@ class Supervisor:
         self._commands = commands
         self._stopping = asyncio.Event()
         self._has_served = False
-        self._untried = set(commands)
+        self._untried_nodes = set(commands)
 
     def stop(self) -> None:
         """Let `run` stop all processes, and return."""
@@ -101,11 +101,11 @@ class Supervisor:
         """
         async with asyncio.TaskGroup() as group:
             for node in self._commands:
-                group.create_task(self._keep(node))
+                group.create_task(self._keep_running(node))
         if self._is_hopeless:
             raise StartupError("no process could start; their messages are above")
 
-    async def _keep(self, node: NodeId) -> None:
+    async def _keep_running(self, node: NodeId) -> None:
         clock_s, pause_s = asyncio.get_running_loop().time, 0.0
         while not self._stopping.is_set():
             started_s = clock_s()
@@ -116,7 +116,7 @@ class Supervisor:
                 status = None
             if self._stopping.is_set():
                 return
-            self._untried.discard(node)
+            self._untried_nodes.discard(node)
             if self._is_hopeless:
                 self.stop()
             if status == REMOVED_STATUS:
@@ -131,7 +131,7 @@ class Supervisor:
 
     @property
     def _is_hopeless(self) -> bool:
-        return not (self._untried or self._has_served)
+        return not (self._untried_nodes or self._has_served)
 
     async def _run_once(self, command: Sequence[str]) -> int:
         process = await asyncio.create_subprocess_exec(

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from dynamo import Client
 from dynamo.local.cluster import LocalCluster
-from dynamo.local.regions import Distance
+from dynamo.local.regions import DelayProxy
 from tests.benchmarks.figures import bench, tell
 from tests.cluster.harness import free_base_port
 from tests.cluster.regions import flush, share, status_of, two_regions
@@ -135,7 +135,7 @@ async def main() -> None:
     parser.add_argument("--duration-s", type=float, default=15.0)
     load = vars(parser.parse_args())
     with tempfile.TemporaryDirectory() as directory:
-        async with two_regions(Path(directory), Distance(0.04)) as regions:
+        async with two_regions(Path(directory), DelayProxy(0.04)) as regions:
             apart(regions)
             await fill(regions, load.pop("keys"))
             await share(regions, "redis", "0", claims="each")

@@ -9,15 +9,15 @@ from typing import Final, TypeVar
 
 import click
 
-from dynamo.commands.prepare.directory import WrittenFiles, create, opened, update
+from dynamo.commands.prepare.directory import WrittenFiles, create, open_deployment, update
 from dynamo.commands.prepare.site import (
     PORTS,
     Deployment,
-    Wish,
-    changed,
-    founded,
+    PrepareArguments,
+    new_deployment,
     parse_host,
     parse_machine,
+    update_deployment,
 )
 from dynamo.commands.prepare.texts import ADMIN_FILE, INSTALL, USERS
 from dynamo.config import PARTITIONS_MIN, ClusterConfig
@@ -39,14 +39,14 @@ _PARTITIONS_ADVICE: Final = (
 _F = TypeVar("_F", bound=Callable[..., object])
 
 
-def _partitions(text: object) -> int:
+def _parse_partitions(text: object) -> int:
     number = int(click.IntRange(PARTITIONS_MIN, PARTITIONS_MAX)(text) or 0)
     if number.bit_count() != 1:
         raise click.BadParameter(f"{number} is no power of two.")
     return number
 
 
-def _ports(command: _F) -> _F:
+def _port_options(command: _F) -> _F:
     for port, default in reversed(PORTS.items()):
         command = click.option(
             f"--{port.replace('_', '-')}",
@@ -74,7 +74,7 @@ Examples:
 )
 @click.option(
     "--partitions",
-    type=_partitions,
+    type=_parse_partitions,
     metavar="NUMBER",
     help=f"{_PARTITIONS_ADVICE} Without this option, a new cluster asks for it.",
 )
@@ -84,7 +84,7 @@ Examples:
     metavar="NODE",
     help="Take a node that has left the cluster out of the lists. Can be repeated.",
 )
-@_ports
+@_port_options
 @click.argument("directory", type=click.Path(file_okay=False, path_type=Path), metavar="NAME")
 @click.argument("machines", nargs=-1, metavar="[HOST[=ZONE]]...")
 def prepare(
@@ -103,25 +103,29 @@ def prepare(
     Run it again with a further HOST to add a node. The lists of nodes gain it; the folders of the
     other nodes and all secrets stay as they are. `dynamo cert create NAME` renews the certificates.
     """
-    wish = Wish(
+    wish = PrepareArguments(
         machines=[*map(parse_machine, machines)],
         balancers=[*map(parse_host, balancers)],
         without=without,
         fixed={name: value for name, value in fixed.items() if value is not None},
     )
     try:
-        with opened(directory) as before:
+        with open_deployment(directory) as before:
             if before is None:
                 site = _new_site(directory, wish)
                 written = create(directory, site)
             else:
-                site = changed(before, wish)
+                site = update_deployment(before, wish)
                 written = update(directory, before, site)
     except OSError as error:
         named = error.filename if error.filename and ".draft" not in str(error) else directory
         raise ConfigError(f"{named}: {error.strerror}") from error
-    lines = _changes(directory, before, site, written) if before else _founding(directory, site)
-    steps = _steps(directory, site, written, is_new=before is None)
+    lines = (
+        _change_lines(directory, before, site, written)
+        if before
+        else _new_cluster_lines(directory, site)
+    )
+    steps = _next_steps(directory, site, written, is_new=before is None)
     click.echo(os.fsencode("\n".join([*lines, *steps])))  # a path need not be UTF-8
     for path in written.edited:
         click.echo(
@@ -131,28 +135,30 @@ def prepare(
         )
 
 
-def _new_site(directory: Path, wish: Wish) -> Deployment:
+def _new_site(directory: Path, wish: PrepareArguments) -> Deployment:
     name, usual = Path(os.path.abspath(directory)).name, ClusterConfig().partitions
-    site = founded(name, wish, usual)
+    site = new_deployment(name, wish, usual)
     if "partitions" in wish.fixed:
         return site
     if not (sys.stdin and sys.stdin.isatty()):
         raise click.UsageError(f"a new cluster needs --partitions. {_PARTITIONS_ADVICE}")
     shown = [f"{name} is a new cluster. The names of its nodes, and its own, can never change."]
-    shown += [*_nodes(site, [*site.nodes]), _PARTITIONS_ADVICE]
+    shown += [*_node_lines(site, [*site.nodes]), _PARTITIONS_ADVICE]
     click.echo("\n".join(map(click.wrap_text, shown)), err=True)
-    return founded(name, wish, click.prompt("Partitions", usual, value_proc=_partitions, err=True))
+    return new_deployment(
+        name, wish, click.prompt("Partitions", usual, value_proc=_parse_partitions, err=True)
+    )
 
 
-def _nodes(site: Deployment, nodes: Sequence[str], directory: Path = Path()) -> Iterator[str]:
+def _node_lines(site: Deployment, nodes: Sequence[str], directory: Path = Path()) -> Iterator[str]:
     for node in nodes:
         machine = site.nodes[node]
         yield f"  {directory / node}: for {machine.host}{machine.zone and f' in {machine.zone}'}"
 
 
-def _founding(directory: Path, site: Deployment) -> Iterator[str]:
+def _new_cluster_lines(directory: Path, site: Deployment) -> Iterator[str]:
     yield f"The cluster {site.name} is prepared, with {site.fixed['partitions']} partitions."
-    yield from _nodes(site, [*site.nodes], directory)
+    yield from _node_lines(site, [*site.nodes], directory)
     yield f"  {directory / 'logins'}: for the users {', '.join(USERS)}"
     yield f"Ports: {', '.join(f'{site.fixed[port]} for {who}' for port, who in _PORT_OF.items())}."
     yield f"Give applications {directory / 'logins/app.login'} and {directory / 'ca.pem'}."
@@ -160,11 +166,11 @@ def _founding(directory: Path, site: Deployment) -> Iterator[str]:
     yield f"Keep {directory} safe, and off the nodes: its ca.key and logins open the cluster."
 
 
-def _changes(
+def _change_lines(
     directory: Path, before: Deployment, site: Deployment, written: WrittenFiles
 ) -> Iterator[str]:
     yield f"The cluster {site.name} has the nodes {', '.join(site.nodes)}."
-    yield from _nodes(site, written.nodes, directory)
+    yield from _node_lines(site, written.nodes, directory)
     if written.files:
         yield f"Updated in {directory}: {', '.join(written.files)}."
     for host in site.balancers[len(before.balancers) :]:
@@ -175,7 +181,9 @@ def _changes(
         yield "Nothing has changed."
 
 
-def _steps(directory: Path, site: Deployment, written: WrittenFiles, *, is_new: bool) -> list[str]:
+def _next_steps(
+    directory: Path, site: Deployment, written: WrittenFiles, *, is_new: bool
+) -> list[str]:
     def path(*names: str) -> str:
         return shlex.quote(str(directory.joinpath(*names)))
 

@@ -22,7 +22,7 @@ from typing import Final
 
 import msgspec
 
-from dynamo.commands.prepare.site import Deployment, checked
+from dynamo.commands.prepare.site import Deployment, validate_deployment
 from dynamo.commands.prepare.texts import INSTALL, SETTINGS_FILE, USERS, node_files, shared_files
 from dynamo.config import ClusterConfig
 from dynamo.core.users.passwords import GENERATED_BYTES, generated
@@ -55,7 +55,7 @@ class WrittenFiles:
 
 
 @contextmanager
-def opened(directory: Path) -> Iterator[Deployment | None]:
+def open_deployment(directory: Path) -> Iterator[Deployment | None]:
     """The cluster in a directory, locked against other runs; None if it is absent or empty."""
     if not directory.exists():
         yield None
@@ -77,7 +77,7 @@ def _read_site(directory: Path) -> Deployment:
         )
     try:
         with path.open("rb") as file:
-            return checked(msgspec.json.decode(read_text(file), type=Deployment))
+            return validate_deployment(msgspec.json.decode(read_text(file), type=Deployment))
     except (msgspec.DecodeError, NotText, ConfigError) as error:
         raise ConfigError(f"{path} is damaged ({error}): restore it") from error
 
@@ -88,11 +88,13 @@ def create(directory: Path, site: Deployment) -> WrittenFiles:
     # An existing directory is filled, not replaced: it may be a mount point, a symlink or the
     # shell's working directory.
     is_there = directory.exists()
-    with _draft(directory if is_there else directory.parent) as draft:
+    with _draft_directory(directory if is_there else directory.parent) as draft:
         for user in USERS:
             password = generated(secrets.token_bytes(GENERATED_BYTES))
             _write(draft / f"logins/{user}.login", f"{user}:{password}\n")
-        written = _fill(draft, directory, site, cluster, new=[*site.nodes], seeds=[*site.nodes])
+        written = _fill_draft(
+            draft, directory, site, cluster, new=[*site.nodes], seeds=[*site.nodes]
+        )
         if is_there:
             directory.chmod(DIRECTORY_MODE)
             names = [path.name for path in draft.iterdir() if path.name != SITE_FILE]
@@ -111,11 +113,11 @@ def update(directory: Path, before: Deployment, site: Deployment) -> WrittenFile
     if site.balancers != before.balancers:
         _require_balancers(directory, site, old)
     cluster = _cluster_of(directory, old, site)
-    with _draft(directory) as draft:
+    with _draft_directory(directory) as draft:
         for name in (CA_FILE, CA_KEY_FILE):
             shutil.copy(directory / name, draft)
         # Only existing nodes are seeds, so a new node cannot found a separate cluster.
-        written = _fill(draft, directory, site, cluster, new=new, seeds=old)
+        written = _fill_draft(draft, directory, site, cluster, new=new, seeds=old)
         beside = [f"{path}.new" for path in written.edited]
         _move_all([*written.files, *beside, *new, SITE_FILE], draft, directory)
     return written
@@ -161,7 +163,7 @@ def _require_balancers(directory: Path, site: Deployment, nodes: list[str]) -> N
         )
 
 
-def _fill(
+def _fill_draft(
     draft: Path,
     directory: Path,
     site: Deployment,
@@ -204,7 +206,7 @@ def _write(path: Path, text: str) -> None:
 
 
 @contextmanager
-def _draft(parent: Path) -> Iterator[Path]:
+def _draft_directory(parent: Path) -> Iterator[Path]:
     """A temporary directory. Termination signals are blocked until it is removed."""
     with ExitStack() as stack:
         held = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP}

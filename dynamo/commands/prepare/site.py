@@ -53,7 +53,7 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
         return {f"n{number + 1}" for number in range(self.named)}
 
 
-class Wish(NamedTuple):
+class PrepareArguments(NamedTuple):
     """The arguments of one run. `fixed` has only the options that were given."""
 
     machines: Sequence[Machine] = ()
@@ -88,7 +88,7 @@ def parse_machine(text: str) -> Machine:
     return Machine(parse_host(host), zone)
 
 
-def checked(site: Deployment) -> Deployment:
+def validate_deployment(site: Deployment) -> Deployment:
     """Validate a deployment from a file that a user may have edited. Raises `ConfigError`."""
     if not site.nodes or site.fixed.keys() != {"partitions", *PORTS}:
         raise ConfigError("it lacks nodes, ports or partitions")
@@ -105,7 +105,7 @@ def checked(site: Deployment) -> Deployment:
     return replace(site, nodes=nodes, balancers=tuple(map(parse_host, site.balancers)))
 
 
-def founded(name: str, wish: Wish, partitions: int) -> Deployment:
+def new_deployment(name: str, wish: PrepareArguments, partitions: int) -> Deployment:
     """A new deployment. `partitions` applies unless `wish` sets it. Raises `ConfigError`."""
     if not is_node_id(name) or re.fullmatch(r"[\d.]+", name):
         raise ConfigError(
@@ -119,18 +119,18 @@ def founded(name: str, wish: Wish, partitions: int) -> Deployment:
         )
     fixed = {"partitions": partitions, **PORTS, **wish.fixed}
     if len({fixed[port] for port in PORTS}) < len(PORTS):
-        raise ConfigError(f"the ports must differ: {_options({p: fixed[p] for p in PORTS})}")
-    return changed(Deployment(name=name, fixed=fixed), wish)
+        raise ConfigError(f"the ports must differ: {_options_text({p: fixed[p] for p in PORTS})}")
+    return update_deployment(Deployment(name=name, fixed=fixed), wish)
 
 
-def changed(site: Deployment, wish: Wish) -> Deployment:
+def update_deployment(site: Deployment, wish: PrepareArguments) -> Deployment:
     """Apply one run's arguments to a deployment. Existing machines may be repeated or omitted.
 
     Raises:
         ConfigError: the arguments contradict the deployment or each other.
     """
     if kept := {key: site.fixed[key] for key, it in wish.fixed.items() if it != site.fixed[key]}:
-        raise ConfigError(f"{site.name} was prepared with {_options(kept)}, and keeps that")
+        raise ConfigError(f"{site.name} was prepared with {_options_text(kept)}, and keeps that")
     if unknown := [node for node in wish.without if node not in site.given_out]:
         raise ConfigError(f"{unknown[0]!r:.80} is no node; there are {', '.join(site.nodes)}")
     nodes = {node: machine for node, machine in site.nodes.items() if node not in wish.without}
@@ -164,5 +164,5 @@ def changed(site: Deployment, wish: Wish) -> Deployment:
     return replace(site, nodes=nodes, named=named, balancers=balancers)
 
 
-def _options(values: Mapping[str, int]) -> str:
+def _options_text(values: Mapping[str, int]) -> str:
     return " ".join(f"--{name.replace('_', '-')} {value}" for name, value in values.items())

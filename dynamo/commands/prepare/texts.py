@@ -67,9 +67,9 @@ def shared_files(site: Deployment, directory: Path) -> dict[str, str]:
     files = {
         ADMIN_FILE: "".join(f"export {key}={shlex.quote(it)}\n" for key, it in variables.items()),
         f"logins/{INSTALL}": sample("install/logins.sh").replace("10.0.0.1", first),
-        "haproxy/haproxy.cfg": _haproxy(site),
+        "haproxy/haproxy.cfg": _haproxy_config(site),
         f"haproxy/{INSTALL}": sample("install/haproxy.sh"),
-        "prometheus/prometheus.yml": _prometheus(site),
+        "prometheus/prometheus.yml": _prometheus_config(site),
         "prometheus/dynamo-nodes.yml": f"- targets: {toml_value(addresses)}\n",
         "prometheus/alerts.yml": sample("alerts.yml"),
         "prometheus/dashboard.json": sample("dashboard.json"),
@@ -86,11 +86,11 @@ def _address(site: Deployment, node: str, port: str) -> Address:
     return Address(site.nodes[node].host, site.fixed[port])
 
 
-def _haproxy(site: Deployment) -> str:
+def _haproxy_config(site: Deployment) -> str:
     """The sample haproxy.cfg, with each server line for n1 repeated for every node."""
     ports = {str(default): site.fixed[port] for port, default in PORTS.items()}
     has_ipv6 = any(":" in host for host in site.balancers)
-    text = _titled(sample("haproxy.cfg"), site)
+    text = _with_cluster_title(sample("haproxy.cfg"), site)
     text = re.sub(r"(?<=[: ])(8098|6379)\b", lambda port: str(ports[port[0]]), text)
     text = re.sub(r"bind :(\d+)", r"bind :::\1 v4v6" if has_ipv6 else r"\g<0>", text)
     text = re.sub(r" +server n[23].*\n", "", text)
@@ -106,14 +106,14 @@ def _haproxy(site: Deployment) -> str:
     return re.sub(r"( +server n1\S* )10\.0\.0\.1:(\d+)(.*\n)", for_all, text)
 
 
-def _prometheus(site: Deployment) -> str:
+def _prometheus_config(site: Deployment) -> str:
     """The sample prometheus.yml.
 
     Nodes are listed in a separate file, so users can edit this one.
     """
-    start = _titled(sample("prometheus.yml"), site).partition("static_configs:")[0]
+    start = _with_cluster_title(sample("prometheus.yml"), site).partition("static_configs:")[0]
     return f"{start}file_sd_configs:\n      - files: [dynamo-nodes.yml]\n"
 
 
-def _titled(text: str, site: Deployment) -> str:
+def _with_cluster_title(text: str, site: Deployment) -> str:
     return re.sub(r"the three .*?deployment\.md", f"the cluster {site.name}", text, count=1)

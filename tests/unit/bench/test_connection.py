@@ -5,7 +5,7 @@ from typing import cast
 
 import pytest
 
-from dynamo.bench.connection import BenchConnection, ContextConnection, Phase
+from dynamo.bench.connection import BenchConnection, ContextConnection, PhaseState
 from dynamo.bench.plan import BenchPlan, NodeAddress
 from dynamo.bench.requests import BenchRequests
 from dynamo.bench.schedule import ClosedLoop, NextRequest, OpenLoop, RequestSchedule
@@ -77,7 +77,7 @@ class Rig:
         self.work = work
         self.tally = BenchResults(start_s=0.0)
         self.wire = Wire()
-        self.phase = Phase(
+        self.phase = PhaseState(
             pace=pace,
             work=work,
             tally=self.tally,

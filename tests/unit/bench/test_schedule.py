@@ -5,7 +5,14 @@ from random import Random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynamo.bench.schedule import TICK_S, ClosedLoop, EveryKeyOnce, Mix, NextRequest, OpenLoop
+from dynamo.bench.schedule import (
+    TICK_S,
+    ClosedLoop,
+    EveryKeyOnce,
+    NextRequest,
+    OpenLoop,
+    ReadWriteMix,
+)
 
 
 def test_a_closed_loop_is_due_now_until_the_end() -> None:
@@ -69,13 +76,15 @@ def test_an_open_loop_sends_only_due_requests(rate: float, steps: list[float]) -
 def test_a_mix_is_the_same_for_the_same_seed() -> None:
     choices = [
         [mix.next() for _ in range(100)]
-        for mix in (Mix(keys=50, read_fraction=0.5, rng=Random(seed)) for seed in (1, 1, 2))
+        for mix in (
+            ReadWriteMix(keys=50, read_fraction=0.5, rng=Random(seed)) for seed in (1, 1, 2)
+        )
     ]
     assert choices[0] == choices[1] != choices[2]
 
 
 def test_a_mix_has_the_share_of_reads_it_should_and_reaches_every_key() -> None:
-    mix = Mix(keys=20, read_fraction=0.25, rng=Random(1))
+    mix = ReadWriteMix(keys=20, read_fraction=0.25, rng=Random(1))
     choices = [mix.next() for _ in range(4000)]
     reads = sum(not choice.is_write for choice in choices if choice is not None)
     assert 900 < reads < 1100
@@ -84,7 +93,7 @@ def test_a_mix_has_the_share_of_reads_it_should_and_reaches_every_key() -> None:
 
 def test_a_mix_can_be_all_reads_or_all_writes() -> None:
     for read_fraction, is_write in ((1.0, False), (0.0, True)):
-        mix = Mix(keys=3, read_fraction=read_fraction, rng=Random(1))
+        mix = ReadWriteMix(keys=3, read_fraction=read_fraction, rng=Random(1))
         assert {choice.is_write for choice in (mix.next() for _ in range(100)) if choice} == {
             is_write
         }

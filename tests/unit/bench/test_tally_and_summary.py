@@ -9,7 +9,7 @@ from rich.console import Console
 
 from dynamo.bench.plan import BenchPlan, NodeAddress
 from dynamo.bench.report import to_json, to_table
-from dynamo.bench.summary import BenchSummary, CpuUse, Second, summarize
+from dynamo.bench.summary import BenchSummary, CpuUse, SecondCounts, summarize
 from dynamo.bench.tally import BenchResults
 
 NO_CPU = CpuUse(node_pids=(), nodes_s=None, unknown="not asked", load_s=0.0)
@@ -25,7 +25,7 @@ def some_tally() -> BenchResults:
         tally.ended(False, 200, 100.0, 100.0 + latency_ms / 1000)
     tally.ended(True, 204, 101.0, 101.5)
     tally.ended(True, 503, 101.0, 101.7)
-    tally.broke(True, "timeout", 100.0, 101.9)
+    tally.record_no_answer(True, "timeout", 100.0, 101.9)
     tally.dials_failed["refused"] += 3
     return tally
 
@@ -54,12 +54,12 @@ def test_percentiles_are_of_the_requests_that_succeeded() -> None:
 def test_every_second_has_its_line_even_if_nothing_happened_in_it() -> None:
     tally = BenchResults(start_s=100.0)
     tally.ended(False, 200, 100.0, 100.9)
-    tally.broke(True, "timeout", 100.0, 103.0)
+    tally.record_no_answer(True, "timeout", 100.0, 103.0)
     assert sum_up(tally, duration_s=2.0).seconds == (
-        Second(second=0, ok=1, failed=0),
-        Second(second=1, ok=0, failed=0),
-        Second(second=2, ok=0, failed=0),
-        Second(second=3, ok=0, failed=1),
+        SecondCounts(second=0, ok=1, failed=0),
+        SecondCounts(second=1, ok=0, failed=0),
+        SecondCounts(second=2, ok=0, failed=0),
+        SecondCounts(second=3, ok=0, failed=1),
     )
 
 
@@ -81,7 +81,7 @@ def test_what_began_in_the_warm_up_does_not_count() -> None:
     tally = BenchResults(start_s=100.0)
     tally.ended(False, 200, 99.9, 100.1)
     tally.ended(False, 503, 99.9, 100.1)
-    tally.broke(False, "timeout", 99.9, 100.1)
+    tally.record_no_answer(False, "timeout", 99.9, 100.1)
     summary = sum_up(tally)
     assert (summary.ok, summary.failed) == (0, 0)
     assert summary.operations["read"].latencies is None
@@ -148,8 +148,8 @@ def test_cpu_is_given_per_operation_that_succeeded() -> None:
 
 
 def test_failures_are_listed_by_frequency() -> None:
-    assert some_tally().blame() == "refused: 3, timeout: 1, status 503: 1"
-    assert BenchResults(start_s=0.0).blame() == ""
+    assert some_tally().describe_failures() == "refused: 3, timeout: 1, status 503: 1"
+    assert BenchResults(start_s=0.0).describe_failures() == ""
 
 
 def test_a_run_without_requests_can_be_summed_up() -> None:

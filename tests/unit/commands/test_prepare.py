@@ -18,7 +18,13 @@ from click.testing import CliRunner, _NamedTextIOWrapper
 
 from dynamo.cli import main
 from dynamo.commands.prepare import directory
-from dynamo.commands.prepare.site import Machine, Wish, changed, founded, parse_machine
+from dynamo.commands.prepare.site import (
+    Machine,
+    PrepareArguments,
+    new_deployment,
+    parse_machine,
+    update_deployment,
+)
 from dynamo.commands.samples import sample
 from dynamo.core.users.passwords import is_generated
 from dynamo.credentials import read_login
@@ -29,7 +35,7 @@ from dynamo.tls.authority import hosts_in
 THREE = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
 FIRST = (*THREE, "--balancer", "10.0.0.10", "--partitions", "64")
 LISTS = {"admin.env", "haproxy/haproxy.cfg", "prometheus/dynamo-nodes.yml", "dump/nightly"}
-SITE = founded("shop", Wish([*map(Machine, THREE)], ["front"]), 64)
+SITE = new_deployment("shop", PrepareArguments([*map(Machine, THREE)], ["front"]), 64)
 
 
 def prepare(shop, *words, status=0, typed=None):
@@ -151,21 +157,21 @@ def test_partitions_are_never_chosen_unseen(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     "wish",
     [
-        Wish(fixed={"partitions": 128}),
-        Wish(fixed={"redis_port": 7000}),
-        Wish([Machine("10.0.0.1", "rack1")]),
-        Wish([Machine("10.0.0.4", "rack1")]),
-        Wish([Machine("10.0.0.4"), Machine("10.0.0.4")]),
-        Wish([Machine("front")]),
-        Wish(balancers=["10.0.0.2"]),
-        Wish(without=["n4"]),
-        Wish(without=["n1", "n2", "n3"]),
-        Wish([Machine("10.0.0.1")], without=["n1"]),
+        PrepareArguments(fixed={"partitions": 128}),
+        PrepareArguments(fixed={"redis_port": 7000}),
+        PrepareArguments([Machine("10.0.0.1", "rack1")]),
+        PrepareArguments([Machine("10.0.0.4", "rack1")]),
+        PrepareArguments([Machine("10.0.0.4"), Machine("10.0.0.4")]),
+        PrepareArguments([Machine("front")]),
+        PrepareArguments(balancers=["10.0.0.2"]),
+        PrepareArguments(without=["n4"]),
+        PrepareArguments(without=["n1", "n2", "n3"]),
+        PrepareArguments([Machine("10.0.0.1")], without=["n1"]),
     ],
 )
 def test_a_contradiction_is_refused(wish):
     with pytest.raises(ConfigError):
-        changed(SITE, wish)
+        update_deployment(SITE, wish)
 
 
 @pytest.mark.parametrize(

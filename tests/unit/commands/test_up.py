@@ -27,7 +27,7 @@ def node(tmp_path: Path) -> NodeProcess:
 
 
 def view(state: ProcessState = ProcessState.SERVING, *, up_by: int = 4, asked: int = 4) -> NodeView:
-    return NodeView(state=state, up_by=up_by, asked=asked, load=None)
+    return NodeView(state=state, seen_up_by=up_by, asked=asked, load=None)
 
 
 def test_nothing_is_said_of_a_node_that_is_well(node: NodeProcess) -> None:

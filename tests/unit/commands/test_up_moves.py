@@ -39,24 +39,24 @@ AFTER = report(n1=(128, 128), n2=(128, 128))
 
 def test_a_move_is_told_once_then_its_progress_from_time_to_time_then_its_end():
     lines = MoveLines()
-    assert lines.after(BEFORE, 0) == []
-    assert "128 of 256" in lines.after(DURING, 0)[0]
+    assert lines.new_lines(BEFORE, 0) == []
+    assert "128 of 256" in lines.new_lines(DURING, 0)[0]
     further = replace(
         DURING, copies_done=70, copies_moving=58, waits=[Wait(node="n1", partitions=58, reason="")]
     )
-    assert lines.after(further, PROGRESS_S / 2) == []
-    [progress] = lines.after(further, PROGRESS_S)
+    assert lines.new_lines(further, PROGRESS_S / 2) == []
+    [progress] = lines.new_lines(further, PROGRESS_S)
     assert "70 of 128" in progress
     assert "n1" in progress
-    assert lines.after(further, 100) == []
-    assert len(lines.after(AFTER, 100)) == 1
-    assert lines.after(AFTER, 200) == []
+    assert lines.new_lines(further, 100) == []
+    assert len(lines.new_lines(AFTER, 100)) == 1
+    assert lines.new_lines(AFTER, 200) == []
 
 
 def test_the_end_of_a_move_that_no_report_showed_is_told():
     lines = MoveLines()
-    lines.after(BEFORE, 0)
-    assert len(lines.after(AFTER, 1)) == 1
+    lines.new_lines(BEFORE, 0)
+    assert len(lines.new_lines(AFTER, 1)) == 1
 
 
 def test_the_status_names_the_silent_node_that_a_leaver_may_wait_for(capsys):
