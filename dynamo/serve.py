@@ -38,7 +38,7 @@ from dynamo.process.signals import STOP_SIGNALS, handle_signals, signal_when_par
 from dynamo.process.standard_streams import (
     call_at_end_of_input,
     open_missing,
-    say,
+    print_line,
     write_in_background,
 )
 from dynamo.resp.server import RespServer
@@ -136,10 +136,10 @@ def serve_supervised(path: Path, number: int, processes: int) -> int:
 
 
 def _warn_of_settings(settings: Settings) -> None:
-    doubts = advice.about_settings(settings.cluster, settings.node)
+    doubts = advice.warnings_about_settings(settings.cluster, settings.node)
     for sentence in (
         *doubts,
-        *advice.about_open_ports(settings.node),
+        *advice.warnings_about_open_ports(settings.node),
         *limits.warnings(settings.node),
         *variables.warnings(os.environ),
     ):
@@ -211,13 +211,13 @@ async def _run(
     try:
         async with _serving(settings, directory, certificates) as node:
             config, scheme = settings.node, "https" if certificates else "http"
-            say(
+            print_line(
                 f"node {config.node_id} serves HTTP on {scheme}://{config.http_address},"
                 f" peers on {config.rpc_address}"
                 + (f", Redis on {config.redis_address}" if config.redis_port else "")
             )
             await node.until_unfit()
-            say(f"node {config.node_id} holds nothing any more and has left the cluster")
+            print_line(f"node {config.node_id} holds nothing any more and has left the cluster")
     except asyncio.CancelledError:
         log.info("stopped")
         return False
@@ -385,5 +385,5 @@ def _warn_of_size(node: Node) -> None:
     nodes = {node.view.me, *node.view.peers(), *(seed.node_id for seed in node.config.seeds)}
     defaults = node.view.properties.of((DEFAULT_BUCKET_TYPE, b""))
     assert defaults is not None, "the default type always exists"
-    for sentence in advice.about_size(len(nodes), defaults):
+    for sentence in advice.warnings_about_size(len(nodes), defaults):
         log.warning(sentence)

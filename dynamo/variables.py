@@ -96,14 +96,14 @@ def check_data_dir(environment: Mapping[str, str], directory: Path) -> None:
         ConfigError: the variable was probably meant to name another, and this one is not in use.
     """
     variable = f"{_PREFIX}DATA_DIR"
-    if doubt := _doubt(variable, environment.get(variable, "")):
+    if doubt := _warning_about(variable, environment.get(variable, "")):
         with suppress(OSError):
             if any(directory.iterdir()):
                 return
         raise ConfigError(f"{doubt}; the node would start on an empty directory, so remove that")
 
 
-def _doubt(variable: str, text: str) -> str:
+def _warning_about(variable: str, text: str) -> str:
     """What is odd about the text of a variable, or about an item of its list; or ""."""
     value = value_of(variable, text)
     items = (value or [text]) if isinstance(value, list) else [value]
@@ -123,7 +123,7 @@ def warnings(environment: Mapping[str, str]) -> Iterator[str]:
         text = environment.get(name, "")
         if _is_service_link(name, text):
             yield f"the variable {name} is ignored: it is the address of a Kubernetes service"
-        elif doubt := _doubt(name, text):
+        elif doubt := _warning_about(name, text):
             yield f"{doubt}; it is used as it is"
     for name in sorted(environment.keys() - VARIABLES.keys() - _OF_CLIENTS):
         if name.startswith(_PREFIX):

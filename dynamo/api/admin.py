@@ -89,7 +89,7 @@ class Admin:
             return "the node is starting or stopping"
         if self._node.stores.refill.nodes_left:
             return "the node lost its disk, and is still being refilled from the other replicas"
-        return self._certificates.lapse() if self._certificates else ""
+        return self._certificates.why_invalid() if self._certificates else ""
 
     async def health_if_known(self) -> Health | None:
         """The cluster's health; None while this node is not serving or has too many inquiries."""

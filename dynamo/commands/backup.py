@@ -31,7 +31,7 @@ from dynamo.core.backups import Backup
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.errors import StartupError, StorageError
 from dynamo.local.cluster_directory import DATA, HISTORY, MARKER, SHARED
-from dynamo.process.private_files import DIRECTORY_MODE, private
+from dynamo.process.private_files import DIRECTORY_MODE, private_opener
 from dynamo.storage.disk.backup_file import BACKUP_FILE, encode_backup
 from dynamo.storage.disk.directory import (
     ENGINE,
@@ -207,7 +207,7 @@ def _copy_files(source: Path, copy: Path, names: Iterable[str]) -> None:
 
 def _write(path: Path, chunks: Iterable[bytes]) -> None:
     """Create a file and flush it to disk."""
-    with open(path, "xb", opener=private) as file:
+    with open(path, "xb", opener=private_opener) as file:
         file.writelines(chunks)
         file.flush()
         flush(file.fileno())

@@ -4,7 +4,7 @@ import sys
 
 import click
 
-from dynamo.terminal.text import unguarded
+from dynamo.terminal.text import unguarded_stream
 
 
 @click.command(add_help_option=False, context_settings={"ignore_unknown_options": True})
@@ -14,5 +14,5 @@ def chaos(arguments: tuple[str, ...]) -> None:
     from chaos.__main__ import run
 
     # The lab needs unfiltered streams for its colours, and sanitises quoted text itself.
-    sys.stdout, sys.stderr = unguarded(sys.stdout), unguarded(sys.stderr)
+    sys.stdout, sys.stderr = unguarded_stream(sys.stdout), unguarded_stream(sys.stderr)
     run(arguments, prog_name="dynamo chaos")

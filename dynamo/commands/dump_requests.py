@@ -19,7 +19,7 @@ from dynamo.core.reports.wording import many
 from dynamo.credentials import CredentialOptions
 from dynamo.errors import BadRequest, DynamoError
 from dynamo.terminal.options import FiniteRange, credentials
-from dynamo.terminal.text import unguarded
+from dynamo.terminal.text import unguarded_stream
 
 _T = TypeVar("_T")
 _F = TypeVar("_F", bound=Callable[..., object])
@@ -151,11 +151,11 @@ class ProgressLine:
             self._next_s = time.monotonic() + self._every_s
             line = f"{self._label}: {100 * partition // self._partitions} %, {many(keys, 'key')}"
             shown = f"\x1b[K{line}\r" if self._is_terminal else f"{line}\n"
-            click.echo(shown, unguarded(sys.stderr), nl=False)
+            click.echo(shown, unguarded_stream(sys.stderr), nl=False)
 
     @staticmethod
     def say(line: str, *, err: bool = True) -> None:
         """Clear the progress line, and print a message."""
         if sys.stderr.isatty():
-            click.echo("\x1b[K", unguarded(sys.stderr), nl=False)
+            click.echo("\x1b[K", unguarded_stream(sys.stderr), nl=False)
         click.echo(line, err=err)

@@ -154,7 +154,9 @@ async def run_unless_stopped(stopping: asyncio.Event, work: Awaitable[None]) -> 
 
 def _print_advice(cluster: LocalCluster, console: Console) -> None:
     of_nodes = (node.settings for node in cluster.nodes.values())
-    sentences = (s for one in of_nodes for s in advice.about_settings(one.cluster, one.node))
+    sentences = (
+        s for one in of_nodes for s in advice.warnings_about_settings(one.cluster, one.node)
+    )
     for sentence in dict.fromkeys(sentences):
         console.print(f"Warning: {sentence}")
     if any(is_exposed(cluster.data_dir / node / DATA / ENGINE) for node in cluster.nodes):

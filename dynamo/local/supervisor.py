@@ -26,7 +26,7 @@ from dynamo.process.signals import STOP_SIGNALS, handle_signals
 from dynamo.process.standard_streams import (
     call_at_end_of_input,
     open_missing,
-    say,
+    print_line,
     write_in_background,
 )
 from dynamo.settings import load
@@ -145,7 +145,7 @@ class Supervisor:
             stopper = group.create_task(self._end_on_stop(process))
             async for line in process.stdout:
                 self._has_served = True
-                say(line.decode(errors="replace").rstrip())
+                print_line(line.decode(errors="replace").rstrip())
             status = await process.wait()
             stopper.cancel()
         return status

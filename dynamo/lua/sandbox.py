@@ -82,23 +82,23 @@ class Sandbox:
         self._runtime: Any = None
         self._compile: Any = None
         self._run: Any = None
-        self._compiled: set[bytes] = set()
+        self._compiled_shas: set[bytes] = set()
         self._call: Call | None = None
-        self._due_s = 0.0
+        self._deadline_s = 0.0
         self._given_bytes = 0
-        self._bug: Exception | None = None
+        self._internal_error: Exception | None = None
 
     def compile(self, source: bytes, work: Steps) -> None:
         """Raise a `Failure` unless this is a script that can be run."""
-        with self._timed(work):
+        with self._charge_cpu_time(work):
             self._require_compiled(source)
 
     def run(self, script: Script, call: Call, seed: int, work: Steps) -> bytes:
         """Run a script and return its encoded reply; see `Interpreter`."""
-        with self._timed(work):
+        with self._charge_cpu_time(work):
             self._require_compiled(script.source)
             self._given_bytes = 0
-            keys, arguments = self._table(script.keys), self._table(script.arguments)
+            keys, arguments = self._lua_table(script.keys), self._lua_table(script.arguments)
             left_s, self._call = self._left_s(), call
             try:
                 failure, reply = self._run(
@@ -106,26 +106,26 @@ class Sandbox:
                 )
             except lua51.LuaError:  # Lua ran out of memory while handling an error
                 failure, reply, self._runtime = _TOO_LARGE.encode(), None, None
-        self._call, bug, self._bug = None, self._bug, None
+        self._call, bug, self._internal_error = None, self._internal_error, None
         if bug is not None:
             raise bug
         if failure is None:
             return bytes(reply)
         if reply is None:
-            raise Failure(_text(failure))
-        where = f"on @user_script:{_text(reply) if isinstance(reply, bytes) else reply}."
-        raise Failure(f"{_text(failure)} script: {sha_of(script.source).decode()}, {where}")
+            raise Failure(_failure_text(failure))
+        where = f"on @user_script:{_failure_text(reply) if isinstance(reply, bytes) else reply}."
+        raise Failure(f"{_failure_text(failure)} script: {sha_of(script.source).decode()}, {where}")
 
     @contextmanager
-    def _timed(self, work: Steps) -> Iterator[None]:
+    def _charge_cpu_time(self, work: Steps) -> Iterator[None]:
         """Charge CPU time to `work`. Python's GC is off, so a script never pays for its pauses."""
         if work.steps >= STEPS_MAX:
             raise Failure(TOO_LONG)
         if self._runtime is None or self._runtime.get_memory_used() > _KEPT_BYTES_MAX:
-            self._renew()
+            self._renew_runtime()
             work.steps += _NEW_RUNTIME_STEPS
         collects, began_s = gc.isenabled(), thread_time()
-        self._due_s = began_s + (STEPS_MAX - work.steps) / _STEPS_PER_S
+        self._deadline_s = began_s + (STEPS_MAX - work.steps) / _STEPS_PER_S
         gc.disable()
         try:
             yield
@@ -135,28 +135,28 @@ class Sandbox:
                 gc.enable()
             spent = int((ended_s - began_s + self.uncounted_s) * _STEPS_PER_S)
             steps = max(spent - spent % _ROUNDED_STEPS, _SCRIPT_STEPS)
-            if ended_s >= self._due_s:
+            if ended_s >= self._deadline_s:
                 steps = max(steps, STEPS_MAX - work.steps)
             work.steps += steps
             self.uncounted_s = max(spent - steps, 0) / _STEPS_PER_S
 
     def _left_s(self) -> float:
-        if (left_s := self._due_s - thread_time()) <= 0:
+        if (left_s := self._deadline_s - thread_time()) <= 0:
             raise Failure(TOO_LONG)
         return left_s
 
     def _require_compiled(self, source: bytes) -> None:
-        if source in self._compiled:
+        if source in self._compiled_shas:
             return
         if source.startswith((b"\x1b", b"#!")):
             raise unsupported("a script is Lua's source, with no #! line and no bytecode")
         if (failure := self._compile(source)) is not None:
-            raise Failure(f"{NOT_COMPILED}: {_text(failure)}")
+            raise Failure(f"{NOT_COMPILED}: {_failure_text(failure)}")
         if b"..." in source and _MANY_PARAMETERS.search(_NO_CODE.sub(b" ", source)):
             raise unsupported("a function with ... has at most 3 other parameters")
-        self._compiled.add(source)
+        self._compiled_shas.add(source)
 
-    def _renew(self) -> None:
+    def _renew_runtime(self) -> None:
         self._runtime = runtime = lua51.LuaRuntime(
             encoding=None,
             register_eval=False,
@@ -164,14 +164,17 @@ class Sandbox:
             unpack_returned_tuples=True,
             max_memory=_ALLOCATED_BYTES_MAX,
         )
-        sandbox, chunks = runtime.compile(_source("sandbox"), name="=library"), runtime.table()
+        sandbox, chunks = (
+            runtime.compile(_library_source("sandbox"), name="=library"),
+            runtime.table(),
+        )
         for name in _LIBRARIES.split():
-            chunks[name.encode()] = runtime.compile(_source(name), name="=library")
+            chunks[name.encode()] = runtime.compile(_library_source(name), name="=library")
         limits = BYTES_MAX, _HEAP_BYTES_MAX, _TOO_LARGE.encode()
-        self._compile, self._run = sandbox(self._answer, chunks, *limits)
-        self._compiled.clear()
+        self._compile, self._run = sandbox(self._handle_lua_call, chunks, *limits)
+        self._compiled_shas.clear()
 
-    def _answer(self, question: bytes, given: Any = None) -> tuple[object, bytes | None]:  # noqa: ANN401
+    def _handle_lua_call(self, question: bytes, given: Any = None) -> tuple[object, bytes | None]:  # noqa: ANN401
         """Handle a call from Lua. Returns a value, and an error if the script must be aborted.
 
         `given` is the table of a command's words, or the text to hash.
@@ -184,22 +187,22 @@ class Sandbox:
             if question == b"left_s":
                 return left_s, None
             reply = self._call((*given.values(),)) if question == b"call" else sha_of(given)
-            return self._converted(reply), None
+            return self._reply_to_lua(reply), None
         except Failure as failure:
-            return None, _bytes(failure)
+            return None, _failure_bytes(failure)
         except Exception as bug:
-            self._bug = bug
+            self._internal_error = bug
             return None, b"ERR"
 
-    def _table(self, elements: Sequence[Reply]) -> object:
-        table = self._runtime.table_from([*map(self._converted, elements[:_ELEMENTS_AT_ONCE])])
+    def _lua_table(self, elements: Sequence[Reply]) -> object:
+        table = self._runtime.table_from([*map(self._reply_to_lua, elements[:_ELEMENTS_AT_ONCE])])
         for at in range(_ELEMENTS_AT_ONCE, len(elements)):
             if at % _ELEMENTS_AT_ONCE == 0:
                 self._left_s()
-            table[at + 1] = self._converted(elements[at])
+            table[at + 1] = self._reply_to_lua(elements[at])
         return table
 
-    def _converted(self, reply: Reply) -> object:
+    def _reply_to_lua(self, reply: Reply) -> object:
         """A reply as Redis gives it to a script."""
         self._given_bytes += _ELEMENT_BYTES + (len(reply) if type(reply) is bytes else 0)
         if self._given_bytes > BYTES_MAX:
@@ -215,7 +218,7 @@ class Sandbox:
             case StatusReply(text):
                 return table({b"ok": text})
             case Failure():
-                return table({b"err": _bytes(reply)})
+                return table({b"err": _failure_bytes(reply)})
             case float():
                 return float_text(reply)
             case Scored(pairs):
@@ -225,17 +228,17 @@ class Sandbox:
             case Mapping():
                 reply = [one for pair in reply.items() for one in pair]
         assert isinstance(reply, Sequence), "the commands on keys have no other replies"
-        return self._table(reply)
+        return self._lua_table(reply)
 
 
-def _text(failure: bytes) -> str:
+def _failure_text(failure: bytes) -> str:
     return failure.decode("utf-8", "surrogateescape")
 
 
-def _bytes(failure: Failure) -> bytes:
+def _failure_bytes(failure: Failure) -> bytes:
     return str(failure).encode("utf-8", "surrogateescape")
 
 
 @cache
-def _source(name: str) -> bytes:
+def _library_source(name: str) -> bytes:
     return files("dynamo.lua").joinpath(f"{name}.lua").read_bytes()

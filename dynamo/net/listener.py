@@ -73,10 +73,10 @@ class Listener:
         # A rejected connection keeps its file descriptor for up to four turns of the event loop.
         self._at_once_max = max(min(AT_ONCE_MAX, backlog // 4), 1)
         self._loop = asyncio.get_running_loop()
-        self._adopting: set[asyncio.Task[None]] = set()
+        self._setup_tasks: set[asyncio.Task[None]] = set()
         self._tls = tls
-        self._silent: set[asyncio.Event] = set()
-        self._logged = Rates(_LOG_PAUSE_S)
+        self._silent_clients: set[asyncio.Event] = set()
+        self._log_rates = Rates(_LOG_PAUSE_S)
 
     async def open(self, address: Address) -> None:
         """Listen on all addresses of the host that this machine has.
@@ -103,17 +103,17 @@ class Listener:
             with self.sockets.pop() as port:
                 self._loop.remove_reader(port.fileno())
                 self._accept(port, self._backlog + 1)
-        for spoke in self._silent:
+        for spoke in self._silent_clients:
             spoke.set()
-        if self._adopting:
-            await asyncio.wait(self._adopting)
+        if self._setup_tasks:
+            await asyncio.wait(self._setup_tasks)
 
     def abort(self) -> None:
         """Stop listening, and drop the connections that have no protocol yet."""
         while self.sockets:
             with self.sockets.pop() as port:
                 self._loop.remove_reader(port.fileno())
-        for task in self._adopting:
+        for task in self._setup_tasks:
             task.cancel()
 
     def _watch(self, port: socket.socket) -> None:
@@ -133,15 +133,15 @@ class Listener:
                 self._loop.remove_reader(port.fileno())
                 self._loop.call_later(PAUSE_S, self._watch, port)
                 return
-            if self._tls is not None and len(self._adopting) > self._backlog:
+            if self._tls is not None and len(self._setup_tasks) > self._backlog:
                 client.close()  # more pending handshakes would exhaust file descriptors
                 continue
-            task = self._loop.create_task(self._adopt(client, host))
+            task = self._loop.create_task(self._set_up_connection(client, host))
             task.add_done_callback(partial(_close_if_cancelled, client))
-            self._adopting.add(task)
-            task.add_done_callback(self._adopting.discard)
+            self._setup_tasks.add(task)
+            task.add_done_callback(self._setup_tasks.discard)
 
-    async def _adopt(self, client: socket.socket, host: str) -> None:
+    async def _set_up_connection(self, client: socket.socket, host: str) -> None:
         try:
             client.setblocking(False)
             client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -157,7 +157,7 @@ class Listener:
                 )
         except OSError as error:  # the client has gone, or one side refused the other
             client.close()
-            if isinstance(error, ssl.SSLError) and not self._logged.take(
+            if isinstance(error, ssl.SSLError) and not self._log_rates.take(
                 host, 1, self._loop.time()
             ):
                 why = getattr(error, "verify_message", "") or error.reason or error.strerror
@@ -166,7 +166,7 @@ class Listener:
     async def _first_byte(self, client: socket.socket) -> bytes:
         """The first byte, which stays unread; empty if none comes."""
         spoke = asyncio.Event()
-        self._silent.add(spoke)
+        self._silent_clients.add(spoke)
         self._loop.add_reader(client.fileno(), spoke.set)
         try:
             async with asyncio.timeout(FIRST_BYTE_S if self.sockets else 0):
@@ -175,7 +175,7 @@ class Listener:
             pass  # a byte may have come while this process was paused
         finally:
             self._loop.remove_reader(client.fileno())
-            self._silent.discard(spoke)
+            self._silent_clients.discard(spoke)
         try:
             return client.recv(1, socket.MSG_PEEK)
         except BlockingIOError:

@@ -11,7 +11,7 @@ from dynamo.errors import BadRequest
 _QUORUMS: Final = ("r", "w", "rw", "pr", "pw", "dw", "node_confirms")
 
 
-def about_settings(cluster: ClusterConfig, node: NodeConfig) -> Iterator[str]:
+def warnings_about_settings(cluster: ClusterConfig, node: NodeConfig) -> Iterator[str]:
     """A warning for each questionable setting, with cause and remedy."""
     if node.replica_timeout_s > cluster.stragglers_s_max:
         yield (
@@ -26,11 +26,11 @@ def about_settings(cluster: ClusterConfig, node: NodeConfig) -> Iterator[str]:
         )
     if any("*" in name for name in node.http_names):
         yield "[node] http_names has a *, which matches no host; list each name in full"
-    yield from _about_addresses(node)
-    yield from _about_quorums(cluster)
+    yield from _warnings_about_addresses(node)
+    yield from _warnings_about_quorums(cluster)
 
 
-def about_open_ports(node: NodeConfig) -> Iterator[str]:
+def warnings_about_open_ports(node: NodeConfig) -> Iterator[str]:
     """A sentence for each port that other machines can use without proving who they are."""
     if node.has_open_client_port:
         yield (
@@ -44,7 +44,7 @@ def about_open_ports(node: NodeConfig) -> Iterator[str]:
         )
 
 
-def _about_quorums(cluster: ClusterConfig) -> Iterator[str]:
+def _warnings_about_quorums(cluster: ClusterConfig) -> Iterator[str]:
     tables = {"bucket_defaults": cluster.bucket_defaults, "type_defaults": cluster.type_defaults}
     tables |= {f"bucket_types.{name}": given for name, given in cluster.types.items()}
     for title, given in tables.items():
@@ -58,7 +58,7 @@ def _about_quorums(cluster: ClusterConfig) -> Iterator[str]:
                 )
 
 
-def _about_addresses(node: NodeConfig) -> Iterator[str]:
+def _warnings_about_addresses(node: NodeConfig) -> Iterator[str]:
     hosts = [node.advertised_rpc.host, *(seed.address.host for seed in node.seeds)]
     remote = [host for host in hosts if not is_loopback(host)]
     if remote and is_loopback(node.rpc_host):
@@ -85,7 +85,7 @@ def _about_addresses(node: NodeConfig) -> Iterator[str]:
         )
 
 
-def about_size(nodes: int, defaults: Properties) -> Iterator[str]:
+def warnings_about_size(nodes: int, defaults: Properties) -> Iterator[str]:
     """A sentence if a cluster has too few nodes for a write with the default properties."""
     try:
         quorum = defaults.write_quorum()

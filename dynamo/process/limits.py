@@ -29,7 +29,7 @@ def require_enough(config: NodeConfig) -> None:
         )
     is_unlimited = config.map_bytes_max == MAP_BYTES_UNLIMITED
     map_bytes = MAP_BYTES_MIN_UNLIMITED if is_unlimited else config.map_bytes_max
-    if (space_bytes := _below(resource.RLIMIT_AS, map_bytes + 1)) is not None:
+    if (space_bytes := _limit_if_below(resource.RLIMIT_AS, map_bytes + 1)) is not None:
         raise StartupError(
             f"the process may use only {space_bytes} bytes of address space, and the store maps"
             f" {map_bytes} into it; lower [node] map_bytes_max, or lift"
@@ -44,14 +44,14 @@ def require_enough(config: NodeConfig) -> None:
 
 def warnings(config: NodeConfig) -> Iterator[str]:
     """A sentence for each limit that a node may reach later."""
-    if (file_bytes := _below(resource.RLIMIT_FSIZE, config.map_bytes_max)) is not None:
+    if (file_bytes := _limit_if_below(resource.RLIMIT_FSIZE, config.map_bytes_max)) is not None:
         yield (
             f"the process may write files of only {file_bytes} bytes, so the store is full before"
             " it reaches [node] map_bytes_max; lift the limit (ulimit -f, LimitFSIZE in systemd)"
         )
 
 
-def _below(kind: int, wanted: int) -> int | None:
+def _limit_if_below(kind: int, wanted: int) -> int | None:
     """The limit of this kind, if it is less than wanted."""
     soft, _ = resource.getrlimit(kind)
     return soft if soft != resource.RLIM_INFINITY and soft < wanted else None

@@ -36,9 +36,11 @@ class TextFormatter(logging.Formatter):
         self._node_id = node_id
 
     def format(self, record: logging.LogRecord) -> str:
-        fields = "".join(f" {name}={_word(value)}" for name, value in _fields(record).items())
+        fields = "".join(
+            f" {name}={_quote_if_needed(value)}" for name, value in _extra_fields(record).items()
+        )
         message = record.getMessage().replace("\n", "\\n")
-        line = f"{_utc(record)} {record.levelname} {self._node_id} {record.name}: {message}{fields}"
+        line = f"{_utc_timestamp(record)} {record.levelname} {self._node_id} {record.name}: {message}{fields}"
         return f"{line}\n{self.formatException(record.exc_info)}" if record.exc_info else line
 
 
@@ -51,27 +53,27 @@ class JsonFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         line = {
-            "time": _utc(record),
+            "time": _utc_timestamp(record),
             "level": record.levelname.lower(),
             "node": self._node_id,
             "logger": record.name,
             "message": record.getMessage(),
-        } | _fields(record)
+        } | _extra_fields(record)
         if record.exc_info:
             line["exception"] = self.formatException(record.exc_info)
         return json.dumps(line, default=str)
 
 
-def _fields(record: logging.LogRecord) -> dict[str, object]:
+def _extra_fields(record: logging.LogRecord) -> dict[str, object]:
     """The fields given as `extra`."""
     return {name: value for name, value in vars(record).items() if name not in _STANDARD}
 
 
-def _word(value: object) -> str:
+def _quote_if_needed(value: object) -> str:
     text = str(value)
     return text if text and text.isprintable() and " " not in text else json.dumps(text)
 
 
-def _utc(record: logging.LogRecord) -> str:
+def _utc_timestamp(record: logging.LogRecord) -> str:
     seconds = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
     return f"{seconds}.{int(record.msecs):03d}Z"

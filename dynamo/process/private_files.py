@@ -14,7 +14,7 @@ DIRECTORY_MODE: Final = 0o700
 FILE_MODE: Final = 0o600
 
 
-def private(path: str, flags: int) -> int:
+def private_opener(path: str, flags: int) -> int:
     """An `opener` for `open`."""
     return os.open(path, flags, FILE_MODE)
 

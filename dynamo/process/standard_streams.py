@@ -48,21 +48,21 @@ class BackgroundWriter(io.RawIOBase):
     """
 
     def __init__(self, number: int) -> None:
-        self.name = self._number = number
-        self._dropped = 0
+        self.name = self._descriptor = number
+        self._dropped_count = 0
         # Signal handlers log too, and `put` of a `SimpleQueue` is safe for them.
         self._lines: queue.SimpleQueue[bytes | threading.Event] = queue.SimpleQueue()
         threading.Thread(target=self._run, name=f"write to {number}", daemon=True).start()
 
     def fileno(self) -> int:
-        return self._number
+        return self._descriptor
 
     def writable(self) -> bool:
         return True
 
     def write(self, line: Any) -> int:  # noqa: ANN401  any buffer
         if self._lines.qsize() >= LINES_MAX:
-            self._dropped += 1
+            self._dropped_count += 1
         elif line:
             self._lines.put(bytes(line))
         return len(line)
@@ -79,17 +79,17 @@ class BackgroundWriter(io.RawIOBase):
             if isinstance(line, threading.Event):
                 line.set()
             elif not self._write_whole(line):
-                self._dropped += 1
-            elif self._dropped and self._lines.qsize() < LINES_MAX // 2:
-                dropped, self._dropped = self._dropped, 0
+                self._dropped_count += 1
+            elif self._dropped_count and self._lines.qsize() < LINES_MAX // 2:
+                dropped, self._dropped_count = self._dropped_count, 0
                 log.error("lines were dropped while the log was stalled", extra={"lines": dropped})
 
     def _write_whole(self, line: bytes) -> bool:
         while line:
             try:
-                line = line[os.write(self._number, line) :]
+                line = line[os.write(self._descriptor, line) :]
             except BlockingIOError:  # another process made it non-blocking
-                select.select([], [self._number], [])
+                select.select([], [self._descriptor], [])
             except OSError:
                 return False
         return True
@@ -109,7 +109,7 @@ def write_in_background() -> Callable[[], None]:
     return error.drain
 
 
-def say(line: str) -> None:
+def print_line(line: str) -> None:
     """Write a line to standard output in one piece."""
     sys.stdout.write(f"{line}\n")
 

@@ -93,7 +93,7 @@ class OutgoingConnection(PeerConnection):
 
     Attributes:
         node: the peer.
-        welcomed: the result of the handshake: None if accepted, else the error.
+        handshake_done: the result of the handshake: None if accepted, else the error.
         announced: `on_connected` was called, so `on_lost` must follow.
     """
 
@@ -103,21 +103,21 @@ class OutgoingConnection(PeerConnection):
         self._encoder = owner.encoder
         self._calls_max = owner.limits.calls_in_flight_max
         self.node = node
-        self.announced = False
-        self.welcomed: asyncio.Future[PeerError | None] = loop.create_future()
+        self.is_announced = False
+        self.handshake_done: asyncio.Future[PeerError | None] = loop.create_future()
         # By call id: the callback, the deadline and the expected replies. Ids up to _written_id
         # were passed to the transport.
         self._calls: dict[int, tuple[OnReply[Any], float, frozenset[type[Reply]]]] = {}
         self._last_id = 0
         self._written_id = 0
         self._sweep_at_s = math.inf
-        self._sweep: asyncio.TimerHandle | None = None
+        self._sweep_timer: asyncio.TimerHandle | None = None
         self._outbox_bytes = 0
-        self._room_bytes = owner.limits.write_buffer_bytes_max
+        self._buffer_free_bytes = owner.limits.write_buffer_bytes_max
         self._hello_s = 0.0
         self._peer_stops = False
         self._level_max = 1
-        self._claim: NodeIdHolder | None = None
+        self._id_holder: NodeIdHolder | None = None
 
     # -- handshake --
 
@@ -153,7 +153,7 @@ class OutgoingConnection(PeerConnection):
                 f"{self.node} runs already at {rival.process.address}, and another process under"
                 f" its name at {process.address}"
             )
-        self._claim = claim
+        self._id_holder = claim
         self._level_max = process.program.can
 
     def protocol_broken(self, error: ProtocolError) -> None:
@@ -163,8 +163,8 @@ class OutgoingConnection(PeerConnection):
         super().protocol_broken(error)
 
     def _end_handshake(self, outcome: PeerError | None) -> None:
-        if not self.welcomed.done():
-            self.welcomed.set_result(outcome)
+        if not self.handshake_done.done():
+            self.handshake_done.set_result(outcome)
 
     # -- calls --
 
@@ -176,9 +176,9 @@ class OutgoingConnection(PeerConnection):
             or timeout_s <= 0
             or request.level > self._level_max
             or len(self._calls) >= self._calls_max
-            or (self._outbox_bytes >= self._room_bytes and self._is_full())
+            or (self._outbox_bytes >= self._buffer_free_bytes and self._is_full())
         ):
-            self._loop.call_soon(self._deliver, on_reply, self._obstacle(request, timeout_s))
+            self._loop.call_soon(self._deliver, on_reply, self._send_error(request, timeout_s))
             return
         call_id = self._last_id + 1
         now_s = self._loop.time()
@@ -205,19 +205,21 @@ class OutgoingConnection(PeerConnection):
         if not self._outbox:
             self._written_id = self._last_id
             self._outbox_bytes = 0
-            self._update_room()
+            self._update_buffer_space()
 
     def _is_full(self) -> bool:
         """Whether too many bytes wait for the peer, by the current state of the transport."""
-        self._update_room()
-        return self._outbox_bytes >= self._room_bytes
+        self._update_buffer_space()
+        return self._outbox_bytes >= self._buffer_free_bytes
 
-    def _update_room(self) -> None:
+    def _update_buffer_space(self) -> None:
         if self._transport is not None:
             waiting_bytes = self._transport.get_write_buffer_size()
-            self._room_bytes = self._caller_owner.limits.write_buffer_bytes_max - waiting_bytes
+            self._buffer_free_bytes = (
+                self._caller_owner.limits.write_buffer_bytes_max - waiting_bytes
+            )
 
-    def _obstacle(self, request: Request[Any], timeout_s: float) -> PeerError | RequestError:
+    def _send_error(self, request: Request[Any], timeout_s: float) -> PeerError | RequestError:
         if self._ended:
             return PeerUnreachable(f"the connection to {self.node} has ended")
         if self._peer_stops:
@@ -236,8 +238,8 @@ class OutgoingConnection(PeerConnection):
 
     def handle_frames(self, bodies: list[Body]) -> None:
         now_s = self._loop.time()
-        assert self._claim is not None, "the handshake is over"
-        self._claim.heard_s = now_s
+        assert self._id_holder is not None, "the handshake is over"
+        self._id_holder.heard_s = now_s
         for body in bodies:
             call_id, reply = parse_reply(body)
             call = self._calls.pop(call_id, None)
@@ -246,7 +248,7 @@ class OutgoingConnection(PeerConnection):
                 if now_s >= until_s:
                     # This process was paused. The reply may contain a value that has been deleted
                     # and collected since.
-                    self._deliver(on_reply, self._too_late())
+                    self._deliver(on_reply, self._timeout_error())
                 elif reply is not None and type(reply) in expected:
                     self._deliver(on_reply, reply)
                 else:
@@ -282,13 +284,13 @@ class OutgoingConnection(PeerConnection):
     # -- timeouts and lost connections --
 
     def _sweep_by(self, deadline_s: float) -> None:
-        if self._sweep is not None:
-            self._sweep.cancel()
+        if self._sweep_timer is not None:
+            self._sweep_timer.cancel()
         self._sweep_at_s = max(deadline_s, self._loop.time() + SWEEP_PAUSE_S)
-        self._sweep = self._loop.call_at(self._sweep_at_s, self._give_up_expired)
+        self._sweep_timer = self._loop.call_at(self._sweep_at_s, self._give_up_expired)
 
     def _give_up_expired(self) -> None:
-        self._sweep = None
+        self._sweep_timer = None
         self._sweep_at_s = math.inf
         now_s = self._loop.time()
         expired = [call_id for call_id, (_, until_s, _) in self._calls.items() if until_s <= now_s]
@@ -300,15 +302,15 @@ class OutgoingConnection(PeerConnection):
         for on_reply in given_up:
             self._deliver(on_reply, PeerLost(f"{self.node} did not answer in time"))
 
-    def _too_late(self) -> PeerLost:
+    def _timeout_error(self) -> PeerLost:
         self._caller_owner.replies_late += 1
         return PeerLost(f"{self.node} did not answer in time")
 
     def handle_end(self) -> None:
-        if self._sweep is not None:
-            self._sweep.cancel()
-        if self._claim is not None:
-            self._caller_owner.instances.leave(self._claim)
+        if self._sweep_timer is not None:
+            self._sweep_timer.cancel()
+        if self._id_holder is not None:
+            self._caller_owner.instances.leave(self._id_holder)
         # With TLS 1.3, only the listener learns that it has refused a certificate, and why.
         hint = "" if self.proven is None else "; its log says if it refuses this node's certificate"
         self._end_handshake(
@@ -319,9 +321,9 @@ class OutgoingConnection(PeerConnection):
         if calls:
             self._caller_owner.on_outcome(self.node, False)
         for call_id, (on_reply, _, _) in calls.items():
-            self._deliver(on_reply, self._loss(call_id))
+            self._deliver(on_reply, self._connection_lost_error(call_id))
 
-    def _loss(self, call_id: int) -> PeerError:
+    def _connection_lost_error(self, call_id: int) -> PeerError:
         if call_id > self._written_id:
             return PeerUnreachable(f"the connection to {self.node} ended before the call was sent")
         return PeerLost(f"the connection to {self.node} ended before it answered")

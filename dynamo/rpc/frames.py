@@ -87,7 +87,7 @@ class Decoder:
             ProtocolError: a frame is too large; the rest of the stream cannot be decoded.
         """
         bodies: list[Body] = []
-        start = self._complete(data, bodies) if self._partial else 0
+        start = self._complete_frame(data, bodies) if self._partial else 0
         end = len(data)
         while end - start >= _SIZE_BYTES:
             (size,) = _SIZE.unpack_from(data, start)
@@ -102,7 +102,7 @@ class Decoder:
             self._partial = bytearray(data[start:])
         return bodies
 
-    def _complete(self, data: bytes, bodies: list[Body]) -> int:
+    def _complete_frame(self, data: bytes, bodies: list[Body]) -> int:
         """Continue the incomplete frame. Returns the number of bytes used from `data`."""
         partial = self._partial
         taken = max(0, _SIZE_BYTES - len(partial))
@@ -188,7 +188,7 @@ def parse_request(body: Body) -> tuple[int, int, int, Request[Any] | None]:
         decode = _REQUESTS.get(call.number)
         return call.call_id, call.timeout_ms, call.sent_ms, decode(call.fields) if decode else None
     except Exception as error:  # deep nesting is a `RecursionError`, bad text a `UnicodeError`
-        raise _no_message(error) from error
+        raise _malformed_error(error) from error
 
 
 def parse_reply(body: Body) -> tuple[int, Reply | None]:
@@ -202,8 +202,8 @@ def parse_reply(body: Body) -> tuple[int, Reply | None]:
         decode = _REPLIES.get(answer.number)
         return answer.call_id, decode(answer.fields) if decode else None
     except Exception as error:
-        raise _no_message(error) from error
+        raise _malformed_error(error) from error
 
 
-def _no_message(error: Exception) -> ProtocolError:
+def _malformed_error(error: Exception) -> ProtocolError:
     return ProtocolError(f"not a message: {type(error).__name__} {error!s:.100}")

@@ -102,7 +102,7 @@ class Identity:
     def check_answer(self, body: Body, wanted: NodeId, proven: str | None) -> "PeerProcess":
         return check_answer(self, body, wanted, proven)
 
-    def judge(self, body: Body, proven: str | None) -> "Judgement":
+    def judge(self, body: Body, proven: str | None) -> "HelloVerdict":
         return judge(self, body, proven)
 
     def welcome(self, node: NodeId, standing: MembershipStatement | None) -> bytes:
@@ -118,7 +118,7 @@ class PeerProcess(NamedTuple):
     standing: MembershipStatement | None = None
 
 
-class Judgement(NamedTuple):
+class HelloVerdict(NamedTuple):
     """A listener's decision on a hello.
 
     Attributes:
@@ -155,7 +155,7 @@ class Greeter(Protocol):
 
     def check_answer(self, body: Body, wanted: NodeId, proven: str | None) -> PeerProcess: ...
 
-    def judge(self, body: Body, proven: str | None) -> Judgement: ...
+    def judge(self, body: Body, proven: str | None) -> HelloVerdict: ...
 
     def welcome(self, node: NodeId, standing: MembershipStatement | None) -> bytes: ...
 
@@ -164,11 +164,11 @@ def hello(me: Identity, wanted: NodeId) -> bytes:
     """The dialler's frame."""
     who = (me.cluster, me.cluster_fingerprint, me.node_id, wanted)
     data = (me.lineage.last_start, me.address, me.lineage.originals, me.last_start_of(wanted))
-    extras = me.program()._asdict() | _with(me.gate.standing(wanted))
+    extras = me.program()._asdict() | _standing_field(me.gate.standing(wanted))
     return frame(msgpack.packb((PROTOCOL_VERSION, *who, *data, extras)))
 
 
-def judge(me: Identity, body: Body, proven: str | None = None) -> Judgement:
+def judge(me: Identity, body: Body, proven: str | None = None) -> HelloVerdict:
     """Decide whether to accept a hello. `proven` is the name in its certificate, if it has one.
 
     Raises:
@@ -176,7 +176,7 @@ def judge(me: Identity, body: Body, proven: str | None = None) -> Judgement:
     """
     version, rest = parts_of(body, "hello")
     if version != PROTOCOL_VERSION:
-        return Judgement(
+        return HelloVerdict(
             None,
             f"{me.node_id} speaks protocol version {PROTOCOL_VERSION},"
             f" the node that dials it version {version}",
@@ -202,29 +202,33 @@ def judge(me: Identity, body: Body, proven: str | None = None) -> Judgement:
     # Checked first, and refused without a node id: an unauthenticated dialler must change nothing
     # and learn nothing.
     if proven is None and me.requires_tls:
-        return Judgement(None, f"{wanted} takes only nodes with TLS: {_SET_TLS} on {dialler}", True)
+        return HelloVerdict(
+            None, f"{wanted} takes only nodes with TLS: {_SET_TLS} on {dialler}", True
+        )
     if refusal := certificate_refusal(me, dialler, proven):
-        return Judgement(None, refusal, incompatible=True)
+        return HelloVerdict(None, refusal, incompatible=True)
     node, theirs = NodeId(dialler), _standing_in(more)
     if cluster != me.cluster:
-        refusal = f"{me.node_id} is of cluster {_shown(me.cluster)}, {node} of {_shown(cluster)}"
+        refusal = f"{me.node_id} is of cluster {_quote_peer_text(me.cluster)}, {node} of {_quote_peer_text(cluster)}"
         # A dialler that already belongs to a cluster keeps trying, since this node may have taken
         # over its peer's address.
         is_new = theirs is not None and not theirs.epoch
-        return Judgement(node, f"{refusal}: [cluster] name must be equal on all nodes", is_new)
+        return HelloVerdict(node, f"{refusal}: [cluster] name must be equal on all nodes", is_new)
     if fingerprint != me.cluster_fingerprint:
-        return Judgement(node, _settings_refusal(me, fingerprint, dialler), incompatible=True)
+        return HelloVerdict(node, _settings_refusal(me, fingerprint, dialler), incompatible=True)
     if wanted != me.node_id:
         advice = "correct the id or the address in [node] seeds or peer_addresses"
-        return Judgement(node, f"{node} dialled {wanted}, but {me.node_id} listens there: {advice}")
+        return HelloVerdict(
+            node, f"{node} dialled {wanted}, but {me.node_id} listens there: {advice}"
+        )
     if is_of_original(my_start, me.lineage.originals) or is_of_original(
         me.last_start_of(node), originals
     ):
         return _refuse_copy(me, node, address)
     if me.lineage.lacks(my_start):
-        return Judgement(node, _other_data_refusal(me.node_id, known_by=node))
+        return HelloVerdict(node, _other_data_refusal(me.node_id, known_by=node))
     if node == me.node_id:
-        return Judgement(node, f"{node} runs already at {me.address}", name_taken_at=me.address)
+        return HelloVerdict(node, f"{node} runs already at {me.address}", name_taken_at=me.address)
     return _admit(
         me, node, PeerProcess(start, _printable(address), _program_in(more), theirs), proven
     )
@@ -234,19 +238,19 @@ def certificate_refusal(me: Identity, node: str, proven: str | None) -> str:
     """Why a certificate is not that of a node of this cluster; "" if it is, or without TLS."""
     if proven in (None, node_uri(me.cluster, node)):
         return ""
-    return f"the certificate of {_shown(proven or 'no node')} was shown in the name of {node}"
+    return f"the certificate of {_quote_peer_text(proven or 'no node')} was shown in the name of {node}"
 
 
-def _admit(me: Identity, node: NodeId, process: PeerProcess, proven: str | None) -> Judgement:
+def _admit(me: Identity, node: NodeId, process: PeerProcess, proven: str | None) -> HelloVerdict:
     mine = me.gate.standing(node)
     if refusal := me.gate.judge(node, process.standing, is_answer=False):
-        return Judgement(node, refusal, standing=mine)
+        return HelloVerdict(node, refusal, standing=mine)
     if refusal := _program_refusal(me, node, process, proven):
-        return Judgement(node, refusal, incompatible=True)
-    return Judgement(node, "", process=process, standing=mine)
+        return HelloVerdict(node, refusal, incompatible=True)
+    return HelloVerdict(node, "", process=process, standing=mine)
 
 
-def _with(standing: MembershipStatement | None) -> dict[str, object]:
+def _standing_field(standing: MembershipStatement | None) -> dict[str, object]:
     return {} if standing is None else {"standing": msgspec.msgpack.encode(standing)}
 
 
@@ -288,7 +292,7 @@ def _program_refusal(me: Identity, node: NodeId, process: PeerProcess, proven: s
     )
 
 
-def _refuse_copy(me: Identity, dialler: NodeId, address: str) -> Judgement:
+def _refuse_copy(me: Identity, dialler: NodeId, address: str) -> HelloVerdict:
     """The refusal if the data of one node is a detached copy of the other's cluster."""
     refusal = (
         f"{me.node_id} at {me.address} and {dialler} at {_printable(address)} are of two clusters,"
@@ -296,10 +300,10 @@ def _refuse_copy(me: Identity, dialler: NodeId, address: str) -> Judgement:
     )
     record = me.record_of(dialler)
     if record is None or str(record.rpc) != address or record.state is MemberState.REMOVED:
-        return Judgement(dialler, refusal)
+        return HelloVerdict(dialler, refusal)
     # The dialler runs at the address of a member, so it should belong to this cluster.
     advice = "restore all nodes from the backup, or start this one with an empty data directory"
-    return Judgement(dialler, f"{refusal}: {advice}", incompatible=True)
+    return HelloVerdict(dialler, f"{refusal}: {advice}", incompatible=True)
 
 
 def _other_data_refusal(node: NodeId, *, known_by: NodeId) -> str:
@@ -313,8 +317,8 @@ def _settings_refusal(me: Identity, fingerprint: str, dialler: str) -> str:
             " bucket_types, bucket_defaults and type_defaults must be equal on all nodes"
         )
     return (
-        f"{me.node_id} has the cluster settings {_shown(me.cluster_fingerprint)},"
-        f" {dialler} has {_shown(fingerprint)}: [cluster] partitions and stragglers_s_max must be"
+        f"{me.node_id} has the cluster settings {_quote_peer_text(me.cluster_fingerprint)},"
+        f" {dialler} has {_quote_peer_text(fingerprint)}: [cluster] partitions and stragglers_s_max must be"
         " equal on all nodes"
     )
 
@@ -328,7 +332,7 @@ def welcome(
 ) -> bytes:
     """The listener's frame that accepts a dialler, with the last known start of the dialler."""
     who = (me.node_id, me.lineage.last_start, me.address)
-    extras = me.program()._asdict() | _with(standing)
+    extras = me.program()._asdict() | _standing_field(standing)
     return frame(msgpack.packb((PROTOCOL_VERSION, True, *who, last_start, extras)))
 
 
@@ -341,7 +345,7 @@ def refuse(
     standing: MembershipStatement | None = None,
 ) -> bytes:
     """The listener's frame that refuses a dialler."""
-    why = (refusal, incompatible, name_taken_at, last_start, _with(standing))
+    why = (refusal, incompatible, name_taken_at, last_start, _standing_field(standing))
     return frame(msgpack.packb((PROTOCOL_VERSION, False, *why)))
 
 
@@ -369,7 +373,7 @@ def check_answer(
     if not welcomed:
         taken_at = more[1] if len(more) > 1 else ""
         raise HandshakeRefused(
-            text[:500] if text.isprintable() else _shown(text),
+            text[:500] if text.isprintable() else _quote_peer_text(text),
             incompatible=of_another_version or more[:1] == [True],
             name_taken_at=_printable(taken_at) if isinstance(taken_at, str) else "",
             outdated=outdated,
@@ -377,7 +381,7 @@ def check_answer(
     if of_another_version:
         raise HandshakeRefused(f"{wanted} speaks protocol version {version}", incompatible=True)
     if text != wanted:
-        raise HandshakeRefused(f"{_shown(text)} listens where {wanted} was dialled")
+        raise HandshakeRefused(f"{_quote_peer_text(text)} listens where {wanted} was dialled")
     if refusal or me.lineage.lacks(my_start):
         refusal = refusal or _other_data_refusal(me.node_id, known_by=wanted)
         raise HandshakeRefused(refusal, outdated=outdated)
@@ -405,9 +409,9 @@ def parts_of(body: Body, what: str) -> tuple[int, list[object]]:
 
 def _printable(address: str) -> str:
     """A peer's address in a form that is safe to show."""
-    return address[:_SHOWN_CHARS] if address.isprintable() else _shown(address)
+    return address[:_SHOWN_CHARS] if address.isprintable() else _quote_peer_text(address)
 
 
-def _shown(text: str) -> str:
+def _quote_peer_text(text: str) -> str:
     """A peer's text, quoted, on one line and short."""
     return f"{text!r:.{_SHOWN_CHARS}}"

@@ -46,12 +46,12 @@ class Instances:
     def __init__(self, silence_s: float) -> None:
         self.silence_s = silence_s
         self.on_enter: list[Callable[[Program], None]] = []
-        self._claims: dict[NodeId, dict[NodeIdHolder, None]] = {}
+        self._id_holders: dict[NodeId, dict[NodeIdHolder, None]] = {}
         self._duplicates: dict[NodeId, tuple[str, float]] = {}
 
     def nodes(self) -> Set[NodeId]:
         """The nodes with a connection to or from this one."""
-        return self._claims.keys()
+        return self._id_holders.keys()
 
     def enter(self, claim: NodeIdHolder) -> NodeIdHolder | None:
         """Register a new connection, unless another process holds the node id.
@@ -59,7 +59,7 @@ class Instances:
         Returns:
             The claim of that other process; None if the connection was registered.
         """
-        known = self._claims.setdefault(claim.node, {})
+        known = self._id_holders.setdefault(claim.node, {})
         others = [other for other in known if other.process.start != claim.process.start]
         for other in others:
             if claim.heard_s - other.heard_s < self.silence_s:
@@ -67,14 +67,14 @@ class Instances:
                 return other
         for other in others:
             other.end()
-        self._claims.setdefault(claim.node, known)[claim] = None
+        self._id_holders.setdefault(claim.node, known)[claim] = None
         for entered in self.on_enter:
             entered(claim.process.program)
         return None
 
     def program_of(self, node: NodeId) -> Program | None:
         """The program of a node, as of its last handshake; None without a connection."""
-        claims = self._claims.get(node)
+        claims = self._id_holders.get(node)
         return next(reversed(claims)).process.program if claims else None
 
     def end_below(self, level: int) -> None:
@@ -83,16 +83,16 @@ class Instances:
 
     def end(self, is_refused: Callable[[NodeIdHolder], bool]) -> None:
         """End the connections that are not wanted any more."""
-        for claim in [claim for claims in self._claims.values() for claim in claims]:
+        for claim in [claim for claims in self._id_holders.values() for claim in claims]:
             if is_refused(claim):
                 claim.end()
 
     def leave(self, claim: NodeIdHolder) -> None:
         """Remove the claim of a connection that ended."""
-        known = self._claims.get(claim.node, {})
+        known = self._id_holders.get(claim.node, {})
         known.pop(claim, None)
         if not known:
-            self._claims.pop(claim.node, None)
+            self._id_holders.pop(claim.node, None)
 
     def saw_duplicate(self, node: NodeId, address: str, now_s: float) -> None:
         """Record a second process with the id of `node`, at `address` by its own account."""

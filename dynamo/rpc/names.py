@@ -20,7 +20,7 @@ WAIT_S_MAX = HANDSHAKE_S_MAX / 2
 """How long a dial waits for a look-up. It needs the rest of its time for the handshake."""
 
 
-class Name:
+class HostName:
     """A host name and the addresses that it last resolved to."""
 
     def __init__(self, host: str) -> None:
@@ -51,7 +51,7 @@ class Name:
         ended: asyncio.Future[None] = loop.create_future()
 
         def end(outcome: list[str] | Exception) -> None:
-            self._record(outcome)
+            self._record_lookup(outcome)
             ended.set_result(None)
 
         def look_up() -> None:
@@ -67,7 +67,7 @@ class Name:
         threading.Thread(target=look_up, name=f"look up {self._host}", daemon=True).start()
         return ended
 
-    def _record(self, outcome: list[str] | Exception) -> None:
+    def _record_lookup(self, outcome: list[str] | Exception) -> None:
         if isinstance(outcome, list):
             self._addresses, self._failure = outcome, ""
             return

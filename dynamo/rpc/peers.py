@@ -72,8 +72,8 @@ class Peers(CallerOwner):
         self._rng = rng
         self._on_connected = on_connected
         self._on_lost = on_lost
-        self._wanted: set[NodeId] = set()
-        self._dialled: dict[NodeId, Address] = {}
+        self._wanted_peers: set[NodeId] = set()
+        self._dialled_addresses: dict[NodeId, Address] = {}
         self._callers: dict[NodeId, OutgoingConnection] = {}
         self._links: dict[NodeId, PeerLink] = {}
         # The tasks of all links, including dropped ones that are about to end. A dict keeps the
@@ -98,7 +98,7 @@ class Peers(CallerOwner):
         if caller is not None:
             caller.send(request, timeout_s, on_reply)
         else:
-            asyncio.get_running_loop().call_soon(on_reply, node, self._why_not(node))
+            asyncio.get_running_loop().call_soon(on_reply, node, self._why_not_connected(node))
 
     async def call(self, node: NodeId, request: Request[R], timeout_s: float) -> R:
         """Call a peer and wait for the reply. Waits for a dial in progress first.
@@ -114,7 +114,7 @@ class Peers(CallerOwner):
         if node not in self._callers:
             await self.dialled(node, timeout_s)
         answer: asyncio.Future[R] = loop.create_future()
-        self.send(node, request, deadline_s - loop.time(), partial(_settle, answer))
+        self.send(node, request, deadline_s - loop.time(), partial(_resolve_future, answer))
         try:
             return await answer
         finally:
@@ -130,12 +130,12 @@ class Peers(CallerOwner):
 
     def keep(self, nodes: Iterable[NodeId]) -> None:
         """Keep connections to exactly these peers. This node itself is ignored."""
-        self._wanted = set(nodes) - {self.identity.node_id}
-        for node in [node for node in self._links if node not in self._wanted]:
+        self._wanted_peers = set(nodes) - {self.identity.node_id}
+        for node in [node for node in self._links if node not in self._wanted_peers]:
             self._links.pop(node).task.cancel()
-            self._dialled.pop(node, None)
+            self._dialled_addresses.pop(node, None)
             self.reset(node)
-        for node in sorted(self._wanted):
+        for node in sorted(self._wanted_peers):
             self._link(node)
 
     def was_tried(self, node: NodeId) -> bool:
@@ -185,7 +185,7 @@ class Peers(CallerOwner):
     def _link(self, node: NodeId) -> PeerLink | None:
         """The link to a wanted node, created if necessary; None for other nodes."""
         link = self._links.get(node)
-        if link is None and node in self._wanted and not self.closed:
+        if link is None and node in self._wanted_peers and not self.closed:
             link = self._links[node] = PeerLink(self, node)
             self._tasks[link.task] = node
             link.task.add_done_callback(self._link_ended)
@@ -199,7 +199,7 @@ class Peers(CallerOwner):
             if (link := self._links.get(node)) is not None and link.task is task:
                 del self._links[node]
 
-    def _why_not(self, node: NodeId) -> PeerError:
+    def _why_not_connected(self, node: NodeId) -> PeerError:
         link = self._link(node)
         if link is None and self.closed:
             return PeerUnreachable("this node is shutting down")
@@ -218,7 +218,7 @@ class Peers(CallerOwner):
         address = self._resolve(node)
         if address is None:
             raise PeerUnreachable(f"no address is known for {node}")
-        self._dialled[node] = address
+        self._dialled_addresses[node] = address
         return await self.connect_to(node, address)
 
     async def connect_to(self, node: NodeId, address: Address) -> OutgoingConnection:
@@ -228,7 +228,7 @@ class Peers(CallerOwner):
         try:
             async with asyncio.timeout(timeout_s):
                 await self._open_connection(caller, address)
-                refusal = await caller.welcomed
+                refusal = await caller.handshake_done
         except TimeoutError as error:
             caller.abort()
             text = f"{node} at {address} did not greet back within {timeout_s:g} s"
@@ -261,16 +261,16 @@ class Peers(CallerOwner):
     def add_caller(self, caller: OutgoingConnection) -> None:
         """Use `caller` for all calls to its node from now on."""
         self._callers[caller.node] = caller
-        caller.announced = True
-        self._tell(self._on_connected, caller.node)
+        caller.is_announced = True
+        self._call_hook(self._on_connected, caller.node)
 
     def lost(self, caller: OutgoingConnection) -> None:
         if self._callers.get(caller.node) is caller:
             del self._callers[caller.node]
-        if caller.announced:
-            self._tell(self._on_lost, caller.node)
+        if caller.is_announced:
+            self._call_hook(self._on_lost, caller.node)
 
-    def _tell(self, hook: Callable[[NodeId], None] | None, node: NodeId) -> None:
+    def _call_hook(self, hook: Callable[[NodeId], None] | None, node: NodeId) -> None:
         if hook is None:
             return
         try:
@@ -289,7 +289,7 @@ class Peers(CallerOwner):
             self.warnings.log(
                 "handshake refused",
                 peer=node,
-                address=str(self._dialled[node]),
+                address=str(self._dialled_addresses[node]),
                 reason=str(error),
                 now_s=now_s,
             )
@@ -300,7 +300,7 @@ class Peers(CallerOwner):
         return redial_s * self._rng.uniform(0.5, 1.0)
 
 
-def _settle(answer: asyncio.Future[R], _node: NodeId, outcome: R | DynamoError) -> None:
+def _resolve_future(answer: asyncio.Future[R], _node: NodeId, outcome: R | DynamoError) -> None:
     if answer.done():
         return  # The caller was cancelled.
     if isinstance(outcome, DynamoError):

@@ -21,7 +21,7 @@ from dynamo.rpc.frames import FRAME_BYTES_MAX, Body, Encoder, parse_request
 from dynamo.rpc.handshake import Greeter, refuse
 from dynamo.rpc.instances import Instances, NodeIdHolder
 from dynamo.rpc.messages.base import GoAway, Reply, Request
-from dynamo.rpc.transit import Transit
+from dynamo.rpc.transit import SendTimeEstimator
 from dynamo.rpc.wire import ListeningPort, Wire
 
 log = logging.getLogger(__name__)
@@ -110,7 +110,7 @@ class RpcServer(PeerConnections):
         self.closed = True
         connections = [one for one in self._open if isinstance(one, _PeerConnection)]
         for connection in connections:
-            connection.say_closing()
+            connection.send_go_away()
         await all_lost(connections)
 
     async def close(self) -> None:
@@ -146,24 +146,24 @@ class _PeerConnection(PeerConnection):
         self._server = server
         self._in_flight_max = server.limits.requests_in_flight_max
         # Bytes left for replies before the next flush. The last reply may exceed it.
-        self._room_bytes = server.limits.reply_buffer_bytes_max
-        self._claim: NodeIdHolder | None = None
-        self._transit = Transit(0.0)
+        self._buffer_free_bytes = server.limits.reply_buffer_bytes_max
+        self._id_holder: NodeIdHolder | None = None
+        self._send_times = SendTimeEstimator(0.0)
         self._handshake_timer: asyncio.TimerHandle | None = None
         self._has_sent_request = False
         # Requests that were read and not handled yet, with their times; at most those of one read.
         self._backlog: deque[tuple[float, Body]] = deque()
         self._in_flight: set[int] = set()
         self._last_id = 0
-        self._paused = False
+        self._is_paused = False
         self._unread = False
-        self._resuming = False
+        self._is_resuming = False
 
     @property
     def _node(self) -> NodeId:
         """The peer; only after the handshake."""
-        assert self._claim is not None
-        return self._claim.node
+        assert self._id_holder is not None
+        return self._id_holder.node
 
     # -- handshake --
 
@@ -187,8 +187,8 @@ class _PeerConnection(PeerConnection):
             claim = NodeIdHolder(node=node, process=process, heard_s=now_s, end=self.abort)
             rival = self._server.instances.enter(claim)
             if rival is None:
-                self._claim = claim
-                self._transit = Transit(now_s)
+                self._id_holder = claim
+                self._send_times = SendTimeEstimator(now_s)
                 self.write(identity.welcome(node, standing))
                 return
             taken_at, standing = rival.process.address, None
@@ -216,8 +216,8 @@ class _PeerConnection(PeerConnection):
 
     def handle_frames(self, bodies: list[Body]) -> None:
         now_s = self._loop.time()
-        assert self._claim is not None, "the handshake is over"
-        self._claim.heard_s = now_s
+        assert self._id_holder is not None, "the handshake is over"
+        self._id_holder.heard_s = now_s
         if self._server.closed:
             return
         self._backlog.extend([(now_s, body) for body in bodies])
@@ -231,7 +231,7 @@ class _PeerConnection(PeerConnection):
             while (
                 backlog
                 and len(in_flight) < most
-                and self._room_bytes > 0
+                and self._buffer_free_bytes > 0
                 and not self._unread
                 and not self._ended
             ):
@@ -243,13 +243,13 @@ class _PeerConnection(PeerConnection):
         return len(self._in_flight) >= self._in_flight_max or self._is_unread()
 
     def _is_unread(self) -> bool:
-        return self._unread or self._room_bytes <= 0
+        return self._unread or self._buffer_free_bytes <= 0
 
     def _handle(self, came_s: float, body: Body) -> None:
         call_id, timeout_ms, sent_ms, request = parse_request(body)
         if call_id in self._in_flight:
             raise ProtocolError(f"call id {call_id} is in use")
-        deadline_s = self._transit.sent_s(came_s, sent_ms) + timeout_ms / 1000
+        deadline_s = self._send_times.sent_s(came_s, sent_ms) + timeout_ms / 1000
         if deadline_s <= self._loop.time():
             self._server.requests_expired += 1
             return
@@ -279,13 +279,13 @@ class _PeerConnection(PeerConnection):
         try:
             frame = self._server.encoder.reply(call_id, reply)
         except Exception as error:
-            frame = self._unsent(call_id, error)
-        self._room_bytes -= len(frame)
+            frame = self._encoding_failure_reply(call_id, error)
+        self._buffer_free_bytes -= len(frame)
         self.write(frame)
-        if self._paused:
+        if self._is_paused:
             self._update_reading()
 
-    def _unsent(self, call_id: int, error: Exception) -> bytes:
+    def _encoding_failure_reply(self, call_id: int, error: Exception) -> bytes:
         """The error reply that replaces one that cannot be encoded."""
         if isinstance(error, BadRequest):  # the reply is too large
             self._server.warnings.log(
@@ -321,8 +321,8 @@ class _PeerConnection(PeerConnection):
         waiting_bytes = self._transport.get_write_buffer_size()
         # At least one reply may always be written; `pause_writing` tells when the transport is
         # full.
-        self._room_bytes = max(self._server.limits.reply_buffer_bytes_max - waiting_bytes, 1)
-        if self._paused:
+        self._buffer_free_bytes = max(self._server.limits.reply_buffer_bytes_max - waiting_bytes, 1)
+        if self._is_paused:
             self._update_reading()
 
     def pause_writing(self) -> None:
@@ -337,13 +337,13 @@ class _PeerConnection(PeerConnection):
         """Pause or resume reading, by the numbers of open requests and unread bytes."""
         if self._ended or self._transport is None:
             return
-        if not self._paused:
+        if not self._is_paused:
             if self._backlog or self._is_full():
-                self._paused = True
+                self._is_paused = True
                 self._transport.pause_reading()
-        elif not self._resuming and not self._is_unread() and self._is_half_free():
+        elif not self._is_resuming and not self._is_unread() and self._is_half_free():
             # Later, because this may run inside a handler that `_handle_backlog` has called.
-            self._resuming = True
+            self._is_resuming = True
             self._loop.call_soon(self._resume)
 
     def _is_half_free(self) -> bool:
@@ -351,16 +351,16 @@ class _PeerConnection(PeerConnection):
         return len(self._in_flight) <= self._in_flight_max // 2
 
     def _resume(self) -> None:
-        self._resuming = False
+        self._is_resuming = False
         self._handle_backlog()
-        if self._paused and not self._backlog and not self._is_full():
-            self._paused = False
+        if self._is_paused and not self._backlog and not self._is_full():
+            self._is_paused = False
             if not self._ended and self._transport is not None:
                 self._transport.resume_reading()
 
-    def say_closing(self) -> None:
+    def send_go_away(self) -> None:
         """Tell the peer that no further request is handled."""
-        if self._claim is None:
+        if self._id_holder is None:
             self.abort()
             return
         self._backlog.clear()
@@ -371,6 +371,6 @@ class _PeerConnection(PeerConnection):
             self._handshake_timer.cancel()
         self._backlog.clear()
         self._in_flight.clear()
-        if self._claim is not None:
-            self._server.instances.leave(self._claim)
-            self._server.disconnected(self._claim.node, self)
+        if self._id_holder is not None:
+            self._server.instances.leave(self._id_holder)
+            self._server.disconnected(self._id_holder.node, self)

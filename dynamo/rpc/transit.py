@@ -19,7 +19,7 @@ WINDOW_S = 10.0
 """Long enough for at least one undelayed request: heartbeats come every half second."""
 
 
-class Transit:
+class SendTimeEstimator:
     """Estimates sending times for the requests of one connection."""
 
     def __init__(self, hello_read_s: float) -> None:

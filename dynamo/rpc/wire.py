@@ -13,7 +13,7 @@ from typing import Protocol
 
 from dynamo.core.ids import Address
 from dynamo.net.listener import Listener as PortListener
-from dynamo.rpc.names import Name
+from dynamo.rpc.names import HostName
 from dynamo.tls.certificates import Certificates
 
 BACKLOG = 1024
@@ -55,7 +55,7 @@ class TcpWire:
     def __init__(
         self, certificates: Certificates | None = None, *, dials_tls: bool = False
     ) -> None:
-        self._names: dict[str, Name] = {}
+        self._names: dict[str, HostName] = {}
         self._certificates = certificates
         self._dials_tls = dials_tls
 
@@ -63,7 +63,9 @@ class TcpWire:
         connect = partial(asyncio.get_running_loop().create_connection, factory)
         if self._certificates and self._dials_tls:
             connect = partial(connect, ssl=self._context(is_server=False))
-        *first, last = await self._names.setdefault(address.host, Name(address.host)).addresses()
+        *first, last = await self._names.setdefault(
+            address.host, HostName(address.host)
+        ).addresses()
         for host in first:
             with suppress(OSError):
                 await connect(host, address.port)

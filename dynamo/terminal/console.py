@@ -6,7 +6,7 @@ from typing import Any, Final
 from rich.console import Console
 from rich.text import Text
 
-from dynamo.terminal.text import escaped, unguarded
+from dynamo.terminal.text import escaped, unguarded_stream
 
 _COLUMNS_MAX: Final = 100_000
 
@@ -27,7 +27,7 @@ def plain_console(*, stderr: bool = False, fitted: bool = False) -> Console:
             cells short, and an address or a number with it.
     """
     return _EscapingConsole(
-        file=unguarded(sys.stderr if stderr else sys.stdout),
+        file=unguarded_stream(sys.stderr if stderr else sys.stdout),
         stderr=stderr,
         width=None if fitted else _COLUMNS_MAX,
         markup=False,

@@ -86,7 +86,7 @@ def _node_urls(ctx: click.Context, param: click.Parameter, given: Sequence[str])
     if source is ParameterSource.COMMANDLINE:
         if _LOCAL_URL in ctx.meta:
             raise click.UsageError("--config names the node to ask: leave out --node")
-        _note(ctx, param, ",".join(node_list(given)))
+        _remember_option(ctx, param, ",".join(node_list(given)))
     if _LOCAL_URL in ctx.meta:
         return [ctx.meta[_LOCAL_URL]]
     if source is not ParameterSource.ENVIRONMENT:
@@ -117,15 +117,15 @@ def repeated_options() -> list[str]:
     return words
 
 
-def _note(ctx: click.Context, param: click.Parameter, text: object) -> None:
+def _remember_option(ctx: click.Context, param: click.Parameter, text: object) -> None:
     ctx.meta.setdefault(_TYPED, []).extend([param.opts[0], str(text)])
 
 
-def _credential(ctx: click.Context, param: click.Parameter, given: str | Path | None) -> None:
+def _store_credential(ctx: click.Context, param: click.Parameter, given: str | Path | None) -> None:
     if given is None:
         return
     kept = ctx.meta.setdefault(_CREDENTIALS, {})
-    _note(ctx, param, given)
+    _remember_option(ctx, param, given)
     if param.name != "ca_file" and kept.keys() & {"user", "login_file"}:
         raise click.UsageError("give only one of --user, --login-file and --config")
     if param.name == "config":
@@ -160,7 +160,7 @@ def asks_nodes(command: _F, *, several: str = "are tried in turn") -> _F:
             flag,
             type=str if is_name else click.Path(path_type=Path, readable=False),
             metavar="NAME" if is_name else "FILE",
-            callback=_credential,
+            callback=_store_credential,
             expose_value=False,
             is_eager=True,  # before --node, which --config replaces
             help=text,

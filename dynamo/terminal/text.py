@@ -27,16 +27,16 @@ def guard_terminal() -> None:
     """Escape what goes to standard output and error from now on, where they are terminals."""
     for name in ("stdout", "stderr"):
         stream = getattr(sys, name)
-        if stream is not None and stream.isatty() and not isinstance(stream, _Guarded):
-            setattr(sys, name, _Guarded(stream))
+        if stream is not None and stream.isatty() and not isinstance(stream, _GuardedTerminal):
+            setattr(sys, name, _GuardedTerminal(stream))
 
 
-def unguarded(stream: TextIO) -> TextIO:
+def unguarded_stream(stream: TextIO) -> TextIO:
     """The terminal behind a standard stream, for a program's own control sequences."""
-    return stream.terminal if isinstance(stream, _Guarded) else stream
+    return stream.terminal if isinstance(stream, _GuardedTerminal) else stream
 
 
-class _Guarded(io.TextIOWrapper):
+class _GuardedTerminal(io.TextIOWrapper):
     """A terminal that only shows text, whether it is given text or bytes."""
 
     def __init__(self, terminal: TextIO) -> None:

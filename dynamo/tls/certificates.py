@@ -15,7 +15,7 @@ from typing import Final
 from dynamo.config import NodeConfig
 from dynamo.core.metrics import Gauge, Metric
 from dynamo.errors import ConfigError
-from dynamo.tls.contexts import RENEW, Contexts, files_of, read_contexts
+from dynamo.tls.contexts import RENEW, TlsContexts, files_of, read_contexts
 from dynamo.tls.names import node_uri
 
 log = logging.getLogger(__name__)
@@ -47,7 +47,7 @@ class Certificates:
         self._config = config
         self._uri = node_uri(cluster, config.node_id)
         self._wall_ms = wall_ms
-        self._seen = self._stamps()
+        self._seen_file_stamps = self._file_stamps()
         self.contexts = read_contexts(files_of(config), self._uri)
         self._are_files_refused = False
         self._warned_at_s: dict[tuple[str, str], float] = {}
@@ -61,10 +61,10 @@ class Certificates:
         """The time until the first certificate expires; negative afterwards."""
         return min(one.valid_until_s for one in self.contexts.shown.values()) - self._now_s
 
-    def lapse(self) -> str:
+    def why_invalid(self) -> str:
         """Why clients or other nodes refuse this node now; "" if all certificates are valid."""
         for setting, shown in self.contexts.shown.items():
-            if lapse := shown.lapse(self._now_s):
+            if lapse := shown.why_invalid(self._now_s):
                 return f"the certificate in {setting} {lapse}"
         return ""
 
@@ -86,28 +86,30 @@ class Certificates:
     async def watch(self) -> None:
         """Reload changed files until cancelled. A thread reads them, since a disk may stall."""
         while True:
-            await asyncio.to_thread(self.look)
+            await asyncio.to_thread(self.reload_if_changed)
             await asyncio.sleep(LOOK_S)
 
-    def look(self) -> None:
+    def reload_if_changed(self) -> None:
         """Reload the files if they have changed, and warn of certificates that expire."""
-        stamps = self._stamps()
-        if stamps != self._seen or self._are_files_refused:  # one may have become valid meanwhile
+        stamps = self._file_stamps()
+        if (
+            stamps != self._seen_file_stamps or self._are_files_refused
+        ):  # one may have become valid meanwhile
             try:
-                self.contexts, self._are_files_refused = self._successors(), False
+                self.contexts, self._are_files_refused = self._read_new_contexts(), False
                 log.info("new certificates are in use")
             except ConfigError as error:
                 self._are_files_refused = True
-                if stamps != self._seen:
+                if stamps != self._seen_file_stamps:
                     log.error("the old certificates stay in use", extra={"reason": str(error)})
-            self._seen = stamps
-        self._warn()
+            self._seen_file_stamps = stamps
+        self._warn_of_expiry()
 
-    def _successors(self) -> Contexts:
+    def _read_new_contexts(self) -> TlsContexts:
         contexts = read_contexts(files_of(self._config), self._uri)
         for setting, new in contexts.shown.items():
             old = self.contexts.shown[setting]
-            if (lapse := new.lapse(self._now_s)) and not old.lapse(self._now_s):
+            if (lapse := new.why_invalid(self._now_s)) and not old.why_invalid(self._now_s):
                 raise ConfigError(f"[node] {setting}: {new.file} {lapse}; {_REMEDIES[setting]}")
             if old.trusted and old.trusted.isdisjoint(new.vouching):
                 raise ConfigError(
@@ -117,10 +119,10 @@ class Certificates:
                 )
         return contexts
 
-    def _warn(self) -> None:
+    def _warn_of_expiry(self) -> None:
         now_s = self._now_s
         for setting, shown in self.contexts.shown.items():
-            left_s, lapse = shown.valid_until_s - now_s, shown.lapse(now_s)
+            left_s, lapse = shown.valid_until_s - now_s, shown.why_invalid(now_s)
             is_due = now_s - self._warned_at_s.get((setting, lapse), -math.inf) >= 86_400
             if is_due and (lapse or left_s < WARNING_S):
                 self._warned_at_s[setting, lapse] = now_s
@@ -131,7 +133,7 @@ class Certificates:
                     days = int(left_s // 86_400)
                     log.warning("the certificate expires soon", extra={"days": days, **facts})
 
-    def _stamps(self) -> list[object]:
+    def _file_stamps(self) -> list[object]:
         stamps: list[object] = []
         for path in filter(None, chain(*files_of(self._config).values())):
             with suppress(OSError):

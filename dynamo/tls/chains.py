@@ -45,12 +45,12 @@ def keys_of(certificates: Sequence[x509.Certificate]) -> frozenset[bytes]:
     return frozenset(one.public_key().public_bytes(*form) for one in certificates)
 
 
-def in_pem(certificates: Sequence[x509.Certificate]) -> str:
+def to_pem(certificates: Sequence[x509.Certificate]) -> str:
     """Some certificates as text, each once."""
     return "".join(one.public_bytes(Encoding.PEM).decode() for one in dict.fromkeys(certificates))
 
 
-def parsed(pem: str) -> list[x509.Certificate]:
+def parse_pem(pem: str) -> list[x509.Certificate]:
     """The certificates in a text; none if it is damaged."""
     try:
         return x509.load_pem_x509_certificates(pem.encode())
@@ -58,14 +58,14 @@ def parsed(pem: str) -> list[x509.Certificate]:
         return []
 
 
-def renewed(known_pem: str, offered_pem: str) -> str:
+def with_renewals(known_pem: str, offered_pem: str) -> str:
     """The known authorities, each replaced by its renewal if one is offered.
 
     A renewal has the same name and key, ends later, and was signed by one of these authorities. So
     it lets nobody issue certificates who could not before.
     """
-    known = parsed(known_pem)
-    signed = [new for new in parsed(offered_pem) if any(_has_issued(one, new) for one in known)]
+    known = parse_pem(known_pem)
+    signed = [new for new in parse_pem(offered_pem) if any(_has_issued(one, new) for one in known)]
 
     def latest(old: x509.Certificate) -> x509.Certificate:
         same = (new for new in signed if (new.subject, new.issuer) == (old.subject, old.issuer))
@@ -76,7 +76,7 @@ def renewed(known_pem: str, offered_pem: str) -> str:
         successors = [*map(latest, known)]
     except (ValueError, UnsupportedAlgorithm):  # a name or key that cannot be read
         return known_pem
-    return known_pem if successors == known else in_pem(successors)
+    return known_pem if successors == known else to_pem(successors)
 
 
 def is_issued_by(der: bytes, issuers_pem: str) -> bool:
@@ -85,7 +85,7 @@ def is_issued_by(der: bytes, issuers_pem: str) -> bool:
         shown = x509.load_der_x509_certificate(der)
     except ValueError:
         return False
-    return any(_has_issued(issuer, shown) for issuer in parsed(issuers_pem))
+    return any(_has_issued(issuer, shown) for issuer in parse_pem(issuers_pem))
 
 
 def _has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:

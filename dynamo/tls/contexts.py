@@ -21,7 +21,7 @@ _SEPARATE_FILES: Final = ("tls.crt", "tls.key", "ca.crt")
 """The names in a Kubernetes secret of cert-manager."""
 
 
-class Files(NamedTuple):
+class CertificateFiles(NamedTuple):
     """Where a certificate is. `key` may be the same file; only `certs_dir` has an `authority`."""
 
     certificate: Path
@@ -29,7 +29,7 @@ class Files(NamedTuple):
     authority: Path | None = None
 
 
-class Shown(NamedTuple):
+class PresentedCertificate(NamedTuple):
     """A certificate that the node presents.
 
     Attributes:
@@ -48,14 +48,14 @@ class Shown(NamedTuple):
     trusted: frozenset[bytes]
     issuers: str
 
-    def lapse(self, now_s: float) -> str:
+    def why_invalid(self, now_s: float) -> str:
         """Why it is refused at this time; "" if it is valid."""
         if now_s < self.valid_from_s:
             return "is not yet valid"
         return "has expired" if now_s >= self.valid_until_s else ""
 
 
-class Contexts(NamedTuple):
+class TlsContexts(NamedTuple):
     """The TLS contexts and certificate details that are built from the files.
 
     Attributes:
@@ -67,30 +67,30 @@ class Contexts(NamedTuple):
             authorities.
     """
 
-    shown: Mapping[str, Shown]
+    shown: Mapping[str, PresentedCertificate]
     for_clients: ssl.SSLContext
     for_peers: ssl.SSLContext | None = None
     to_peers: ssl.SSLContext | None = None
     of_regions: tuple[ssl.SSLContext, ...] = ()
 
 
-def files_of(config: NodeConfig) -> dict[str, Files]:
+def files_of(config: NodeConfig) -> dict[str, CertificateFiles]:
     """The files of a node, by the setting that names them. Clients are shown the last."""
     found = {}
     if config.certs_dir:
         home = Path(config.certs_dir)
-        found["certs_dir"] = Files(home / NODE_FILE, home / NODE_FILE, home / CA_FILE)
+        found["certs_dir"] = CertificateFiles(home / NODE_FILE, home / NODE_FILE, home / CA_FILE)
         with suppress(OSError):  # reading them says what is wrong
             if not (home / NODE_FILE).exists() and (home / _SEPARATE_FILES[0]).exists():
-                found["certs_dir"] = Files(*(home / name for name in _SEPARATE_FILES))
+                found["certs_dir"] = CertificateFiles(*(home / name for name in _SEPARATE_FILES))
     if config.http_cert:
-        found["http_cert"] = Files(
+        found["http_cert"] = CertificateFiles(
             Path(config.http_cert), Path(config.http_key or config.http_cert)
         )
     return found
 
 
-def read_contexts(named: Mapping[str, Files], uri: str) -> Contexts:
+def read_contexts(named: Mapping[str, CertificateFiles], uri: str) -> TlsContexts:
     """The contexts of the node with this name, from `files_of`.
 
     Raises:
@@ -100,16 +100,18 @@ def read_contexts(named: Mapping[str, Files], uri: str) -> Contexts:
     of_peers: tuple[ssl.SSLContext, ssl.SSLContext] | tuple[None, None] = None, None
     of_regions: tuple[ssl.SSLContext, ...] = ()
     for setting, files in named.items():
-        with _explained(setting, files):
+        with _explain_errors(setting, files):
             if files.authority:
-                of_peers = _of_peers(files, uri)
+                of_peers = _peer_contexts(files, uri)
                 of_regions = tuple(_mutual_context(files, is_server=one) for one in (False, True))
             for_clients = _context(ssl.PROTOCOL_TLS_SERVER, files, ssl.TLSVersion.TLSv1_2)
-            shown[setting] = _shown(files)
-    return Contexts(shown, for_clients, of_peers[0], of_peers[1], of_regions)
+            shown[setting] = _presented_certificate(files)
+    return TlsContexts(shown, for_clients, of_peers[0], of_peers[1], of_regions)
 
 
-def _context(side: ssl._SSLMethod, files: Files, version_min: ssl.TLSVersion) -> ssl.SSLContext:
+def _context(
+    side: ssl._SSLMethod, files: CertificateFiles, version_min: ssl.TLSVersion
+) -> ssl.SSLContext:
     context = ssl.SSLContext(side)
     context.minimum_version = version_min
     # Without a password, OpenSSL would ask for one on the terminal.
@@ -117,7 +119,7 @@ def _context(side: ssl._SSLMethod, files: Files, version_min: ssl.TLSVersion) ->
     return context
 
 
-def _mutual_context(files: Files, *, is_server: bool) -> ssl.SSLContext:
+def _mutual_context(files: CertificateFiles, *, is_server: bool) -> ssl.SSLContext:
     """A context for connections between nodes, which trusts no authority yet."""
     side = ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT
     context = _context(side, files, ssl.TLSVersion.TLSv1_3)
@@ -128,11 +130,11 @@ def _mutual_context(files: Files, *, is_server: bool) -> ssl.SSLContext:
     return context
 
 
-def _of_peers(files: Files, uri: str) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+def _peer_contexts(files: CertificateFiles, uri: str) -> tuple[ssl.SSLContext, ssl.SSLContext]:
     server, client = (_mutual_context(files, is_server=one) for one in (True, False))
     for context in (server, client):
         context.load_verify_locations(files.authority)
-    if (proven := uri_in(_shown_in_handshake(client, server))) != uri:
+    if (proven := uri_in(_presented_in_handshake(client, server))) != uri:
         raise ConfigError(
             f"[node] certs_dir: {files.certificate} is of {proven or 'no node'}, but this node is"
             f" {uri}; copy its own folder there. {RENEW}"
@@ -140,7 +142,7 @@ def _of_peers(files: Files, uri: str) -> tuple[ssl.SSLContext, ssl.SSLContext]:
     return server, client
 
 
-def _shown_in_handshake(client: ssl.SSLContext, server: ssl.SSLContext) -> Mapping[str, Any]:
+def _presented_in_handshake(client: ssl.SSLContext, server: ssl.SSLContext) -> Mapping[str, Any]:
     """The certificate of the server, after a handshake in memory.
 
     Raises:
@@ -154,20 +156,20 @@ def _shown_in_handshake(client: ssl.SSLContext, server: ssl.SSLContext) -> Mappi
     return asking.getpeercert() or {}
 
 
-def _shown(files: Files) -> Shown:
+def _presented_certificate(files: CertificateFiles) -> PresentedCertificate:
     from dynamo.tls import chains  # slow to import, and not needed without TLS
 
     trusted = chains.read_certificates(files.authority) if files.authority else []
     own = chains.read_certificates(files.certificate)
     chain = chains.chain_of([*own, *trusted])
     keys = chains.keys_of(chain), chains.keys_of(trusted)
-    return Shown(
-        files.certificate, *chains.validity_s(chain), *keys, chains.in_pem([*trusted, *own[1:]])
+    return PresentedCertificate(
+        files.certificate, *chains.validity_s(chain), *keys, chains.to_pem([*trusted, *own[1:]])
     )
 
 
 @contextmanager
-def _explained(setting: str, files: Files) -> Iterator[None]:
+def _explain_errors(setting: str, files: CertificateFiles) -> Iterator[None]:
     try:
         yield
     except (OSError, ValueError) as error:

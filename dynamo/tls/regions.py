@@ -66,7 +66,7 @@ def renewed_authority(card: Card, offered: str) -> str:
     """The authority of a card, with the renewals among some certificates in PEM."""
     from dynamo.tls import chains  # slow to import
 
-    renewed = chains.renewed(card.authority, offered[:AUTHORITY_CHARS_MAX])
+    renewed = chains.with_renewals(card.authority, offered[:AUTHORITY_CHARS_MAX])
     return renewed if len(renewed) <= AUTHORITY_CHARS_MAX else card.authority
 
 
@@ -75,5 +75,5 @@ def authority_until_s(authority: str) -> int | None:
     """When the last root certificate in some PEM expires, in Unix time; None if it has none."""
     from dynamo.tls import chains  # slow to import
 
-    roots = (one for one in chains.parsed(authority) if one.issuer == one.subject)
+    roots = (one for one in chains.parse_pem(authority) if one.issuer == one.subject)
     return max((int(one.not_valid_after_utc.timestamp()) for one in roots), default=None)

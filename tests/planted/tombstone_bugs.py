@@ -13,7 +13,7 @@ from dynamo.node.tombstones import rounds as tombstone_rounds
 from dynamo.node.tombstones.answers import TombstoneAnswers
 from dynamo.node.tombstones.rounds import ClockRounds, Round
 from dynamo.node.tombstones.watch import Watch
-from dynamo.rpc.transit import Transit
+from dynamo.rpc.transit import SendTimeEstimator
 from tests.planted.replacing import Wrong, replaced
 
 
@@ -41,7 +41,7 @@ def waits_once() -> Iterator[None]:
 @contextmanager
 def takes_messages_however_old() -> Iterator[None]:
     """Step 3: every message counts as sent when it came."""
-    with replaced(Transit, "sent_s", lambda _: lambda transit, came_s, stamp_ms: came_s):
+    with replaced(SendTimeEstimator, "sent_s", lambda _: lambda transit, came_s, stamp_ms: came_s):
         yield
 
 

@@ -115,7 +115,7 @@ def test_a_removed_node_that_has_not_heard_of_it_cannot_write_or_read_at_those_w
     is_old, is_write, error, monkeypatch
 ) -> None:
     if is_old:  # release 0.1.0 sends no standing, and names no version
-        monkeypatch.setattr("dynamo.rpc.handshake._with", lambda _standing: {})
+        monkeypatch.setattr("dynamo.rpc.handshake._standing_field", lambda _standing: {})
         monkeypatch.setattr("dynamo.rpc.handshake._program_in", lambda _extras: Program())
 
     async def scenario(world: World) -> None:

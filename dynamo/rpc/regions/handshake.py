@@ -18,7 +18,7 @@ from dynamo.core.regions.facts import RegionFacts
 from dynamo.core.regions.region_config import Name, RegionId
 from dynamo.errors import HandshakeRefused, ProtocolError
 from dynamo.rpc.frames import Body, frame
-from dynamo.rpc.handshake import Judgement, PeerProcess, parts_of
+from dynamo.rpc.handshake import HelloVerdict, PeerProcess, parts_of
 from dynamo.rpc.messages.base import PROTOCOL_VERSION
 
 # A dialler recognises a permanent refusal by these exact texts, which release 0.3.0 sends too.
@@ -92,7 +92,9 @@ class RegionGreeter:
         self._program = program
         self._unfit = unfit
         self._has_tls = has_tls
-        self._marks_said: dict[NodeId, int] = {}  # in the last hello, by the name dialled
+        self._rollback_counters_sent: dict[
+            NodeId, int
+        ] = {}  # in the last hello, by the name dialled
 
     def refusal(self, region: RegionId, node: str, name: str = "that region") -> str:
         """Why this node does not talk to a node of another region now; "" if it does."""
@@ -113,7 +115,7 @@ class RegionGreeter:
             return f"{node} was removed from {known.card.name}"
         return self._unfit()
 
-    def _judge(self, theirs: Greeting, proven: str | None) -> str:
+    def _check_greeting(self, theirs: Greeting, proven: str | None) -> str:
         region_config, marks, mine = self._facts.region_config, self._facts.marks, self._program()
         if refusal := self.refusal(theirs.region, theirs.node, theirs.name):
             return refusal
@@ -156,7 +158,7 @@ class RegionGreeter:
     def hello(self, wanted: NodeId) -> bytes:
         """The dialler's frame."""
         name, slot = wanted.split("/")
-        self._marks_said[wanted] = self._facts.marks.own
+        self._rollback_counters_sent[wanted] = self._facts.marks.own
         return self._frame(
             "region", self._facts.region_config.named(name) or RegionId(""), int(slot)
         )
@@ -170,18 +172,18 @@ class RegionGreeter:
         """
         _, rest = parts_of(body, "answer to a hello")
         if len(rest) > 1 and rest[0] is False:
-            raise self._refused(
+            raise self._refusal_error(
                 wanted, proven, "".join(filter(str.isprintable, str(rest[1])[:500]))
             )
         theirs = _greeting_in(rest, True)
         if theirs.region != self._facts.region_config.named(wanted.split("/")[0]):
             raise HandshakeRefused(f"another cluster listens at the address of {wanted}")
-        if refusal := self._judge(theirs, proven):
-            raise self._refused(wanted, proven, refusal)
+        if refusal := self._check_greeting(theirs, proven):
+            raise self._refusal_error(wanted, proven, refusal)
         self.answered[wanted] = theirs.region, theirs.node
         return PeerProcess(b"", theirs.node, Program(can=theirs.can, at=theirs.at))
 
-    def _refused(self, wanted: NodeId, proven: str | None, reason: str) -> HandshakeRefused:
+    def _refusal_error(self, wanted: NodeId, proven: str | None, reason: str) -> HandshakeRefused:
         """The error for a refused dial.
 
         Records a permanent refusal if it is provably the region's.
@@ -194,14 +196,16 @@ class RegionGreeter:
             _RESTORED.format(region_config.name),
         )
         # A starting node may not have heard the marks yet, and a newer mark may overtake a hello.
-        is_current = not self._unfit() and self._marks_said.get(wanted) == self._facts.marks.own
+        is_current = (
+            not self._unfit() and self._rollback_counters_sent.get(wanted) == self._facts.marks.own
+        )
         if is_for_good and is_current and (is_proven or not self._has_tls):
             self.expulsions[region] = reason
         return HandshakeRefused(reason)
 
     # -- the listener --
 
-    def judge(self, body: Body, proven: str | None) -> Judgement:
+    def judge(self, body: Body, proven: str | None) -> HelloVerdict:
         """Decide whether to accept a hello.
 
         Raises:
@@ -209,12 +213,12 @@ class RegionGreeter:
         """
         version, rest = parts_of(body, "hello")
         if version != PROTOCOL_VERSION:
-            return Judgement(None, f"{self.node_id} speaks protocol version {PROTOCOL_VERSION}")
+            return HelloVerdict(None, f"{self.node_id} speaks protocol version {PROTOCOL_VERSION}")
         theirs = _greeting_in(rest, "region")
-        if refusal := self._judge(theirs, proven):
-            return Judgement(None, refusal)
+        if refusal := self._check_greeting(theirs, proven):
+            return HelloVerdict(None, refusal)
         process = PeerProcess(b"", theirs.node, Program(can=theirs.can, at=theirs.at))
-        return Judgement(peer_name(theirs.region, theirs.node, theirs.slot), "", process=process)
+        return HelloVerdict(peer_name(theirs.region, theirs.node, theirs.slot), "", process=process)
 
     def last_start_of(self, node: NodeId) -> bytes:
         """Always empty: the starts of other regions' nodes are not tracked."""

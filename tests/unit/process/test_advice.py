@@ -7,7 +7,7 @@ import pytest
 from dynamo.config import with_safe_timeout
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_rules import DEFAULTS
-from dynamo.process.advice import about_settings, about_size
+from dynamo.process.advice import warnings_about_settings, warnings_about_size
 from dynamo.settings import load
 
 SAMPLES = Path(__file__).parents[3] / "config"
@@ -38,14 +38,14 @@ def loaded(tmp_path, text):
 )
 def test_a_doubtful_setting_gets_one_warning_that_names_it(tmp_path, text, setting):
     settings = loaded(tmp_path, text)
-    (sentence,) = about_settings(settings.cluster, settings.node)
+    (sentence,) = warnings_about_settings(settings.cluster, settings.node)
     assert setting in sentence
 
 
 @pytest.mark.parametrize("sample", ["node", "three-nodes/n1", "three-nodes/n3"])
 def test_the_samples_get_none(sample):
     settings = load(SAMPLES / f"{sample}.toml")
-    assert list(about_settings(settings.cluster, settings.node)) == []
+    assert list(warnings_about_settings(settings.cluster, settings.node)) == []
 
 
 @pytest.mark.parametrize(
@@ -66,4 +66,4 @@ def test_a_long_timeout_is_cut_and_the_fingerprint_stays(tmp_path, text, used_s,
 )
 def test_a_cluster_that_is_too_small_for_a_write_gets_a_warning(nodes, given, warnings):
     defaults = Properties.of({**DEFAULTS, **given}, rw_is_set=False)
-    assert len(list(about_size(nodes, defaults))) == warnings
+    assert len(list(warnings_about_size(nodes, defaults))) == warnings

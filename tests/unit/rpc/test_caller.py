@@ -68,16 +68,16 @@ def reply(call_id: int) -> bytes:
 async def test_a_caller_sends_a_hello_and_waits_for_the_welcome() -> None:
     caller, transport, _ = dialled()
     assert transport.writes == [hello(identity(N1), N2)]
-    assert not caller.welcomed.done()
+    assert not caller.handshake_done.done()
     caller.data_received(welcome(identity(N2)))
-    assert caller.welcomed.result() is None
+    assert caller.handshake_done.result() is None
     caller.abort()
 
 
 async def test_a_refusal_is_reported_and_ends_the_connection() -> None:
     caller, transport, _ = dialled()
     caller.data_received(refuse("n2 is of cluster 'books', n1 of 'films'"))
-    error = caller.welcomed.result()
+    error = caller.handshake_done.result()
     assert isinstance(error, HandshakeRefused)
     assert str(error) == "n2 is of cluster 'books', n1 of 'films'"
     assert transport.is_closing()
@@ -86,7 +86,7 @@ async def test_a_refusal_is_reported_and_ends_the_connection() -> None:
 async def test_nothing_after_a_refusal_is_read() -> None:
     caller, _, owner = dialled()
     caller.data_received(refuse("no") + frame(b"\x05"))
-    assert isinstance(caller.welcomed.result(), HandshakeRefused)
+    assert isinstance(caller.handshake_done.result(), HandshakeRefused)
     assert owner.protocol_errors == 0
 
 
@@ -103,7 +103,7 @@ async def test_a_connection_given_up_before_it_is_made_ends_when_it_is() -> None
 async def test_a_malformed_welcome_ends_the_connection(answer: bytes) -> None:
     caller, transport, owner = dialled()
     caller.data_received(answer)
-    error = caller.welcomed.result()
+    error = caller.handshake_done.result()
     assert isinstance(error, PeerUnreachable)
     assert transport.is_closing()
     assert owner.protocol_errors == 1
@@ -113,7 +113,7 @@ async def test_a_connection_that_ends_in_the_handshake_is_reported() -> None:
     caller, transport, _ = dialled()
     caller.eof_received()
     await tick()
-    assert isinstance(caller.welcomed.result(), PeerUnreachable)
+    assert isinstance(caller.handshake_done.result(), PeerUnreachable)
     assert transport.is_closing()
 
 
@@ -124,7 +124,7 @@ async def test_a_late_welcome_is_refused(monkeypatch: pytest.MonkeyPatch) -> Non
     with monkeypatch.context() as patch:
         patch.setattr(loop, "time", lambda: later_s)
         caller.data_received(welcome(identity(N2)))
-    error = caller.welcomed.result()
+    error = caller.handshake_done.result()
     assert isinstance(error, PeerUnreachable)
     assert transport.is_closing()
 

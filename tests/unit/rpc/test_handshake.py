@@ -15,7 +15,7 @@ from dynamo.core.ids import Address, NodeId
 from dynamo.errors import HandshakeRefused, ProtocolError
 from dynamo.rpc.handshake import (
     HELLO_BYTES_MAX,
-    Judgement,
+    HelloVerdict,
     PeerProcess,
     check_answer,
     hello,
@@ -32,7 +32,7 @@ FIRST_N1 = PeerProcess(b"the diskfirst___", "n1:9098")
 
 
 def test_a_node_of_the_cluster_is_accepted() -> None:
-    assert judge(ME, hello(identity(N1), N2)[4:]) == Judgement(N1, "", process=FIRST_N1)
+    assert judge(ME, hello(identity(N1), N2)[4:]) == HelloVerdict(N1, "", process=FIRST_N1)
     assert check_answer(identity(N1), welcome(ME)[4:], N2) == PeerProcess(
         b"the diskfirst___", "n2:9098"
     )
@@ -59,7 +59,7 @@ def test_only_the_first_release_may_leave_out_its_standing(with_tls, program):
 )
 def test_both_sides_get_the_same_reason_for_a_refusal(body, incompatible) -> None:
     judgement = judge(ME, body)
-    assert judgement == Judgement(N1, judgement.refusal, incompatible)
+    assert judgement == HelloVerdict(N1, judgement.refusal, incompatible)
     assert "n1" in judgement.refusal
     assert "n2" in judgement.refusal
     with pytest.raises(HandshakeRefused) as refused:
@@ -95,7 +95,7 @@ def test_a_refusal_for_bucket_types_names_the_settings_and_shows_no_hashes() -> 
 
 def test_a_later_version_may_add_parts_at_the_end() -> None:
     longer = [*msgpack.unpackb(hello(identity(N1), N2)[4:]), {"zone": "a"}]
-    assert judge(ME, msgpack.packb(longer)) == Judgement(N1, "", process=FIRST_N1)
+    assert judge(ME, msgpack.packb(longer)) == HelloVerdict(N1, "", process=FIRST_N1)
     answer = [*msgpack.unpackb(welcome(ME)[4:]), {"more": 1}]
     assert check_answer(identity(N1), msgpack.packb(answer), N2) == PeerProcess(
         b"the diskfirst___", "n2:9098"

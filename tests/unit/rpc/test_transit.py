@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.rpc.transit import DRIFT_MAX, WINDOW_S, Transit
+from dynamo.rpc.transit import DRIFT_MAX, WINDOW_S, SendTimeEstimator
 
 HELLO_READ_S = 1000.0
 
@@ -12,17 +12,17 @@ delays_s = st.floats(0, 100)
 
 
 def test_a_request_as_fast_as_its_hello_was_sent_when_it_came() -> None:
-    transit = Transit(HELLO_READ_S)
+    transit = SendTimeEstimator(HELLO_READ_S)
     assert transit.sent_s(HELLO_READ_S + 5.0, 5000) == pytest.approx(HELLO_READ_S + 5.0)
 
 
 def test_the_age_of_a_delayed_request_is_known() -> None:
-    transit = Transit(HELLO_READ_S)
+    transit = SendTimeEstimator(HELLO_READ_S)
     assert transit.sent_s(HELLO_READ_S + 9.0, 5000) == pytest.approx(HELLO_READ_S + 5.0)
 
 
 def test_a_request_faster_than_the_hello_corrects_the_estimate() -> None:
-    transit = Transit(HELLO_READ_S)
+    transit = SendTimeEstimator(HELLO_READ_S)
     # The hello took 0.8 s longer than this one.
     assert transit.sent_s(HELLO_READ_S + 4.2, 5000) == pytest.approx(HELLO_READ_S + 4.2)
     assert transit.sent_s(HELLO_READ_S + 9.2, 5000) == pytest.approx(HELLO_READ_S + 4.2)
@@ -32,7 +32,7 @@ def test_a_request_faster_than_the_hello_corrects_the_estimate() -> None:
 def test_without_drift_a_request_looks_younger_by_no_more_than_its_hello_took(
     hello_s: float, delays: list[float]
 ) -> None:
-    transit = Transit(HELLO_READ_S)
+    transit = SendTimeEstimator(HELLO_READ_S)
     left_s = HELLO_READ_S - hello_s
     came_s = HELLO_READ_S
     # Bytes of one stream arrive in order.
@@ -48,7 +48,7 @@ def test_without_drift_a_request_looks_younger_by_no_more_than_its_hello_took(
 
 @pytest.mark.parametrize("drift", [0.0002, -0.0002])
 def test_drifting_clocks_make_no_request_look_old(drift: float) -> None:
-    transit = Transit(HELLO_READ_S)
+    transit = SendTimeEstimator(HELLO_READ_S)
     day_s = 86_400
     for second in range(0, day_s, 2):
         sender_ms = int(second * (1 - drift) * 1000)
@@ -60,7 +60,7 @@ def test_drifting_clocks_make_no_request_look_old(drift: float) -> None:
 
 
 def test_requests_on_a_link_that_has_become_slow_stay_old() -> None:
-    transit = Transit(HELLO_READ_S)
+    transit = SendTimeEstimator(HELLO_READ_S)
     for second in range(100):
         came_s = HELLO_READ_S + second + 5.0
         age_s = came_s - transit.sent_s(came_s, second * 1000)

@@ -15,7 +15,7 @@ from dynamo.cli import main
 from dynamo.config import NodeConfig
 from dynamo.core.metrics import named
 from dynamo.errors import ConfigError
-from dynamo.process.advice import about_open_ports
+from dynamo.process.advice import warnings_about_open_ports
 from dynamo.settings import load
 from dynamo.tls.authority import CA_LIFE, NODE_LIFE
 from tests.unit.http.nodes import running
@@ -92,7 +92,7 @@ def test_unusable_new_files_leave_the_old_certificate_in_use_until_good_ones_com
             (issued(tmp_path / "other", "n1") / "node.pem").replace(file)
         case "its folder":
             shutil.copytree(issued(tmp_path / "other", "n1"), file.parent, dirs_exist_ok=True)
-    certificates.look()
+    certificates.reload_if_changed()
     metrics = named(certificates.metrics())
     assert certificates.contexts is before
     assert (
@@ -100,7 +100,7 @@ def test_unusable_new_files_leave_the_old_certificate_in_use_until_good_ones_com
         round(metrics["certificate_expires_seconds"] / 86400),
     ) == (1, 10)
     issued(tmp_path / "certs", "n1")
-    certificates.look()
+    certificates.reload_if_changed()
     metrics = named(certificates.metrics())
     assert (
         metrics["certificate_files_refused"],
@@ -138,10 +138,10 @@ def test_an_authority_is_changed_without_a_restart_if_it_is_trusted_first(tmp_pa
     folder, new = issued(tmp_path / "old", "n1", days_ago=700), issued(tmp_path / "new", "n1")
     certificates = loaded(folder)
     (folder / "ca.pem").write_text((new / "ca.pem").read_text() + (folder / "ca.pem").read_text())
-    certificates.look()
+    certificates.reload_if_changed()
     assert days_left(certificates) == 100
     shutil.copytree(new, folder, dirs_exist_ok=True)
-    certificates.look()
+    certificates.reload_if_changed()
     assert days_left(certificates) == 800
 
 
@@ -157,8 +157,8 @@ def test_the_certificate_for_clients_is_watched_and_not_replaced_by_an_expired_o
     public = issued(tmp_path / "public", "www", days_ago=798) / "node.pem"
     certificates = loaded(issued(tmp_path / "certs", "n1"), http_cert=str(public))
     issued(tmp_path / "public", "www", days_ago=801)
-    certificates.look()
-    assert (days_left(certificates), certificates.lapse()) == (2, "")
+    certificates.reload_if_changed()
+    assert (days_left(certificates), certificates.why_invalid()) == (2, "")
     assert [(one.levelname, getattr(one, "file", None)) for one in caplog.records] == [
         ("ERROR", None),
         ("WARNING", public),
@@ -170,9 +170,9 @@ def test_a_node_starts_with_an_expired_certificate_for_clients_and_renews_its_ow
     certificates = loaded(issued(tmp_path / "certs", "n1"), http_cert=str(public))
     before = certificates.contexts
     issued(tmp_path / "certs", "n1")
-    certificates.look()
+    certificates.reload_if_changed()
     assert certificates.contexts is not before
-    assert "http_cert" in certificates.lapse()
+    assert "http_cert" in certificates.why_invalid()
 
 
 def test_key_and_certificate_may_be_in_separate_files_and_a_new_key_is_noticed(tmp_path):
@@ -187,10 +187,10 @@ def test_key_and_certificate_may_be_in_separate_files_and_a_new_key_is_noticed(t
     files = {"http_cert": str(tmp_path / "tls.crt"), "http_key": str(tmp_path / "tls.key")}
     certificates = loaded(tmp_path, "n1", **files)
     write_secret(0, ["tls.key"])
-    certificates.look()
+    certificates.reload_if_changed()
     assert named(certificates.metrics())["certificate_files_refused"] == 1
     write_secret(0, ["tls.key", "tls.crt"])
-    certificates.look()
+    certificates.reload_if_changed()
     assert days_left(certificates) == 800
 
 
@@ -204,7 +204,7 @@ async def test_a_node_is_not_ready_from_the_expiry_of_its_certificate_until_the_
         ahead_s = 2 * 86400
         assert "expired" in admin.why_not_ready()
         issued(tmp_path, "n1")
-        certificates.look()
+        certificates.reload_if_changed()
         assert not admin.why_not_ready()
 
 
@@ -256,5 +256,7 @@ async def test_the_port_for_clients_takes_tls_and_plain_connections(tmp_path, ca
     ],
 )
 def test_each_port_that_is_open_to_other_machines_is_named(settings, open_ports):
-    said = " ".join(about_open_ports(NodeConfig(node_id="n1", data_dir=Path("x"), **settings)))
+    said = " ".join(
+        warnings_about_open_ports(NodeConfig(node_id="n1", data_dir=Path("x"), **settings))
+    )
     assert [port for port in (8098, 9098) if f":{port} " in said] == open_ports
