@@ -22,7 +22,7 @@ from dynamo import variables
 from dynamo.api.api import Api
 from dynamo.config import NodeConfig
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, NodeId
-from dynamo.core.users.passwords import GENERATED_BYTES, generated
+from dynamo.core.users.passwords import GENERATED_BYTES, generate_password
 from dynamo.errors import DynamoError, NodeRemoved, StartupError
 from dynamo.http.server.server import HttpServer
 from dynamo.local.processes import REMOVED_STATUS, MachineProcess, configs_of, require_all_run
@@ -334,7 +334,7 @@ async def _node(
 
 
 def _new_local_password(directory: Path) -> str:
-    password = generated(secrets.token_bytes(GENERATED_BYTES))
+    password = generate_password(secrets.token_bytes(GENERATED_BYTES))
     try:
         write_local_admin(directory, password)
     except OSError as error:  # a full disk must not keep the node from serving reads

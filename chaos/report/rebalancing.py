@@ -14,7 +14,7 @@ from chaos.model.findings import Table
 from chaos.report.style import FAIL, INK, OK, Chart, KeyLine, beside, panel, rules, sheet
 from dynamo.core.cluster.placement import Replicas
 from dynamo.core.ids import NodeId
-from dynamo.core.moves.dealing import MemberLoad, deal
+from dynamo.core.moves.dealing import MemberLoad, assign_partitions
 
 PARTITIONS: Final = 256
 REPLICAS: Final = 3
@@ -55,7 +55,7 @@ def moved(size: int) -> dict[str, Moved]:
 
 
 def _dealt(now: Sequence[Replicas], nodes: Sequence[NodeId]) -> list[Replicas]:
-    return deal(now, dict.fromkeys(nodes, MemberLoad()), REPLICAS)
+    return assign_partitions(now, dict.fromkeys(nodes, MemberLoad()), REPLICAS)
 
 
 def _modulo(nodes: Sequence[NodeId]) -> list[Replicas]:

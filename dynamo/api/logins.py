@@ -20,7 +20,7 @@ from dynamo.config import Logins as Mode
 from dynamo.core.metrics import Count, Metric
 from dynamo.core.users.channels import ALL_CHANNELS, NO_CHANNELS, ChannelGrants
 from dynamo.core.users.permissions import Permission, Scope, scope_in_words
-from dynamo.core.users.rates import Rates
+from dynamo.core.users.rates import RateLimiter
 from dynamo.core.users.registry import LOCAL_ADMIN, User, UserRegistry
 from dynamo.errors import (
     AccessRefused,
@@ -92,8 +92,8 @@ class Logins:
         self._passwords = passwords
         self._local_password = local_password
         self._clock_s = asyncio.get_running_loop().time
-        self._requests = Rates(1.0)
-        self._log_rates = Rates(LOG_PAUSE_S)
+        self._requests = RateLimiter(1.0)
+        self._log_rates = RateLimiter(LOG_PAUSE_S)
         self._refusal_counts = Counter[type[AccessRefused]]()
 
     def metrics(self) -> Sequence[Metric]:
@@ -205,7 +205,9 @@ class Logins:
         if not self.is_required or (credentials and credentials.user == LOCAL_ADMIN):
             return asked
         user = credentials and self._recognised_user(credentials)
-        return tuple(permission for permission in asked if user and user.may(permission, scope))
+        return tuple(
+            permission for permission in asked if user and user.has_permission(permission, scope)
+        )
 
     def channels(self, credentials: LoginCredentials | None) -> ChannelGrants:
         """The channels that a caller whose login was checked may use."""
@@ -288,7 +290,7 @@ class Logins:
     def _authorize(self, user: User, needs: Sequence[Permission], scope: Scope, keys: int) -> None:
         name = user.info.name
         for permission in needs:
-            if not user.may(permission, scope):
+            if not user.has_permission(permission, scope):
                 raise PermissionDenied(
                     f"Permission denied: User '{name}' does not have '{permission}' on"
                     f" {scope_in_words(scope)}"

@@ -15,7 +15,7 @@ from hmac import compare_digest
 from typing import Final, TypeVar
 
 from dynamo.core.users.passwords import hash_chosen, hash_generated, salt_of
-from dynamo.core.users.rates import Rates
+from dynamo.core.users.rates import RateLimiter
 from dynamo.errors import Overloaded, TooManyRequests
 
 ATTEMPTS_MAX: Final = 5
@@ -36,7 +36,7 @@ class PasswordChecks:
 
     def __init__(self, secret_bytes: Callable[[int], bytes]) -> None:
         self._secret_bytes = secret_bytes
-        self._attempts = Rates(ATTEMPTS_S)
+        self._attempts = RateLimiter(ATTEMPTS_S)
         self._recognised_hashes: dict[
             bytes, bytes
         ] = {}  # stored hash -> fast keyed hash of the password

@@ -11,7 +11,7 @@ from dynamo.core.users.grant_warnings import warnings_about
 from dynamo.core.users.passwords import (
     GENERATED_BYTES,
     SALT_BYTES,
-    generated,
+    generate_password,
     hash_generated,
     is_generated,
 )
@@ -64,7 +64,7 @@ class UserAdmin:
     async def _new_password(self, change: UserChange) -> tuple[str | None, bytes]:
         """The password if it is generated, and its stored form."""
         if change.password is None:
-            password = generated(self._secret_bytes(GENERATED_BYTES))
+            password = generate_password(self._secret_bytes(GENERATED_BYTES))
             return password, hash_generated(password.encode())
         if change.generate_password:
             raise BadRequest("give either password or generate_password")

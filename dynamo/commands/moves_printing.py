@@ -7,7 +7,7 @@ from rich.filesize import decimal
 
 from dynamo.commands.printing import printable, table_of
 from dynamo.core.moves.report import MoveStatus, NodeShare, Preview, State
-from dynamo.core.reports.wording import duration, grouped
+from dynamo.core.reports.wording import duration, group_by_machine
 from dynamo.terminal.console import plain_console
 
 _PARTITIONS_SHOWN_MAX: Final = 12
@@ -74,7 +74,7 @@ def _print(headline: str, nodes: Sequence[NodeShare], notes: list[tuple[str, str
     sizes = ("replicas now", "replicas after", "data after", "free space")
     has_machines = any(node.machine for node in nodes)
     table = table_of("node", *["machine"] * has_machines, "state", "zone", "weight", *sizes)
-    for node in grouped(nodes):
+    for node in group_by_machine(nodes):
         numbers = map(str, (node.weight, node.copies_now, node.copies_then))
         room = "?" if node.room_bytes is None else decimal(node.room_bytes)
         names = (

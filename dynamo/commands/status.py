@@ -17,7 +17,7 @@ from dynamo.core.reports.evidence import Tone
 from dynamo.core.reports.members import Member, Members
 from dynamo.core.reports.verdict import Health
 from dynamo.core.reports.vitals import NodeHealth, Vitals
-from dynamo.core.reports.wording import grouped, listed, many
+from dynamo.core.reports.wording import group_by_machine, listed, many
 from dynamo.errors import ConfigError, DynamoError
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import FiniteRange, asks_nodes
@@ -153,7 +153,7 @@ def _print(seen: _StatusReports) -> None:
     console.print(f"cluster {members.cluster}, {counts}, level {level}, seen from {members.node}")
     nodes = {} if health is None else {one.node: one for one in health.nodes}
     table = table_of("node", *["machine"] * has_machines, *_COLUMNS, "HTTP", "peer address")
-    for member in grouped(members.present):
+    for member in group_by_machine(members.present):
         one = nodes.get(member.node)
         cells = (
             *[member.machine or member.node] * has_machines,

@@ -26,7 +26,7 @@ from dynamo.core.siblings import Context
 _CHECKSUM_BYTES: Final = 2
 
 
-def of_region(drawn: bytes, region: str) -> Actor:
+def actor_of_region(drawn: bytes, region: str) -> Actor:
     """An actor of a region: the random bytes, with their end replaced by the checksum."""
     start = drawn[:-_CHECKSUM_BYTES]
     return Actor(start + blake2s(start + region.encode(), digest_size=_CHECKSUM_BYTES).digest())
@@ -45,9 +45,9 @@ class Minter:
         Args:
             draw: returns `ACTOR_BYTES` random bytes.
         """
-        self._draw = draw
+        self._draw_actor = draw
         self.actor = Actor(b"")
-        self._minted = 0
+        self._minted_count = 0
         self._region = ""
         self.renew()
 
@@ -62,8 +62,8 @@ class Minter:
 
         A write that then fails leaves a harmless gap.
         """
-        floor = self._minted
-        self._minted = floor + 1
+        floor = self._minted_count
+        self._minted_count = floor + 1
         return self.actor, floor
 
     def has_minted(self, context: Context) -> bool:
@@ -72,11 +72,11 @@ class Minter:
         If not, a client made them up. A write minted without a copy of the key could get a dot that
         such a context covers, and count as replaced.
         """
-        return context.get(self.actor, 0) <= self._minted
+        return context.get(self.actor, 0) <= self._minted_count
 
     def renew(self) -> None:
         """Draw a new actor. Needed when a state with dots of the current one may be lost."""
-        drawn = self._draw()
+        drawn = self._draw_actor()
         assert len(drawn) == ACTOR_BYTES, drawn
-        self.actor = of_region(drawn, self._region) if self._region else Actor(drawn)
-        self._minted = 0
+        self.actor = actor_of_region(drawn, self._region) if self._region else Actor(drawn)
+        self._minted_count = 0

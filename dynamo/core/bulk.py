@@ -56,7 +56,7 @@ class Item(Struct, omit_defaults=True, forbid_unknown_fields=True, gc=False):
 
     def name(self) -> bytes:
         """The key. Raises `BadRequest` unless exactly one of its two fields is given."""
-        return _either("key", self.key, self.key_base64)
+        return _text_or_base64("key", self.key, self.key_base64)
 
 
 class DeleteItem(Item):
@@ -172,7 +172,7 @@ def value_of(given: BulkSibling | ValueItem, modified_at_ms: int = 0) -> Value:
     if content_type is None:
         content_type = BINARY_TYPE if given.value is None else TEXT_TYPE
     return Value(
-        body=_either("value", given.value, given.value_base64),
+        body=_text_or_base64("value", given.value, given.value_base64),
         content_type=content_type,
         content_encoding=given.content_encoding,
         meta=tuple((name.lower(), text) for name, text in given.meta.items()) if given.meta else (),
@@ -229,15 +229,15 @@ def _entries_text(value: Value) -> str:
     return "".join(map("".join, entries)) + "%XX" * sum(map(len, map(b"".join, value.links)))
 
 
-def _either(field: str, text: str | None, binary: bytes | None) -> bytes:
+def _text_or_base64(field: str, text: str | None, binary: bytes | None) -> bytes:
     if binary is None and text is not None:
-        return _bytes(text)
+        return _to_bytes(text)
     if text is None and binary is not None:
         return binary
     raise BadRequest(f"give either {field} or {field}_base64")
 
 
-def _bytes(text: str) -> bytes:
+def _to_bytes(text: str) -> bytes:
     try:
         return text.encode("utf-8", "surrogateescape")
     except UnicodeEncodeError:
@@ -250,7 +250,7 @@ def _link_texts(link: Link) -> tuple[str, str, str]:
 
 
 def _link_names(link: tuple[str, str, str]) -> Link:
-    bucket, key, tag = map(_bytes, link)
+    bucket, key, tag = map(_to_bytes, link)
     return bucket, key, tag
 
 

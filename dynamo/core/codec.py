@@ -105,7 +105,7 @@ _decode_plain_long: Callable[[bytes], _Head] = msgspec.msgpack.Decoder(
 ).decode
 
 
-class _Indexed(msgspec.Struct, array_like=True, gc=False):
+class _IndexedHead(msgspec.Struct, array_like=True, gc=False):
     """The beginning of a head, of which only the index entries are decoded."""
 
     content_type: msgspec.Raw
@@ -115,7 +115,7 @@ class _Indexed(msgspec.Struct, array_like=True, gc=False):
     indexes: Annotated[list[tuple[str, str]], msgspec.Meta(max_length=VALUE_ENTRIES_MAX)]
 
 
-_decode_indexed = msgspec.msgpack.Decoder(_Indexed).decode
+_decode_indexed = msgspec.msgpack.Decoder(_IndexedHead).decode
 _STAMPED_HEAD = re.compile(
     rb"\x99\xa0\xa0\x90\x90\x90"  # no content type, encoding or entries
     rb"\xcf\0\0.{6}(?:\xc0|\xcf\0\0(.{6}))"  # the write time, and the expiry if there is one
@@ -271,7 +271,7 @@ def supersedes(newer: bytes, held: bytes) -> bool:
     return is_ahead and at == len(newer) and _length_at(newer) == (clock_bytes,)
 
 
-def is_lone(encoded: bytes) -> bool:
+def has_one_sibling(encoded: bytes) -> bool:
     """Whether encoded siblings have one actor and one value, as most have."""
     if len(encoded) < _LONE_BYTES:
         return False

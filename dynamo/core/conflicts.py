@@ -31,7 +31,7 @@ from dynamo.core.codec import (
     decode_siblings,
     decode_value,
     encode_value,
-    is_lone,
+    has_one_sibling,
 )
 from dynamo.core.datatypes.join import holds_datatype
 from dynamo.core.deaths import is_dead
@@ -137,7 +137,7 @@ def liveness(encoded: bytes, conflicts: Conflicts, now_ms: int) -> Liveness:
     """
     if is_dead(encoded, now_ms):
         return Liveness.DEAD
-    if is_lone(encoded):
+    if has_one_sibling(encoded):
         return Liveness.LIVE
     clock = decode_clock(clock_of(encoded))
     values = sum(counter - gone for counter, gone in clock.entries.values())

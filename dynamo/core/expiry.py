@@ -21,7 +21,7 @@ from typing import Final
 from dynamo.core.codec import decode_value, is_of_level_2, stamp_of
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
 from dynamo.core.siblings import Context, Encoded, Siblings
-from dynamo.core.stamps import counting
+from dynamo.core.stamps import winning_stamps
 from dynamo.core.values import Value
 from dynamo.errors import CodecError
 
@@ -41,7 +41,7 @@ def values_of(state: Siblings) -> list[tuple[Dot, Value]]:
     """
     values: list[tuple[Dot, Value]] = []
     touched: dict[Dot, int] = {}
-    for dot, encoded in _counting(state.dots()):
+    for dot, encoded in _not_outranked(state.dots()):
         value = decode_value(encoded)
         if not value.is_touch:
             values.append((dot, value))
@@ -51,18 +51,19 @@ def values_of(state: Siblings) -> list[tuple[Dot, Value]]:
     if not touched:
         return values
     return [
-        (dot, _until(value, touched[dot]) if dot in touched else value) for dot, value in values
+        (dot, _with_expiry(value, touched[dot]) if dot in touched else value)
+        for dot, value in values
     ]
 
 
-def _counting(siblings: list[tuple[Dot, Encoded]]) -> list[tuple[Dot, Encoded]]:
+def _not_outranked(siblings: list[tuple[Dot, Encoded]]) -> list[tuple[Dot, Encoded]]:
     if len(siblings) < 2:
         return siblings
     stamps = [stamp_of(value) for _, value in siblings]
-    return [*compress(siblings, map(counting(stamps).__contains__, stamps))]
+    return [*compress(siblings, map(winning_stamps(stamps).__contains__, stamps))]
 
 
-def _until(value: Value, at_ms: int) -> Value:
+def _with_expiry(value: Value, at_ms: int) -> Value:
     return replace(value, expires_at_ms=None if at_ms >= NEVER_MS else at_ms)
 
 

@@ -100,7 +100,7 @@ class Generations:
     def apply(self, fact: Fact) -> Fact:
         """Apply a newer fact, and return the generation now in force. Raises `CodecError`."""
         heard = decode_generation(fact)
-        self.known[heard.bucket] = current = max(heard, self._first(heard.bucket))
+        self.known[heard.bucket] = current = max(heard, self._first_generation(heard.bucket))
         return current.to_fact()
 
     def stored(self, fact: Fact) -> None:
@@ -114,7 +114,7 @@ class Generations:
 
     def of(self, bucket: bytes) -> Generation:
         """The current generation of a bucket."""
-        return self.known.get(bucket) or self._first(bucket)
+        return self.known.get(bucket) or self._first_generation(bucket)
 
     def after(self, generation: Generation) -> Generation:
         """The generation that follows another.
@@ -136,7 +136,7 @@ class Generations:
 
     # -- eras ------------------------------------------------------------------------------------
 
-    def _first(self, bucket: bytes) -> Generation:
+    def _first_generation(self, bucket: bytes) -> Generation:
         shares = self._regions.region_config.entries.values()
         era = max((one.era for one in shares if bucket.startswith(one.prefix)), default=0)
         return Generation(bucket, era, 0)
@@ -149,7 +149,7 @@ class Generations:
     def restarts(self) -> Iterator[Fact]:
         """The facts that end the generations of past eras."""
         for known in [*self.known.values()]:
-            if (first := self._first(known.bucket)) > known:
+            if (first := self._first_generation(known.bucket)) > known:
                 yield first.to_fact()
 
     # -- keys ------------------------------------------------------------------------------------

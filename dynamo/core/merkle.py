@@ -185,12 +185,12 @@ class Descent:
         """Process both sides' digests of the nodes in `asked`."""
         parents: list[tuple[int, int, int]] = []
         if not self._parents:
-            self._judge(parents, ROOT, ours[0], theirs[0])
+            self._compare_node(parents, ROOT, ours[0], theirs[0])
         for (node, our, their), our_left, their_left in zip(
             self._parents, ours, theirs, strict=False
         ):
-            self._judge(parents, 2 * node, our_left, their_left)
-            self._judge(parents, 2 * node + 1, our ^ our_left, their ^ their_left)
+            self._compare_node(parents, 2 * node, our_left, their_left)
+            self._compare_node(parents, 2 * node + 1, our ^ our_left, their ^ their_left)
         if len(parents) > self._breadth_max:
             start = self._turn % len(parents)
             self._turn >>= 1  # a different start on every level
@@ -198,7 +198,7 @@ class Descent:
         self._parents = parents
         self.asked = [2 * node for node, _, _ in parents]
 
-    def _judge(
+    def _compare_node(
         self, parents: list[tuple[int, int, int]], node: int, ours: int, theirs: int
     ) -> None:
         if ours == theirs:

@@ -174,71 +174,71 @@ def decode_receipt(text: str) -> Receipt:
     if len(text) > RECEIPT_CHARS_MAX:
         raise CodecError(f"a receipt of {len(text)} characters, at most {RECEIPT_CHARS_MAX}")
     try:
-        said = _fields(json.loads(text))
+        said = _parse_fields(json.loads(text))
     except (ValueError, RecursionError) as error:
         raise CodecError(f"a receipt is not JSON: {error!s:.80}") from error
-    return Receipt(read=_account(said.get("read")), write=_account(said.get("write")))
+    return Receipt(read=_parse_account(said.get("read")), write=_parse_account(said.get("write")))
 
 
-def _account(said: object) -> Account | None:
+def _parse_account(said: object) -> Account | None:
     if said is None:
         return None
-    fields = _fields(said)
+    fields = _parse_fields(said)
     return Account(
-        coordinator=_node(fields.get("coordinator")),
-        version=_text(fields.get("version"), _VERSION_CHARS_MAX),
-        met_ms=_ms(fields.get("met_ms")),
-        took_ms=_ms(fields.get("took_ms")),
-        replicas=_answers(fields.get("replicas")),
-        repairs=_answers(fields.get("repairs")),
-        hints=_answers(fields.get("hints")),
+        coordinator=_parse_node(fields.get("coordinator")),
+        version=_parse_text(fields.get("version"), _VERSION_CHARS_MAX),
+        met_ms=_parse_ms(fields.get("met_ms")),
+        took_ms=_parse_ms(fields.get("took_ms")),
+        replicas=_parse_answers(fields.get("replicas")),
+        repairs=_parse_answers(fields.get("repairs")),
+        hints=_parse_answers(fields.get("hints")),
         forwarded_by=_node_or_none(fields.get("forwarded_by")),
-        hop_ms=_ms(fields.get("hop_ms")),
+        hop_ms=_parse_ms(fields.get("hop_ms")),
         term=term if type(term := fields.get("term")) is int else None,
     )
 
 
-def _answers(said: object) -> tuple[ReplicaAnswer, ...]:
+def _parse_answers(said: object) -> tuple[ReplicaAnswer, ...]:
     if said is None:
         return ()
     if not isinstance(said, list) or len(said) > _ANSWERS_MAX:
         raise CodecError(f"the answers in a receipt are a list of at most {_ANSWERS_MAX}")
-    return tuple(_answer(_fields(entry)) for entry in cast("Iterable[object]", said))
+    return tuple(_parse_answer(_parse_fields(entry)) for entry in cast("Iterable[object]", said))
 
 
-def _answer(fields: dict[str, object]) -> ReplicaAnswer:
+def _parse_answer(fields: dict[str, object]) -> ReplicaAnswer:
     try:
-        outcome = Outcome(_text(fields.get("answer"), REASON_CHARS_MAX))
+        outcome = Outcome(_parse_text(fields.get("answer"), REASON_CHARS_MAX))
     except ValueError as error:
         raise CodecError(f"an unknown answer in a receipt: {error}") from error
     return ReplicaAnswer(
-        node=_node(fields.get("node")),
+        node=_parse_node(fields.get("node")),
         outcome=outcome,
         stands_in_for=_node_or_none(fields.get("stands_in_for")),
-        version=_text(fields.get("version"), _VERSION_CHARS_MAX),
-        reason=_text(fields.get("reason"), REASON_CHARS_MAX),
-        took_ms=_ms(fields.get("ms")),
-        asked_ms=_ms(fields.get("asked_ms")),
+        version=_parse_text(fields.get("version"), _VERSION_CHARS_MAX),
+        reason=_parse_text(fields.get("reason"), REASON_CHARS_MAX),
+        took_ms=_parse_ms(fields.get("ms")),
+        asked_ms=_parse_ms(fields.get("asked_ms")),
     )
 
 
-def _fields(said: object) -> dict[str, object]:
+def _parse_fields(said: object) -> dict[str, object]:
     if not isinstance(said, dict):
         raise CodecError(f"a receipt needs an object here, got a {type(said).__name__}")
     return said
 
 
-def _node(said: object) -> NodeId:
+def _parse_node(said: object) -> NodeId:
     if not isinstance(said, str) or not is_node_id(said):
         raise CodecError(f"{said!r:.80} in a receipt is not a node's name")
     return NodeId(said)
 
 
 def _node_or_none(said: object) -> NodeId | None:
-    return None if said is None else _node(said)
+    return None if said is None else _parse_node(said)
 
 
-def _text(said: object, chars_max: int) -> str:
+def _parse_text(said: object, chars_max: int) -> str:
     if said is None:
         return ""
     if not isinstance(said, str) or len(said) > chars_max:
@@ -246,7 +246,7 @@ def _text(said: object, chars_max: int) -> str:
     return said
 
 
-def _ms(said: object) -> float | None:
+def _parse_ms(said: object) -> float | None:
     if said is None:
         return None
     if isinstance(said, bool) or not isinstance(said, int | float) or not 0 <= said <= _MS_MAX:

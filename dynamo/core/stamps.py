@@ -156,7 +156,7 @@ def inherited(stamps: Iterable[bytes]) -> bytes:
     return b"".join([stamp.ljust(_INHERITED_BYTES, b"\0") for stamp in newest])
 
 
-def counting(stamps: Collection[bytes]) -> set[bytes]:
+def winning_stamps(stamps: Collection[bytes]) -> set[bytes]:
     """The stamps of the siblings that no other sibling outranks."""
     winners = highest(stamps).values()
     return {stamp for stamp in stamps if not is_own(stamp) or stamp in winners}

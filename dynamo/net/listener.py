@@ -19,7 +19,7 @@ from functools import partial
 from typing import Final
 
 from dynamo.core.ids import Address
-from dynamo.core.users.rates import Rates
+from dynamo.core.users.rates import RateLimiter
 from dynamo.net.ports import bind_all
 
 log = logging.getLogger(__name__)
@@ -76,7 +76,7 @@ class Listener:
         self._setup_tasks: set[asyncio.Task[None]] = set()
         self._tls = tls
         self._silent_clients: set[asyncio.Event] = set()
-        self._log_rates = Rates(_LOG_PAUSE_S)
+        self._log_rates = RateLimiter(_LOG_PAUSE_S)
 
     async def open(self, address: Address) -> None:
         """Listen on all addresses of the host that this machine has.

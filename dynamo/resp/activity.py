@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from dynamo.core.commands.command import CommandPlan, CommandSpec, Words
 from dynamo.core.ids import Bucket
-from dynamo.core.users.rates import Rates
+from dynamo.core.users.rates import RateLimiter
 
 SLOW_S = 0.05
 """The slow log's threshold, as in the console.
@@ -64,7 +64,7 @@ class CommandStats:
     def __init__(self) -> None:
         self.usage = defaultdict[str, CommandUsage](CommandUsage)
         self.slow_total = 0
-        self._slowlog_rates = Rates(1.0)
+        self._slowlog_rates = RateLimiter(1.0)
         self.slow = deque[SlowCommand](maxlen=SLOW_COMMANDS_MAX)
 
     def count(self, calls: Sequence[Call], took_s: float, now_s: float) -> bool:

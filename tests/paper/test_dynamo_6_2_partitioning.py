@@ -12,7 +12,7 @@ import pytest
 from dynamo.core.cluster.placement import Seat, SeatState, decode_placement
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.cluster.token_ring import placement_of_tokens
-from dynamo.core.moves.transitions import dealt
+from dynamo.core.moves.transitions import begin_rebalance
 from tests.unit.core.moves.clusters import born, finished
 from tests.unit.node.replicas import record
 
@@ -36,7 +36,7 @@ def cluster(size):
 
 def with_seats(ring, **seats):
     """The ring after these nodes have come or changed."""
-    return Ring(Q, finished(dealt(ring.placement, ring.placement.members | seats)))
+    return Ring(Q, finished(begin_rebalance(ring.placement, ring.placement.members | seats)))
 
 
 def without(ring, node):

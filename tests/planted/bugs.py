@@ -170,7 +170,7 @@ def reuses_dots_after_a_restart() -> Iterator[None]:
             right(holdings, ctx)
             always = Random(f"the actor of {ctx.me}").randbytes(ACTOR_BYTES)
             minter = holdings.objects.minter
-            minter._draw = lambda: always
+            minter._draw_actor = lambda: always
             minter.renew()
 
         return init

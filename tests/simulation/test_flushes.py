@@ -9,7 +9,7 @@ from dynamo.api.databases import DATABASES
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.dumps.contents import Selection
 from dynamo.core.ids import KEY_BYTES_MAX, Bucket, Key, encode_bucket
-from dynamo.core.queries.query import of_terms
+from dynamo.core.queries.query import term_query
 from dynamo.core.queries.rows import name_in
 from dynamo.core.quorum import Conflicts, ReadQuorum
 from dynamo.core.session_tokens import SessionState
@@ -264,7 +264,7 @@ def test_a_frozen_node_delays_a_flush_little():
 def test_indexes_and_sessions_follow_and_other_buckets_stay():
     async def scenario(world):
         async def red(bucket):
-            query = of_terms(bucket, b"colour_bin", b"red", b"red")
+            query = term_query(bucket, b"colour_bin", b"red", b"red")
             rows = await world.call(
                 "n2", lambda it: all_of(it.listing.rows(query, R2, Conflicts.LATEST, timeout_s=5))
             )

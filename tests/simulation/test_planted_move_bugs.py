@@ -10,7 +10,7 @@ from dataclasses import replace
 
 import pytest
 
-from dynamo.core.cluster.placement import first
+from dynamo.core.cluster.placement import first_placement
 from dynamo.core.moves import transitions
 from dynamo.core.moves.changes import Changes
 from dynamo.core.moves.due import due
@@ -50,7 +50,7 @@ def goes_wrong(story):
             return await story(world)
 
     def founded(members, partitions, ns, born_ms):
-        return first(members, [OLD] * partitions)
+        return first_placement(members, [OLD] * partitions)
 
     with (
         replaced(elasticity, "founded", lambda _: founded),
@@ -77,7 +77,7 @@ async def tell(world, placement, names):
 async def move(world, *, also_to=()):
     """The new replicas hear of the move, and of its end if that is due. Others hear no more."""
     now = world.node("n4").ring.placement
-    await tell(world, transitions.moved(now, now.members, [NEW] * 2), [*NEW, *also_to])
+    await tell(world, transitions.begin_moves(now, now.members, [NEW] * 2), [*NEW, *also_to])
     survey = await world.call("n4", lambda node: node.elasticity.surveys.take())
     if after := due(survey, world.node("n4").view.n_vals, may_admit=False, may_switch_some=False):
         await tell(world, after, NEW)

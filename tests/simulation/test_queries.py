@@ -8,7 +8,7 @@ import pytest
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.ids import Bucket, encode_key
-from dynamo.core.queries.query import of_terms
+from dynamo.core.queries.query import term_query
 from dynamo.core.queries.rows import name_in
 from dynamo.core.values import Value
 from dynamo.errors import LevelTooLow, QuorumError
@@ -42,7 +42,7 @@ async def store(world, name, user, at="n1", **asked):
 
 async def found(world, user, at="n1"):
     async def query(api):
-        asked = of_terms(BUCKET, b"user_bin", user.encode(), user.encode())
+        asked = term_query(BUCKET, b"user_bin", user.encode(), user.encode())
         pages = api.queries.rows(BUCKET, asked, 10)
         return [name_in(asked.field, row).decode() async for page in pages for row in page]
 

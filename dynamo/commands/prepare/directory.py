@@ -25,7 +25,7 @@ import msgspec
 from dynamo.commands.prepare.site import Deployment, validate_deployment
 from dynamo.commands.prepare.texts import INSTALL, SETTINGS_FILE, USERS, node_files, shared_files
 from dynamo.config import ClusterConfig
-from dynamo.core.users.passwords import GENERATED_BYTES, generated
+from dynamo.core.users.passwords import GENERATED_BYTES, generate_password
 from dynamo.errors import ConfigError
 from dynamo.process.private_files import DIRECTORY_MODE, FILE_MODE, write_whole
 from dynamo.process.text_files import NotText, read_text
@@ -90,7 +90,7 @@ def create(directory: Path, site: Deployment) -> WrittenFiles:
     is_there = directory.exists()
     with _draft_directory(directory if is_there else directory.parent) as draft:
         for user in USERS:
-            password = generated(secrets.token_bytes(GENERATED_BYTES))
+            password = generate_password(secrets.token_bytes(GENERATED_BYTES))
             _write(draft / f"logins/{user}.login", f"{user}:{password}\n")
         written = _fill_draft(
             draft, directory, site, cluster, new=[*site.nodes], seeds=[*site.nodes]

@@ -64,7 +64,7 @@ class BucketChanges:
         return sorted({setting.revision for setting in self.settings.values()})
 
     @property
-    def latest(self) -> Revision:
+    def latest_revision(self) -> Revision:
         """The revision of the last change or reset."""
         return max([self.reset, *self.revisions])
 
@@ -92,7 +92,7 @@ class BucketChanges:
         Raises:
             BadRequest: a value cannot be written as JSON.
         """
-        revision = Revision(self.latest.number + 1, by)
+        revision = Revision(self.latest_revision.number + 1, by)
         changed = {
             to_text(name): PropertyValue(revision, to_text(value)) for name, value in given.items()
         }
@@ -100,7 +100,7 @@ class BucketChanges:
 
     def cleared(self, by: NodeId) -> "BucketChanges":
         """The changes after a reset of the bucket."""
-        return BucketChanges(reset=Revision(self.latest.number + 1, by), settings={})
+        return BucketChanges(reset=Revision(self.latest_revision.number + 1, by), settings={})
 
     def join(self, other: "BucketChanges") -> "BucketChanges":
         """The join of both. Commutative, associative, idempotent."""
@@ -116,7 +116,7 @@ class BucketChanges:
         return BucketChanges(reset=latest, settings=kept)
 
 
-def unchanged(by: NodeId) -> BucketChanges:
+def no_changes(by: NodeId) -> BucketChanges:
     """The changes of a bucket that was never changed."""
     return BucketChanges(reset=Revision(0, by), settings={})
 
@@ -134,7 +134,7 @@ def _fact(name: bytes, changes: BucketChanges) -> Fact:
     for property_name, (revision, value) in sorted(changes.settings.items()):
         since[revision][property_name] = value
     body = [changes.reset, *((*revision, since[revision]) for revision in sorted(since))]
-    return Fact(name, changes.latest.encode(), msgpack.packb(body))
+    return Fact(name, changes.latest_revision.encode(), msgpack.packb(body))
 
 
 def decode_changes(fact: Fact) -> BucketChanges:
@@ -150,15 +150,19 @@ def decode_changes(fact: Fact) -> BucketChanges:
         )
     try:
         is_object = fact.body[:1] == b"{"
-        changes = _replacing(fact.body, revision) if is_object else _unpacked(fact.body)
+        changes = (
+            _decode_replacement(fact.body, revision) if is_object else _unpack_changes(fact.body)
+        )
     except Exception as error:  # the decoders raise many kinds
         raise CodecError(f"not the changes of a bucket: {error}") from error
-    if changes.latest != revision:
-        raise CodecError(f"the changes of a bucket are of {changes.latest}, not of {revision}")
+    if changes.latest_revision != revision:
+        raise CodecError(
+            f"the changes of a bucket are of {changes.latest_revision}, not of {revision}"
+        )
     return changes
 
 
-def _replacing(body: bytes, revision: Revision) -> BucketChanges:
+def _decode_replacement(body: bytes, revision: Revision) -> BucketChanges:
     settings = {
         to_text(name): PropertyValue(revision, to_text(value))
         for name, value in from_body(body).items()
@@ -166,7 +170,7 @@ def _replacing(body: bytes, revision: Revision) -> BucketChanges:
     return BucketChanges(reset=revision, settings=settings)
 
 
-def _unpacked(body: bytes) -> BucketChanges:
+def _unpack_changes(body: bytes) -> BucketChanges:
     decode = msgspec.msgpack.decode
     reset, *since = decode(body, type=list[msgspec.Raw])
     settings: dict[bytes, PropertyValue] = {}
@@ -190,7 +194,7 @@ def join_changes(one: Fact, other: Fact) -> Fact:
     changes = decode_changes(one).join(decode_changes(other))
     fact = _fact(one.name, changes)
     while len(fact.body) > JOINED_BYTES_MAX:
-        after_all = Revision(changes.latest.number + 1, changes.latest.by)
+        after_all = Revision(changes.latest_revision.number + 1, changes.latest_revision.by)
         revisions = [*changes.revisions, after_all]
         changes = changes.since(revisions[len(revisions) // 2])
         fact = _fact(one.name, changes)

@@ -136,7 +136,9 @@ class Properties:
         Raises:
             QuorumTooLarge: an option asks for more than N replicas.
         """
-        return self._reads.get(asked) or _cache(self._reads, asked, self._read(asked, self.r))
+        return self._read_quorum_cache.get(asked) or _cache(
+            self._read_quorum_cache, asked, self._compute_read_quorum(asked, self.r)
+        )
 
     def write_quorum(self, asked: RequestOptions = NO_OPTIONS) -> WriteQuorum:
         """The quorum of a write.
@@ -144,7 +146,9 @@ class Properties:
         Raises:
             QuorumTooLarge: an option asks for more than N replicas.
         """
-        return self._writes.get(asked) or _cache(self._writes, asked, self._write(asked, self.w))
+        return self._write_quorum_cache.get(asked) or _cache(
+            self._write_quorum_cache, asked, self._compute_write_quorum(asked, self.w)
+        )
 
     def delete_quorums(self, asked: RequestOptions = NO_OPTIONS) -> tuple[ReadQuorum, WriteQuorum]:
         """The quorums of a delete, for reading the state and for writing the tombstone.
@@ -158,42 +162,46 @@ class Properties:
         both = self.rw if asked.rw is None else asked.rw
         if both is None or asked.r is not None or asked.w is not None:
             return self.read_quorum(asked), self.write_quorum(asked)
-        return self._read(asked, both), self._write(asked, both)
+        return self._compute_read_quorum(asked, both), self._compute_write_quorum(asked, both)
 
     @cached_property
-    def _reads(self) -> dict[RequestOptions, ReadQuorum]:
+    def _read_quorum_cache(self) -> dict[RequestOptions, ReadQuorum]:
         return {}
 
     @cached_property
-    def _writes(self) -> dict[RequestOptions, WriteQuorum]:
+    def _write_quorum_cache(self) -> dict[RequestOptions, WriteQuorum]:
         return {}
 
-    def _n(self, asked: RequestOptions) -> int:
+    def _effective_n(self, asked: RequestOptions) -> int:
         return min(self.n_val, asked.n_val or self.n_val)
 
-    def _read(self, asked: RequestOptions, r: Count) -> ReadQuorum:
-        n = self._n(asked)
+    def _compute_read_quorum(self, asked: RequestOptions, r: Count) -> ReadQuorum:
+        n = self._effective_n(asked)
         quorum = ReadQuorum(
             n=n,
-            r=max(_number(_first(asked.r, r), n), 1),
-            pr=_number(_first(asked.pr, self.pr), n),
-            node_confirms=_number(_first(asked.node_confirms, self.node_confirms), n),
-            basic_quorum=_either(asked.basic_quorum, self.basic_quorum),
-            notfound_ok=_either(asked.notfound_ok, self.notfound_ok),
-            sloppy=_either(asked.sloppy_quorum, self.sloppy_quorum),
+            r=max(_resolve_count(_count_or_default(asked.r, r), n), 1),
+            pr=_resolve_count(_count_or_default(asked.pr, self.pr), n),
+            node_confirms=_resolve_count(
+                _count_or_default(asked.node_confirms, self.node_confirms), n
+            ),
+            basic_quorum=_flag_or_default(asked.basic_quorum, self.basic_quorum),
+            notfound_ok=_flag_or_default(asked.notfound_ok, self.notfound_ok),
+            sloppy=_flag_or_default(asked.sloppy_quorum, self.sloppy_quorum),
         )
         _check_against_n(n, quorum.r, quorum.pr, quorum.node_confirms)
         return quorum
 
-    def _write(self, asked: RequestOptions, w: Count) -> WriteQuorum:
-        n = self._n(asked)
+    def _compute_write_quorum(self, asked: RequestOptions, w: Count) -> WriteQuorum:
+        n = self._effective_n(asked)
         quorum = WriteQuorum(
             n=n,
-            w=_number(_first(asked.w, w), n),
-            pw=_number(_first(asked.pw, self.pw), n),
-            dw=_number(_first(asked.dw, self.dw), n),
-            node_confirms=_number(_first(asked.node_confirms, self.node_confirms), n),
-            sloppy=_either(asked.sloppy_quorum, self.sloppy_quorum),
+            w=_resolve_count(_count_or_default(asked.w, w), n),
+            pw=_resolve_count(_count_or_default(asked.pw, self.pw), n),
+            dw=_resolve_count(_count_or_default(asked.dw, self.dw), n),
+            node_confirms=_resolve_count(
+                _count_or_default(asked.node_confirms, self.node_confirms), n
+            ),
+            sloppy=_flag_or_default(asked.sloppy_quorum, self.sloppy_quorum),
         )
         _check_against_n(n, quorum.w, quorum.pw, quorum.dw, quorum.node_confirms)
         return quorum
@@ -206,15 +214,15 @@ def _cache(cache: dict[RequestOptions, _Quorum], asked: RequestOptions, quorum: 
     return quorum
 
 
-def _first(asked: Count | None, otherwise: Count) -> Count:
+def _count_or_default(asked: Count | None, otherwise: Count) -> Count:
     return otherwise if asked is None else asked
 
 
-def _either(asked: bool | None, otherwise: bool) -> bool:
+def _flag_or_default(asked: bool | None, otherwise: bool) -> bool:
     return otherwise if asked is None else asked
 
 
-def _number(count: Count, n: int) -> int:
+def _resolve_count(count: Count, n: int) -> int:
     """A count as a number of replicas. Like Riak, accepts negative numbers, which mean 0."""
     if isinstance(count, int):
         return max(count, 0)

@@ -14,7 +14,7 @@ from dynamo.core.buckets.bucket_changes import (
     bucket_of,
     decode_changes,
     encode_changes,
-    unchanged,
+    no_changes,
 )
 from dynamo.core.buckets.bucket_types import BucketType, check_type_name, decode_type, encode_type
 from dynamo.core.buckets.properties import Properties
@@ -56,7 +56,7 @@ serves, and every node keeps it parsed in memory, where lists of small values ta
 much."""
 
 
-class _Change(NamedTuple):
+class _PropertyChange(NamedTuple):
     """The changes to a bucket, or to a whole type."""
 
     fact: Fact
@@ -65,7 +65,7 @@ class _Change(NamedTuple):
     size_bytes: int
 
 
-class _Created(NamedTuple):
+class _CreatedType(NamedTuple):
     """A type created while the cluster runs."""
 
     fact: Fact
@@ -76,7 +76,7 @@ class _Created(NamedTuple):
         return len(self.fact.name) + len(self.fact.body)
 
 
-DecodedFact = _Change | _Created
+DecodedFact = _PropertyChange | _CreatedType
 """A decoded and validated fact. Only these can be applied, so invalid facts never are."""
 
 
@@ -108,10 +108,10 @@ class PropertyRegistry:
         self._claimant = claimant
         self._shows_built_in = shows_built_in
         self._built_in: dict[bytes, InitialProperties] = {}
-        self._created: dict[bytes, _Created] = {}
-        self._changes: dict[Bucket, _Change] = {}
+        self._created_types: dict[bytes, _CreatedType] = {}
+        self._changes: dict[Bucket, _PropertyChange] = {}
         self._types: dict[bytes, Properties] = {}
-        self._waiting: dict[bytes, Properties] = {}
+        self._inactive_types: dict[bytes, Properties] = {}
         self._buckets: dict[tuple[bytes, bytes], Properties] = {}
         self.size_bytes = 0
         for bucket_type in self._settings:
@@ -127,11 +127,13 @@ class PropertyRegistry:
 
     def known(self, bucket: Bucket) -> Properties | None:
         """Like `of`, but also for inactive types, which may be active on other nodes already."""
-        return self.of(bucket) or self._waiting.get(bucket.bucket_type)
+        return self.of(bucket) or self._inactive_types.get(bucket.bucket_type)
 
     def in_use(self) -> dict[Bucket, Properties]:
         """The properties of the active types, and of the buckets that have some of their own."""
-        types = {Bucket(name, b""): properties for name, properties in self._shown().items()}
+        types = {
+            Bucket(name, b""): properties for name, properties in self._visible_types().items()
+        }
         return types | {Bucket(*name): properties for name, properties in self._buckets.items()}
 
     # -- types -----------------------------------------------------------------------------------
@@ -147,9 +149,13 @@ class PropertyRegistry:
 
     def is_built_in(self, name: bytes) -> bool:
         """Whether a type is built in, and not overridden by a configured or created one."""
-        return name in self._built_in and name not in self._settings and name not in self._created
+        return (
+            name in self._built_in
+            and name not in self._settings
+            and name not in self._created_types
+        )
 
-    def _shown(self) -> dict[bytes, Properties]:
+    def _visible_types(self) -> dict[bytes, Properties]:
         return {
             name: properties
             for name, properties in self._types.items()
@@ -180,7 +186,9 @@ class PropertyRegistry:
 
     def types(self) -> dict[bytes, bool]:
         """Whether each type is active, by name; the default type comes first."""
-        active = dict.fromkeys(self._shown(), True) | dict.fromkeys(self._waiting, False)
+        active = dict.fromkeys(self._visible_types(), True) | dict.fromkeys(
+            self._inactive_types, False
+        )
         return {name: active[name] for name in sorted(active, key=_default_first)}
 
     def creation(self, name: bytes, given: Mapping[str, object], by: NodeId) -> Fact:
@@ -198,22 +206,22 @@ class PropertyRegistry:
             raise BadRequest(f"{shown} is a built-in bucket type; it can be updated, not created")
         if name in self._types:
             raise BadRequest(f"{shown} is active already; it can be updated, not created anew")
-        if name not in self._created and len(self._created) >= TYPES_MAX:
+        if name not in self._created_types and len(self._created_types) >= TYPES_MAX:
             raise BadRequest(f"there are {TYPES_MAX} bucket types already, the most allowed")
         reasons = creation_errors(given) | misplaced_errors(Bucket(name, b""), given)
         if reasons:
-            raise BadRequest(f"{shown} cannot be created: {_listed(reasons)}")
+            raise BadRequest(f"{shown} cannot be created: {_format_errors(reasons)}")
         good, _ = coerced(given)
         made = BucketType(name=name, given=good, active=False, claimant=by)
         return self._type_fact(made, by)
 
     def activation(self, name: bytes, by: NodeId) -> Fact:
         """The fact that activates a created type. Does not apply it."""
-        return self._type_fact(self._created[name].bucket_type.activated(), by)
+        return self._type_fact(self._created_types[name].bucket_type.activated(), by)
 
     def is_created(self, name: bytes) -> bool:
         """Whether a type was created while the cluster ran, and is not in the settings."""
-        return name in self._created and name not in self._settings
+        return name in self._created_types and name not in self._settings
 
     def awaits_activation(self, name: bytes) -> Fact:
         """The fact about a created type that can be activated.
@@ -222,16 +230,16 @@ class PropertyRegistry:
             BadRequest: there is no such type, or the settings have it as inactive.
         """
         if self.is_created(name):
-            return self._created[name].fact
+            return self._created_types[name].fact
         shown = name.decode("utf-8", "backslashreplace")
         if name in self._settings:
             raise BadRequest(f"{shown} is a bucket type of the settings, where active is false")
         raise BadRequest(f"{shown} is not an existing bucket type")
 
     def _type_fact(self, made: BucketType, by: NodeId) -> Fact:
-        before = self._created.get(made.name)
+        before = self._created_types.get(made.name)
         fact = encode_type(made, by, before.fact if before else None)
-        self._check_room(_Created(fact, made).size_bytes, before)
+        self._check_size(_CreatedType(fact, made).size_bytes, before)
         return fact
 
     # -- changes ---------------------------------------------------------------------------------
@@ -253,7 +261,7 @@ class PropertyRegistry:
         """
         reasons = self.refused(bucket, changes)
         if reasons:
-            raise BadRequest(_listed(reasons))
+            raise BadRequest(_format_errors(reasons))
         if bucket.bucket:
             self._check_count(bucket)
         good, _ = coerced({name: value for name, value in changes.items() if name != "name"})
@@ -282,7 +290,7 @@ class PropertyRegistry:
 
     def _changes_of(self, bucket: Bucket, by: NodeId) -> BucketChanges:
         known = self._changes.get(bucket)
-        return unchanged(by) if known is None else decode_changes(known.fact)
+        return no_changes(by) if known is None else decode_changes(known.fact)
 
     def _fact(self, bucket: Bucket, changes: BucketChanges) -> Fact:
         fact = encode_changes(bucket, changes)
@@ -293,10 +301,10 @@ class PropertyRegistry:
                 f"the properties of one bucket take at most {BODY_BYTES_MAX} bytes,"
                 f" got {len(fact.body)}"
             )
-        self._check_room(len(fact.name) + changes.size_bytes, before)
+        self._check_size(len(fact.name) + changes.size_bytes, before)
         return fact
 
-    def _check_room(self, size_bytes: int, before: DecodedFact | None) -> None:
+    def _check_size(self, size_bytes: int, before: DecodedFact | None) -> None:
         """Refuse a fact that would make the registry larger than `REGISTRY_BYTES_MAX`.
 
         A fact that is no larger than the one before it is always allowed. Facts from other nodes
@@ -320,32 +328,32 @@ class PropertyRegistry:
             CodecError: malformed or invalid.
         """
         if fact.name[:1] == TYPE:
-            return _Created(fact, decode_type(fact))
+            return _CreatedType(fact, decode_type(fact))
         bucket = bucket_of(fact.name)
         changes = decode_changes(fact)
         good, reasons = coerced(changes.properties())
         if reasons:
             raise CodecError(f"invalid bucket properties: {reasons}")
-        return _Change(fact, bucket, good, len(fact.name) + changes.size_bytes)
+        return _PropertyChange(fact, bucket, good, len(fact.name) + changes.size_bytes)
 
     def apply(self, news: DecodedFact) -> None:
         """Apply a fact. One older than the known one changes nothing."""
-        if isinstance(news, _Created):
+        if isinstance(news, _CreatedType):
             self._apply_type(news)
         else:
             self._apply_change(news)
 
-    def _apply_type(self, news: "_Created") -> None:
+    def _apply_type(self, news: "_CreatedType") -> None:
         name = news.bucket_type.name
-        known = self._created.get(name)
+        known = self._created_types.get(name)
         if known is not None and known.fact.version > news.fact.version:
             return
         self.size_bytes += news.size_bytes - (known.size_bytes if known else 0)
-        self._created[name] = news
+        self._created_types[name] = news
         if name not in self._settings:
             self._compute_type(name)
 
-    def _apply_change(self, news: "_Change") -> None:
+    def _apply_change(self, news: "_PropertyChange") -> None:
         bucket = news.bucket
         known = self._changes.get(bucket)
         if known is not None and known.fact.version > news.fact.version:
@@ -361,7 +369,7 @@ class PropertyRegistry:
         """The properties with which a type was created; None if this node does not know it."""
         if (start := self._settings.get(bucket_type)) is not None:
             return start
-        if (created := self._created.get(bucket_type)) is None:
+        if (created := self._created_types.get(bucket_type)) is None:
             return self._built_in.get(bucket_type)
         return InitialProperties(created.bucket_type.given, created.bucket_type.everything)
 
@@ -374,11 +382,11 @@ class PropertyRegistry:
             {**start.everything, **changes}, rw_is_set="rw" in start.given or "rw" in changes
         )
         if start.everything.get("active", True) is not True:
-            self._waiting[bucket_type] = properties
+            self._inactive_types[bucket_type] = properties
             if self._types.pop(bucket_type, None):  # an inactive type overrides the built-in one
                 self._buckets = {k: v for k, v in self._buckets.items() if k[0] != bucket_type}
             return
-        self._waiting.pop(bucket_type, None)
+        self._inactive_types.pop(bucket_type, None)
         self._types[bucket_type] = properties
         for bucket in self._changes:
             if bucket.bucket_type == bucket_type and bucket.bucket:
@@ -395,7 +403,7 @@ class PropertyRegistry:
             self._buckets.pop(bucket, None)
 
 
-def _listed(reasons: Mapping[str, str]) -> str:
+def _format_errors(reasons: Mapping[str, str]) -> str:
     return "; ".join(f"{name}: {reason}" for name, reason in reasons.items())
 
 

@@ -91,7 +91,7 @@ def coerced(properties: Mapping[str, object]) -> tuple[dict[str, object], dict[s
     for name, value in properties.items():
         check = _CHECKS.get(name)
         try:
-            good[name] = _opaque(value) if check is None else check(value)
+            good[name] = _coerce_opaque(value) if check is None else check(value)
         except ValueError as refusal:
             reasons[name] = str(refusal)
     return good, reasons
@@ -222,7 +222,7 @@ def allowed_values(name: str) -> str:
 # -- single values -------------------------------------------------------------------------------
 
 
-def _opaque(value: object, deep: int = 0) -> object:
+def _coerce_opaque(value: object, deep: int = 0) -> object:
     """A value that only clients interpret. The depth is limited because JSON parsers recurse."""
     if deep > DEPTH_MAX:
         raise ValueError(f"nested more than {DEPTH_MAX} deep")
@@ -232,11 +232,11 @@ def _opaque(value: object, deep: int = 0) -> object:
     elif isinstance(value, list):
         inside = value
     for item in inside:
-        _opaque(item, deep + 1)
+        _coerce_opaque(item, deep + 1)
     return value
 
 
-def _boolean(value: object) -> bool:
+def _coerce_boolean(value: object) -> bool:
     if isinstance(value, int):  # includes bool
         return value > 0
     if isinstance(value, str) and value.lower() in ("true", "false"):
@@ -248,16 +248,16 @@ def _is_count(value: object, lowest: int, highest: int = COUNT_MAX) -> bool:
     return type(value) is int and lowest <= value <= highest  # not isinstance: a bool is an int
 
 
-def _positive(value: object) -> object:
+def _coerce_positive(value: object) -> object:
     if _is_count(value, 1):
         return value
     raise ValueError("not_integer")
 
 
-def _n_val(value: object) -> object:
+def _coerce_n_val(value: object) -> object:
     if _is_count(value, N_MAX + 1):
         raise ValueError(f"not above {N_MAX}")
-    return _positive(value)
+    return _coerce_positive(value)
 
 
 def _quorum_from(lowest: int) -> Callable[[object], object]:
@@ -297,11 +297,11 @@ QUORUMS = ("r", "rw", "w")
 QUORUMS_FROM_0 = ("dw", "pr", "pw", "node_confirms")
 
 _CHECKS: Mapping[str, Callable[[object], object]] = {
-    **dict.fromkeys(BOOLEANS, _boolean),
-    **dict.fromkeys(POSITIVES, _positive),
+    **dict.fromkeys(BOOLEANS, _coerce_boolean),
+    **dict.fromkeys(POSITIVES, _coerce_positive),
     **dict.fromkeys(QUORUMS, _quorum_from(1)),
     **dict.fromkeys(QUORUMS_FROM_0, _quorum_from(0)),
-    "n_val": _n_val,
+    "n_val": _coerce_n_val,
     "sync_on_write": _sync_on_write,
     "hll_precision": _hll_precision,
 }

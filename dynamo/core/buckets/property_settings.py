@@ -52,7 +52,9 @@ def initial_properties(
     starts = {DEFAULT_BUCKET_TYPE: InitialProperties(bucket_defaults, _defaults(bucket_defaults))}
     claimed = {} if claimant is None else {"claimant": claimant}
     for name, given in bucket_types.items():
-        starts[name.encode()] = InitialProperties(given, {**_type(name, given), **claimed})
+        starts[name.encode()] = InitialProperties(
+            given, {**_type_properties(name, given), **claimed}
+        )
     return starts
 
 
@@ -74,7 +76,7 @@ def _defaults(given: Mapping[str, object]) -> dict[str, object]:
     return made
 
 
-def _type(name: str, given: Mapping[str, object]) -> dict[str, object]:
+def _type_properties(name: str, given: Mapping[str, object]) -> dict[str, object]:
     good, reasons = coerced(given)
     made = complete_type(good)
     where = f"bucket_types.{name}"

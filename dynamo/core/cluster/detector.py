@@ -97,11 +97,11 @@ class Detector:
         self.suspect_phi = suspect_phi
         self.pause_s = pause_s
         self.down_after_s = down_after_s
-        self._heard: dict[NodeId, _PeerHistory] = {}
+        self._histories: dict[NodeId, _PeerHistory] = {}
 
     def heartbeat(self, node: NodeId, now_s: float) -> None:
         """A heartbeat was answered."""
-        heard = self._of(node)
+        heard = self._history_of(node)
         if heard.last_heartbeat_s is not None and heard.suspected_since_s is None:
             interval_s = now_s - heard.last_heartbeat_s
             heard.add(min(interval_s, INTERVAL_FRACTION_MAX * self.expected_s))
@@ -111,7 +111,7 @@ class Detector:
 
     def heard(self, node: NodeId, now_s: float) -> None:
         """There was another sign of life: a reply to a call, or a finished handshake."""
-        heard = self._of(node)
+        heard = self._history_of(node)
         if heard.suspected_since_s is not None:
             heard.last_heartbeat_s = None
         heard.last_s = now_s
@@ -119,7 +119,7 @@ class Detector:
 
     def lost(self, node: NodeId, now_s: float) -> None:
         """The connection broke. The peer is suspected until its next sign of life."""
-        heard = self._of(node)
+        heard = self._history_of(node)
         heard.last_s = None
         heard.last_heartbeat_s = None  # the absence must not count as an interval
         if heard.suspected_since_s is None:
@@ -127,14 +127,14 @@ class Detector:
 
     def paused(self, pause_s: float) -> None:
         """This node itself stood still for `pause_s`, so silence in that time does not count."""
-        for heard in self._heard.values():
+        for heard in self._histories.values():
             if heard.last_s is not None:
                 heard.last_s += pause_s
             heard.last_heartbeat_s = None
 
     def phi(self, node: NodeId, now_s: float) -> float:
         """The improbability of the current silence; 200 for a peer that was lost or never heard."""
-        heard = self._heard.get(node)
+        heard = self._histories.get(node)
         if heard is None or heard.last_s is None:
             return 200.0
         return heard.phi(now_s - heard.last_s, self.pause_s)
@@ -143,15 +143,15 @@ class Detector:
         """The current opinion of `node`. Remembers when a suspicion began."""
         if self.phi(node, now_s) < self.suspect_phi:
             return Opinion.UP
-        heard = self._of(node)
+        heard = self._history_of(node)
         if heard.suspected_since_s is None:
             heard.suspected_since_s = now_s
         if now_s - heard.suspected_since_s >= self.down_after_s:
             return Opinion.DOWN
         return Opinion.SUSPECT
 
-    def _of(self, node: NodeId) -> _PeerHistory:
-        heard = self._heard.get(node)
+    def _history_of(self, node: NodeId) -> _PeerHistory:
+        heard = self._histories.get(node)
         if heard is None:
-            heard = self._heard[node] = _PeerHistory(self.expected_s)
+            heard = self._histories[node] = _PeerHistory(self.expected_s)
         return heard

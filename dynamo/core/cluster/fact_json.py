@@ -43,7 +43,7 @@ def from_body(body: bytes, bytes_max: int = BODY_BYTES_MAX) -> dict[str, object]
     if len(body) > bytes_max:
         raise CodecError(f"the body of a fact takes at most {bytes_max} bytes, got {len(body)}")
     try:
-        said = json.loads(body, parse_constant=_no_number, parse_float=_finite)
+        said = json.loads(body, parse_constant=_reject_number, parse_float=_parse_finite)
     except (ValueError, RecursionError) as error:
         raise CodecError(f"not JSON: {error}") from error
     if not isinstance(said, dict):
@@ -51,10 +51,10 @@ def from_body(body: bytes, bytes_max: int = BODY_BYTES_MAX) -> dict[str, object]
     return said
 
 
-def _finite(text: str) -> float:
+def _parse_finite(text: str) -> float:
     number = float(text)
-    return number if math.isfinite(number) else _no_number(text)
+    return number if math.isfinite(number) else _reject_number(text)
 
 
-def _no_number(text: str) -> NoReturn:
+def _reject_number(text: str) -> NoReturn:
     raise ValueError(f"{text} is not JSON")

@@ -258,34 +258,34 @@ class FactExchange:
         """
         self._registry = registry
         self._bytes_max = bytes_max
-        self._wanted = {
+        self._wanted_facts = {
             name: theirs
             for name, theirs in zip(names, fingerprints, strict=False)
             if registry.fingerprint(name) != theirs
         }
         there = dict(zip(names, fingerprints, strict=False))
-        self._offered = sorted(
+        self._offered_names = sorted(
             fact.name
             for fact in registry
             if there.get(fact.name) != registry.fingerprint(fact.name)
         )
-        self._given = 0
-        self._asked: list[bytes] = []
+        self._sent_count = 0
+        self._asked_names: list[bytes] = []
 
     def next_piece(self) -> tuple[list[bytes], list[bytes]]:
         """The next encoded facts to send and the names to ask for; both empty at the end.
 
         Leaves out names whose facts have arrived from other nodes meanwhile.
         """
-        self._asked = list(islice(self._missing(), PIECE_FACTS_MAX))
-        rest = (self._registry.get(name) for name in self._offered[self._given :])
+        self._asked_names = list(islice(self._missing_names(), PIECE_FACTS_MAX))
+        rest = (self._registry.get(name) for name in self._offered_names[self._sent_count :])
         piece = first_piece((fact for fact in rest if fact is not None), self._bytes_max)
-        self._given += len(piece)
-        return piece, self._asked
+        self._sent_count += len(piece)
+        return piece, self._asked_names
 
-    def _missing(self) -> Iterator[bytes]:
+    def _missing_names(self) -> Iterator[bytes]:
         fingerprint = self._registry.fingerprint
-        return (name for name, theirs in self._wanted.items() if fingerprint(name) != theirs)
+        return (name for name, theirs in self._wanted_facts.items() if fingerprint(name) != theirs)
 
     def got(self, names: Iterable[bytes]) -> None:
         """The other side sent the facts of these names.
@@ -294,10 +294,10 @@ class FactExchange:
             ProtocolError: it sent none of the facts that it had announced and was asked for.
         """
         given = set(names)
-        if self._asked and given.isdisjoint(self._asked):
-            raise ProtocolError(f"{len(self._wanted)} announced facts were not sent")
+        if self._asked_names and given.isdisjoint(self._asked_names):
+            raise ProtocolError(f"{len(self._wanted_facts)} announced facts were not sent")
         for name in given:
-            self._wanted.pop(name, None)
+            self._wanted_facts.pop(name, None)
 
 
 def _size_bytes(fact: Fact) -> int:

@@ -205,7 +205,7 @@ class Placement:
         return max((count.n for count in self.counts.values()), default=len(self.replicas[0]))
 
     @cached_property
-    def ns(self) -> Sequence[int]:
+    def n_vals_in_use(self) -> Sequence[int]:
         """The numbers of replicas that keys have now, the lowest first."""
         counts = self.counts.values()
         return sorted({min(one) if self.resizing else one.n for one in counts}) or [self.n_max]
@@ -213,7 +213,7 @@ class Placement:
     @property
     def n_min(self) -> int:
         """The lowest number of replicas that any key has now."""
-        return self.ns[0]
+        return self.n_vals_in_use[0]
 
     @property
     def is_of_tokens(self) -> bool:
@@ -261,7 +261,7 @@ class Placement:
         return Fact(NAME, version, msgspec.msgpack.encode((seats, *fields)))
 
 
-def first(
+def first_placement(
     members: Mapping[NodeId, Seat], replicas: Sequence[Replicas], *, born_ms: int = 1
 ) -> Placement:
     """The first placement of a cluster."""

@@ -48,14 +48,14 @@ def entry_of(table: Mapping[bytes, _T], key: bytes) -> _T | None:
     return table.get(bucket) or table.get(bucket_type)
 
 
-def settled(ns: Mapping[bytes, int]) -> Counts:
+def settled_counts(ns: Mapping[bytes, int]) -> Counts:
     """Replica counts with no change in progress."""
     return {prefix: ReplicaCount(n, n) for prefix, n in sorted(ns.items())}
 
 
-def following(counts: Counts, n_vals: NVals) -> Counts:
+def counts_during_resize(counts: Counts, n_vals: NVals) -> Counts:
     """The counts of a move that brings all buckets to their `n_val`."""
-    known = {**settled(n_vals.initial), **counts}
+    known = {**settled_counts(n_vals.initial), **counts}
     after = {
         prefix: ReplicaCount(entry_of(n_vals.now, prefix) or count.n, count.n)
         for prefix in sorted({*known, *n_vals.now})
@@ -77,7 +77,7 @@ class Overrides:
 
     def __init__(self, counts: Counts, n_vals: NVals, *, is_moving: bool) -> None:
         """`is_moving`: whether some partitions still use the former counts too."""
-        known = {**settled(n_vals.initial), **counts}
+        known = {**settled_counts(n_vals.initial), **counts}
         table: dict[bytes, tuple[ReplicaCount, bool]] = {}
         for prefix in {*known, *n_vals.now}:
             if count := entry_of(known, prefix):

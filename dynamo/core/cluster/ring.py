@@ -133,15 +133,15 @@ class Ring:
         self.placement = placement
         self.epoch = 0 if placement is None else placement.epoch
         self._hash_shift = _HASH_BITS + 1 - partitions.bit_length()
-        self._lists: dict[tuple[int, int, ReplicaCount | None], PreferenceList] = {}
-        self._shared: dict[tuple[NodeId, int], dict[NodeId, list[int]]] = {}
-        self._served: dict[tuple[NodeId, int], frozenset[int]] = {}
-        self._staying: list[NodeId] = []
+        self._preference_lists: dict[tuple[int, int, ReplicaCount | None], PreferenceList] = {}
+        self._shared_partitions: dict[tuple[NodeId, int], dict[NodeId, list[int]]] = {}
+        self._served_partitions: dict[tuple[NodeId, int], frozenset[int]] = {}
+        self._staying_nodes: list[NodeId] = []
         self.nodes: tuple[NodeId, ...] = ()
         if placement is not None:
             assert len(placement.replicas) == partitions, "the placement is of another ring"
             self.nodes = tuple(sorted(placement.nodes))
-            self._staying = sorted(placement.staying)
+            self._staying_nodes = sorted(placement.staying)
 
     def partition_of(self, encoded_key: bytes) -> int:
         """The partition of a key: the top bits of the first half of its 128-bit mmh3 (x64)."""
@@ -165,9 +165,11 @@ class Ring:
         `count` is given if their keys are placed with another number (`replica_counts.py`).
         """
         try:
-            return self._lists[partition, n, count]
+            return self._preference_lists[partition, n, count]
         except KeyError:
-            made = self._lists[partition, n, count] = self._preference_list(partition, n, count)
+            made = self._preference_lists[partition, n, count] = self._preference_list(
+                partition, n, count
+            )
             return made
 
     def slots(self, partition: int, n: int, reachable: Container[NodeId]) -> tuple[Slot, ...]:
@@ -188,13 +190,13 @@ class Ring:
 
     def served(self, node: NodeId, n: int) -> frozenset[int]:
         """The partitions of which a node is a primary, or is becoming one."""
-        if (node, n) not in self._served:
-            self._served[node, n] = frozenset(
+        if (node, n) not in self._served_partitions:
+            self._served_partitions[node, n] = frozenset(
                 partition
                 for partition, nodes in enumerate(self.placement.replicas if self.placement else ())
                 if node in self._primaries(partition, nodes, n)
             )
-        return self._served[node, n]
+        return self._served_partitions[node, n]
 
     def _primaries(self, partition: int, replicas: Replicas, n: int) -> Sequence[NodeId]:
         """A partition's primaries. Builds a preference list only where one is needed."""
@@ -204,14 +206,14 @@ class Ring:
 
     def shared(self, node: NodeId, n: int) -> Mapping[NodeId, Sequence[int]]:
         """The partitions that `node` serves together with each other node, in order."""
-        if (node, n) not in self._shared:
-            shared = self._shared[node, n] = {}
+        if (node, n) not in self._shared_partitions:
+            shared = self._shared_partitions[node, n] = {}
             for partition, nodes in enumerate(self.placement.replicas if self.placement else ()):
                 if node in nodes[:n]:
                     for other in nodes[:n]:
                         shared.setdefault(other, []).append(partition)
             shared.pop(node, None)
-        return self._shared[node, n]
+        return self._shared_partitions[node, n]
 
     def _preference_list(
         self, partition: int, n: int, count: ReplicaCount | None
@@ -241,7 +243,7 @@ class Ring:
 
     def _walk(self, placement: Placement, partition: int, listed: Replicas) -> list[NodeId]:
         """The listed nodes and all that stay, in the order in which a partition prefers them."""
-        staying = self._staying
+        staying = self._staying_nodes
         if placement.machines:
             # Nodes of a machine have neighbouring ids: the next one would stand in for them all.
             others = sorted(staying, key=lambda node: hash64(f"{partition} {node}"))

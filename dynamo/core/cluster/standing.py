@@ -93,8 +93,13 @@ def relation_of(mine: MembershipStatement, theirs: MembershipStatement) -> Relat
     """How this node is related to its peer."""
     if _are_strangers(mine, theirs):
         return Relation.STRANGERS
-    only_mine, only_theirs = _without(mine, theirs), _without(theirs, mine)
-    is_running = only_mine & _members(theirs.reached) or only_theirs & _members(mine.reached)
+    only_mine, only_theirs = (
+        _removals_only_in_first(mine, theirs),
+        _removals_only_in_first(theirs, mine),
+    )
+    is_running = only_mine & _split_hashes(theirs.reached) or only_theirs & _split_hashes(
+        mine.reached
+    )
     if only_mine and only_theirs and is_running:
         return Relation.RIVALS
     if mine.you_are_removed:  # checked first: a removed node cannot remove others
@@ -108,14 +113,14 @@ def _are_strangers(mine: MembershipStatement, theirs: MembershipStatement) -> bo
     if theirs.born_ms is None:
         return theirs.level > mine.level
     return mine.born_ms != theirs.born_ms or (
-        _differ(mine.disk, theirs.your_disk) and _differ(theirs.disk, mine.your_disk)
+        _disks_differ(mine.disk, theirs.your_disk) and _disks_differ(theirs.disk, mine.your_disk)
     )
 
 
 def is_replaced(mine: MembershipStatement, theirs: MembershipStatement) -> bool:
     """Whether the peer knows that this node's disk has been replaced."""
     is_later = mine.born_ms == theirs.born_ms and theirs.epoch > mine.epoch
-    return is_later and _differ(mine.disk, theirs.your_disk)
+    return is_later and _disks_differ(mine.disk, theirs.your_disk)
 
 
 def must_yield(mine: MembershipStatement, theirs: MembershipStatement) -> bool:
@@ -126,7 +131,7 @@ def must_yield(mine: MembershipStatement, theirs: MembershipStatement) -> bool:
 def has_caught_up(mine: MembershipStatement, theirs: MembershipStatement) -> bool:
     """Whether a node knows the placement and the removals that another one knew."""
     is_full = len(mine.removed) == NAMES_MAX * _HASH_BYTES  # the list may be truncated
-    return mine.epoch >= theirs.epoch and (is_full or not _without(theirs, mine))
+    return mine.epoch >= theirs.epoch and (is_full or not _removals_only_in_first(theirs, mine))
 
 
 def names(nodes: Iterable[NodeId]) -> bytes:
@@ -135,14 +140,14 @@ def names(nodes: Iterable[NodeId]) -> bytes:
     return b"".join(number.to_bytes(_HASH_BYTES, "big") for number in hashes)
 
 
-def _members(hashes: bytes) -> set[bytes]:
+def _split_hashes(hashes: bytes) -> set[bytes]:
     return {hashes[at : at + _HASH_BYTES] for at in range(0, len(hashes), _HASH_BYTES)}
 
 
-def _without(one: MembershipStatement, other: MembershipStatement) -> set[bytes]:
+def _removals_only_in_first(one: MembershipStatement, other: MembershipStatement) -> set[bytes]:
     """The removals that only the first knows."""
-    return _members(one.removed) - _members(other.removed)
+    return _split_hashes(one.removed) - _split_hashes(other.removed)
 
 
-def _differ(disk: bytes, listed: bytes) -> bool:
+def _disks_differ(disk: bytes, listed: bytes) -> bool:
     return bool(disk and listed) and disk != listed

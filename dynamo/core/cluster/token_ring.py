@@ -9,7 +9,7 @@ them, so that no key moves.
 from collections.abc import Iterable
 
 from dynamo.core.cluster.membership import MemberRecord
-from dynamo.core.cluster.placement import Placement, Replicas, Seat, first
+from dynamo.core.cluster.placement import Placement, Replicas, Seat, first_placement
 from dynamo.core.cluster.zones import sites_of, spread
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import N_MAX
@@ -36,4 +36,4 @@ def placement_of_tokens(records: Iterable[MemberRecord], partitions: int) -> Pla
         preferred = tuple(spread(list(walk), sites.__getitem__)[:N_MAX])
         replicas += [preferred] * (token + 1 - len(replicas))
     replicas += [replicas[0]] * (partitions - len(replicas))
-    return first(seats, replicas, born_ms=0)
+    return first_placement(seats, replicas, born_ms=0)

@@ -21,7 +21,7 @@ class FailureDomains(NamedTuple):
     machine: str
 
 
-class Located(Protocol):
+class LocatedMember(Protocol):
     """A member with the zone and the machine that it names; either may be empty."""
 
     @property
@@ -31,7 +31,7 @@ class Located(Protocol):
     def machine(self) -> str: ...
 
 
-def sites_of(members: Mapping[NodeId, Located]) -> dict[NodeId, FailureDomains]:
+def sites_of(members: Mapping[NodeId, LocatedMember]) -> dict[NodeId, FailureDomains]:
     """The zone and machine of each member, in the order of their ids.
 
     A node that names no machine is on the one with its own name. A machine is in the zone of its
@@ -86,7 +86,7 @@ class DomainCopies(NamedTuple):
         """The fewest and the most copies in a domain of this capacity."""
         return min(size, self.most - 1), min(size, self.most)
 
-    def has_room(self, domain: Hashable, taken: Sequence[Hashable]) -> bool:
+    def has_capacity(self, domain: Hashable, taken: Sequence[Hashable]) -> bool:
         """Whether a domain may get a copy besides those in the domains `taken`."""
         if self.most == 1:
             return len(taken) < self.last and domain not in taken
@@ -119,13 +119,13 @@ class SpreadRule:
         """The fewest and the most copies that a zone gets in the last round over machines."""
         return self.zones.bounds(self._in_last_round[zone])
 
-    def has_room(self, site: FailureDomains, taken: Sequence[FailureDomains]) -> bool:
+    def has_capacity(self, site: FailureDomains, taken: Sequence[FailureDomains]) -> bool:
         """Whether a site may get a copy besides those at the sites `taken`."""
         machines = self.machines
-        if not machines.has_room(site, taken):
+        if not machines.has_capacity(site, taken):
             return False
         if machines.most > 1:
             if taken.count(site) < machines.most - 1:
                 return True
             taken = machines.full(taken)
-        return self.zones.has_room(site.zone, [other.zone for other in taken])
+        return self.zones.has_capacity(site.zone, [other.zone for other in taken])

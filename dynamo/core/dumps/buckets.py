@@ -75,7 +75,7 @@ def plan(
     Raises:
         BadRequest: an entry is malformed.
     """
-    dumped = {entry.name: _given(entry) for entry in header.buckets}
+    dumped = {entry.name: _given_properties(entry) for entry in header.buckets}
     here = selected(registry, header.selection)
     made = RestorePlan({}, [], [])
     for name in sorted({*dumped, *here}):
@@ -88,25 +88,31 @@ def plan(
             _compare(name, {**dumped[its_type], **given}, known, made, keep_properties)
         elif not name.bucket:
             is_usual = given.get("n_val") == header.n_val
-            _make(name, {**given, "n_val": n_val} if is_usual else given, n_val, nodes, made)
+            _plan_properties(
+                name, {**given, "n_val": n_val} if is_usual else given, n_val, nodes, made
+            )
         elif given and (not keep_properties or its_type in made.missing):
             base = registry.known(its_type)
             type_n = base.n_val if base else made.missing[its_type].get("n_val", n_val)
-            _make(name, given, type_n, nodes, made)
+            _plan_properties(name, given, type_n, nodes, made)
     return made
 
 
-def _given(entry: BucketEntry) -> Given:
+def _given_properties(entry: BucketEntry) -> Given:
     try:
         good, reasons = coerced(from_body(entry.properties, 2 * JOINED_BYTES_MAX))
         if reasons:
             raise CodecError(str(reasons))
     except CodecError as error:
-        raise BadRequest(f"the properties of {_shown(entry.name)} are invalid: {error}") from error
+        raise BadRequest(
+            f"the properties of {_describe_bucket(entry.name)} are invalid: {error}"
+        ) from error
     return good
 
 
-def _make(name: Bucket, given: Given, n_val: object, nodes: int, made: RestorePlan) -> None:
+def _plan_properties(
+    name: Bucket, given: Given, n_val: object, nodes: int, made: RestorePlan
+) -> None:
     """Plan to set properties, with no more replicas than nodes and no quorum above that."""
     wanted = given.get("n_val", n_val)
     assert isinstance(wanted, int), "properties are checked"
@@ -119,7 +125,7 @@ def _make(name: Bucket, given: Given, n_val: object, nodes: int, made: RestorePl
     made.missing[name] = {**given, **lowered}
     done = "gets its properties" if name.bucket else "is created"
     how = f", with {' and '.join(lowered)} lowered to {n}" if lowered else ""
-    made.notes.append(f"{_shown(name)} {done}{how}")
+    made.notes.append(f"{_describe_bucket(name)} {done}{how}")
 
 
 def _compare(
@@ -130,9 +136,11 @@ def _compare(
         theirs, ours = (to_text(side.get(one)).decode() for side in (dumped, here))
         if theirs != ours:
             said = made.conflicts if one in _DECISIVE and not accepts else made.notes
-            said.append(f"{_shown(name)} has {one} {ours:.80} here, and {theirs:.80} in the dump")
+            said.append(
+                f"{_describe_bucket(name)} has {one} {ours:.80} here, and {theirs:.80} in the dump"
+            )
 
 
-def _shown(name: Bucket) -> str:
+def _describe_bucket(name: Bucket) -> str:
     bucket_type, bucket = (part.decode("utf-8", "backslashreplace") for part in name)
     return f"bucket {bucket_type}/{bucket}" if bucket else f"bucket type {bucket_type}"

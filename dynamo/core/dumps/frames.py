@@ -71,45 +71,45 @@ class FrameReader:
         if line not in FIRST_LINES.values():
             raise CodecError(f"its format, {line[len(_NAME) :]!r}, is not known to this version")
         self.offset, self.checksum = len(line), line
-        self.header = self._next(DumpHeader)
+        self.header = self._next_frame(DumpHeader)
 
     def pages(self) -> Iterator[DumpPage]:
         """All pages. The dump is complete only if the iteration ends without an error."""
         partition = 0
         while partition < self.header.partitions:
-            page = self._next(DumpPage)
+            page = self._next_frame(DumpPage)
             partition = page.cursor.partition
             yield page
         if self._read(1):
             raise CodecError(f"something follows its end, at byte {self.offset:,}")
 
-    def _next(self, shape: type[_T]) -> _T:
-        length = self._exactly(_LENGTH_BYTES)
+    def _next_frame(self, shape: type[_T]) -> _T:
+        length = self._read_exactly(_LENGTH_BYTES)
         if int.from_bytes(length) > _BODY_BYTES_MAX:
-            raise self._damaged("has an impossible length")
-        body = self._exactly(int.from_bytes(length))
-        checksum = self._exactly(_CHECKSUM_BYTES)
+            raise self._damage_error("has an impossible length")
+        body = self._read_exactly(int.from_bytes(length))
+        checksum = self._read_exactly(_CHECKSUM_BYTES)
         if checksum != _checksum(self.checksum, length + body):
-            raise self._damaged("does not match its checksum")
+            raise self._damage_error("does not match its checksum")
         inflater = zlib.decompressobj()
         try:
             encoded = inflater.decompress(body, ENCODED_BYTES_MAX + 1)
             if not inflater.eof or len(encoded) > ENCODED_BYTES_MAX:
-                raise self._damaged(f"does not end within {ENCODED_BYTES_MAX} bytes")
+                raise self._damage_error(f"does not end within {ENCODED_BYTES_MAX} bytes")
             content = decode(encoded, shape)
         except (zlib.error, BadRequest) as error:
-            raise self._damaged(f"cannot be decoded: {error}") from error
+            raise self._damage_error(f"cannot be decoded: {error}") from error
         self.offset += len(length) + len(body) + len(checksum)
         self.checksum = checksum
         return content
 
-    def _exactly(self, size: int) -> bytes:
+    def _read_exactly(self, size: int) -> bytes:
         data = self._read(size)
         if len(data) < size:
             raise CodecError(f"it is cut off: the frame at byte {self.offset:,} is not whole")
         return data
 
-    def _damaged(self, how: str) -> CodecError:
+    def _damage_error(self, how: str) -> CodecError:
         return CodecError(f"it is damaged or altered: the frame at byte {self.offset:,} {how}")
 
 

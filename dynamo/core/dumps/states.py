@@ -72,7 +72,7 @@ class Dumped(NamedTuple):
                 return "restored", self.encoded
             if held == self.encoded:
                 return "kept", held
-            if is_own and held in (b"", reissued := _reissued_plain(self.encoded)):
+            if is_own and held in (b"", reissued := _plain_with_new_dots(self.encoded)):
                 return "kept" if held else "restored", reissued
         dumped = decode_siblings(self.encoded)
         outcome, state = restored(
@@ -190,12 +190,14 @@ def restored(
     if not _shows_value(dumped, conflicts, now_ms):
         return "expired", None
     if held.is_empty:
-        return "restored", _reissued(dumped, held.supersede(dumped.seen())) if is_own else dumped
+        return "restored", _with_new_dots(
+            dumped, held.supersede(dumped.seen())
+        ) if is_own else dumped
     merged = held.merge(dumped)
     if is_own and merged is not held:
         # What the dump has not seen was written later, or restored from an older dump. It stays.
         is_newer = dumped.clock().covers(held.clock()) or _written_ms(dumped) > _written_ms(held)
-        merged = _reissued(dumped, held.supersede(dumped.seen())) if is_newer else held
+        merged = _with_new_dots(dumped, held.supersede(dumped.seen())) if is_newer else held
     # A delete holds also against values that it has not seen, unless the dump has seen the delete.
     stays_deleted = not (
         _shows_value(held, conflicts, now_ms) or dumped.clock().covers(held.clock())
@@ -204,7 +206,7 @@ def restored(
         return "kept" if merged is held else "restored", merged
     if not undelete:
         return "deleted", None
-    return "restored", _reissued(dumped, held.supersede(held.merge(dumped).seen()))
+    return "restored", _with_new_dots(dumped, held.supersede(held.merge(dumped).seen()))
 
 
 def _written_ms(state: Siblings) -> int:
@@ -217,7 +219,7 @@ def _shows_value(state: Siblings, conflicts: Conflicts, now_ms: int) -> bool:
     return any(value.is_alive(now_ms) for _, value in visible_values(state, conflicts))
 
 
-def _reissued(dumped: Siblings, replaced: Siblings) -> Siblings:
+def _with_new_dots(dumped: Siblings, replaced: Siblings) -> Siblings:
     """`replaced` plus the dumped values under new dots, with their touches applied."""
     # Of values with the same time, readers get the one with the highest dot.
     by_dot = sorted(expiry.values_of(dumped), key=lambda entry: entry[0], reverse=True)
@@ -225,8 +227,8 @@ def _reissued(dumped: Siblings, replaced: Siblings) -> Siblings:
     return _under_new_actor(values, encode_siblings(dumped), replaced)
 
 
-def _reissued_plain(encoded: bytes) -> bytes:
-    """`_reissued` for one plain value whose key the cluster does not hold."""
+def _plain_with_new_dots(encoded: bytes) -> bytes:
+    """`_with_new_dots` for one plain value whose key the cluster does not hold."""
     [(actor, (counter, values))] = decode_siblings(encoded).entries.items()
     if stamp_of(values[0]):
         values = (encode_value(without_stamp(decode_value(values[0]))),)

@@ -37,18 +37,18 @@ class TriesCheck:
 
     def __init__(self) -> None:
         self._name: tuple[bytes, ...] = ()
-        self._awaited: list[ChunkId] = []
+        self._awaited_chunks: list[ChunkId] = []
 
     def add(self, page: DumpPage) -> None:
         """Check the next page. Raises `CodecError`."""
         whole = set()
         for piece in page.pieces:
             if piece.is_first:
-                self._name, self._awaited = (piece.key, *piece.roots), piece.roots
+                self._name, self._awaited_chunks = (piece.key, *piece.roots), piece.roots
             if self._name != (piece.key, *piece.roots):
                 raise CodecError(_OUT_OF_ORDER)
-            self._awaited = awaited_after(self._awaited, piece.chunks)
-            if not self._awaited:
+            self._awaited_chunks = awaited_after(self._awaited_chunks, piece.chunks)
+            if not self._awaited_chunks:
                 whole.add(self._name)
         for key, state in zip(page.keys, page.states, strict=True):
             if (roots := roots_of(state)) and (key, *roots) not in whole:

@@ -15,7 +15,7 @@ _ROUNDING = 1e-6
 """A share this close to a whole number is that number."""
 
 
-class _Domain(NamedTuple):
+class _FailureDomain(NamedTuple):
     """The cluster, a zone, a machine or a node, with the bounds of its load.
 
     Attributes:
@@ -26,7 +26,7 @@ class _Domain(NamedTuple):
 
     least: int
     most: int
-    parts: Sequence["_Domain"] = ()
+    parts: Sequence["_FailureDomain"] = ()
     node: int = 0
     weight: int = 0
 
@@ -39,14 +39,14 @@ class _Domain(NamedTuple):
         # `sum` rounds differently since Python 3.12, which would break ties in a deal differently.
         return reduce(add, [part.load(rate) for part in self.parts], 0.0)
 
-    def shares(self, load: float, rate_max: int) -> Iterator[tuple[int, float]]:
+    def fair_loads(self, load: float, rate_max: int) -> Iterator[tuple[int, float]]:
         """Each of its nodes, with its part of a load."""
         if not self.parts:
             yield self.node, load
             return
         rate = _solve(self._load_of_parts, load, rate_max)
         for part in self.parts:
-            yield from part.shares(part.load(rate), rate_max)
+            yield from part.fair_loads(part.load(rate), rate_max)
 
 
 def fair_loads(
@@ -65,22 +65,25 @@ def fair_loads(
         copies: the replicas of each partition; at most the number of nodes.
     """
     rule = SpreadRule(sites, copies)
-    nodes: dict[FailureDomains, list[_Domain]] = {}
+    nodes: dict[FailureDomains, list[_FailureDomain]] = {}
     for node, (weight, site) in enumerate(zip(weights, sites, strict=True)):
-        nodes.setdefault(site, []).append(_Domain(0, partitions, node=node, weight=weight))
-    machines: dict[str, list[_Domain]] = {}
+        nodes.setdefault(site, []).append(_FailureDomain(0, partitions, node=node, weight=weight))
+    machines: dict[str, list[_FailureDomain]] = {}
     for site, parts in nodes.items():
         least, most = (partitions * bound for bound in rule.machines.bounds(len(parts)))
-        machine = parts[0] if len(parts) == 1 else _Domain(0, 0, parts)
+        machine = parts[0] if len(parts) == 1 else _FailureDomain(0, 0, parts)
         machines.setdefault(site.zone, []).append(machine._replace(least=least, most=most))
     zones = []
     for zone, parts in sorted(machines.items()):
         earlier = sum(machine.least for machine in parts)
         least, most = (earlier + partitions * bound for bound in rule.last_round_of(zone))
-        zones.append(_Domain(least, most, parts))
+        zones.append(_FailureDomain(least, most, parts))
     # At a rate of Q the lightest node holds everything.
     total = partitions * copies
-    return [share for _, share in sorted(_Domain(total, total, zones).shares(total, partitions))]
+    return [
+        share
+        for _, share in sorted(_FailureDomain(total, total, zones).fair_loads(total, partitions))
+    ]
 
 
 def _solve(rising: Callable[[float], float], value: float, most: float) -> float:
@@ -95,7 +98,7 @@ def _solve(rising: Callable[[float], float], value: float, most: float) -> float
     return high
 
 
-class Prefix:
+class SlotTable:
     """The first k replica slots of every row: each node's load, and who may take a slot over.
 
     Attributes:
@@ -114,9 +117,9 @@ class Prefix:
         self.rows = rows
         self.k = k
         self.nobody = len(weights)
-        self.shares = fair_loads(weights, sites, len(rows), k)
-        self.least = [*(floor(share + _ROUNDING) for share in self.shares), 0]
-        self.most = [*(ceil(share - _ROUNDING) for share in self.shares), 0]
+        self.fair_loads = fair_loads(weights, sites, len(rows), k)
+        self.least = [*(floor(share + _ROUNDING) for share in self.fair_loads), 0]
+        self.most = [*(ceil(share - _ROUNDING) for share in self.fair_loads), 0]
         self.loads = [0] * (self.nobody + 1)
         for row in rows:
             for node in row[:k]:
@@ -127,7 +130,9 @@ class Prefix:
     def fits(self, node: int, others: Sequence[int]) -> bool:
         """Whether `node` may be in a row beside these nodes."""
         sites = self._sites
-        return node not in others and self._rule.has_room(sites[node], [sites[n] for n in others])
+        return node not in others and self._rule.has_capacity(
+            sites[node], [sites[n] for n in others]
+        )
 
     def may_take(self, taker: int, partition: int, holder: int) -> bool:
         """Whether `taker` may replace `holder` among the first k."""
@@ -153,15 +158,17 @@ class Prefix:
         """Bring the loads as close to their bounds as takeovers can."""
         if not any(map(lt, self.loads, self.least)) and not any(map(gt, self.loads, self.most)):
             return
-        held = _Holdings(self)
+        held = _PartitionsByNode(self)
         for bounds in self.most, self.least:
-            while chain := self._chain(held, bounds):
+            while chain := self._takeover_chain(held, bounds):
                 for taker, partition, holder in chain:
                     held.remove(partition)
                     self.take(taker, partition, holder)
                     held.add(partition)
 
-    def _chain(self, held: "_Holdings", bounds: Sequence[int]) -> list[tuple[int, int, int]]:
+    def _takeover_chain(
+        self, held: "_PartitionsByNode", bounds: Sequence[int]
+    ) -> list[tuple[int, int, int]]:
         """The shortest chain of takeovers from a node above its bound to one below, or [].
 
         Args:
@@ -188,35 +195,35 @@ class Prefix:
         return []
 
 
-class _Holdings:
+class _PartitionsByNode:
     """The partitions of each node, by kind. Rows of one kind allow the same takeovers.
 
     A few nodes have few kinds, so a search among them does not take longer with more partitions.
     """
 
-    def __init__(self, table: Prefix) -> None:
+    def __init__(self, table: SlotTable) -> None:
         self._rows, self._k = table.rows, table.k
-        self._held: list[dict[tuple[int, ...], dict[int, None]]] = [{} for _ in table.loads]
+        self._partitions: list[dict[tuple[int, ...], dict[int, None]]] = [{} for _ in table.loads]
         for partition in range(len(self._rows)):
             self.add(partition)
 
     def samples(self, node: int) -> Iterator[int]:
         """One partition of each kind that a node holds."""
-        return (next(iter(partitions)) for partitions in self._held[node].values())
+        return (next(iter(partitions)) for partitions in self._partitions[node].values())
 
     def add(self, partition: int) -> None:
-        kind = self._kind(partition)
+        kind = self._row_kind(partition)
         for node in kind[: self._k]:
-            self._held[node].setdefault(kind, {})[partition] = None
+            self._partitions[node].setdefault(kind, {})[partition] = None
 
     def remove(self, partition: int) -> None:
-        kind = self._kind(partition)
+        kind = self._row_kind(partition)
         for node in set(kind[: self._k]):
-            del self._held[node][kind][partition]
-            if not self._held[node][kind]:
-                del self._held[node][kind]
+            del self._partitions[node][kind][partition]
+            if not self._partitions[node][kind]:
+                del self._partitions[node][kind]
 
-    def _kind(self, partition: int) -> tuple[int, ...]:
+    def _row_kind(self, partition: int) -> tuple[int, ...]:
         """The first k nodes of a row in any order, and the next one."""
         row, k = self._rows[partition], self._k
         return *sorted(row[:k]), *row[k : k + 1]

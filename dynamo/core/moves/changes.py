@@ -17,7 +17,7 @@ from dynamo.core.cluster.zones import sites_of
 from dynamo.core.ids import NodeId
 from dynamo.core.moves import transitions
 from dynamo.core.moves.due import crowds_a_machine, with_enough_staying
-from dynamo.core.moves.report import shares_of, without_live_copy
+from dynamo.core.moves.report import loads_of, without_live_copy
 from dynamo.core.moves.survey import Survey
 from dynamo.errors import BadRequest
 
@@ -68,12 +68,12 @@ def planned(changes: Changes, survey: Survey) -> Placement:
     members = _members_after(changes, survey, dead)
     wanted = transitions.with_successors(placement.wanted, changes.replace)
     if _only_replaces(changes, placement, members) and not crowds_a_machine(wanted, members):
-        after = transitions.moved(placement, members, wanted)
+        after = transitions.begin_moves(placement, members, wanted)
     else:
-        after = transitions.dealt(placement, members, changes.replace)
+        after = transitions.begin_rebalance(placement, members, changes.replace)
     if dead:
         _check_loss(after, survey, changes.accept_loss)
-    _check_room(after, survey)
+    _check_free_space(after, survey)
     return after
 
 
@@ -86,11 +86,11 @@ def check_can_decide(survey: Survey) -> None:
     voters = survey.placement.voters
     if not survey.can_decide:
         silent = sorted(voters - survey.told.keys() - survey.removed)
-        wiped = sorted(node for node, remembers in survey.remembering.items() if not remembers)
+        wiped = sorted(node for node, remembers in survey.remembers_votes.items() if not remembers)
         besides = f" besides {', '.join(wiped)}, whose votes were lost with a disk" if wiped else ""
         raise BadRequest(
             f"a change needs the votes of {len(voters) // 2 + 1} of {len(voters)} members, and"
-            f" {sum(survey.remembering.values())} answer{besides}. Start {', '.join(silent)},"
+            f" {sum(survey.remembers_votes.values())} answer{besides}. Start {', '.join(silent)},"
             " or use `dynamo remove` on those that will never run again"
         )
     if survey.placement.is_of_tokens:
@@ -176,8 +176,8 @@ def _check_loss(after: Placement, survey: Survey, accepted: int) -> None:
         )
 
 
-def _check_room(after: Placement, survey: Survey) -> None:
-    for share in shares_of(after, survey.told):
+def _check_free_space(after: Placement, survey: Survey) -> None:
+    for share in loads_of(after, survey.told):
         if share.room_bytes is not None and share.incoming_bytes > share.room_bytes:
             raise BadRequest(
                 f"{share.node} needs room for about {share.incoming_bytes:,} bytes,"

@@ -27,7 +27,7 @@ from mmh3 import hash64
 from dynamo.core.cluster.placement import Replicas
 from dynamo.core.cluster.zones import sites_of, spread
 from dynamo.core.ids import NodeId
-from dynamo.core.moves.balance import Prefix
+from dynamo.core.moves.balance import SlotTable
 
 _CHOICES = 12
 """How many slots a node chooses among. More choices spread the load of a lost node better."""
@@ -57,7 +57,7 @@ class MemberLoad(NamedTuple):
     machine: str = ""
 
 
-def deal(
+def assign_partitions(
     now: Sequence[Replicas], members: Mapping[NodeId, MemberLoad], copies: int
 ) -> list[Replicas]:
     """Who should hold each partition, given who holds it now.
@@ -78,29 +78,29 @@ def deal(
     sites = [*sites_of(members).values()]
     numbers = {node: number for number, node in enumerate(ids)}
     nobody = len(ids)
-    period = _period(now, max(_PERIOD_MIN, _OWNED_MIN * sum(weights) // min(weights)))
+    period = _repeating_period(now, max(_PERIOD_MIN, _OWNED_MIN * sum(weights) // min(weights)))
     rows = [[numbers.get(node, nobody) for node in dict.fromkeys(nodes)] for nodes in period]
 
-    _vacate(rows, Prefix(rows, weights, sites, copies))
-    table = Prefix(rows, weights, sites, copies)
-    _hand_out(table)
+    _vacate_slots(rows, SlotTable(rows, weights, sites, copies))
+    table = SlotTable(rows, weights, sites, copies)
+    _assign_slots(table)
     table.balance()
     assert not table.loads[nobody], "every place has a node"
     for row in rows:
         row[:] = spread(row, sites.__getitem__)
     for k in range(copies - 1, 0, -1):
-        Prefix(rows, weights, sites, k).balance()
+        SlotTable(rows, weights, sites, k).balance()
     return [tuple([ids[node] for node in row]) for row in rows] * (len(now) // len(period))
 
 
-def _period(now: Sequence[Replicas], length_min: int) -> Sequence[Replicas]:
+def _repeating_period(now: Sequence[Replicas], length_min: int) -> Sequence[Replicas]:
     """The first half, quarter, ... of the partitions, as long as the others repeat them."""
     while (half := len(now) // 2) >= length_min and now[:half] == now[half:]:
         now = now[:half]
     return now
 
 
-def _vacate(rows: list[list[int]], table: Prefix) -> None:
+def _vacate_slots(rows: list[list[int]], table: SlotTable) -> None:
     """Make all rows k slots long, and empty the slots of nodes that may not stay.
 
     Where one of several nodes has to go, it is the most loaded one.
@@ -108,10 +108,10 @@ def _vacate(rows: list[list[int]], table: Prefix) -> None:
     for row in rows:
         places = (row + [table.nobody] * table.k)[: table.k]
         nodes = [node for node in row if node != table.nobody]
-        staying = _staying(nodes, table)
+        staying = _staying_nodes(nodes, table)
         if len(staying) < min(len(nodes), table.k):
-            nodes.sort(key=lambda node: table.loads[node] / table.shares[node])
-            staying = _staying(nodes, table)
+            nodes.sort(key=lambda node: table.loads[node] / table.fair_loads[node])
+            staying = _staying_nodes(nodes, table)
         late = [node for node in staying if node not in places]
         row[:] = [
             node if node in staying else late.pop(0) if late else table.nobody for node in places
@@ -121,7 +121,7 @@ def _vacate(rows: list[list[int]], table: Prefix) -> None:
             table.loads[after] += 1
 
 
-def _staying(nodes: Iterable[int], table: Prefix) -> list[int]:
+def _staying_nodes(nodes: Iterable[int], table: SlotTable) -> list[int]:
     staying: list[int] = []
     for node in nodes:
         if table.fits(node, staying):
@@ -129,9 +129,9 @@ def _staying(nodes: Iterable[int], table: Prefix) -> list[int]:
     return staying
 
 
-def _hand_out(table: Prefix) -> None:
+def _assign_slots(table: SlotTable) -> None:
     """Give underloaded nodes the empty slots, and then slots of overloaded nodes."""
-    company = _Company(table)
+    company = _PairCounts(table)
     only_nobody = [len(table.rows)] * table.nobody + [0]
     # In each round, nodes above the first bounds give slots to nodes below the second.
     for above, below in (
@@ -140,11 +140,13 @@ def _hand_out(table: Prefix) -> None:
         (table.most, table.most),
         (table.least, table.least),
     ):
-        takers = _takers(table, below)
-        offered = _offered(table, above) if takers else deque()
+        takers = _underloaded_nodes(table, below)
+        offered = _surplus_slots(table, above) if takers else deque()
         unserved: set[int] = set()
         for taker in takers:
-            if taker not in unserved and (choices := _choices(table, taker, offered, above)):
+            if taker not in unserved and (
+                choices := _candidate_slots(table, taker, offered, above)
+            ):
                 best = min(choices, key=partial(company.cost, taker))
                 offered.extend(place for place in choices if place != best)
                 company.take(taker, best)
@@ -152,17 +154,17 @@ def _hand_out(table: Prefix) -> None:
                 unserved.add(taker)
 
 
-def _takers(table: Prefix, bounds: Sequence[int]) -> list[int]:
+def _underloaded_nodes(table: SlotTable, bounds: Sequence[int]) -> list[int]:
     """Each node once for each slot that it lacks, the most underloaded first."""
     turns = sorted(
-        (load / table.shares[node], node)
+        (load / table.fair_loads[node], node)
         for node in range(table.nobody)
         for load in range(table.loads[node], bounds[node])
     )
     return [node for _, node in turns]
 
 
-def _offered(table: Prefix, bounds: Sequence[int]) -> deque[_Place]:
+def _surplus_slots(table: SlotTable, bounds: Sequence[int]) -> deque[_Place]:
     """The slots of the nodes above their bounds, shuffled in the same way on every node."""
     places = [
         (partition, place)
@@ -173,8 +175,8 @@ def _offered(table: Prefix, bounds: Sequence[int]) -> deque[_Place]:
     return deque(sorted(places, key=lambda place: hash64(b"%d %d" % place)))
 
 
-def _choices(
-    table: Prefix, taker: int, offered: deque[_Place], bounds: Sequence[int]
+def _candidate_slots(
+    table: SlotTable, taker: int, offered: deque[_Place], bounds: Sequence[int]
 ) -> list[_Place]:
     """Remove from `offered`, and return, the next few slots that `taker` may take."""
     choices: list[_Place] = []
@@ -188,18 +190,18 @@ def _choices(
     return choices
 
 
-class _Company:
+class _PairCounts:
     """Counts the partitions that each pair of nodes shares, and each node's positions in rows."""
 
-    def __init__(self, table: Prefix) -> None:
+    def __init__(self, table: SlotTable) -> None:
         size = table.nobody + 1
         self._table = table
-        self._shared = [[0] * size for _ in range(size)]
-        self._at = [[0] * size for _ in range(table.k)]
+        self._shared_partitions = [[0] * size for _ in range(size)]
+        self._position_counts = [[0] * size for _ in range(table.k)]
         for row in table.rows:
             for place, node in enumerate(row):
-                self._at[place][node] += 1
-                shared = self._shared[node]
+                self._position_counts[place][node] += 1
+                shared = self._shared_partitions[node]
                 for other in row:
                     shared[other] += 1
 
@@ -208,9 +210,9 @@ class _Company:
         partition, place = where
         row = self._table.rows[partition]
         holder = row[place]
-        at = self._at[place]
+        at = self._position_counts[place]
         cost = at[taker] - (at[holder] if holder != self._table.nobody else 0)
-        shared = self._shared[taker]
+        shared = self._shared_partitions[taker]
         for node in row:
             if node not in (holder, self._table.nobody):
                 cost += shared[node]
@@ -222,11 +224,11 @@ class _Company:
         row = self._table.rows[partition]
         holder = row[place]
         self._table.take(taker, partition, holder)
-        self._at[place][holder] -= 1
-        self._at[place][taker] += 1
+        self._position_counts[place][holder] -= 1
+        self._position_counts[place][taker] += 1
         for node in row:
             if node != taker:
-                self._shared[node][taker] += 1
-                self._shared[taker][node] += 1
-                self._shared[node][holder] -= 1
-                self._shared[holder][node] -= 1
+                self._shared_partitions[node][taker] += 1
+                self._shared_partitions[taker][node] += 1
+                self._shared_partitions[node][holder] -= 1
+                self._shared_partitions[holder][node] -= 1

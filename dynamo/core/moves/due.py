@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterable, Mapping
 
 from dynamo.core.cluster.placement import Placement, Replicas, Seat, SeatState
-from dynamo.core.cluster.replica_counts import NVals, following
+from dynamo.core.cluster.replica_counts import NVals, counts_during_resize
 from dynamo.core.cluster.zones import sites_of
 from dynamo.core.ids import NodeId
 from dynamo.core.moves import transitions
@@ -31,17 +31,21 @@ def due(
         wave_bytes_max: the most data that one node has to copy in one wave.
     """
     placement = survey.placement
-    after = _next(survey, n_vals, overdue, may_admit=may_admit, may_switch_some=may_switch_some)
+    after = _next_placement(
+        survey, n_vals, overdue, may_admit=may_admit, may_switch_some=may_switch_some
+    )
     if after is not None:
         return in_waves(after, survey, wave_bytes_max)
     if placement.queued and may_switch_some:
-        after = in_waves(transitions.seated(placement, placement.members), survey, wave_bytes_max)
+        after = in_waves(
+            transitions.with_members(placement, placement.members), survey, wave_bytes_max
+        )
         if after.queued != placement.queued:
             return after
     return None
 
 
-def _next(
+def _next_placement(
     survey: Survey,
     n_vals: NVals,
     overdue: Collection[NodeId],
@@ -51,39 +55,45 @@ def _next(
 ) -> Placement | None:
     placement, members = survey.placement, survey.members
     if placement.is_of_tokens:
-        return transitions.recorded(placement, members, n_vals.now) if survey.is_unanimous else None
+        return (
+            transitions.record_token_placement(placement, members, n_vals.now)
+            if survey.is_unanimous
+            else None
+        )
 
     for node in overdue:
         if members[node].state is SeatState.STAYS:
             members[node] = members[node]._replace(state=SeatState.WAITS)
-    joining = survey.arriving if may_admit else {}
+    joining = survey.arriving_nodes if may_admit else {}
     members |= joining
-    if _staying(joining) or _is_misdealt(placement, members):
-        return transitions.dealt(placement, with_enough_staying(members, placement))
+    if _staying_nodes(joining) or _is_misassigned(placement, members):
+        return transitions.begin_rebalance(placement, with_enough_staying(members, placement))
 
     copied = [partition for partition in placement.joint if not survey.behind(partition)]
     if copied and (may_switch_some or len(copied) == len(placement.joint)):
-        return transitions.switched(placement, members, copied)
+        return transitions.finish_moves(placement, members, copied)
 
     if survey.is_unanimous and not placement.resizing and lacks_counts(placement, n_vals):
-        return transitions.resized(placement, members, following(placement.counts, n_vals))
+        return transitions.begin_resize(
+            placement, members, counts_during_resize(placement.counts, n_vals)
+        )
 
     # Finish an abandoned proposal now, so that it cannot take effect at the next change.
     if members != placement.members or survey.is_undecided:
-        return transitions.seated(placement, members)
+        return transitions.with_members(placement, members)
     return None
 
 
 def lacks_counts(placement: Placement, n_vals: NVals) -> bool:
     """Whether a type is new, or a bucket has another `n_val` than it is placed with."""
     return not n_vals.initial.keys() <= placement.counts.keys() or any(
-        count.n != count.former for count in following(placement.counts, n_vals).values()
+        count.n != count.former for count in counts_during_resize(placement.counts, n_vals).values()
     )
 
 
 def with_enough_staying(members: dict[NodeId, Seat], placement: Placement) -> dict[NodeId, Seat]:
     """The members, with departures cancelled if too few nodes would remain for all replicas."""
-    if len(_staying(members)) >= placement.n_max:
+    if len(_staying_nodes(members)) >= placement.n_max:
         return members
     needed = {**members}
     for node, seat in members.items():
@@ -102,14 +112,14 @@ def crowds_a_machine(replicas: Iterable[Replicas], members: Mapping[NodeId, Seat
     )
 
 
-def _is_misdealt(placement: Placement, members: dict[NodeId, Seat]) -> bool:
+def _is_misassigned(placement: Placement, members: dict[NodeId, Seat]) -> bool:
     """Whether a partition is meant for a node without a share, or too few nodes or machines."""
-    staying = _staying(members)
+    staying = _staying_nodes(members)
     copies = min(placement.n_max, len(staying))
     return crowds_a_machine(placement.wanted, members) or any(
         len(nodes) < copies or not staying.issuperset(nodes) for nodes in placement.wanted
     )
 
 
-def _staying(members: dict[NodeId, Seat]) -> set[NodeId]:
+def _staying_nodes(members: dict[NodeId, Seat]) -> set[NodeId]:
     return {node for node, seat in members.items() if seat.has_share}

@@ -151,7 +151,7 @@ def status_of(survey: Survey, *, resize_due: bool = False) -> MoveStatus:
         epoch=placement.epoch,
         copies=sum(map(len, placement.wanted)),
         copies_moving=left.total(),
-        copies_done=placement.copies_done + _incoming(placement).total() - left.total(),
+        copies_done=placement.copies_done + _incoming_counts(placement).total() - left.total(),
         bytes_left=left.total() * each_bytes,
         left_s=round(max(left[node] * paces_s[node] for node in left), 1) if is_steady else None,
         waiting=sorted([*survey.strangers, *paused]),
@@ -161,8 +161,10 @@ def status_of(survey: Survey, *, resize_due: bool = False) -> MoveStatus:
             reached=reached,
         ),
         zones_shared=_zones_shared(placement),
-        moves=[_move(placement, partition, len(nodes)) for partition, nodes in behind.items()],
-        nodes=_shares_ahead(survey),
+        moves=[
+            _describe_move(placement, partition, len(nodes)) for partition, nodes in behind.items()
+        ],
+        nodes=_expected_loads(survey),
         resize_due=resize_due,
         notes=_notes(placement),
     )
@@ -170,7 +172,7 @@ def status_of(survey: Survey, *, resize_due: bool = False) -> MoveStatus:
 
 def preview_of(plan: str, after: Placement, told: Mapping[NodeId, MoveProgress]) -> Preview:
     """The preview of a plan whose resulting placement is `after`."""
-    incoming, each_bytes = _incoming(after), copy_bytes(after, told)
+    incoming, each_bytes = _incoming_counts(after), copy_bytes(after, told)
     measured = measured_bytes_per_s(told)
     bytes_per_s = measured or ASSUMED_BYTES_PER_S
     return Preview(
@@ -183,15 +185,15 @@ def preview_of(plan: str, after: Placement, told: Mapping[NodeId, MoveProgress])
         is_pace_measured=measured > 0,
         risks=_risks(after, told),
         notes=_notes(after),
-        nodes=shares_of(after, told),
+        nodes=loads_of(after, told),
     )
 
 
-def shares_of(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> list[NodeShare]:
+def loads_of(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> list[NodeShare]:
     """Each member's copies and bytes, now and after the move."""
     now = Counter(node for nodes in placement.replicas for node in nodes)
     then = Counter(node for nodes in placement.wanted for node in nodes)
-    incoming, each_bytes = _incoming(placement), copy_bytes(placement, told)
+    incoming, each_bytes = _incoming_counts(placement), copy_bytes(placement, told)
     live = (nodes - placement.gone for nodes in _holders(placement, told))
     last = Counter(node for nodes in live if len(nodes) == 1 for node in nodes)
     return [
@@ -224,27 +226,27 @@ def _holders(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> list[
     """Per partition, the nodes that hold its least replicated keys. Refilling nodes are omitted."""
     refilling = {node for node, said in told.items() if said.refills}
     return [
-        next((left for n in placement.ns if (left := {*nodes[:n]} - refilling)), set())
+        next((left for n in placement.n_vals_in_use if (left := {*nodes[:n]} - refilling)), set())
         for nodes in placement.replicas
     ]
 
 
-def _shares_ahead(survey: Survey) -> list[NodeShare]:
-    """`shares_of`, including the arrivals and removals that are not in the placement yet."""
-    arriving, members = survey.arriving, {**survey.placement.members}
+def _expected_loads(survey: Survey) -> list[NodeShare]:
+    """`loads_of`, including the arrivals and removals that are not in the placement yet."""
+    arriving, members = survey.arriving_nodes, {**survey.placement.members}
     for node in members.keys() & survey.removed:
         members[node] = members[node]._replace(state=SeatState.GONE)
     return [
         msgspec.structs.replace(share, state="joining") if share.node in arriving else share
-        for share in shares_of(replace(survey.placement, members=members | arriving), survey.told)
+        for share in loads_of(replace(survey.placement, members=members | arriving), survey.told)
     ]
 
 
-def _incoming(placement: Placement) -> Counter[NodeId]:
+def _incoming_counts(placement: Placement) -> Counter[NodeId]:
     return Counter(node for p in placement.targets for node in placement.newcomers(p))
 
 
-def _move(placement: Placement, partition: int, behind: int) -> Move:
+def _describe_move(placement: Placement, partition: int, behind: int) -> Move:
     new = placement.targets[partition]
     return Move(
         partition=partition,
@@ -329,12 +331,12 @@ def _notes(after: Placement) -> list[str]:
         relieved = {domain_of[node] for node in givers & after.staying}
         if len(domains) <= after.n_max and relieved and relieved <= joined < domains:
             return [
-                f"the new nodes relieve only {_named(level, relieved)}: with {len(domains)}"
+                f"the new nodes relieve only {_describe_domains(level, relieved)}: with {len(domains)}"
                 f" {level}s and n_val {after.n_max}, each holds all data. Add nodes to"
-                f" {_named(level, domains - joined)} too"
+                f" {_describe_domains(level, domains - joined)} too"
             ]
     return []
 
 
-def _named(level: str, domains: Set[str]) -> str:
+def _describe_domains(level: str, domains: Set[str]) -> str:
     return f"{level}{'s' * (len(domains) > 1)} {' and '.join(map(repr, sorted(domains)))}"

@@ -144,7 +144,7 @@ class Survey:
         }
 
     @property
-    def arriving(self) -> dict[NodeId, Seat]:
+    def arriving_nodes(self) -> dict[NodeId, Seat]:
         """The new nodes that are admitted without an operator's command."""
         too_small = self.too_small
         return {node: seat for node, seat in self._applicants.items() if node not in too_small}
@@ -182,7 +182,7 @@ class Survey:
         return any(said.is_undecided and said.epoch == epoch for said in self.told.values())
 
     @property
-    def remembering(self) -> dict[NodeId, bool]:
+    def remembers_votes(self) -> dict[NodeId, bool]:
         """For each voter that has answered, whether it still has the disk with its votes."""
         return {
             node: self.placement.remembers_votes(node, self.told[node].seat.voter)
@@ -192,7 +192,7 @@ class Survey:
     @property
     def can_decide(self) -> bool:
         """Whether enough voters have answered to decide the next placement."""
-        return is_quorum(self.remembering, self.placement.voters, self.removed)
+        return is_quorum(self.remembers_votes, self.placement.voters, self.removed)
 
     def behind(self, partition: int) -> list[NodeId]:
         """The new replicas of a moving partition that are not known to have all of it."""

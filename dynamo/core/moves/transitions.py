@@ -13,28 +13,30 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from types import MappingProxyType
 
-from dynamo.core.cluster.placement import Placement, Replicas, Seat, SeatState, first
-from dynamo.core.cluster.replica_counts import Counts, settled
+from dynamo.core.cluster.placement import Placement, Replicas, Seat, SeatState, first_placement
+from dynamo.core.cluster.replica_counts import Counts, settled_counts
 from dynamo.core.ids import NodeId
-from dynamo.core.moves.dealing import MemberLoad, deal
+from dynamo.core.moves.dealing import MemberLoad, assign_partitions
 
 Members = Mapping[NodeId, Seat]
 
 
 def founded(members: Members, partitions: int, ns: Mapping[bytes, int], born_ms: int) -> Placement:
     """The first placement of a new cluster, whose buckets have these numbers of replicas."""
-    replicas = deal([()] * partitions, _shares(members), max(ns.values()))
-    return replace(first(members, replicas, born_ms=born_ms), counts=settled(ns))
+    replicas = assign_partitions([()] * partitions, _member_loads(members), max(ns.values()))
+    return replace(first_placement(members, replicas, born_ms=born_ms), counts=settled_counts(ns))
 
 
-def recorded(of_tokens: Placement, members: Members, ns: Mapping[bytes, int]) -> Placement:
+def record_token_placement(
+    of_tokens: Placement, members: Members, ns: Mapping[bytes, int]
+) -> Placement:
     """The first decided placement of a cluster that had tokens. Every key stays where it is."""
     n_max = max(ns.values())
     replicas = [nodes[:n_max] for nodes in of_tokens.replicas]
-    return replace(seated(of_tokens, members), replicas=replicas, counts=settled(ns))
+    return replace(with_members(of_tokens, members), replicas=replicas, counts=settled_counts(ns))
 
 
-def seated(placement: Placement, members: Members) -> Placement:
+def with_members(placement: Placement, members: Members) -> Placement:
     """The next placement, with these members and no new moves."""
     return replace(
         placement,
@@ -44,7 +46,7 @@ def seated(placement: Placement, members: Members) -> Placement:
     )
 
 
-def dealt(
+def begin_rebalance(
     placement: Placement,
     members: Members,
     successors: Mapping[NodeId, NodeId] = MappingProxyType({}),
@@ -56,7 +58,7 @@ def dealt(
         members: all members from now on, including those that must hand over their partitions.
         successors: for each replaced member, the node that takes its replica slots.
     """
-    shares, wanted = _shares(members), [*placement.wanted]
+    shares, wanted = _member_loads(members), [*placement.wanted]
     # A move goes on only towards nodes that stay. A successor gets other slots instead.
     receivers = {*shares, *successors} - {*successors.values()}
     for partition in placement.targets:
@@ -64,7 +66,11 @@ def dealt(
             wanted[partition] = placement.replicas[partition]
     # A successor that serves already would have too many slots, and give up copies that it has.
     empty = {old: new for old, new in successors.items() if new not in placement.voters}
-    return moved(placement, members, deal(with_successors(wanted, empty), shares, placement.n_max))
+    return begin_moves(
+        placement,
+        members,
+        assign_partitions(with_successors(wanted, empty), shares, placement.n_max),
+    )
 
 
 def with_successors(
@@ -74,9 +80,9 @@ def with_successors(
     return [tuple(successors.get(node, node) for node in nodes) for nodes in replicas]
 
 
-def moved(placement: Placement, members: Members, wanted: Sequence[Replicas]) -> Placement:
+def begin_moves(placement: Placement, members: Members, wanted: Sequence[Replicas]) -> Placement:
     """Partitions begin to move to these nodes: all at once, until `in_waves` queues some."""
-    after = seated(placement, members)
+    after = with_members(placement, members)
     targets = {
         partition: nodes
         for partition, nodes in enumerate(wanted)
@@ -92,7 +98,7 @@ def moved(placement: Placement, members: Members, wanted: Sequence[Replicas]) ->
     )
 
 
-def resized(placement: Placement, members: Members, counts: Counts) -> Placement:
+def begin_resize(placement: Placement, members: Members, counts: Counts) -> Placement:
     """Buckets get other numbers of replicas, or new types get theirs."""
     assert not placement.resizing, "the former counts are still needed"
     before = replace(placement, counts=counts)
@@ -101,14 +107,14 @@ def resized(placement: Placement, members: Members, counts: Counts) -> Placement
         changed = [placement.epoch + 1] * partitions
         before = replace(before, resizing=frozenset(range(partitions)), changed=changed)
     if before.n_max > placement.n_max:
-        return dealt(before, members)
-    return moved(before, members, [nodes[: before.n_max] for nodes in before.wanted])
+        return begin_rebalance(before, members)
+    return begin_moves(before, members, [nodes[: before.n_max] for nodes in before.wanted])
 
 
-def switched(placement: Placement, members: Members, partitions: Collection[int]) -> Placement:
+def finish_moves(placement: Placement, members: Members, partitions: Collection[int]) -> Placement:
     """The next placement, in which only the new replicas serve these partitions."""
     assert placement.queued.isdisjoint(partitions), "a move is joint before it ends"
-    after = seated(placement, members)
+    after = with_members(placement, members)
     replicas, changed, targets = [*after.replicas], [*after.changed], {**after.targets}
     for partition in partitions:
         replicas[partition] = targets.pop(partition)
@@ -138,10 +144,12 @@ def given_up(placement: Placement) -> Placement:
             members[node] = seat._replace(state=SeatState.WAITS)
         if not seat.weight and node in placement.voters:
             members[node] = members[node]._replace(weight=1)
-    return moved(placement, members, [nodes[: placement.n_max] for nodes in placement.replicas])
+    return begin_moves(
+        placement, members, [nodes[: placement.n_max] for nodes in placement.replicas]
+    )
 
 
-def _shares(members: Members) -> dict[NodeId, MemberLoad]:
+def _member_loads(members: Members) -> dict[NodeId, MemberLoad]:
     return {
         node: MemberLoad(seat.weight, seat.zone, seat.machine)
         for node, seat in members.items()

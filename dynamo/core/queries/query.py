@@ -66,7 +66,7 @@ def of_prefix(bucket: Bucket, prefix: bytes) -> RangeQuery:
     )
 
 
-def of_terms(bucket: Bucket, field: bytes, first: bytes, last: bytes) -> RangeQuery:
+def term_query(bucket: Bucket, field: bytes, first: bytes, last: bytes) -> RangeQuery:
     """The query for the terms from `first` to `last`, also of Riak's fields `$key` and `$bucket`.
 
     Raises:
@@ -78,13 +78,15 @@ def of_terms(bucket: Bucket, field: bytes, first: bytes, last: bytes) -> RangeQu
     if field == b"$key":
         return RangeQuery(encoded, KEYS, first, last + b"\0")
     if not field.endswith((b"_bin", b"_int")):
-        raise BadRequest(f"Invalid query: {{unknown_field_type,{_quoted(field)}}}")
+        raise BadRequest(f"Invalid query: {{unknown_field_type,{_erlang_quoted(field)}}}")
     start, end = row_start(field, first), row_start(field, last)
     if start is None or end is None:
-        wrong = _quoted(last if start else first)
-        raise BadRequest(f"Invalid query: {{field_parsing_failed,{{{_quoted(field)},{wrong}}}}}")
+        wrong = _erlang_quoted(last if start else first)
+        raise BadRequest(
+            f"Invalid query: {{field_parsing_failed,{{{_erlang_quoted(field)},{wrong}}}}}"
+        )
     return RangeQuery(encoded, field, start, end[:-1] + b"\1")
 
 
-def _quoted(text: bytes) -> str:
+def _erlang_quoted(text: bytes) -> str:
     return f'<<"{text[:200].decode("utf-8", "backslashreplace")}">>'

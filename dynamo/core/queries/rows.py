@@ -62,7 +62,7 @@ def term_in(field: bytes, row: bytes) -> bytes:
 
 def held_starts(field: bytes, state: bytes) -> set[bytes]:
     """The `row_start` of each row of an encoded state, including hidden and expired values."""
-    return {b""} if field == KEYS else _starts(field, index_entries(state))
+    return {b""} if field == KEYS else _row_starts(field, index_entries(state))
 
 
 def shown_starts(
@@ -83,12 +83,14 @@ def shown_starts(
     ]
     if field == KEYS:
         return {b""} if shown else set()
-    return _starts(field, (map(_stored, entry) for value in shown for entry in value.indexes))
+    return _row_starts(
+        field, (map(_encode_text, entry) for value in shown for entry in value.indexes)
+    )
 
 
-def _starts(field: bytes, entries: Iterable[Iterable[bytes]]) -> set[bytes]:
+def _row_starts(field: bytes, entries: Iterable[Iterable[bytes]]) -> set[bytes]:
     return {start for its, term in entries if its == field and (start := row_start(field, term))}
 
 
-def _stored(text: str) -> bytes:
+def _encode_text(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")

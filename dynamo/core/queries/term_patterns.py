@@ -75,7 +75,7 @@ class TermPattern:
         try:
             if len(pattern) > PATTERN_BYTES_MAX:
                 raise ValueError(f"it has more than {PATTERN_BYTES_MAX} bytes")
-            in_rust, self.items = _translated(pattern.decode(self._encoding))
+            in_rust, self.items = _translate_pattern(pattern.decode(self._encoding))
             schema = core_schema.str_schema(pattern=in_rust, regex_engine="rust-regex")
             self._accepts = SchemaValidator(schema).isinstance_python
         except (ValueError, SchemaError) as error:
@@ -87,7 +87,7 @@ class TermPattern:
         return self._accepts(term.decode(self._encoding, errors="replace"))
 
 
-def _translated(pattern: str) -> tuple[str, int]:
+def _translate_pattern(pattern: str) -> tuple[str, int]:
     """The pattern in Rust's syntax and without captures, and its number of items."""
     parts: list[str] = []
     counts, last = [0], 0  # the items of each open group, and of what a repetition would repeat
@@ -108,7 +108,7 @@ def _translated(pattern: str) -> tuple[str, int]:
             last = max(counts.pop(), 1) if len(counts) > 1 else 0
             counts[-1] += last
         else:
-            items = [*_items(token)]
+            items = [*_translate_items(token)]
             parts += items
             counts[-1], last = counts[-1] + len(items), 1 if items else last
         if sum(counts) > ITEMS_MAX:
@@ -119,19 +119,19 @@ def _translated(pattern: str) -> tuple[str, int]:
     return translated, counts[0]
 
 
-def _items(token: re.Match[str]) -> Iterator[str]:
+def _translate_items(token: re.Match[str]) -> Iterator[str]:
     if token["quoted"] is not None:
         yield from map(_literal, token["quoted"])
     elif token["members"] is not None:
         members = (
-            (_named_class(whole) if whole.startswith("[") else _item(whole))
+            (_named_class(whole) if whole.startswith("[") else _translate_item(whole))
             if whole
-            else "-".join(_item(end) if end[1:] else _literal(end) for end in ends if end)
+            else "-".join(_translate_item(end) if end[1:] else _literal(end) for end in ends if end)
             for whole, *ends in _MEMBER.findall(token["members"])
         )
         yield f"[{token['negated']}{''.join(members)}]"
     else:
-        yield _item(token[0])
+        yield _translate_item(token[0])
 
 
 def _named_class(text: str) -> str:
@@ -141,7 +141,7 @@ def _named_class(text: str) -> str:
     return text
 
 
-def _item(text: str) -> str:
+def _translate_item(text: str) -> str:
     """A character or an escape."""
     if text in _IN_RUST:
         return _IN_RUST[text]

@@ -273,7 +273,7 @@ def with_share(
             region_config, share, region, other, is_foreign=is_back and not is_undone
         ):
             raise BadRequest(f"{share} cannot be shared: {conflict}")
-    if before and _chosen(before) == _chosen(share):
+    if before and _operator_settings(before) == _operator_settings(share):
         return region_config
     return region_config.with_share(share)
 
@@ -331,7 +331,7 @@ def warning_of(region_config: RegionConfig, changed: RegionConfig, prefix: bytes
     return f"{region_config.name} has stopped sharing {before} with {' and '.join(left)}. {risk}"
 
 
-def _chosen(share: Share) -> tuple[object, ...]:
+def _operator_settings(share: Share) -> tuple[object, ...]:
     """What an operator can change in a share."""
     return share.among, share.claims, share.deletes_win
 

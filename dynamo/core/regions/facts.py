@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from dynamo.core.actors import of_region
+from dynamo.core.actors import actor_of_region
 from dynamo.core.cluster.facts import REGIONS, Fact, newer
 from dynamo.core.datatypes.updates import SETTLED_MS
 from dynamo.core.ids import Actor, NodeId
@@ -26,7 +26,7 @@ from dynamo.core.regions.region_config import (
     RegionId,
     decode_as,
     join_configs,
-    united,
+    join_entries,
 )
 from dynamo.errors import BadRequest, NotReady
 
@@ -106,7 +106,7 @@ def join_region_facts(one: Fact, other: Fact) -> Fact:
             decode_as(other.body, RollbackCounters),
         )
         return RollbackCounters(
-            max(ours.own, theirs.own), united(ours.stored, theirs.stored, max)
+            max(ours.own, theirs.own), join_entries(ours.stored, theirs.stored, max)
         ).to_fact()
     return newer(one, other)
 
@@ -129,7 +129,7 @@ class RegionFacts:
         self.channels = SharedChannels()
         self.fences = Fences()
         self.fenced: Mapping[bytes, str] = {}
-        self._answering: set[RegionId] = set()
+        self._answering_regions: set[RegionId] = set()
         self._inner: dict[str, Inner] = {}
 
     @property
@@ -154,12 +154,12 @@ class RegionFacts:
             self.channels.apply(fact)
         elif fact.name.startswith(FENCE):
             self.fences.apply(fact)
-        self.fenced = self.fences.reasons(self.region_config, self._answering)
+        self.fenced = self.fences.reasons(self.region_config, self._answering_regions)
 
     def pinged(self, region: RegionId, *, answers: bool) -> None:
         """Record whether a region answers this node's pings."""
-        (self._answering.add if answers else self._answering.discard)(region)
-        self.fenced = self.fences.reasons(self.region_config, self._answering)
+        (self._answering_regions.add if answers else self._answering_regions.discard)(region)
+        self.fenced = self.fences.reasons(self.region_config, self._answering_regions)
 
     def check_takes_writes(self, key: bytes) -> None:
         """Check that a key is not fenced.
@@ -200,7 +200,9 @@ class RegionFacts:
     def is_remote(self, actor: Actor) -> bool:
         """Whether an actor is surely of another region."""
         region_config = self.region_config
-        found = [region for region in region_config.regions if of_region(actor, region) == actor]
+        found = [
+            region for region in region_config.regions if actor_of_region(actor, region) == actor
+        ]
         return bool(found) and region_config.me not in found
 
     def settled_ms(self, key: bytes, at_ms: int) -> int:

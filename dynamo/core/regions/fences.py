@@ -86,17 +86,17 @@ class Fences:
                     f" backup or clone of {original.name}, which shared it with {others}. Send its"
                     " clients there, or go on alone with `dynamo region unshare` here"
                 )
-                facts.append(self._changed(_RESTORED + share.prefix, reason))
+                facts.append(self._change_fact(_RESTORED + share.prefix, reason))
         return facts
 
     def released(self, prefix: bytes) -> Fact:
         """The fact that lifts the fence of a restore."""
-        return self._changed(_RESTORED + prefix, "")
+        return self._change_fact(_RESTORED + prefix, "")
 
     def refused(self, region: RegionId, reason: str) -> Fact:
         """The fact that a region permanently refuses this one. An empty reason lifts the fence."""
-        return self._changed(_REFUSED + region.encode(), reason)
+        return self._change_fact(_REFUSED + region.encode(), reason)
 
-    def _changed(self, name: bytes, reason: str) -> Fact:
+    def _change_fact(self, name: bytes, reason: str) -> Fact:
         fence = WriteFence(self._fences.get(name, WriteFence()).version + 1, reason)
         return Fact(name, fence.version.to_bytes(8), msgspec.msgpack.encode(fence))

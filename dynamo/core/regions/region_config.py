@@ -101,7 +101,7 @@ class Stage(enum.IntEnum):
     ENDED = 4
 
 
-def _stored(default: _V) -> _V:
+def _always_encoded(default: _V) -> _V:
     """A default that is encoded despite `omit_defaults`, as level 3 does it."""
     return msgspec.field(default_factory=lambda: default)
 
@@ -131,11 +131,11 @@ class Share(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     origin: bytes
     among: tuple[RegionId, ...]
     conflicts: Conflicts
-    datatype: str = _stored("")
-    claims: str = _stored("")
-    stage: Stage = _stored(Stage.SERVING)
-    since: int = _stored(1)
-    version: int = _stored(1)
+    datatype: str = _always_encoded("")
+    claims: str = _always_encoded("")
+    stage: Stage = _always_encoded(Stage.SERVING)
+    since: int = _always_encoded(1)
+    version: int = _always_encoded(1)
     deletes_win: bool = False
     era: Annotated[int, msgspec.Meta(ge=0, lt=2**31)] = 0
 
@@ -272,11 +272,11 @@ def decode_as(data: bytes, kind: type[_V]) -> _V:
 def join_configs(one: RegionConfig, other: RegionConfig) -> RegionConfig:
     """The region config that has the changes of both."""
     me, name = max((one.me, one.name), (other.me, other.name))
-    regions = united(one.regions, other.regions, _join_regions)
-    return RegionConfig(me, name, regions, united(one.entries, other.entries, _join_shares))
+    regions = join_entries(one.regions, other.regions, _join_regions)
+    return RegionConfig(me, name, regions, join_entries(one.entries, other.entries, _join_shares))
 
 
-def united(
+def join_entries(
     one: Mapping[_K, _V], other: Mapping[_K, _V], join: Callable[[_V, _V], _V]
 ) -> dict[_K, _V]:
     """The entries of both; those that both have are joined."""

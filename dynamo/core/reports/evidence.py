@@ -52,7 +52,7 @@ class Evidence:
         full: members without free space.
         hints: how many wait for each node.
         live: for each `n_val`, the number of partitions by their number of live replicas.
-        fewest: the lowest number of live replicas that a key may have.
+        fewest_replicas: the lowest number of live replicas that a key may have.
         machines: the machine of each member.
         fewest_machines: the lowest number of machines that the live replicas of a key are on.
         unit: what fails as a whole: a "machine" if some nodes share one, else a "node".
@@ -67,8 +67,8 @@ class Evidence:
             if one.opinion != "up"
             and all(one.node in vitals.unreached for vitals in self.vitals.values())
         }
-        self.refilling = self.where(lambda vitals: vitals.refills)
-        self.full = self.where(lambda vitals: vitals.is_full)
+        self.refilling = self.nodes_where(lambda vitals: vitals.refills)
+        self.full = self.nodes_where(lambda vitals: vitals.is_full)
         self.hints = Counter[NodeId]()
         for vitals in self.vitals.values():
             self.hints.update({kept.target: kept.hints for kept in vitals.hints if kept.hints})
@@ -77,7 +77,7 @@ class Evidence:
         for n, sets in situation.replica_sets.items():
             for nodes, partitions in sets.items():
                 self.live[n][min(len(nodes & sound), n)] += partitions
-        self.fewest = min(min(live) for live in self.live.values())
+        self.fewest_replicas = min(min(live) for live in self.live.values())
         self.machines = {one.node: one.machine or one.node for one in situation.nodes}
         self.unit = "node" if len({*self.machines.values()}) == len(self.machines) else "machine"
         self.fewest_machines = min(
@@ -94,11 +94,11 @@ class Evidence:
             names += [f"machine {machine}"] if len(mates) > 1 and mates <= nodes else mates & nodes
         return names
 
-    def where(self, holds: Callable[[Vitals], object]) -> set[NodeId]:
+    def nodes_where(self, holds: Callable[[Vitals], object]) -> set[NodeId]:
         """The nodes whose vitals meet a condition."""
         return {node for node, vitals in self.vitals.items() if holds(vitals)}
 
-    def named(self, names: Callable[[Vitals], Iterable[NodeId]]) -> set[NodeId]:
+    def nodes_named(self, names: Callable[[Vitals], Iterable[NodeId]]) -> set[NodeId]:
         """The nodes that any vitals name."""
         return {node for vitals in self.vitals.values() for node in names(vitals)}
 
@@ -106,6 +106,6 @@ class Evidence:
         """A sum over the nodes that answered."""
         return sum(map(count, self.vitals.values()))
 
-    def in_state(self, state: str) -> set[NodeId]:
+    def nodes_in_state(self, state: str) -> set[NodeId]:
         """The nodes in a state that are not away."""
         return {one.node for one in self.situation.nodes if one.state == state} - self.away

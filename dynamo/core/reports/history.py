@@ -76,13 +76,15 @@ def history_of(
     return History(
         until_ms=now_ms,
         step_ms=STEP_MS,
-        steps=[_step(number, [*by_number[number].values()]) for number in sorted(by_number)],
+        steps=[
+            _combine_steps(number, [*by_number[number].values()]) for number in sorted(by_number)
+        ],
         events=[event for event in events if first * STEP_MS <= event.at_ms <= now_ms],
         silent=[node for node, steps in recorded.items() if steps is None],
     )
 
 
-def _step(number: int, of_nodes: Sequence[Sequence[NodeStep]]) -> Step:
+def _combine_steps(number: int, of_nodes: Sequence[Sequence[NodeStep]]) -> Step:
     """Combine the nodes' steps. If two steps of one node fall together, its rate counts once."""
     steps = [step for of_node in of_nodes for step in of_node]
     return Step(

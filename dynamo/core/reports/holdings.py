@@ -95,11 +95,13 @@ class Held(_Copy, frozen=True, kw_only=True):
 
 def held_of(own: bytes | None, hints: Mapping[NodeId, bytes], now_ms: int) -> Held:
     """The report of the stored states of a key at a cluster time."""
-    kept = [HeldHint(target=target, **_copy(state, now_ms)) for target, state in hints.items()]
-    return Held(hints=kept) if own is None else Held(hints=kept, **_copy(own, now_ms))
+    kept = [
+        HeldHint(target=target, **_copy_fields(state, now_ms)) for target, state in hints.items()
+    ]
+    return Held(hints=kept) if own is None else Held(hints=kept, **_copy_fields(own, now_ms))
 
 
-def _copy(encoded: bytes, now_ms: int) -> dict[str, Any]:
+def _copy_fields(encoded: bytes, now_ms: int) -> dict[str, Any]:
     state = decode_siblings(encoded)
     return {
         "held": True,

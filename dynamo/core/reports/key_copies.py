@@ -26,7 +26,7 @@ from dynamo.core.quorum import Conflicts
 from dynamo.core.receipts import version_tag
 from dynamo.core.reports.fields import Whole
 from dynamo.core.siblings import EMPTY, Encoded, Siblings
-from dynamo.core.stamps import counting
+from dynamo.core.stamps import winning_stamps
 from dynamo.core.values import TOUCH_TYPE, Value
 from dynamo.errors import NotReady
 
@@ -229,7 +229,7 @@ def copies_of(
     ordered = sorted(excerpts.values(), key=lambda one: one.state().clock().covers(merged.clock()))
     known = {dot: value for one in ordered for dot, value in one.siblings().items()}
     stamps = {dot: bytes.fromhex(known[dot].stamp) for dot, _ in merged.dots() if dot in known}
-    highest = counting(stamps.values())
+    highest = winning_stamps(stamps.values())
     live = [dot for dot, stamp in stamps.items() if stamp in highest]
     dots = sorted(((known[dot].modified_at_ms, dot) for dot in live), reverse=True)
     rank = {node: place for place, node in enumerate(route.preference.primaries)}

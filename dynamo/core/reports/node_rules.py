@@ -6,7 +6,7 @@ from typing import Final
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.evidence import Evidence, Finding, Tone
 from dynamo.core.reports.vitals import RECENT_MIN, NodeHealth, Vitals
-from dynamo.core.reports.wording import listed, many, subject, them
+from dynamo.core.reports.wording import listed, many, pronoun_for, subject
 
 LATELY: Final = f"in the last {RECENT_MIN} min"
 
@@ -38,20 +38,20 @@ _SIGNS: Final[Mapping[str, Callable[[Vitals], object]]] = {
 }
 
 
-def trouble(one: NodeHealth) -> str | None:
+def worst_trouble(one: NodeHealth) -> str | None:
     """The worst trouble of a node that runs, in a word or two."""
     words = (word for word, shows in _SIGNS.items() if one.vitals is not None and shows(one.vitals))
     return next(words, "slow" if is_slow(one) else None)
 
 
-def disks(seen: Evidence) -> Iterator[Finding]:
+def disk_findings(seen: Evidence) -> Iterator[Finding]:
     """Disks that are full, refuse writes, stand still, or return damaged records."""
     more_space = "Add a node, enlarge the disk, or delete keys."
     fewer = "No. New writes get fewer replicas, or fail."
     if full := seen.full:
         said = f"{subject(full, 'has', 'have')} no free space left."
         yield Finding(Tone.BAD, "A disk is full", said, fewer, more_space)
-    if failing := seen.where(_SIGNS["cannot store"]):
+    if failing := seen.nodes_where(_SIGNS["cannot store"]):
         writes = many(seen.total(lambda vitals: vitals.recent.commits_failed), "write")
         yield Finding(
             Tone.BAD,
@@ -60,18 +60,18 @@ def disks(seen: Evidence) -> Iterator[Finding]:
             "No. These writes have fewer replicas until they are repaired.",
             f"Read the log of {listed(failing)}, and check the disk.",
         )
-    if stalled := seen.where(_SIGNS["stalled"]):
+    if stalled := seen.nodes_where(_SIGNS["stalled"]):
         said = f"{subject(stalled, 'stores', 'store')} nothing, although writes wait."
         yield Finding(Tone.BAD, "A disk stands still", said, fewer, "Check the disk.")
-    if filling := seen.where(_SIGNS["nearly full"]) - full:
+    if filling := seen.nodes_where(_SIGNS["nearly full"]) - full:
         said = f"{subject(filling, 'has', 'have')} used over 90 % of the space for data."
         wait = "No. A full disk refuses writes."
         yield Finding(Tone.WARN, "A disk is nearly full", said, wait, more_space)
-    if damaged := seen.where(_SIGNS["damaged"]):
+    if damaged := seen.nodes_where(_SIGNS["damaged"]):
         said = f"{listed(damaged)} found damaged records {LATELY}."
         wait = "No. They are replaced from other replicas, but the disk may be failing."
         yield Finding(Tone.WARN, "Records were damaged", said, wait, "Check the disk.")
-    if crowded := seen.where(lambda vitals: vitals.recent.hints_refused):
+    if crowded := seen.nodes_where(lambda vitals: vitals.recent.hints_refused):
         yield Finding(
             Tone.WARN,
             "Hints were refused",
@@ -83,7 +83,7 @@ def disks(seen: Evidence) -> Iterator[Finding]:
 
 def expired_keys(seen: Evidence) -> Iterator[Finding]:
     """Expired keys that cannot be collected, before they fill a disk."""
-    if stuck := seen.where(
+    if stuck := seen.nodes_where(
         lambda vitals: vitals.expired.obstacle and 4 * vitals.expired.size_bytes > vitals.room_bytes
     ):
         expired = seen.vitals[min(stuck)].expired
@@ -96,7 +96,7 @@ def expired_keys(seen: Evidence) -> Iterator[Finding]:
         )
 
 
-def duplicates(seen: Evidence) -> Iterator[Finding]:
+def duplicate_nodes(seen: Evidence) -> Iterator[Finding]:
     """Two processes with one name."""
     if twice := [one.node for one in seen.situation.nodes if one.duplicate]:
         yield Finding(
@@ -108,9 +108,9 @@ def duplicates(seen: Evidence) -> Iterator[Finding]:
         )
 
 
-def identities(seen: Evidence) -> Iterator[Finding]:
+def identity_findings(seen: Evidence) -> Iterator[Finding]:
     """Nodes that are not who they should be, or cannot make sure of their cluster yet."""
-    if rivals := seen.named(lambda vitals: vitals.rivals):
+    if rivals := seen.nodes_named(lambda vitals: vitals.rivals):
         yield Finding(
             Tone.BAD,
             "Nodes were removed on both sides of a split",
@@ -118,7 +118,7 @@ def identities(seen: Evidence) -> Iterator[Finding]:
             "No. The smaller side stops, and its writes are only on its disks.",
             'Keep those disks, and read "Removed on both sides" in docs/members.md.',
         )
-    if strangers := seen.named(lambda vitals: vitals.strangers):
+    if strangers := seen.nodes_named(lambda vitals: vitals.strangers):
         yield Finding(
             Tone.WARN,
             "A node of another cluster is in the way",
@@ -126,7 +126,7 @@ def identities(seen: Evidence) -> Iterator[Finding]:
             "No. Clients that use this address reach the wrong cluster.",
             f"Stop that node, and give {listed(strangers)} the address back.",
         )
-    if waiting := seen.where(lambda vitals: vitals.refills and vitals.awaited):
+    if waiting := seen.nodes_where(lambda vitals: vitals.refills and vitals.awaited):
         awaited = listed({node for one in waiting for node in seen.vitals[one].awaited})
         yield Finding(
             Tone.WARN,
@@ -137,7 +137,7 @@ def identities(seen: Evidence) -> Iterator[Finding]:
         )
 
 
-def links(seen: Evidence) -> Iterator[Finding]:
+def link_findings(seen: Evidence) -> Iterator[Finding]:
     """Nodes that some reach and others do not."""
     running = {one.node for one in seen.situation.nodes} - seen.away
     cut = {node: running.intersection(vitals.unreached) for node, vitals in seen.vitals.items()}
@@ -161,7 +161,7 @@ def slow_nodes(seen: Evidence) -> Iterator[Finding]:
             Tone.WARN,
             "Answers are slow",
             f"{subject(slow, 'is', 'are')} slow: answers take more than {SLOW_MS} ms.",
-            f"At a cost. Requests that need {them(slow)} take longer.",
+            f"At a cost. Requests that need {pronoun_for(slow)} take longer.",
             f"Check processor, disk and network of {listed(slow)}.",
         )
 
@@ -191,7 +191,7 @@ def silent_nodes(seen: Evidence) -> Iterator[Finding]:
 
 def idle_nodes(seen: Evidence) -> Iterator[Finding]:
     """Nodes that answer their peers, but no clients."""
-    if idle := seen.where(_SIGNS["not serving"]):
+    if idle := seen.nodes_where(_SIGNS["not serving"]):
         yield Finding(
             Tone.WARN,
             "Not all nodes serve",
@@ -203,7 +203,7 @@ def idle_nodes(seen: Evidence) -> Iterator[Finding]:
 
 def wrong_clocks(seen: Evidence) -> Iterator[Finding]:
     """Wall clocks that differ from that of the majority."""
-    if wrong := seen.where(lambda vitals: vitals.clock_error_s > CLOCK_ERROR_S_MAX):
+    if wrong := seen.nodes_where(lambda vitals: vitals.clock_error_s > CLOCK_ERROR_S_MAX):
         error_s = max(seen.vitals[node].clock_error_s for node in wrong)
         yield Finding(
             Tone.WARN,
@@ -214,14 +214,14 @@ def wrong_clocks(seen: Evidence) -> Iterator[Finding]:
         )
 
 
-def uncertified(seen: Evidence) -> set[NodeId]:
+def uncertified_nodes(seen: Evidence) -> set[NodeId]:
     """The nodes with an expired certificate."""
-    return seen.where(lambda vitals: (vitals.certificate_left_s or 0) < 0)
+    return seen.nodes_where(lambda vitals: (vitals.certificate_left_s or 0) < 0)
 
 
 def expired_certificates(seen: Evidence) -> Iterator[Finding]:
     """Expired certificates. They can make running nodes look as if they were down."""
-    if expired := uncertified(seen):
+    if expired := uncertified_nodes(seen):
         yield Finding(
             Tone.BAD,
             "A certificate has expired",
@@ -231,7 +231,7 @@ def expired_certificates(seen: Evidence) -> Iterator[Finding]:
         )
 
 
-def certificates(seen: Evidence) -> Iterator[Finding]:
+def certificate_findings(seen: Evidence) -> Iterator[Finding]:
     """Certificates that expire soon, and new ones that cannot be used."""
     wait = "No. With an expired certificate a node gets no new connections."
     days = {
@@ -244,7 +244,7 @@ def certificates(seen: Evidence) -> Iterator[Finding]:
         said = f"{subject(due, 'needs', 'need')} a new certificate: {left} left."
         can_wait = wait if min(due.values()) < _CERTIFICATE_DAYS_URGENT else "Yes, for some days."
         yield Finding(Tone.WARN, "A certificate expires", said, can_wait, _RENEW)
-    if refusing := seen.where(lambda vitals: vitals.certificate_is_refused):
+    if refusing := seen.nodes_where(lambda vitals: vitals.certificate_is_refused):
         said = f"{listed(refusing)} cannot use the new certificate files, only the old ones."
         to_do = f"Read in the log of {listed(refusing)} what is wrong with the files."
         yield Finding(Tone.WARN, "A certificate is refused", said, wait, to_do)

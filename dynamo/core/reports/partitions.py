@@ -73,7 +73,7 @@ def quorums_in_use(properties: Mapping[Bucket, Properties]) -> dict[Quorums, lis
     return found
 
 
-def _serving(preference: PreferenceList) -> list[NodeId]:
+def _serving_nodes(preference: PreferenceList) -> list[NodeId]:
     return [node for node in preference.primaries if node not in preference.newcomers]
 
 
@@ -81,7 +81,7 @@ def _serving(preference: PreferenceList) -> list[NodeId]:
 def replica_sets(ring: Ring, n: int, count: ReplicaCount | None) -> ReplicaSets:
     """The sets of nodes that serve partitions. A node that still copies one does not count."""
     preferences = (ring.preference_list(p, n, count) for p in range(ring.partitions))
-    return Counter(frozenset(_serving(preference)) for preference in preferences)
+    return Counter(frozenset(_serving_nodes(preference)) for preference in preferences)
 
 
 def partitions_of(
@@ -92,7 +92,7 @@ def partitions_of(
     return Partitions(
         epoch=ring.epoch,
         n_val=n,
-        replicas=[*map(_serving, preferences)],
+        replicas=[*map(_serving_nodes, preferences)],
         stand_ins=[
             {primary: node for node, primary in preference.slots_among(reachable) if primary}
             for preference in preferences

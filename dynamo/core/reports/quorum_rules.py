@@ -51,7 +51,7 @@ def _after_a_failure(supply: _Supply) -> list[_Supply]:
     return [[*supply[:i], *supply[i + 1 :]] for i in map(supply.index, {*supply})] or [supply]
 
 
-def _meets(supply: _Supply, quorum: _Quorum) -> bool:
+def _meets_quorum(supply: _Supply, quorum: _Quorum) -> bool:
     if isinstance(quorum, ReadQuorum):
         # A stand-in lacks the keys that were written before the failure.
         primaries_min, has_stand_ins = quorum.pr, quorum.sloppy and quorum.notfound_ok
@@ -116,11 +116,11 @@ def partitions_served(
     return sum(
         partitions
         for supply, partitions in supplies.items()
-        if _meets(supply, quorums.read) and _meets(supply, quorums.write)
+        if _meets_quorum(supply, quorums.read) and _meets_quorum(supply, quorums.write)
     )
 
 
-class Outlook:
+class QuorumOutlook:
     """The requests that cannot meet their quorums, as a subject: "all writes with ...".
 
     Attributes:
@@ -129,26 +129,28 @@ class Outlook:
     """
 
     def __init__(self, seen: Evidence) -> None:
-        self._seen = seen
+        self._evidence = seen
         # If only some links are broken, judge by the node that reaches the fewest others.
         cut_off = {node: {*vitals.unreached} - seen.away for node, vitals in seen.vitals.items()}
         worst = max(cut_off, key=lambda node: len(cut_off[node]), default=seen.situation.me)
         lost = seen.away | cut_off.get(worst, set())
         self._at = f" at {worst}" if lost != seen.away else ""
         running = {one.node for one in seen.situation.nodes if one.state != "gateway"} - lost
-        self._running = sorted(Counter(seen.machines[node] for node in running).values())
+        self._running_per_machine = sorted(
+            Counter(seen.machines[node] for node in running).values()
+        )
         self._supplies = {
             "reads": self._supplies_without(lost, seen.refilling),
             "writes": self._supplies_without(lost | seen.full, set()),
         }
-        self.now = self._failing(failures=0)
-        self.after_a_failure = self._failing(failures=1)
+        self.now = self._failing_requests(failures=0)
+        self.after_a_failure = self._failing_requests(failures=1)
 
     def _supplies_without(
         self, lost: set[NodeId], refilling: set[NodeId]
     ) -> dict[int, list[_Supply]]:
         """For each `n_val`, the supplies of its partitions without the `lost` nodes."""
-        situation, machines = self._seen.situation, self._seen.machines
+        situation, machines = self._evidence.situation, self._evidence.machines
         up = {one.node for one in situation.nodes} - lost
         staying = {one.node for one in situation.nodes if one.state in _STAYING}
         return {
@@ -156,20 +158,20 @@ class Outlook:
             for n, sets in situation.replica_sets.items()
         }
 
-    def _failing(self, *, failures: int) -> str:
-        by_quorums = self._seen.situation.quorums
+    def _failing_requests(self, *, failures: int) -> str:
+        by_quorums = self._evidence.situation.quorums
         is_total: dict[tuple[str, Quorums], bool] = {}
         for quorums in by_quorums:
             both: dict[str, _Quorum] = {"reads": quorums.read, "writes": quorums.write}
             for kind, quorum in both.items():
                 met = [
-                    _meets(left, quorum)
+                    _meets_quorum(left, quorum)
                     for supply in self._supplies[kind][quorum.n]
                     for left in (_after_a_failure(supply) if failures else [supply])
                 ]
                 if not all(met):
                     # A failure may hit only some partitions, unless too few nodes are left for any.
-                    sizes = self._running[failures:]
+                    sizes = self._running_per_machine[failures:]
                     too_few = sum(sizes) < quorum.needed or len(sizes) < quorum.node_confirms
                     is_total[kind, quorums] = too_few or not (failures or any(met))
         if not is_total:
@@ -181,7 +183,7 @@ class Outlook:
         return f"{share} {' and '.join(kinds)} with default quorums{where}{self._at}"
 
 
-def unmet_quorums(outlook: Outlook) -> Iterator[Finding]:
+def unmet_quorums(outlook: QuorumOutlook) -> Iterator[Finding]:
     """Requests that fail for lack of nodes, whether or not a client has sent one yet."""
     if outlook.now:
         yield Finding(
@@ -193,7 +195,7 @@ def unmet_quorums(outlook: Outlook) -> Iterator[Finding]:
         )
 
 
-def next_failure(seen: Evidence, outlook: Outlook) -> str:
+def next_failure(seen: Evidence, outlook: QuorumOutlook) -> str:
     """What clients notice if one more machine fails."""
     effects = [f"{outlook.after_a_failure} fail"] if outlook.after_a_failure else []
     if seen.fewest_machines < 2:

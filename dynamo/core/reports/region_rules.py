@@ -20,7 +20,7 @@ PAUSE_KEYS_MIN: Final = 100_000
 _STATUS: Final = "`dynamo region status` has the details."
 
 
-def regions(seen: Evidence) -> Iterator[Finding]:
+def region_findings(seen: Evidence) -> Iterator[Finding]:
     """Regions that cannot be reached or are far behind, and shares that are not in order."""
     if fenced := sorted({one for vitals in seen.vitals.values() for one in vitals.regions.fenced}):
         said, _, to_do = fenced[0].rpartition(". ")
@@ -31,7 +31,7 @@ def regions(seen: Evidence) -> Iterator[Finding]:
         return
     report = of_all(reports[0], reports[1:], [])
     for one in report.regions:
-        yield from _of_region(report, one)
+        yield from _findings_of_region(report, one)
         yield from warnings_of(report.name, one)
     for share in report.shares:
         if share.problem:
@@ -44,7 +44,7 @@ def regions(seen: Evidence) -> Iterator[Finding]:
             yield Finding(Tone.WARN, "A share is being filled", said, wait, _STATUS)
 
 
-def _of_region(report: Regions, one: RegionStatus) -> Iterator[Finding]:
+def _findings_of_region(report: Regions, one: RegionStatus) -> Iterator[Finding]:
     lately = f"the writes of {lag_s:,} s" if (lag_s := (one.lag_ms or 0) // 1000) else "new writes"
     wait = f"Yes: requests do not wait for it. But {lately} would be lost with {report.name}."
     if one.state == "paused":

@@ -3,22 +3,22 @@
 from collections.abc import Iterator
 
 from dynamo.core.reports.evidence import Evidence, Finding, Tone
-from dynamo.core.reports.quorum_rules import Outlook
-from dynamo.core.reports.wording import duration, listed, many, subject, them
+from dynamo.core.reports.quorum_rules import QuorumOutlook
+from dynamo.core.reports.wording import duration, listed, many, pronoun_for, subject
 
 SAFE = "Data is safe"
 
 
-def missing_replicas(seen: Evidence, outlook: Outlook) -> Iterator[Finding]:
+def missing_replicas(seen: Evidence, outlook: QuorumOutlook) -> Iterator[Finding]:
     """Partitions with fewer live replicas than `n_val`, reported for the worst affected buckets."""
     usual = seen.situation.n_val
     short = [n for n, live in seen.live.items() if min(live) < n]
     if not short:
         if seen.away:
-            said = f"{_away(seen)}, but no live replica is missing."
+            said = f"{_away_text(seen)}, but no live replica is missing."
             yield Finding(
                 Tone.WARN,
-                _safe(seen),
+                _safety_text(seen),
                 said,
                 "Yes.",
                 f"Start {listed(seen.as_machines(seen.away))} again.",
@@ -34,7 +34,7 @@ def missing_replicas(seen: Evidence, outlook: Outlook) -> Iterator[Finding]:
     said += " has" if count == 1 else " have"
     hints = sum(seen.hints[node] for node in seen.away)
     end = (
-        f"; {many(hints, 'write waits', 'writes wait')} for {them(seen.as_machines(seen.away))}."
+        f"; {many(hints, 'write waits', 'writes wait')} for {pronoun_for(seen.as_machines(seen.away))}."
         if hints
         else "."
     )
@@ -60,7 +60,7 @@ def missing_replicas(seen: Evidence, outlook: Outlook) -> Iterator[Finding]:
         yield Finding(
             Tone.WARN,
             f"{SAFE}, with less in reserve",
-            f"{said} {_between(fewest, most)} of {n} replicas{end}",
+            f"{said} {_range_text(fewest, most)} of {n} replicas{end}",
             "No. The next failure makes requests fail."
             if outlook.after_a_failure
             else "Yes, with less in reserve.",
@@ -70,7 +70,7 @@ def missing_replicas(seen: Evidence, outlook: Outlook) -> Iterator[Finding]:
 
 def shared_machines(seen: Evidence) -> Iterator[Finding]:
     """Keys that have several live replicas, but all on one machine."""
-    if seen.fewest_machines == 1 < seen.fewest:
+    if seen.fewest_machines == 1 < seen.fewest_replicas:
         yield Finding(
             Tone.BAD if seen.away else Tone.WARN,
             "Data is at risk" if seen.away else "Some data is on one machine",
@@ -93,40 +93,40 @@ def _cause(seen: Evidence, n: int) -> tuple[str, str]:
         to_do = f"Start {away} again, empty if a disk is lost; what is missing follows by itself."
         if 2 * len(seen.away) >= len(situation.nodes):
             to_do = f"Check the network first: {situation.me} may be cut off. {to_do}"
-        return (f"{_away(seen)}, and {refills}" if refills else _away(seen)), to_do
+        return (f"{_away_text(seen)}, and {refills}" if refills else _away_text(seen)), to_do
     if refills:
         return refills, "Wait: the data is being copied back from the other replicas."
-    gateways = seen.in_state("gateway")
+    gateways = seen.nodes_in_state("gateway")
     if (count := len(situation.nodes) - len(gateways)) < n:
         nodes = many(count, "node") + " besides gateways" * bool(gateways)
         return f"The cluster has only {nodes}", f"Run {n} nodes or more, or lower n_val."
     return "Replicas have yet to be copied", "Follow the move with `dynamo cluster status`."
 
 
-def _away(seen: Evidence) -> str:
+def _away_text(seen: Evidence) -> str:
     names = seen.as_machines(seen.away)
     if all(one.opinion == "down" for one in seen.situation.nodes if one.node in seen.away):
         return subject(names, "is down", "are down")
     return subject(names, "does not answer", "do not answer")
 
 
-def _safe(seen: Evidence) -> str:
-    return SAFE if seen.fewest > 1 else "Some data has one copy"
+def _safety_text(seen: Evidence) -> str:
+    return SAFE if seen.fewest_replicas > 1 else "Some data has one copy"
 
 
-def _between(low: int, high: int) -> str:
+def _range_text(low: int, high: int) -> str:
     return str(low) if low == high else f"{low} to {high}"
 
 
-def moves(seen: Evidence) -> Iterator[Finding]:
+def move_findings(seen: Evidence) -> Iterator[Finding]:
     """Partitions that move or wait, and nodes that wait to be taken in."""
     moving = seen.situation.moving
     changes = [
         subject(nodes, f"{verb}s", verb)
         for state, verb in (("joining", "join"), ("leaving", "leave"))
-        if (nodes := seen.in_state(state))
+        if (nodes := seen.nodes_in_state(state))
     ]
-    if not changes and (receivers := seen.in_state("receiving")):
+    if not changes and (receivers := seen.nodes_in_state("receiving")):
         changes = [f"{subject(receivers, 'takes', 'take')} over data"]
     change = ", ".join(changes) or "The placement changes"
     if moving.waits or (moving.partitions and moving.lacks_majority):
@@ -144,15 +144,15 @@ def moves(seen: Evidence) -> Iterator[Finding]:
     elif moving.partitions:
         yield Finding(
             Tone.OK,
-            _safe(seen),
+            _safety_text(seen),
             f"{change}: {many(moving.partitions, 'partition is', 'partitions are')} moving.",
             "Yes.",
             "Nothing. This ends by itself.",
         )
-    if waiting := seen.in_state("waiting"):
+    if waiting := seen.nodes_in_state("waiting"):
         yield Finding(
             Tone.OK,
-            _safe(seen),
+            _safety_text(seen),
             f"{subject(waiting, 'waits', 'wait')} to be taken in.",
             "Yes.",
             f"If this lasts, run `dynamo cluster change --join {min(waiting)}`.",
@@ -161,26 +161,26 @@ def moves(seen: Evidence) -> Iterator[Finding]:
 
 def refill_rates(seen: Evidence) -> Iterator[Finding]:
     """How fast the nodes that lost their disks get their data back."""
-    for node in sorted(seen.where(lambda vitals: vitals.refill_bytes_per_s)):
+    for node in sorted(seen.nodes_where(lambda vitals: vitals.refill_bytes_per_s)):
         rate, left_s = seen.vitals[node].refill_bytes_per_s, seen.vitals[node].refill_left_s
         said = f"{node} is being refilled at "
         said += f"{rate / 1e6:.1f} MB/s" if rate >= 1e6 else f"{rate / 1e3:.1f} kB/s"
         said += f", with about {duration(left_s)} left." if left_s else "."
-        yield Finding(Tone.OK, _safe(seen), said, "Yes. This ends by itself.", "Nothing.")
+        yield Finding(Tone.OK, _safety_text(seen), said, "Yes. This ends by itself.", "Nothing.")
 
 
-def handoff(seen: Evidence) -> Iterator[Finding]:
+def handoff_findings(seen: Evidence) -> Iterator[Finding]:
     """Hints for members that are back."""
     if back := (seen.hints.keys() & {one.node for one in seen.situation.nodes}) - seen.away:
         writes = many(sum(seen.hints[n] for n in back), "write is on its", "writes are on their")
         said = f"{writes} way to {listed(back)}."
-        yield Finding(Tone.OK, _safe(seen), said, "Yes. This ends by itself.", "Nothing.")
+        yield Finding(Tone.OK, _safety_text(seen), said, "Yes. This ends by itself.", "Nothing.")
 
 
-def all_in_place(seen: Evidence) -> Finding:
+def healthy_finding(seen: Evidence) -> Finding:
     """What is said if no rule finds anything."""
     nodes, most = len(seen.situation.nodes), max(seen.live)
-    if len(seen.where(lambda vitals: vitals.is_empty)) == nodes:
+    if len(seen.nodes_where(lambda vitals: vitals.is_empty)) == nodes:
         said = "No data yet: the first write can come."
         return Finding(Tone.OK, "Ready", said, "Nothing waits.", "Store a first key.")
     if most == 1:
@@ -192,6 +192,6 @@ def all_in_place(seen: Evidence) -> Finding:
             "For trying things out, yes. Not for data that matters.",
             "Run three nodes or more, and set n_val to 3.",
         )
-    end = "." if seen.fewest == most else ", as many as its bucket asks for."
-    said = f"All data has {_between(seen.fewest, most)} live replicas{end}"
-    return Finding(Tone.OK, _safe(seen), said, "Nothing waits.", "Nothing.")
+    end = "." if seen.fewest_replicas == most else ", as many as its bucket asks for."
+    said = f"All data has {_range_text(seen.fewest_replicas, most)} live replicas{end}"
+    return Finding(Tone.OK, _safety_text(seen), said, "Nothing waits.", "Nothing.")

@@ -110,7 +110,7 @@ def traffic_of(reports: Mapping[NodeId, NodeTraffic | None], now_ms: int) -> Tra
     for node, request in sorted(requests, key=lambda pair: pair[1].age_ms):
         kinds[request.error is None] += 1
         if kinds[request.error is None] <= REQUESTS_MAX:
-            shown.append(_notable(node, request, now_ms))
+            shown.append(_notable_request(node, request, now_ms))
     return Traffic(
         requests_s=round(sum(report.requests_s for report in told.values()), 2),
         hot=[
@@ -122,7 +122,7 @@ def traffic_of(reports: Mapping[NodeId, NodeTraffic | None], now_ms: int) -> Tra
     )
 
 
-def _notable(node: NodeId, request: NodeRequest, now_ms: int) -> NotableRequest:
+def _notable_request(node: NodeId, request: NodeRequest, now_ms: int) -> NotableRequest:
     try:
         receipt = json.loads(encode_receipt(decode_receipt(request.receipt)))
     except CodecError:

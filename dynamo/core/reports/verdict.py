@@ -11,7 +11,7 @@ from msgspec import Struct
 from dynamo.core.ids import NodeId
 from dynamo.core.reports import node_rules, quorum_rules, region_rules, replica_rules
 from dynamo.core.reports.evidence import Evidence, Finding, Tone
-from dynamo.core.reports.quorum_rules import Outlook
+from dynamo.core.reports.quorum_rules import QuorumOutlook
 from dynamo.core.reports.vitals import Moving, NodeHealth, Situation
 from dynamo.core.reports.wording import listed, many
 
@@ -65,63 +65,67 @@ class Health(Struct, frozen=True, kw_only=True):
 def judge(situation: Situation) -> Verdict:
     """The verdict on a cluster."""
     seen = Evidence(situation)
-    outlook = Outlook(seen)
+    outlook = QuorumOutlook(seen)
     # Causes come before their effects; this order decides between equally urgent findings.
     findings = [
         *node_rules.expired_certificates(seen),
         *replica_rules.missing_replicas(seen, outlook),
         *replica_rules.shared_machines(seen),
-        *node_rules.disks(seen),
+        *node_rules.disk_findings(seen),
         *node_rules.expired_keys(seen),
-        *node_rules.duplicates(seen),
-        *node_rules.identities(seen),
-        *node_rules.links(seen),
+        *node_rules.duplicate_nodes(seen),
+        *node_rules.identity_findings(seen),
+        *node_rules.link_findings(seen),
         *quorum_rules.unmet_quorums(outlook),
         *node_rules.slow_nodes(seen),
         *node_rules.silent_nodes(seen),
         *node_rules.idle_nodes(seen),
         *node_rules.wrong_clocks(seen),
-        *node_rules.certificates(seen),
-        *region_rules.regions(seen),
+        *node_rules.certificate_findings(seen),
+        *region_rules.region_findings(seen),
         *replica_rules.refill_rates(seen),
-        *replica_rules.moves(seen),
+        *replica_rules.move_findings(seen),
         *node_rules.failed_requests(seen),
-        *replica_rules.handoff(seen),
+        *replica_rules.handoff_findings(seen),
     ]
     findings.sort(key=lambda finding: list(Tone).index(finding.tone))
-    first, *also = findings or [replica_rules.all_in_place(seen)]
+    first, *also = findings or [replica_rules.healthy_finding(seen)]
     pressing = next((one for one in findings if one.presses), first)
     silent = [one.node for one in situation.nodes if one.vitals is None]
     down = [one.node for one in situation.nodes if one.opinion == "down" and one.node in seen.away]
-    is_removable = len(down) == len(seen.away) == 1 and seen.fewest and len(situation.nodes) > 2
+    is_removable = (
+        len(down) == len(seen.away) == 1 and seen.fewest_replicas and len(situation.nodes) > 2
+    )
     return Verdict(
         tone=first.tone,
         meaning=first.meaning,
         sentence=first.sentence,
         can_wait=first.can_wait if pressing is first else f"No: {pressing.sentence}",
         to_do=first.to_do,
-        clients=_clients(seen, outlook),
+        clients=_effect_on_clients(seen, outlook),
         next_failure=quorum_rules.next_failure(seen, outlook),
         also=also,
         unknown=f"Requests, hints and disk of {listed(silent)} are not known." if silent else "",
         live=[seen.live[situation.n_val][replicas] for replicas in range(situation.n_val + 1)],
         away=sorted(seen.away),
-        troubles={one.node: word for one in situation.nodes if (word := node_rules.trouble(one))},
+        troubles={
+            one.node: word for one in situation.nodes if (word := node_rules.worst_trouble(one))
+        },
         removable=down[0] if is_removable else None,
     )
 
 
-def _clients(seen: Evidence, outlook: Outlook) -> str:
+def _effect_on_clients(seen: Evidence, outlook: QuorumOutlook) -> str:
     requests = seen.total(lambda vitals: vitals.recent.requests)
     failed = seen.total(lambda vitals: vitals.recent.failed)
     counted = f"{failed:,} of {many(requests, 'request')} failed {node_rules.LATELY}."
-    if expired := node_rules.uncertified(seen):
+    if expired := node_rules.uncertified_nodes(seen):
         return f"Yes: {listed(expired)} cannot be reached with TLS."
     if outlook.now:
         return f"Yes: {outlook.now} fail."
     if failed > node_rules.NOTICED_FRACTION * requests:
         return f"Yes: {counted}"
-    if not seen.fewest:
+    if not seen.fewest_replicas:
         return f'They may: a stand-in answers "not found" for a key that exists. {counted}'
     if not requests:
         return f"Requests can meet their quorums; none was counted {node_rules.LATELY}."

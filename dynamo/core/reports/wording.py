@@ -30,7 +30,7 @@ def listed(nodes: Collection[str], what: str = "nodes") -> str:
     return f"{', '.join(first)} and {last}" if first else last
 
 
-def grouped(members: Iterable[_Member]) -> list[_Member]:
+def group_by_machine(members: Iterable[_Member]) -> list[_Member]:
     """Members in their order, but those of one machine together, with numbers in order."""
     machines: dict[str, list[_Member]] = {}
     for member in members:
@@ -47,7 +47,7 @@ def subject(nodes: Collection[str], one: str, more: str) -> str:
     return f"{listed(nodes)} {one if len(nodes) == 1 else more}"
 
 
-def them(nodes: Collection[str]) -> str:
+def pronoun_for(nodes: Collection[str]) -> str:
     """The pronoun for nodes."""
     return "it" if len(nodes) == 1 else "them"
 

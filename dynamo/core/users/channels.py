@@ -20,7 +20,7 @@ class ChannelGrants(NamedTuple):
     entries: tuple[str, ...]
 
     @classmethod
-    def among(cls, grants: Iterable[Grant]) -> "ChannelGrants":
+    def from_grants(cls, grants: Iterable[Grant]) -> "ChannelGrants":
         """The channel grants among a user's grants."""
         own = (one for one in grants if one.permission in OF_CHANNELS)
         return cls(tuple(f"{one.permission} {one.bucket or '*'}" for one in own))
@@ -38,5 +38,5 @@ class ChannelGrants(NamedTuple):
         return self == ALL_CHANNELS or any(self.allow(one, channel) for one in OF_CHANNELS)
 
 
-ALL_CHANNELS: Final = ChannelGrants.among(map(Grant, OF_CHANNELS))
+ALL_CHANNELS: Final = ChannelGrants.from_grants(map(Grant, OF_CHANNELS))
 NO_CHANNELS: Final = ChannelGrants(())

@@ -16,7 +16,7 @@ _TYPES_NAMED_MAX: Final = 5  # the search for a similar name is slow
 def warnings_about(change: UserChange, user: User, types: Mapping[bytes, bool]) -> list[str]:
     """The warnings of a change that has led to `user`. `types` says whether each is active."""
     by_type = {grant.bucket_type: grant for grant in change.grant if grant.bucket_type}
-    doubts = (doubt for grant in by_type.values() for doubt in _about_type(grant, types))
+    doubts = (doubt for grant in by_type.values() for doubt in _warnings_about_type(grant, types))
     said = list(islice(doubts, _TYPES_NAMED_MAX))
     said += [
         f"channels belong to no database, so {grant.permission} is granted only on the channel"
@@ -28,12 +28,12 @@ def warnings_about(change: UserChange, user: User, types: Mapping[bytes, bool]) 
         f"{user.info.name} keeps {grant.permission} on {scope_in_words(grant.scope)} through a"
         " wider grant"
         for grant in change.revoke
-        if user.may(grant.permission, grant.scope)
+        if user.has_permission(grant.permission, grant.scope)
         or user.channels.allow(grant.permission, grant.scope[1])
     ]
 
 
-def _about_type(grant: Grant, types: Mapping[bytes, bool]) -> Iterator[str]:
+def _warnings_about_type(grant: Grant, types: Mapping[bytes, bool]) -> Iterator[str]:
     name, is_active = grant.bucket_type, types.get(grant.scope[0])
     if is_active is None:
         known = [one.decode("utf-8", "replace") for one in types]

@@ -21,7 +21,7 @@ _GENERATED: Final = b"g"
 _CHOSEN: Final = b"s"
 
 
-def generated(drawn: bytes) -> str:
+def generate_password(drawn: bytes) -> str:
     """A password from `GENERATED_BYTES` secret random bytes, safe in a URL and a shell."""
     return GENERATED_PREFIX + base64.urlsafe_b64encode(drawn).decode().rstrip("=")
 

@@ -7,7 +7,7 @@ SUBJECTS_MAX: Final = 4096
 """Beyond this, the subject that was seen longest ago starts afresh."""
 
 
-class Rates:
+class RateLimiter:
     """Allows each subject `count` events in `period_s`, all at once if it has saved them up.
 
     Instead of its tokens, a subject has the time at which its bucket is full again (GCRA).

@@ -71,13 +71,13 @@ class UserRecord(msgspec.Struct, frozen=True, array_like=True):
 
     def join(self, other: "UserRecord") -> "UserRecord":
         """The join of two versions of this record."""
-        if self._life != other._life:
-            return max(self, other, key=lambda record: record._life)
+        if self._incarnation != other._incarnation:
+            return max(self, other, key=lambda record: record._incarnation)
         # Sorted, so the greater of two entries of one name comes last and stays.
         return replace(self, entries=tuple(dict(sorted(self.entries + other.entries)).items()))
 
     @property
-    def _life(self) -> tuple[int, bool, bytes]:
+    def _incarnation(self) -> tuple[int, bool, bytes]:
         return self.generation, self.is_removed, self.nonce
 
 

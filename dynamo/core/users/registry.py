@@ -61,12 +61,12 @@ class User:
             requests_per_s=int.from_bytes(held.get(_RATE, b"")[:4], "big"),
             has_old_password=_OLD_PASSWORD in held,
         )
-        self.channels = ChannelGrants.among(grants)
-        self._granted = {(grant.permission, grant.scope) for grant in grants}
+        self.channels = ChannelGrants.from_grants(grants)
+        self._grants = {(grant.permission, grant.scope) for grant in grants}
 
-    def may(self, permission: Permission, scope: Scope) -> bool:
+    def has_permission(self, permission: Permission, scope: Scope) -> bool:
         """Whether a grant covers this permission on this scope."""
-        granted = self._granted
+        granted = self._grants
         return (
             (permission, scope) in granted
             or (permission, (scope[0], b"")) in granted
@@ -125,7 +125,7 @@ class UserRegistry:
         if name not in self._records and len(self._records) >= NAMES_MAX:
             raise BadRequest(f"{NAMES_MAX} names are known: use that of a removed user again")
         record = self._records.get(name, UserRecord()).created(nonce)
-        return self._changed(name, record, change, password)
+        return self._changed_user_fact(name, record, change, password)
 
     def change(self, name: str, change: UserChange, password: bytes | None) -> Fact:
         """The fact that changes a user; `password` is the new one in its stored form.
@@ -134,14 +134,14 @@ class UserRegistry:
             BadRequest: there is no such user, or a part of the change would have no effect.
         """
         self.user(name)
-        return self._changed(name, self._records[name], change, password)
+        return self._changed_user_fact(name, self._records[name], change, password)
 
     def removal(self, name: str) -> Fact:
         """The fact that removes a user; raises as `user`."""
         self.user(name)
         return user_fact(name, self._records[name].removed())
 
-    def _changed(
+    def _changed_user_fact(
         self, name: str, record: UserRecord, change: UserChange, password: bytes | None
     ) -> Fact:
         held = record.held

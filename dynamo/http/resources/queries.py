@@ -6,7 +6,7 @@ from typing import Final
 
 from dynamo.api.api import Api
 from dynamo.core.ids import Bucket
-from dynamo.core.queries.query import RangeQuery, of_terms
+from dynamo.core.queries.query import RangeQuery, term_query
 from dynamo.core.queries.rows import KEYS, name_in, term_in
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError
 from dynamo.http.negotiation import form_for
@@ -86,7 +86,7 @@ class QueryHandlers:
             _parse_flag("pagination_sort", given)  # results are always in order
         except BadRequest as error:
             return text(400, str(error))  # Riak ends these texts without a line break
-        asked = of_terms(bucket, target.field, target.key, target.last or target.key)
+        asked = term_query(bucket, target.field, target.key, target.last or target.key)
         if continuation := given.get("continuation"):
             asked = asked.resumed(continuation)
         regex = given.get("term_regex")

@@ -16,7 +16,7 @@ from dynamo.core.commands.command import Words
 from dynamo.core.commands.replies import Reply, Several
 from dynamo.core.ids import KEY_BYTES_MAX, TAG_BYTE, Bucket, Key, encode_key
 from dynamo.core.users.permissions import ANY, Permission, Scope
-from dynamo.core.users.rates import Rates
+from dynamo.core.users.rates import RateLimiter
 from dynamo.resp.activity import CommandStats
 from dynamo.resp.mailbox import Mailbox, MailboxMemory, SubscriberConnection
 
@@ -48,7 +48,7 @@ class ConnectionTotals:
         default_factory=dict
     )
     activity: CommandStats = field(default_factory=CommandStats)
-    log_rates: Rates = field(default_factory=lambda: Rates(LOG_PAUSE_S))
+    log_rates: RateLimiter = field(default_factory=lambda: RateLimiter(LOG_PAUSE_S))
     mailboxes: MailboxMemory = field(default_factory=MailboxMemory)
     accepted: int = 0
     rejected: int = 0

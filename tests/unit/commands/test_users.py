@@ -9,7 +9,7 @@ from click.testing import CliRunner
 
 from dynamo import credentials
 from dynamo.cli import main
-from dynamo.core.users.passwords import generated
+from dynamo.core.users.passwords import generate_password
 from dynamo.credentials import read_login, write_login
 from dynamo.errors import NotReady
 from dynamo.node.membership.users import UserPublisher
@@ -163,6 +163,6 @@ async def test_a_login_before_the_first_user_is_told_that_there_is_none(run):
 
 
 async def test_a_password_on_standard_input_is_read_as_in_a_login_file(run):
-    password = generated(bytes(32))
+    password = generate_password(bytes(32))
     await run("user add app --admin --choose --config node.toml", typed=f"\ufeff{password} \r\n")
     await run("user list", USER="app", PASSWORD=password)

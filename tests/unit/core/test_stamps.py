@@ -43,7 +43,7 @@ def test_an_update_outranks_all_up_to_its_floor_and_no_later_set():
 
 def test_the_highest_stamp_of_each_cluster_counts_and_so_does_none():
     highest = {b"", of_set(2), of_set(1, cluster=OTHER)}
-    assert stamps.counting([of_set(1), *highest]) == highest
+    assert stamps.winning_stamps([of_set(1), *highest]) == highest
 
 
 @given(st.integers(0, 40), st.integers(1, 300))
@@ -78,6 +78,6 @@ def test_a_stamp_does_not_change_when_a_lone_value_dies(until_ms, now_ms, is_del
 def test_a_merging_value_hides_what_the_values_that_it_replaces_have_hidden():
     merging = stamps.inherited([stamps.inherited([of_set(5)]), of_set(5, cluster=OTHER), b""])
     later, losers = of_update(of_set(5)), [of_update(of_set(4)), of_set(4, cluster=OTHER)]
-    assert stamps.counting([merging, *losers, later]) == {merging, later}
-    assert stamps.counting([merging, *losers]) == {merging}
+    assert stamps.winning_stamps([merging, *losers, later]) == {merging, later}
+    assert stamps.winning_stamps([merging, *losers]) == {merging}
     assert stamps.is_plausible(merging)

@@ -12,7 +12,7 @@ from dynamo.core.buckets.property_rules import DEFAULTS, TYPE_DEFAULTS
 from dynamo.core.cluster.membership import MemberRecord, MemberState
 from dynamo.core.cluster.token_ring import placement_of_tokens
 from dynamo.core.ids import Address, NodeId
-from dynamo.core.moves.transitions import seated
+from dynamo.core.moves.transitions import with_members
 from dynamo.node.membership import cluster_joiner
 from dynamo.node.node import Node
 from dynamo.node.requests.key_request import Reason
@@ -123,7 +123,7 @@ def add_members(node, **tokens):
         node.view.learn(record.to_fact())
         records.append(replace(record, tokens=held))
     walked = placement_of_tokens(records, 8)
-    placement = replace(seated(node.view.placement, walked.members), replicas=walked.replicas)
+    placement = replace(with_members(node.view.placement, walked.members), replicas=walked.replicas)
     node.view.learn(placement.to_fact())
     node.view.placement_is_stored(placement)
 

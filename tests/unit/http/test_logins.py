@@ -11,7 +11,7 @@ import pytest
 from dynamo import Client
 from dynamo.api import password_checks
 from dynamo.api.logins import ConnectionOrigin
-from dynamo.core.users.passwords import generated, hash_generated
+from dynamo.core.users.passwords import generate_password, hash_generated
 from dynamo.core.users.permissions import OF_CLUSTER, OF_TYPES, Permission
 from dynamo.http.routes.table import ROUTES
 from dynamo.http.server import connection
@@ -249,7 +249,7 @@ async def test_a_worker_with_the_old_password_does_not_lock_out_the_new_one(quic
         assert await at.status("GET", OBJECT, basic("app", "the new password")) == 404
 
 
-@pytest.mark.parametrize("ahead", [None, generated(bytes(range(200, 232)))])
+@pytest.mark.parametrize("ahead", [None, generate_password(bytes(range(200, 232)))])
 async def test_guesses_do_not_lock_out_a_generated_password_that_was_never_used(ahead):
     async with door() as at:
         login = await at.user((Permission.GET,), name="app", password=ahead)

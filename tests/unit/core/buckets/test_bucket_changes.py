@@ -14,7 +14,7 @@ from dynamo.core.buckets.bucket_changes import (
     decode_changes,
     encode_changes,
     join_changes,
-    unchanged,
+    no_changes,
 )
 from dynamo.core.cluster.fact_json import BODY_BYTES_MAX
 from dynamo.core.cluster.facts import FACT_BYTES_MAX, Fact, Revision, encode_fact
@@ -43,26 +43,26 @@ def stored_before(properties, number, by=N1):
 
 
 def test_simultaneous_changes_of_different_properties_are_all_kept():
-    was = unchanged(N1).change({"n_val": 4}, N1)
+    was = no_changes(N1).change({"n_val": 4}, N1)
     one, other = was.change({"r": 1}, N1), was.change({"w": 2, "n_val": 5}, N2)
     assert joined(one, other) == {"n_val": 5, "r": 1, "w": 2}
 
 
 def test_the_later_change_of_a_property_wins():
-    first = unchanged(N3).change({"r": 3}, N3)
+    first = no_changes(N3).change({"r": 3}, N3)
     second = first.change({"r": 1}, N1)
     assert joined(second, first) == {"r": 1}
 
 
 def test_a_reset_drops_earlier_changes_only():
-    was = unchanged(N1).change({"r": 1, "w": 1}, N1)
+    was = no_changes(N1).change({"r": 1, "w": 1}, N1)
     reset = was.cleared(N2)
     assert joined(was, reset) == {}
     assert joined(was, reset.change({"w": 2}, N1)) == {"w": 2}
 
 
 def test_two_nodes_that_reuse_a_revision_after_a_lost_disk_agree():
-    one, other = unchanged(N1).change({"r": 1}, N1), unchanged(N1).change({"r": 2, "w": 1}, N1)
+    one, other = no_changes(N1).change({"r": 1}, N1), no_changes(N1).change({"r": 2, "w": 1}, N1)
     assert joined(one, other) == joined(other, one) == {"r": 2, "w": 1}
 
 
@@ -102,7 +102,7 @@ def test_facts_of_format_2_are_read():
     stored = stored_before(b'{"n_val":5,"foo":{"bar":[1]}}', 7)
     changes = decode_changes(stored)
     assert changes.properties() == {"n_val": 5, "foo": {"bar": [1]}}
-    assert changes.latest == Revision(7, N1)
+    assert changes.latest_revision == Revision(7, N1)
     assert changes.change({"r": 1}, N2).properties() == {"n_val": 5, "foo": {"bar": [1]}, "r": 1}
 
 
@@ -117,7 +117,9 @@ def test_properties_replaced_in_format_2_do_not_come_back():
 
 def test_joined_changes_are_bounded_and_equal_on_all_nodes():
     large = {by: {by: "x" * (BODY_BYTES_MAX - 100)} for by in map(NodeId, "abcdefgh")}
-    facts = [encode_changes(BUCKET, unchanged(by).change(given, by)) for by, given in large.items()]
+    facts = [
+        encode_changes(BUCKET, no_changes(by).change(given, by)) for by, given in large.items()
+    ]
     held = list(facts)
     rng = random.Random(1)
     for _ in range(200):
@@ -130,7 +132,7 @@ def test_joined_changes_are_bounded_and_equal_on_all_nodes():
 
 def test_the_size_of_changes_does_not_depend_on_node_names():
     sizes = {
-        unchanged(by).change({"r": 1}, by).change({"w": 1}, by).size_bytes
+        no_changes(by).change({"r": 1}, by).change({"w": 1}, by).size_bytes
         for by in (N1, NodeId("n" * 64))
     }
     assert len(sizes) == 1
@@ -179,4 +181,4 @@ def test_any_bytes_are_changes_or_refused(body):
 
 
 def test_the_name_of_a_fact_contains_the_bucket():
-    assert bucket_of(encode_changes(BUCKET, unchanged(N1)).name) == BUCKET
+    assert bucket_of(encode_changes(BUCKET, no_changes(N1)).name) == BUCKET

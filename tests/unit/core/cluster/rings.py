@@ -2,13 +2,15 @@
 
 from dataclasses import replace
 
-from dynamo.core.cluster.placement import Seat, first
+from dynamo.core.cluster.placement import Seat, first_placement
 from dynamo.core.cluster.ring import Ring
 
 
 def ring_in_order(nodes, partitions):
     """A ring in which every partition prefers the nodes in this order."""
-    return Ring(partitions, first(dict.fromkeys(nodes, Seat()), [tuple(nodes)] * partitions))
+    return Ring(
+        partitions, first_placement(dict.fromkeys(nodes, Seat()), [tuple(nodes)] * partitions)
+    )
 
 
 def moving(ring, nodes):

@@ -28,7 +28,7 @@ def born(size, zones=("",), partitions=32, n=3):
 
 def finished(placement):
     """The placement after all its moves."""
-    return transitions.switched(placement, placement.members, [*placement.targets])
+    return transitions.finish_moves(placement, placement.members, [*placement.targets])
 
 
 def incoming(placement):

@@ -6,9 +6,9 @@ from dataclasses import replace
 import pytest
 
 from dynamo.core.cluster.placement import SeatState
-from dynamo.core.cluster.replica_counts import settled
+from dynamo.core.cluster.replica_counts import settled_counts
 from dynamo.core.moves.changes import Changes, planned
-from dynamo.core.moves.transitions import dealt, given_up, switched
+from dynamo.core.moves.transitions import begin_rebalance, finish_moves, given_up
 from dynamo.errors import BadRequest
 from tests.unit.core.moves.clusters import (
     COPY_BYTES,
@@ -22,7 +22,7 @@ from tests.unit.core.moves.clusters import (
 )
 
 SIX = born(6)
-GROWING = dealt(SIX, seats(7))
+GROWING = begin_rebalance(SIX, seats(7))
 
 
 def refusal(survey, **changes):
@@ -70,7 +70,7 @@ def test_changes_that_are_planned_together_move_no_copy_twice():
 
 def test_an_empty_plan_evens_out_a_move_that_was_given_up_half_way():
     assert not planned(Changes(), surveyed(SIX)).targets
-    uneven = given_up(switched(GROWING, GROWING.members, [*GROWING.targets][:3]))
+    uneven = given_up(finish_moves(GROWING, GROWING.members, [*GROWING.targets][:3]))
     assert held_by(finished(uneven), "n7") <= 3
     assert held_by(finished(planned(Changes(), surveyed(uneven))), "n7") == 13
 
@@ -140,7 +140,7 @@ def test_a_node_needs_room_for_its_share_whatever_one_other_node_holds(held_byte
 
 
 def test_keys_that_went_with_a_disk_do_not_hide_the_loss_of_keys_with_more_replicas():
-    placement = replace(SIX, counts=settled({b"one": 1, b"two": 2, b"three": 3}))
+    placement = replace(SIX, counts=settled_counts({b"one": 1, b"two": 2, b"three": 3}))
     wiped, dead, _ = placement.replicas[0]
     lost = sum(dead == nodes[0] or [*nodes[:2]] == [wiped, dead] for nodes in placement.replicas)
     survey = surveyed(placement, silent=[dead], **{wiped: {"refills": True}})

@@ -8,8 +8,8 @@ import pytest
 
 from dynamo.core.cluster.ring import PARTITIONS_MAX
 from dynamo.core.cluster.zones import sites_of
-from dynamo.core.moves.balance import Prefix, fair_loads
-from dynamo.core.moves.dealing import MemberLoad, deal
+from dynamo.core.moves.balance import SlotTable, fair_loads
+from dynamo.core.moves.dealing import MemberLoad, assign_partitions
 from tests.unit.core.moves.sizes import IS_THOROUGH, seeds
 
 
@@ -18,7 +18,7 @@ def equal(size, zones=("",)):
 
 
 def born(members, partitions=256):
-    return deal([()] * partitions, members, 3)
+    return assign_partitions([()] * partitions, members, 3)
 
 
 def loads(replicas, n=None):
@@ -55,7 +55,7 @@ def test_equal_nodes_that_start_together_are_within_a_tenth_of_the_mean(partitio
 def test_a_cluster_that_grows_stays_even_and_moves_copies_only_to_new_nodes(partitions, sizes):
     now = [("n0",)] * partitions
     for size in sizes:
-        before, now = now, deal(now, equal(size), 3)
+        before, now = now, assign_partitions(now, equal(size), 3)
         assert_even(now, size)
         assert gained(before, now).keys().isdisjoint(loads(before))
 
@@ -63,13 +63,13 @@ def test_a_cluster_that_grows_stays_even_and_moves_copies_only_to_new_nodes(part
 @pytest.mark.parametrize("partitions", [8, 32, 256, 1024, 4096])
 def test_a_sixth_node_moves_the_least_possible(partitions):
     five = born(equal(5), partitions)
-    assert gained(five, deal(five, equal(6), 3)) == {"n5": 3 * partitions / 6}
+    assert gained(five, assign_partitions(five, equal(6), 3)) == {"n5": 3 * partitions / 6}
 
 
 @pytest.mark.parametrize("size", [4, 6, 12, 30])
 def test_a_loss_moves_only_what_the_lost_node_held(size):
     before = born(equal(size))
-    after = deal(before, equal(size - 1), 3)
+    after = assign_partitions(before, equal(size - 1), 3)
     assert_even(after, size - 1)
     assert gained(before, after).total() == loads(before)[f"n{size - 1}"]
 
@@ -86,7 +86,7 @@ def test_the_requests_of_a_node_that_is_down_spread_over_all_others():
 def test_buckets_with_fewer_replicas_are_even_too(n):
     now = [()] * 256
     for size in (5, 6, 12, 7):
-        now = deal(now, equal(size), 3)
+        now = assign_partitions(now, equal(size), 3)
         assert_even([nodes[:n] for nodes in now], size)
 
 
@@ -102,15 +102,15 @@ def test_buckets_with_fewer_replicas_are_even_too(n):
 )
 def test_load_follows_weight_as_far_as_distinct_nodes_and_zones_allow(weights, zones, held):
     members = {f"n{i}": share for i, share in enumerate(map(MemberLoad, weights, zones))}
-    for replicas in born(members), deal(born(equal(4)), members, 3):
+    for replicas in born(members), assign_partitions(born(equal(4)), members, 3):
         assert [loads(replicas)[node] for node in members] == held
 
 
 def test_the_most_partitions_are_dealt_evenly_with_the_work_of_a_thousand(monkeypatch):
-    takeovers, take = [], Prefix.take
-    monkeypatch.setattr(Prefix, "take", lambda *what: takeovers.append(take(*what)))
+    takeovers, take = [], SlotTable.take
+    monkeypatch.setattr(SlotTable, "take", lambda *what: takeovers.append(take(*what)))
     six = born(equal(6), PARTITIONS_MAX)
-    seven = deal(six, equal(7), 3)
+    seven = assign_partitions(six, equal(7), 3)
     assert len(takeovers) < 5000
     assert gained(six, seven).keys() == {"n6"}
     assert [*loads(seven).values()] == pytest.approx([3 * PARTITIONS_MAX / 7] * 7, rel=0.01)
@@ -118,7 +118,7 @@ def test_the_most_partitions_are_dealt_evenly_with_the_work_of_a_thousand(monkey
 
 def test_many_partitions_that_do_not_repeat_stay_where_they_are_too():
     in_ranges = sorted(born(equal(4), 2048))
-    assert deal(in_ranges, equal(4), 3) == in_ranges
+    assert assign_partitions(in_ranges, equal(4), 3) == in_ranges
 
 
 def assert_fair(replicas, members):
@@ -148,12 +148,12 @@ def test_after_any_change_zones_are_apart_loads_are_fair_and_a_second_deal_moves
                 rng.choice([1, 1, 2, 5, 1000]), str(rng.randrange(zones))
             )
         n = rng.choice([1, 2, 3, 3, 3, 5])
-        now, copies = deal(now, members, n), min(n, len(members))
+        now, copies = assign_partitions(now, members, n), min(n, len(members))
         for nodes in now:
             assert len(nodes) == len({*nodes}) == copies
             assert_zones_apart(nodes, members)
         assert_fair(now, members)
-        assert deal(now, dict(reversed(members.items())), n) == now
+        assert assign_partitions(now, dict(reversed(members.items())), n) == now
 
 
 def assert_machines_apart(nodes, members):
@@ -180,12 +180,12 @@ def test_after_any_change_machines_are_apart_too(seed):
             name = rng.choice([f"m{machine}"] * 5 + [""])
             members[f"n{number}"] = MemberLoad(rng.choice([1, 1, 2, 5, 1000]), zones[machine], name)
         n = rng.choice([1, 2, 3, 3, 3, 5])
-        now = deal(now, members, n)
+        now = assign_partitions(now, members, n)
         for nodes in now:
             assert len(nodes) == len({*nodes}) == min(n, len(members))
             assert_machines_apart(nodes, members)
         assert_fair(now, members)
-        assert deal(now, members, n) == now
+        assert assign_partitions(now, members, n) == now
 
 
 def test_machines_of_equal_nodes_in_two_racks_get_equal_shares():
@@ -202,5 +202,5 @@ def test_a_cluster_without_machines_is_dealt_as_release_0_1_0_deals_it(seed, che
         members = {node: share for node, share in members.items() if rng.random() < 0.8}
         for number in rng.sample(range(14), 3):
             members[f"n{number}"] = MemberLoad(rng.choice([1, 1, 2, 5]), rng.choice("aabc"))
-        dealt.append(now := deal(now, members, rng.choice([2, 3, 5])))
+        dealt.append(now := assign_partitions(now, members, rng.choice([2, 3, 5])))
     assert zlib.crc32(repr(dealt).encode()) == checksum

@@ -13,12 +13,12 @@ from dynamo.core.cluster.ring import ring_of
 from dynamo.core.moves.agreement import Ballot, Promises, decode_promises, encode_promises
 from dynamo.core.moves.report import status_of
 from dynamo.core.moves.survey import MoveProgress, Survey, decode_progress, encode_progress
-from dynamo.core.moves.transitions import dealt
+from dynamo.core.moves.transitions import begin_rebalance
 from dynamo.errors import CodecError
 from tests.unit.core.moves.clusters import SEAT, TYPE, born, seats, surveyed
 from tests.unit.core.moves.sizes import seeds
 
-PLACEMENT = dealt(born(3, "ab", partitions=8), seats(4, "ab"))
+PLACEMENT = begin_rebalance(born(3, "ab", partitions=8), seats(4, "ab"))
 FACT = PLACEMENT.to_fact()
 PROMISES = Promises(7, Ballot(9, "n2"), Ballot(8, "n1"), b"value")
 PROGRESS = MoveProgress(epoch=2, seat=SEAT, copied=frozenset([1, 5]), copy_s=0.5, obstacle="é")

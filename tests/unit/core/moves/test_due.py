@@ -8,7 +8,7 @@ from dynamo.core.cluster.placement import SeatState
 from dynamo.core.cluster.replica_counts import NVals
 from dynamo.core.moves.changes import Changes, planned
 from dynamo.core.moves.due import due
-from dynamo.core.moves.transitions import dealt, given_up
+from dynamo.core.moves.transitions import begin_rebalance, given_up
 from tests.unit.core.moves.clusters import (
     BUCKET,
     N_IS_3,
@@ -23,7 +23,7 @@ from tests.unit.core.moves.clusters import (
 )
 
 FOUR = born(4)
-GROWING = dealt(FOUR, seats(5))
+GROWING = begin_rebalance(FOUR, seats(5))
 ALL = range(32)
 
 

@@ -7,7 +7,7 @@ from msgspec.structs import astuple
 from dynamo.core.cluster.placement import SeatState
 from dynamo.core.moves.changes import Changes, planned
 from dynamo.core.moves.report import ASSUMED_BYTES_PER_S, preview_of, status_of
-from dynamo.core.moves.transitions import dealt, switched
+from dynamo.core.moves.transitions import begin_rebalance, finish_moves
 from tests.unit.core.moves.clusters import COPY_BYTES, SEAT, born, finished, seats, surveyed
 
 FOUR = born(4)
@@ -41,7 +41,7 @@ def test_a_preview_names_dead_and_silent_nodes_and_too_few_zones_as_risks():
 
 
 def test_copies_count_as_done_before_and_after_their_switch():
-    for placement in REPLACING, switched(REPLACING, REPLACING.members, MOVING[:4]):
+    for placement in REPLACING, finish_moves(REPLACING, REPLACING.members, MOVING[:4]):
         status = status_of(surveyed(placement, copied=MOVING[:10], n5={"copy_s": 2.0}))
         assert (status.copies_done, status.copies_moving) == (10, 14)
         assert (status.bytes_left, status.left_s, status.waits) == (14 * COPY_BYTES, 28.0, [])
@@ -94,4 +94,4 @@ def test_partitions_that_lack_a_zone_are_listed_until_they_have_moved():
     zoned = replace(FOUR, members=seats(4, "abc"))
     both = [p for p, nodes in enumerate(FOUR.replicas) if {"n1", "n4"} <= {*nodes}]
     assert status_of(surveyed(zoned)).zones_shared == both != []
-    assert status_of(surveyed(finished(dealt(zoned, zoned.members)))).zones_shared == []
+    assert status_of(surveyed(finished(begin_rebalance(zoned, zoned.members)))).zones_shared == []

@@ -29,7 +29,9 @@ def following(placement, n_vals=N_IS_3, *, may_switch_some=True, **how):
 
 def growing(size=3, by=1, bytes_max=WAVE_COPIES * COPY_BYTES):
     before = born(size, partitions=64)
-    return in_waves(transitions.dealt(before, seats(size + by)), surveyed(before), bytes_max)
+    return in_waves(
+        transitions.begin_rebalance(before, seats(size + by)), surveyed(before), bytes_max
+    )
 
 
 def joint_copies(placement):

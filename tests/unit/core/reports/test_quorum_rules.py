@@ -3,10 +3,10 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.cluster.placement import Seat, first
+from dynamo.core.cluster.placement import Seat, first_placement
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.reports.evidence import Evidence
-from dynamo.core.reports.quorum_rules import Outlook
+from dynamo.core.reports.quorum_rules import QuorumOutlook
 from dynamo.core.reports.verdict import judge
 from dynamo.core.tally import QuorumVerdict, ReadTally, Tally
 from tests.unit.core.reports.situations import needing, replicas_of, situation
@@ -35,12 +35,12 @@ def test_requests_that_must_fail_are_told_before_any_was_sent():
 
 
 def test_a_node_that_refills_takes_writes_and_counts_for_no_read():
-    now = Outlook(Evidence(situation(3, down=["n3"], n2={"refills": True}))).now
+    now = QuorumOutlook(Evidence(situation(3, down=["n3"], n2={"refills": True}))).now
     assert ("all reads" in now, "writes" in now) == (True, False)
 
 
 def test_a_full_node_answers_reads_and_takes_no_write():
-    now = Outlook(Evidence(situation(3, down=["n3"], n2={"room_bytes": 0}))).now
+    now = QuorumOutlook(Evidence(situation(3, down=["n3"], n2={"room_bytes": 0}))).now
     assert ("all writes" in now, "reads" in now) == (True, False)
 
 
@@ -74,7 +74,7 @@ def test_the_outlook_agrees_with_the_tallies_of_requests(data, count, n, sloppy)
     quorums = needing(n, data.draw(st.integers(1, n)), data.draw(st.integers(0, n)), sloppy=sloppy)
     vitals = {node: {"refills": True} for node in refilling}
     now = situation(count, down=sorted(down), ns=(n,), quorums={quorums: ["t"]}, **vitals)
-    outlook = Outlook(Evidence(now))
+    outlook = QuorumOutlook(Evidence(now))
     present = failing(names, down, refilling, quorums)
     futures = [failing(names, down | {node}, refilling, quorums) for node in {*names} - down]
     for said, cases in ((outlook.now, [present]), (outlook.after_a_failure, futures)):
@@ -104,7 +104,9 @@ def test_three_replicas_on_one_machine_are_not_called_safe():
 def failing_on_machines(machines, down, quorums):
     """The same by the real preference lists and tallies."""
     replicas = replicas_of([*machines], quorums.read.n)[:8]
-    ring = Ring(8, first({node: Seat(machine=name) for node, name in machines.items()}, replicas))
+    ring = Ring(
+        8, first_placement({node: Seat(machine=name) for node, name in machines.items()}, replicas)
+    )
     found = {"reads": [], "writes": []}
     for partition in range(8):
         preference = ring.preference_list(partition, quorums.read.n)
@@ -126,7 +128,7 @@ def test_the_outlook_agrees_with_the_tallies_where_nodes_share_machines(data, co
     nodes, confirms = data.draw(st.integers(1, n)), data.draw(st.integers(0, n))
     quorums = needing(n, nodes, sloppy=sloppy, machines=confirms)
     now = situation(count, machines=machines, down=sorted(down), ns=(n,), quorums={quorums: ["t"]})
-    outlook = Outlook(Evidence(now))
+    outlook = QuorumOutlook(Evidence(now))
     mates = [{n for n in machines if machines[n] == machines[up]} for up in machines.keys() - down]
     for said, losses in ((outlook.now, [set()]), (outlook.after_a_failure, mates)):
         cases = [failing_on_machines(machines, down | lost, quorums) for lost in losses]

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import ANY, Grant, Permission
-from dynamo.core.users.rates import SUBJECTS_MAX, Rates
+from dynamo.core.users.rates import SUBJECTS_MAX, RateLimiter
 from dynamo.core.users.records import UserRecord, decode_user, join_users, user_fact
 from dynamo.core.users.registry import USER_BYTES_MAX, UserRegistry
 from dynamo.errors import BadRequest, CodecError
@@ -118,7 +118,7 @@ def test_a_name_must_be_free_and_fit_a_login(name):
 
 @pytest.mark.parametrize("count", [1, 3, 1000])
 def test_a_rate_allows_its_count_at_once_and_then_as_many_in_each_period(count):
-    rates = Rates(1.0)
+    rates = RateLimiter(1.0)
     assert [rates.take("a", count, 5.0) for _ in range(count)] == [0.0] * count
     assert rates.take("a", count, 5.0) == pytest.approx(1 / count)
     assert not rates.take("b", count, 5.0)
@@ -127,7 +127,7 @@ def test_a_rate_allows_its_count_at_once_and_then_as_many_in_each_period(count):
 
 
 def test_rates_keep_a_bounded_number_of_subjects():
-    rates = Rates(1.0)
+    rates = RateLimiter(1.0)
     for subject in range(SUBJECTS_MAX + 1):
         rates.take(subject, 1, 0.0)
     assert rates.take(SUBJECTS_MAX, 1, 0.0)

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.cluster.facts import encode_fact
-from dynamo.core.cluster.placement import Seat, first
+from dynamo.core.cluster.placement import Seat, first_placement
 from dynamo.errors import PeerLost, PlacementAhead, PlacementPassed
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers import epochs
@@ -17,7 +17,9 @@ from tests.unit.node.asking import ask
 from tests.unit.node.replicas import N1, N2, N3, Replicas
 
 AHEAD, PASSED = PlacementAhead(""), PlacementPassed("")
-NOW, NEXT = (replace(first({N1: Seat()}, [(N1,)]), epoch=epoch).to_fact() for epoch in (5, 6))
+NOW, NEXT = (
+    replace(first_placement({N1: Seat()}, [(N1,)]), epoch=epoch).to_fact() for epoch in (5, 6)
+)
 REQUEST = ReplicaPut(b"key", b"", "", 5)
 
 

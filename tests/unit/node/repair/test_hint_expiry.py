@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.buckets.property_registry import PropertyRegistry
-from dynamo.core.cluster.placement import Seat, first
+from dynamo.core.cluster.placement import Seat, first_placement
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.codec import decode_siblings, encode_siblings
 from dynamo.errors import BadRequest, Corrupted, PeerLost
@@ -206,7 +206,7 @@ async def test_a_write_on_two_machines_remains_on_two(other, left):
 async def test_two_primaries_on_one_machine_count_as_one(machines, left):
     keeper = Keeper([N2, N3, N4])
     seats = {node: Seat(machine=on) for node, on in zip((N1, N2, N3, N4), machines, strict=True)}
-    keeper.view.ring = Ring(8, first(seats, [(N2, N3, N4)] * 8))
+    keeper.view.ring = Ring(8, first_placement(seats, [(N2, N3, N4)] * 8))
     await keeper.keep(b"k")
     await keeper.grow_old()
     assert await keeper.look() == left
