@@ -151,7 +151,8 @@ class Admin:
         report = await self.divergence.report(keys_max=0, timeout_s=COMPARISON_S_MAX)
         return comparison_of(report, self._node.wall_ms())
 
-    # -- one key; all but `local_copy` raise `UnknownBucketType` -----------------------------------------
+    # -- one key; all but `local_copy` raise `UnknownBucketType`
+    # -----------------------------------------
 
     async def locate(self, key: Key) -> Place:
         """The preference list of a key, and its coordinator."""

@@ -40,7 +40,7 @@ def type_path(bucket_type: bytes) -> str:
         BadRequest: the name is empty or too long.
     """
     encode_bucket(Bucket(bucket_type, b"any"))
-    return "" if bucket_type == DEFAULT_BUCKET_TYPE else f"/types/{_quote_segment(bucket_type)}"
+    return "" if bucket_type == DEFAULT_BUCKET_TYPE else f"/types/{_segment(bucket_type)}"
 
 
 def bucket_path(bucket: Bucket) -> str:
@@ -50,7 +50,7 @@ def bucket_path(bucket: Bucket) -> str:
         BadRequest: a name is empty or too long.
     """
     encode_bucket(bucket)  # checks the limits without a round trip
-    return f"{type_path(bucket.bucket_type)}/buckets/{_quote_segment(bucket.bucket)}"
+    return f"{type_path(bucket.bucket_type)}/buckets/{_segment(bucket.bucket)}"
 
 
 def key_path(key: Key, resource: Literal["keys", "datatypes", "counters", "redis"] = "keys") -> str:
@@ -60,9 +60,7 @@ def key_path(key: Key, resource: Literal["keys", "datatypes", "counters", "redis
         BadRequest: a name is empty or too long.
     """
     encode_key(key)
-    return (
-        f"{bucket_path(Bucket(key.bucket_type, key.bucket))}/{resource}/{_quote_segment(key.key)}"
-    )
+    return f"{bucket_path(Bucket(key.bucket_type, key.bucket))}/{resource}/{_segment(key.key)}"
 
 
 def query_path(bucket: str, field: bytes, first: bytes, last: bytes) -> str:
@@ -73,7 +71,7 @@ def query_path(bucket: str, field: bytes, first: bytes, last: bytes) -> str:
     """
     if not last:
         raise BadRequest("the term of a query cannot be empty")
-    return f"{bucket}/index/{_quote_segment(field)}/{_quote_segment(first or bytes(1))}/{_quote_segment(last)}"
+    return f"{bucket}/index/{_segment(field)}/{_segment(first or bytes(1))}/{_segment(last)}"
 
 
 def admin_path(report: str, key: Key) -> str:
@@ -83,7 +81,7 @@ def admin_path(report: str, key: Key) -> str:
         BadRequest: a name is empty or too long.
     """
     encode_key(key)
-    names = (_quote_segment(name) for name in key)
+    names = (_segment(name) for name in key)
     return "/admin/{}/types/{}/buckets/{}/keys/{}".format(report, *names)
 
 
@@ -100,6 +98,6 @@ def _quote_query_value(value: object) -> str:
     return quote(value if isinstance(value, bytes) else str(value))
 
 
-def _quote_segment(name: bytes) -> str:
+def _segment(name: bytes) -> str:
     # Some proxies resolve a segment of only dots like a directory.
     return quote(name, safe="") if name.strip(b".") else "%2E" * len(name)

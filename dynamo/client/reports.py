@@ -19,8 +19,8 @@ __all__ = [
     "Located",
     "Member",
     "Members",
-    "checked",
     "members_of",
+    "parse_report",
     "seen_up",
 ]
 

@@ -205,7 +205,7 @@ def _kind_of(name: bytes) -> Kind:
     if kind is None:
         raise BadRequest(
             f"Invalid map field name '{name.decode()[:_QUOTED_CHARS_MAX]}'\n"
-            "a name ends in _counter, _set_operations, _register, _flag_operations or _map_operations"
+            "a name ends in _counter, _set, _register, _flag or _map"
         )
     return kind
 

@@ -1,8 +1,8 @@
 """Several local clusters that are linked as regions, for `dynamo up --regions`.
 
 Each region has a directory named after it, and ports `PORTS_APART` above the previous region's. Its
-peer ports are followed by its link ports, and then by the ports of the `DelayProxy` proxies in front
-of those.
+peer ports are followed by its link ports, and then by the ports of the `DelayProxy` proxies in
+front of those.
 """
 
 import asyncio

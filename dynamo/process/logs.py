@@ -40,7 +40,8 @@ class TextFormatter(logging.Formatter):
             f" {name}={_quote_if_needed(value)}" for name, value in _extra_fields(record).items()
         )
         message = record.getMessage().replace("\n", "\\n")
-        line = f"{_utc_timestamp(record)} {record.levelname} {self._node_id} {record.name}: {message}{fields}"
+        at = _utc_time(record)
+        line = f"{at} {record.levelname} {self._node_id} {record.name}: {message}{fields}"
         return f"{line}\n{self.formatException(record.exc_info)}" if record.exc_info else line
 
 
@@ -53,7 +54,7 @@ class JsonFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         line = {
-            "time": _utc_timestamp(record),
+            "time": _utc_time(record),
             "level": record.levelname.lower(),
             "node": self._node_id,
             "logger": record.name,
@@ -74,6 +75,6 @@ def _quote_if_needed(value: object) -> str:
     return text if text and text.isprintable() and " " not in text else json.dumps(text)
 
 
-def _utc_timestamp(record: logging.LogRecord) -> str:
+def _utc_time(record: logging.LogRecord) -> str:
     seconds = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
     return f"{seconds}.{int(record.msecs):03d}Z"

@@ -209,7 +209,7 @@ def judge(me: Identity, body: Body, proven: str | None = None) -> HelloVerdict:
         return HelloVerdict(None, refusal, incompatible=True)
     node, theirs = NodeId(dialler), _standing_in(more)
     if cluster != me.cluster:
-        refusal = f"{me.node_id} is of cluster {_quote_peer_text(me.cluster)}, {node} of {_quote_peer_text(cluster)}"
+        refusal = f"{me.node_id} is of cluster {_quote(me.cluster)}, {node} of {_quote(cluster)}"
         # A dialler that already belongs to a cluster keeps trying, since this node may have taken
         # over its peer's address.
         is_new = theirs is not None and not theirs.epoch
@@ -238,7 +238,7 @@ def certificate_refusal(me: Identity, node: str, proven: str | None) -> str:
     """Why a certificate is not that of a node of this cluster; "" if it is, or without TLS."""
     if proven in (None, node_uri(me.cluster, node)):
         return ""
-    return f"the certificate of {_quote_peer_text(proven or 'no node')} was shown in the name of {node}"
+    return f"the certificate of {_quote(proven or 'no node')} was shown in the name of {node}"
 
 
 def _admit(me: Identity, node: NodeId, process: PeerProcess, proven: str | None) -> HelloVerdict:
@@ -317,8 +317,8 @@ def _settings_refusal(me: Identity, fingerprint: str, dialler: str) -> str:
             " bucket_types, bucket_defaults and type_defaults must be equal on all nodes"
         )
     return (
-        f"{me.node_id} has the cluster settings {_quote_peer_text(me.cluster_fingerprint)},"
-        f" {dialler} has {_quote_peer_text(fingerprint)}: [cluster] partitions and stragglers_s_max must be"
+        f"{me.node_id} has the cluster settings {_quote(me.cluster_fingerprint)},"
+        f" {dialler} has {_quote(fingerprint)}: [cluster] partitions and stragglers_s_max must be"
         " equal on all nodes"
     )
 
@@ -373,7 +373,7 @@ def check_answer(
     if not welcomed:
         taken_at = more[1] if len(more) > 1 else ""
         raise HandshakeRefused(
-            text[:500] if text.isprintable() else _quote_peer_text(text),
+            text[:500] if text.isprintable() else _quote(text),
             incompatible=of_another_version or more[:1] == [True],
             name_taken_at=_printable(taken_at) if isinstance(taken_at, str) else "",
             outdated=outdated,
@@ -381,7 +381,7 @@ def check_answer(
     if of_another_version:
         raise HandshakeRefused(f"{wanted} speaks protocol version {version}", incompatible=True)
     if text != wanted:
-        raise HandshakeRefused(f"{_quote_peer_text(text)} listens where {wanted} was dialled")
+        raise HandshakeRefused(f"{_quote(text)} listens where {wanted} was dialled")
     if refusal or me.lineage.lacks(my_start):
         refusal = refusal or _other_data_refusal(me.node_id, known_by=wanted)
         raise HandshakeRefused(refusal, outdated=outdated)
@@ -409,9 +409,9 @@ def parts_of(body: Body, what: str) -> tuple[int, list[object]]:
 
 def _printable(address: str) -> str:
     """A peer's address in a form that is safe to show."""
-    return address[:_SHOWN_CHARS] if address.isprintable() else _quote_peer_text(address)
+    return address[:_SHOWN_CHARS] if address.isprintable() else _quote(address)
 
 
-def _quote_peer_text(text: str) -> str:
+def _quote(text: str) -> str:
     """A peer's text, quoted, on one line and short."""
     return f"{text!r:.{_SHOWN_CHARS}}"

@@ -223,7 +223,7 @@ def updates_merge():
 
 def stamps_outrank_merging_writes():
     """No stamp is the lowest stamp."""
-    return _instead(expiry, "counting", lambda _, found: {max(found)})
+    return _instead(expiry, "winning_stamps", lambda _, found: {max(found)})
 
 
 def absorbs_from_a_minority():

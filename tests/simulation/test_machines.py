@@ -147,7 +147,7 @@ def test_a_gateway_serves_and_holds_nothing(gateway):
         world.crash(gateway)
         world.wipe(gateway)
         await world.start_all()
-        await until(lambda: not world.machines[gateway].api.admin.unready(), within_s=30)
+        await until(lambda: not world.machines[gateway].api.admin.why_not_ready(), within_s=30)
         await delete(world, gateway, KEYS[0], READ, WRITE)
         await until(lambda: not holders(world, KEYS[0]), within_s=60, every_s=1)
         assert (await health(world)).verdict.tone == "ok"

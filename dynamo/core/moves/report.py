@@ -331,7 +331,8 @@ def _notes(after: Placement) -> list[str]:
         relieved = {domain_of[node] for node in givers & after.staying}
         if len(domains) <= after.n_max and relieved and relieved <= joined < domains:
             return [
-                f"the new nodes relieve only {_describe_domains(level, relieved)}: with {len(domains)}"
+                f"the new nodes relieve only {_describe_domains(level, relieved)}:"
+                f" with {len(domains)}"
                 f" {level}s and n_val {after.n_max}, each holds all data. Add nodes to"
                 f" {_describe_domains(level, domains - joined)} too"
             ]

@@ -34,7 +34,8 @@ def missing_replicas(seen: Evidence, outlook: QuorumOutlook) -> Iterator[Finding
     said += " has" if count == 1 else " have"
     hints = sum(seen.hints[node] for node in seen.away)
     end = (
-        f"; {many(hints, 'write waits', 'writes wait')} for {pronoun_for(seen.as_machines(seen.away))}."
+        f"; {many(hints, 'write waits', 'writes wait')}"
+        f" for {pronoun_for(seen.as_machines(seen.away))}."
         if hints
         else "."
     )

@@ -29,7 +29,7 @@ class RegionRequests:
         self._bodies = bodies
         self.card = self._post_handler(Naming, regions.card)
         self.add = self._post_handler(Card, regions.add)
-        self.set_state = self._post_handler(Turn, regions.turn)
+        self.turn = self._post_handler(Turn, regions.turn)
         self.share = self._post_handler(Sharing, regions.share)
         self.channels = self._post_handler(ChannelSharing, regions.share_channels)
         self.wait = self._post_handler(Awaited, regions.wait)

@@ -42,7 +42,8 @@ class RequestReader:
     Attributes:
         requests: the requests whose head is complete, in order. The connection takes them from
             here.
-        arriving_body: the body of the newest request, while incomplete. After an `error` it stays so.
+        arriving_body: the body of the newest request, while incomplete. After an `error` it stays
+            so.
         unparsed: buffered input, which the next `feed` parses first.
         error: why nothing after `requests` can be read.
         is_between_requests: whether the parser has seen nothing of the next request.
@@ -58,7 +59,7 @@ class RequestReader:
         "_parser",
         "_skipped_framing",
         "_target",
-        "arriving",
+        "arriving_body",
         "error",
         "is_between_requests",
         "requests",

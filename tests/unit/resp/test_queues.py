@@ -23,7 +23,7 @@ DATA = ("HSET", "data", "f", 1)
 
 
 async def blocked(at, count):
-    await until(lambda: at.api.pops.waiting == count, within_s=10)
+    await until(lambda: at.api.pops.blocked_clients == count, within_s=10)
 
 
 @pytest.mark.parametrize("behind", [0, 2**19], ids=["alone", "before a long pipeline"])

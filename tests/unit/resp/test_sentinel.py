@@ -190,7 +190,7 @@ async def test_a_node_that_reaches_half_of_the_members_keeps_its_clients():
     async with sentinel(n_val=3) as at:
         add_members(at.node, n2=(1, 2), n3=(3, 4), n4=(5, 6))
         at.node.view.reachable.add("n3")
-        assert "quorums" in at.api.readiness.obstacle(FrontEnd.REDIS)
+        assert "quorums" in at.api.readiness.why_not_ready(FrontEnd.REDIS)
         assert (await at.talk.ask("HELLO", 2))[:2] == [b"server", b"redis"]
         assert await at.talk.ask(*ADDRESS) == [b"a.example", b"1"]
         at.node.view.reachable.remove("n3")

@@ -103,7 +103,7 @@ def test_files_that_the_node_has_refused_reach_neither_its_card_nor_the_link(tmp
     wire = region_wire(config, certificates := loaded(folder))
     before, eu = card_of(wire), wire_of(tmp_path / "eu")
     shutil.copytree(issued(tmp_path / "other", "n1"), folder, dirs_exist_ok=True)
-    certificates.look()
+    certificates.reload_if_changed()
     assert card_of(wire) == before
     assert links(wire, eu, before)
 

@@ -90,8 +90,10 @@ def test_an_old_password_is_valid_until_it_is_dropped():
 def test_a_grant_covers_its_scope_and_what_is_in_it():
     user = registry_of(changed(grant=[WRITE])).user("app")
     scopes = [(b"t", b"b"), (b"t", b"c"), (b"t", b""), (b"u", b"b"), ANY]
-    assert [user.may(Permission.GET, scope) for scope in scopes] == [True] * 3 + [False] * 2
-    assert [user.may(Permission.PUT, scope) for scope in scopes] == [True] + [False] * 4
+    assert [user.has_permission(Permission.GET, scope) for scope in scopes] == [True] * 3 + [
+        False
+    ] * 2
+    assert [user.has_permission(Permission.PUT, scope) for scope in scopes] == [True] + [False] * 4
 
 
 @pytest.mark.parametrize(
