@@ -161,19 +161,19 @@ class _MultiKeyRun(Generic[_T]):
             self._wakeup.set_result(None)
 
     def _finish(self, lane: list[int], result: _T | DynamoError) -> int:
-        places = [first := lane.pop()]
+        finished_indexes = [first := lane.pop()]
         while lane and self._is_read(first) and self._is_read(lane[-1]):
-            places.append(lane.pop())
-        for at in places:
+            finished_indexes.append(lane.pop())
+        for at in finished_indexes:
             self.results[at] = result
         if lane:
             self._ready_lanes.appendleft(lane)
         if (order := self._order) is not None:
             is_failed_write = isinstance(result, DynamoError) and not self._is_read(first)
-            for at in places:
+            for at in finished_indexes:
                 order.end(at, is_failed_write=is_failed_write)
             self._release(order)
-        return len(places)
+        return len(finished_indexes)
 
     def _hold_lane(self, lane: list[int]) -> int:
         """Let a lane wait for its turn. Returns how many requests failed instead of waiting."""

@@ -64,9 +64,9 @@ class BucketClient(WholeBucket, Generic[T]):
 
         With `pr=1`, the read fails if no primary answers. Otherwise see `Found.reached_primary`.
         """
-        place = self._requests.key(key)
-        request = ClientRequest(method="GET", path=key_path(place), headers=_ACCEPT)
-        answer = await self._requests.ask(place, request, options, ReadOptions)
+        full_key = self._requests.key(key)
+        request = ClientRequest(method="GET", path=key_path(full_key), headers=_ACCEPT)
+        answer = await self._requests.ask(full_key, request, options, ReadOptions)
         return parse_found(answer, read=True, resolve=self._resolve, codec=self._codec)
 
     async def put(
@@ -122,10 +122,10 @@ class BucketClient(WholeBucket, Generic[T]):
             QuorumError: too few replicas answered; or no primary did, and the stand-ins have no
                 value.
         """
-        place = self._requests.key(key)
+        full_key = self._requests.key(key)
         headers = {} if context is None else {VCLOCK: str(context)}
-        request = ClientRequest(method="DELETE", path=key_path(place), headers=headers)
-        return key_existed(await self._requests.ask(place, request, options, DeleteOptions))
+        request = ClientRequest(method="DELETE", path=key_path(full_key), headers=headers)
+        return key_existed(await self._requests.ask(full_key, request, options, DeleteOptions))
 
     async def get_many(
         self, keys: Iterable[Name], **options: Unpack[ReadOptions]
@@ -182,9 +182,11 @@ class BucketClient(WholeBucket, Generic[T]):
         Returns:
             False if there is no value, or it has expired.
         """
-        place = self._requests.key(key)
-        request = ClientRequest(method="POST", path=f"{key_path(place)}/touch", is_idempotent=True)
-        answer = await self._requests.ask(place, request, options, UpdateOptions)
+        full_key = self._requests.key(key)
+        request = ClientRequest(
+            method="POST", path=f"{key_path(full_key)}/touch", is_idempotent=True
+        )
+        answer = await self._requests.ask(full_key, request, options, UpdateOptions)
         return key_existed(require_route(answer, "touch"))
 
     async def update(
@@ -277,8 +279,10 @@ class BucketClient(WholeBucket, Generic[T]):
         value = _newest((await self.get(key, **select_options(options, ReadOptions))).siblings)
         if value is None:
             wait_s = options.get("timeout_s") or self._client_parts.timeout_s
-            place = self._requests.key(key)
-            value = await self._client_parts.loads.join_or_load(place, read_again_or_load, wait_s)
+            full_key = self._requests.key(key)
+            value = await self._client_parts.loads.join_or_load(
+                full_key, read_again_or_load, wait_s
+            )
         return decode_with(value, self._codec)
 
     def counter(self, key: Name) -> CounterKey:
@@ -308,10 +312,10 @@ class BucketClient(WholeBucket, Generic[T]):
         returns: bool = False,
         expires_at_s: float | None = None,
     ) -> Answer:
-        place = self._requests.key(key)
+        full_key = self._requests.key(key)
         request = ClientRequest(
             method="PUT",
-            path=key_path(place),
+            path=key_path(full_key),
             options=[("returnbody", returns or None)],
             headers=_ACCEPT | (_IF_ABSENT if if_none_match else {}) | write_headers(value, context),
             body=value.body,
@@ -319,7 +323,7 @@ class BucketClient(WholeBucket, Generic[T]):
         )
         if context is not None and self._resolve is not None:
             await self._check_resolver(options.get("timeout_s"))
-        return await self._requests.ask(place, request, options, PutOptions)
+        return await self._requests.ask(full_key, request, options, PutOptions)
 
 
 def _newest(siblings: Sequence[Value]) -> Value | None:

@@ -29,10 +29,10 @@ class SingleFlightLoads:
         Raises:
             DeadlineExceeded: another caller's load took longer than `wait_s`.
         """
-        place = (os.getpid(), key)
+        load_id = (os.getpid(), key)
         own: Future[_Outcome] = Future()
         own.set_running_or_notify_cancel()  # so that a waiter that gives up cannot cancel it
-        while (running := self._running.setdefault(place, own)) is not own:
+        while (running := self._running.setdefault(load_id, own)) is not own:
             if (value := await self._wait(running, wait_s)) is not None:
                 return value
         outcome: _Outcome = None
@@ -43,7 +43,7 @@ class SingleFlightLoads:
             outcome = error
             raise
         finally:
-            del self._running[place]
+            del self._running[load_id]
             own.set_result(outcome)
 
     async def _wait(self, running: Future[_Outcome], wait_s: float) -> Value | None:

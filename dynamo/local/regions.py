@@ -140,8 +140,8 @@ async def local_regions(
     _make_directory(data_dir)
     async with AsyncExitStack() as running:
         regions, cards = {}, {}
-        for place, name in enumerate(names):
-            port = base_port + place * PORTS_APART
+        for index, name in enumerate(names):
+            port = base_port + index * PORTS_APART
             one = cluster(data_dir / name, base_port=port, adjust=with_link_port)
             regions[name] = await running.enter_async_context(one)
             addresses = []

@@ -23,9 +23,9 @@ def bind_all(found: Iterable[tuple[Any, ...]]) -> list[socket.socket]:
     """
     bound = []
     with ExitStack() as on_failure:
-        for family, kind, _, _, place in dict.fromkeys(found):
+        for family, kind, _, _, sockaddr in dict.fromkeys(found):
             try:
-                bound.append(on_failure.enter_context(_bind(family, kind, place)))
+                bound.append(on_failure.enter_context(_bind(family, kind, sockaddr)))
             except OSError as error:
                 if error.errno not in _NO_SUCH_ADDRESS:  # `localhost` without IPv6, for one
                     raise
@@ -35,13 +35,13 @@ def bind_all(found: Iterable[tuple[Any, ...]]) -> list[socket.socket]:
     return bound
 
 
-def _bind(family: int, kind: int, place: tuple[Any, ...]) -> socket.socket:
+def _bind(family: int, kind: int, sockaddr: tuple[Any, ...]) -> socket.socket:
     port = socket.socket(family, kind)
     try:
         port.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # ignores TIME_WAIT
         if family == socket.AF_INET6:
-            port.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, place[0] != "::")
-        port.bind(place)
+            port.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, sockaddr[0] != "::")
+        port.bind(sockaddr)
     except OSError:
         port.close()
         raise

@@ -34,7 +34,7 @@ _Done = TypeVar("_Done")
 class BulkEntry(Struct, Generic[_Given], frozen=True):
     """One key of a bulk call: its index, the caller's item, its name, and its JSON."""
 
-    place: int
+    position: int
     given: _Given
     name: bytes = b""
     item: bytes = b""
@@ -95,7 +95,7 @@ class BulkCall(Generic[_Given, _Done]):
         self._items = list(self._items)  # so that an iterator cannot raise after some writes
         results: list[Any] = [None] * len(self._items)
         async for entry, result in self.each():
-            results[entry.place] = result
+            results[entry.position] = result
         if any(isinstance(result, DynamoError) for result in results):
             raise BulkError(results, is_read=self._is_read)
         return results
@@ -109,11 +109,11 @@ class BulkCall(Generic[_Given, _Done]):
         page: list[BulkEntry[_Given]] = []
         names: set[bytes] = set()  # a page writes each key once, so retries cannot reorder
         size_bytes = 0
-        for place, given in enumerate(self._items):
+        for position, given in enumerate(self._items):
             try:
-                entry = BulkEntry(place, given, *self._operation.encode(given))
+                entry = BulkEntry(position, given, *self._operation.encode(given))
             except BadRequest as error:
-                yield BulkEntry(place, given), error
+                yield BulkEntry(position, given), error
                 continue
             size_bytes += len(entry.item) + 1
             if size_bytes > _PAGE_BYTES_MAX or len(page) == KEYS_MAX or entry.name in names:

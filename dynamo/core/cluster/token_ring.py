@@ -31,8 +31,8 @@ def placement_of_tokens(records: Iterable[MemberRecord], partitions: int) -> Pla
     sites = sites_of(seats)
     tokens = sorted(owners)
     replicas: list[Replicas] = []
-    for place, token in enumerate(tokens):
-        walk = dict.fromkeys(owners[other] for other in tokens[place:] + tokens[:place])
+    for index, token in enumerate(tokens):
+        walk = dict.fromkeys(owners[other] for other in tokens[index:] + tokens[:index])
         preferred = tuple(spread(list(walk), sites.__getitem__)[:N_MAX])
         replicas += [preferred] * (token + 1 - len(replicas))
     replicas += [replicas[0]] * (partitions - len(replicas))

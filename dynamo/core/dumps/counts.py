@@ -73,12 +73,12 @@ def check_join(values: Sequence[Value]) -> None:
         if one.level > 2
         for incarnation in one.incarnations
     }
-    places, steps = (
+    unvisited, steps = (
         [[incarnation.root for incarnation in incarnations]],
         len(beginnings) * len(incarnations) ** 2,
     )
-    while places:
-        nodes = places.pop()  # the siblings' nodes at one path
+    while unvisited:
+        nodes = unvisited.pop()  # the siblings' nodes at one path
         entries = [entry for node in nodes for entry in node.entries]
         if any(type(one) is Sketch and len(one.registers) > _REGISTERS_MAX for one in entries):
             raise CodecError("it has a HyperLogLog above the highest precision")
@@ -90,4 +90,4 @@ def check_join(values: Sequence[Value]) -> None:
         for node in nodes:
             for name, child in () if is_chunked(node) else node.children.items():
                 children.setdefault(name, []).append(child)
-        places += children.values()
+        unvisited += children.values()

@@ -144,13 +144,13 @@ class SlotTable:
     def take(self, taker: int, partition: int, holder: int) -> None:
         """Replace `holder` by `taker`. If `taker` is in the row already, the two swap."""
         row = self.rows[partition]
-        place = row.index(holder)
+        slot = row.index(holder)
         if taker in row:
             row[row.index(taker)] = holder
-            row[place] = taker
+            row[slot] = taker
             row[: self.k] = spread(row[: self.k], self._sites.__getitem__)
         else:
-            row[place] = taker
+            row[slot] = taker
         self.loads[holder] -= 1
         self.loads[taker] += 1
 

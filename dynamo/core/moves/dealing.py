@@ -85,7 +85,7 @@ def assign_partitions(
     table = SlotTable(rows, weights, sites, copies)
     _assign_slots(table)
     table.balance()
-    assert not table.loads[nobody], "every place has a node"
+    assert not table.loads[nobody], "every slot has a node"
     for row in rows:
         row[:] = spread(row, sites.__getitem__)
     for k in range(copies - 1, 0, -1):
@@ -106,17 +106,17 @@ def _vacate_slots(rows: list[list[int]], table: SlotTable) -> None:
     Where one of several nodes has to go, it is the most loaded one.
     """
     for row in rows:
-        places = (row + [table.nobody] * table.k)[: table.k]
+        slots = (row + [table.nobody] * table.k)[: table.k]
         nodes = [node for node in row if node != table.nobody]
         staying = _staying_nodes(nodes, table)
         if len(staying) < min(len(nodes), table.k):
             nodes.sort(key=lambda node: table.loads[node] / table.fair_loads[node])
             staying = _staying_nodes(nodes, table)
-        late = [node for node in staying if node not in places]
+        late = [node for node in staying if node not in slots]
         row[:] = [
-            node if node in staying else late.pop(0) if late else table.nobody for node in places
+            node if node in staying else late.pop(0) if late else table.nobody for node in slots
         ]
-        for before, after in zip(places, row, strict=True):
+        for before, after in zip(slots, row, strict=True):
             table.loads[before] -= 1
             table.loads[after] += 1
 
@@ -148,7 +148,7 @@ def _assign_slots(table: SlotTable) -> None:
                 choices := _candidate_slots(table, taker, offered, above)
             ):
                 best = min(choices, key=partial(company.cost, taker))
-                offered.extend(place for place in choices if place != best)
+                offered.extend(slot for slot in choices if slot != best)
                 company.take(taker, best)
             else:
                 unserved.add(taker)
@@ -166,13 +166,13 @@ def _underloaded_nodes(table: SlotTable, bounds: Sequence[int]) -> list[int]:
 
 def _surplus_slots(table: SlotTable, bounds: Sequence[int]) -> deque[_Place]:
     """The slots of the nodes above their bounds, shuffled in the same way on every node."""
-    places = [
-        (partition, place)
+    slots = [
+        (partition, slot)
         for partition, row in enumerate(table.rows)
-        for place, node in enumerate(row)
+        for slot, node in enumerate(row)
         if table.loads[node] > bounds[node]
     ]
-    return deque(sorted(places, key=lambda place: hash64(b"%d %d" % place)))
+    return deque(sorted(slots, key=lambda slot: hash64(b"%d %d" % slot)))
 
 
 def _candidate_slots(
@@ -181,8 +181,8 @@ def _candidate_slots(
     """Remove from `offered`, and return, the next few slots that `taker` may take."""
     choices: list[_Place] = []
     for _ in range(len(offered)):
-        partition, place = where = offered.popleft()
-        holder = table.rows[partition][place]
+        partition, slot = where = offered.popleft()
+        holder = table.rows[partition][slot]
         if table.loads[holder] > bounds[holder]:
             (choices if table.may_take(taker, partition, holder) else offered).append(where)
         if len(choices) == _CHOICES:
@@ -199,18 +199,18 @@ class _PairCounts:
         self._shared_partitions = [[0] * size for _ in range(size)]
         self._position_counts = [[0] * size for _ in range(table.k)]
         for row in table.rows:
-            for place, node in enumerate(row):
-                self._position_counts[place][node] += 1
+            for slot, node in enumerate(row):
+                self._position_counts[slot][node] += 1
                 shared = self._shared_partitions[node]
                 for other in row:
                     shared[other] += 1
 
     def cost(self, taker: int, where: _Place) -> int:
         """Lower if the taker is rarely in this position, and rarely with the nodes of this row."""
-        partition, place = where
+        partition, slot = where
         row = self._table.rows[partition]
-        holder = row[place]
-        at = self._position_counts[place]
+        holder = row[slot]
+        at = self._position_counts[slot]
         cost = at[taker] - (at[holder] if holder != self._table.nobody else 0)
         shared = self._shared_partitions[taker]
         for node in row:
@@ -220,12 +220,12 @@ class _PairCounts:
 
     def take(self, taker: int, where: _Place) -> None:
         """Give the taker a slot, and update the counts."""
-        partition, place = where
+        partition, slot = where
         row = self._table.rows[partition]
-        holder = row[place]
+        holder = row[slot]
         self._table.take(taker, partition, holder)
-        self._position_counts[place][holder] -= 1
-        self._position_counts[place][taker] += 1
+        self._position_counts[slot][holder] -= 1
+        self._position_counts[slot][taker] += 1
         for node in row:
             if node != taker:
                 self._shared_partitions[node][taker] += 1

@@ -76,7 +76,7 @@ def begin_rebalance(
 def with_successors(
     replicas: Sequence[Replicas], successors: Mapping[NodeId, NodeId]
 ) -> list[Replicas]:
-    """Who holds each partition if some nodes take the places of others."""
+    """Who holds each partition if some nodes replace others."""
     return [tuple(successors.get(node, node) for node in nodes) for nodes in replicas]
 
 

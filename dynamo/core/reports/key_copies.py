@@ -232,11 +232,14 @@ def copies_of(
     highest = winning_stamps(stamps.values())
     live = [dot for dot, stamp in stamps.items() if stamp in highest]
     dots = sorted(((known[dot].modified_at_ms, dot) for dot in live), reverse=True)
-    rank = {node: place for place, node in enumerate(route.preference.primaries)}
-    places: list[tuple[NodeId, NodeId | None]] = [*((node, None) for node in rank), *route.slots]
+    rank = {node: index for index, node in enumerate(route.preference.primaries)}
+    asked_slots: list[tuple[NodeId, NodeId | None]] = [
+        *((node, None) for node in rank),
+        *route.slots,
+    ]
 
     def copy(node: NodeId, target: NodeId | None) -> Copy:
-        role, asked = _role(node, target, route), (node, target) in places
+        role, asked = _role(node, target, route), (node, target) in asked_slots
         excerpt = excerpts.get((node, target))
         if excerpt is None:
             absent: Final = "unknown" if held.get(node) is None else "missing"
@@ -253,7 +256,7 @@ def copies_of(
             modified_at_ms=max((value.modified_at_ms for value in values), default=None),
         )
 
-    copies = [copy(node, target) for node, target in dict.fromkeys([*places, *excerpts])]
+    copies = [copy(node, target) for node, target in dict.fromkeys([*asked_slots, *excerpts])]
     return KeyCopies(
         hash=f"{key_hash:016x}",
         partition=partition,

@@ -58,8 +58,8 @@ def _meets_quorum(supply: _Supply, quorum: _Quorum) -> bool:
     else:
         primaries_min, has_stand_ins = quorum.pw, quorum.sloppy
     primaries = sum(one.primaries for one in supply)
-    places = max(quorum.n - primaries - sum(one.refilling for one in supply), 0)
-    stand_ins = min(places, sum(one.spare for one in supply)) if has_stand_ins else 0
+    open_slots = max(quorum.n - primaries - sum(one.refilling for one in supply), 0)
+    stand_ins = min(open_slots, sum(one.spare for one in supply)) if has_stand_ins else 0
     # Stand-ins are taken from machines without a primary first.
     machines = sum(one.primaries > 0 for one in supply)
     machines += min(stand_ins, sum(one.spare > 0 for one in supply if not one.primaries))

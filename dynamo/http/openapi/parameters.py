@@ -45,9 +45,9 @@ _USES: Final = {
 }
 
 
-def _parameter(place: str, name: str, description: str, schema: Json) -> Json:
-    required = {"required": True} if place == "path" else {}
-    return {"name": name, "in": place, "description": description, **required, "schema": schema}
+def _parameter(location: str, name: str, description: str, schema: Json) -> Json:
+    required = {"required": True} if location == "path" else {}
+    return {"name": name, "in": location, "description": description, **required, "schema": schema}
 
 
 def _query_parameter(name: str, description: str, schema: Json) -> Json:

@@ -286,14 +286,14 @@ class Scan:
         A sloppy quorum needs at most the `filled` slots of a set (`core/needs.py`).
         """
         coverage = self.coverage
-        places = [replica.slot.stands_in_for or replica.slot.node for replica in self._replicas]
-        if len(places) < coverage.needed:
-            return coverage.needed, len(places)
+        covered = [replica.slot.stands_in_for or replica.slot.node for replica in self._replicas]
+        if len(covered) < coverage.needed:
+            return coverage.needed, len(covered)
         for nodes in self._preference.sets:
             needed = scaled_quorum(coverage.needed, len(nodes), coverage.quorum.n)
             if coverage.quorum.sloppy and not coverage.quorum.pr:
                 needed = min(needed, len(nodes & filled))
-            got = sum(place in nodes for place in places)
+            got = sum(primary in nodes for primary in covered)
             if got < needed:
                 return needed, got
         return None

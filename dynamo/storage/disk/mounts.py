@@ -32,9 +32,12 @@ def network_file_system(path: Path, mounts: str) -> str | None:
         fields = before.split(" ")
         if not separator or len(fields) < 5:
             continue
-        place = Path(_unescaped(fields[4]))
-        if path.is_relative_to(place) and len(place.parts) >= found[0]:
-            found = (len(place.parts), after.split(" ")[0])  # the last mount here hides the others
+        mount_point = Path(_unescaped(fields[4]))
+        if path.is_relative_to(mount_point) and len(mount_point.parts) >= found[0]:
+            found = (
+                len(mount_point.parts),
+                after.split(" ")[0],
+            )  # the last mount here hides the others
     return found[1] if found[1] in _OF_NETWORKS else None
 
 
