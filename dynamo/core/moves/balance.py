@@ -12,7 +12,7 @@ from typing import NamedTuple
 from dynamo.core.cluster.zones import FailureDomains, SpreadRule, spread
 
 _ROUNDING = 1e-6
-"""A share this close to a whole number is that number."""
+"""A fair load this close to a whole number is that number."""
 
 
 class _FailureDomain(NamedTuple):
@@ -55,7 +55,7 @@ def fair_loads(
     """The number of partitions that each node should hold.
 
     Proportional to the weights as far as possible: no node holds a partition twice, and machines
-    and zones hold as many copies as `SpreadRule` demands. Whole numbers next to these shares can
+    and zones hold as many copies as `SpreadRule` demands. Whole numbers next to these loads can
     always be dealt.
 
     Args:
@@ -81,8 +81,8 @@ def fair_loads(
     # At a rate of Q the lightest node holds everything.
     total = partitions * copies
     return [
-        share
-        for _, share in sorted(_FailureDomain(total, total, zones).fair_loads(total, partitions))
+        fair
+        for _, fair in sorted(_FailureDomain(total, total, zones).fair_loads(total, partitions))
     ]
 
 
@@ -105,9 +105,9 @@ class SlotTable:
         rows: one for each partition, changed in place.
         k: the number of slots considered in each row.
         nobody: the marker of an empty slot; the number after the last node.
-        shares: the fair load of each node.
+        fair_loads: the fair load of each node.
         loads: the number of slots that each node holds, and the number of empty ones.
-        least: the lower bounds of `loads`: the shares rounded down, and 0 for empty slots.
+        least: the lower bounds of `loads`: `fair_loads` rounded down, and 0 for empty slots.
         most: the upper bounds.
     """
 
@@ -118,8 +118,8 @@ class SlotTable:
         self.k = k
         self.nobody = len(weights)
         self.fair_loads = fair_loads(weights, sites, len(rows), k)
-        self.least = [*(floor(share + _ROUNDING) for share in self.fair_loads), 0]
-        self.most = [*(ceil(share - _ROUNDING) for share in self.fair_loads), 0]
+        self.least = [*(floor(fair + _ROUNDING) for fair in self.fair_loads), 0]
+        self.most = [*(ceil(fair - _ROUNDING) for fair in self.fair_loads), 0]
         self.loads = [0] * (self.nobody + 1)
         for row in rows:
             for node in row[:k]:

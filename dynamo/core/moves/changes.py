@@ -23,7 +23,7 @@ from dynamo.errors import BadRequest
 
 
 class Changes(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What is asked for. Nothing means that all members shall have their share again.
+    """The changes to plan. An empty request rebalances the partitions among the members.
 
     Attributes:
         join: nodes that wait, to be taken in.
@@ -177,9 +177,9 @@ def _check_loss(after: Placement, survey: Survey, accepted: int) -> None:
 
 
 def _check_free_space(after: Placement, survey: Survey) -> None:
-    for share in loads_of(after, survey.told):
-        if share.room_bytes is not None and share.incoming_bytes > share.room_bytes:
+    for load in loads_of(after, survey.told):
+        if load.room_bytes is not None and load.incoming_bytes > load.room_bytes:
             raise BadRequest(
-                f"{share.node} needs room for about {share.incoming_bytes:,} bytes,"
-                f" and has room for {share.room_bytes:,}"
+                f"{load.node} needs room for about {load.incoming_bytes:,} bytes,"
+                f" and has room for {load.room_bytes:,}"
             )

@@ -113,7 +113,7 @@ def crowds_a_machine(replicas: Iterable[Replicas], members: Mapping[NodeId, Seat
 
 
 def _is_misassigned(placement: Placement, members: dict[NodeId, Seat]) -> bool:
-    """Whether a partition is meant for a node without a share, or too few nodes or machines."""
+    """Whether a partition is meant for a node that takes none, or too few nodes or machines."""
     staying = _staying_nodes(members)
     copies = min(placement.n_max, len(staying))
     return crowds_a_machine(placement.wanted, members) or any(

@@ -58,7 +58,7 @@ class NodeShare(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Move(msgspec.Struct, frozen=True, kw_only=True):
-    """A moving partition: who loses it, who gains it, and the share of its nodes that is done.
+    """A moving partition: who loses it, who gains it, and the fraction of its nodes that is done.
 
     If it is `queued`, it waits for a later wave.
     """
@@ -237,8 +237,8 @@ def _expected_loads(survey: Survey) -> list[NodeShare]:
     for node in members.keys() & survey.removed:
         members[node] = members[node]._replace(state=SeatState.GONE)
     return [
-        msgspec.structs.replace(share, state="joining") if share.node in arriving else share
-        for share in loads_of(replace(survey.placement, members=members | arriving), survey.told)
+        msgspec.structs.replace(load, state="joining") if load.node in arriving else load
+        for load in loads_of(replace(survey.placement, members=members | arriving), survey.told)
     ]
 
 

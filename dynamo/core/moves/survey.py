@@ -155,10 +155,10 @@ class Survey:
         placement, found = self.placement, dict[NodeId, int]()
         applicants = {node: seat for node, seat in self._applicants.items() if seat.has_share}
         staying = {n: seat for n, seat in self.members.items() if seat.has_share}
-        while applicants:  # rejecting one applicant enlarges the shares of the others
+        while applicants:  # rejecting one applicant enlarges the loads of the others
             each_bytes = copy_bytes(placement, self.told)
-            shares = _fair_copies(placement, staying | applicants)
-            needed = {node: math.ceil(shares[node]) * each_bytes for node in applicants}
+            loads = _fair_copies(placement, staying | applicants)
+            needed = {node: math.ceil(loads[node]) * each_bytes for node in applicants}
             short = [node for node in applicants if needed[node] > self.told[node].room_bytes]
             if not short:
                 break
@@ -209,10 +209,10 @@ class Survey:
 def _fair_copies(placement: Placement, seats: Mapping[NodeId, Seat]) -> dict[NodeId, float]:
     """How many partitions each of these nodes would hold. Much faster than running `deal`."""
     sites = sites_of(seats)
-    shares = fair_loads(
+    loads = fair_loads(
         [seats[node].weight for node in sites],
         [*sites.values()],
         len(placement.replicas),
         min(placement.n_max, len(seats)),
     )
-    return dict(zip(sites, shares, strict=True))
+    return dict(zip(sites, loads, strict=True))

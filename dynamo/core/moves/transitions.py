@@ -51,16 +51,16 @@ def begin_rebalance(
     members: Members,
     successors: Mapping[NodeId, NodeId] = MappingProxyType({}),
 ) -> Placement:
-    """Partitions begin to move so that each of these members has its share.
+    """Partitions begin to move so that each of these members has its fair load.
 
     Args:
         placement: the current placement.
         members: all members from now on, including those that must hand over their partitions.
         successors: for each replaced member, the node that takes its replica slots.
     """
-    shares, wanted = _member_loads(members), [*placement.wanted]
+    loads, wanted = _member_loads(members), [*placement.wanted]
     # A move goes on only towards nodes that stay. A successor gets other slots instead.
-    receivers = {*shares, *successors} - {*successors.values()}
+    receivers = {*loads, *successors} - {*successors.values()}
     for partition in placement.targets:
         if not receivers.issuperset(placement.newcomers(partition)):
             wanted[partition] = placement.replicas[partition]
@@ -69,7 +69,7 @@ def begin_rebalance(
     return begin_moves(
         placement,
         members,
-        assign_partitions(with_successors(wanted, empty), shares, placement.n_max),
+        assign_partitions(with_successors(wanted, empty), loads, placement.n_max),
     )
 
 

@@ -177,10 +177,10 @@ class QuorumOutlook:
         if not is_total:
             return ""
         kinds, hit = sorted({kind for kind, _ in is_total}), {quorums for _, quorums in is_total}
-        share = "all" if sum(is_total.values()) == len(kinds) * len(hit) else "some"
+        extent = "all" if sum(is_total.values()) == len(kinds) * len(hit) else "some"
         names = [name for quorums in hit for name in by_quorums[quorums]]
         where = "" if len(hit) == len(by_quorums) else f" in {listed(names, 'types and buckets')}"
-        return f"{share} {' and '.join(kinds)} with default quorums{where}{self._at}"
+        return f"{extent} {' and '.join(kinds)} with default quorums{where}{self._at}"
 
 
 def unmet_quorums(outlook: QuorumOutlook) -> Iterator[Finding]:

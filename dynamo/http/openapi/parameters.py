@@ -125,7 +125,7 @@ _QUERY: Final = (
         "ttl_s", "Seconds until the value expires; 0 for never. Else the bucket's.", TTL_S
     ),
     _query_parameter(
-        "ttl_jitter", "The share by which `ttl_s` is drawn shorter or longer.", TTL_JITTER
+        "ttl_jitter", "The fraction by which `ttl_s` is drawn shorter or longer.", TTL_JITTER
     ),
     _query_parameter("prefix", "List only the keys that begin with this.", TEXT),
     _query_parameter("max_results", "The size of a page.", {"type": "integer", "minimum": 1}),

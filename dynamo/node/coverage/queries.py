@@ -124,11 +124,11 @@ class Search:
             (node for node in primaries if node in view.reachable and node not in coverage.failed),
             key=lambda node: (node in preference.newcomers, node < view.me, node),
         )
-        shares = [
+        set_quorums = [
             (one, scaled_quorum(needed, len(one), coverage.quorum.n)) for one in preference.sets
         ]
         chosen: dict[NodeId, None] = {}
-        for nodes, count in [*shares, (set(primaries), needed)]:
+        for nodes, count in [*set_quorums, (set(primaries), needed)]:
             some = [node for node in usable if node in nodes][:count]
             if len(some) < count:
                 raise coverage.unmet("R", count, len(some))
