@@ -136,9 +136,9 @@ def serve_supervised(path: Path, number: int, processes: int) -> int:
 
 
 def _warn_of_settings(settings: Settings) -> None:
-    doubts = advice.warnings_about_settings(settings.cluster, settings.node)
+    about_settings = advice.warnings_about_settings(settings.cluster, settings.node)
     for sentence in (
-        *doubts,
+        *about_settings,
         *advice.warnings_about_open_ports(settings.node),
         *limits.warnings(settings.node),
         *variables.warnings(os.environ),

@@ -96,11 +96,11 @@ def check_data_dir(environment: Mapping[str, str], directory: Path) -> None:
         ConfigError: the variable was probably meant to name another, and this one is not in use.
     """
     variable = f"{_PREFIX}DATA_DIR"
-    if doubt := _warning_about(variable, environment.get(variable, "")):
+    if warning := _warning_about(variable, environment.get(variable, "")):
         with suppress(OSError):
             if any(directory.iterdir()):
                 return
-        raise ConfigError(f"{doubt}; the node would start on an empty directory, so remove that")
+        raise ConfigError(f"{warning}; the node would start on an empty directory, so remove that")
 
 
 def _warning_about(variable: str, text: str) -> str:
@@ -123,8 +123,8 @@ def warnings(environment: Mapping[str, str]) -> Iterator[str]:
         text = environment.get(name, "")
         if _is_service_link(name, text):
             yield f"the variable {name} is ignored: it is the address of a Kubernetes service"
-        elif doubt := _warning_about(name, text):
-            yield f"{doubt}; it is used as it is"
+        elif warning := _warning_about(name, text):
+            yield f"{warning}; it is used as it is"
     for name in sorted(environment.keys() - VARIABLES.keys() - _OF_CLIENTS):
         if name.startswith(_PREFIX):
             [nearest] = difflib.get_close_matches(name, VARIABLES, n=1, cutoff=0.0)

@@ -193,9 +193,9 @@ class Datatypes:
         try:  # the session has seen more than the coordinator
             return await self.read(key, asked, timeout_s, session=session)
         except DynamoError as error:
-            doubt = OutcomeUnknown(f"the update was stored, but its key cannot be read: {error}")
-            doubt.acks = applied.acks
-            raise doubt from error
+            unknown = OutcomeUnknown(f"the update was stored, but its key cannot be read: {error}")
+            unknown.acks = applied.acks
+            raise unknown from error
 
     def _left_ms(self, at_ms: int | None) -> int | None:
         return None if at_ms is None else max(at_ms - self._node.cluster_ms(), 0)

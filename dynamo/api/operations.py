@@ -227,9 +227,9 @@ def failure_of(steps: Sequence[Step], done: Sequence[Done]) -> DynamoError | Non
     if not errors:
         return None
     updates = [one for step, one in zip(steps, done, strict=True) if _may_change(step[1])]
-    doubts = [one for one in updates if isinstance(one, DynamoError) and not one.definite]
-    if doubts:
-        return doubts[0]
+    indefinite = [one for one in updates if isinstance(one, DynamoError) and not one.definite]
+    if indefinite:
+        return indefinite[0]
     if not all(isinstance(one, DynamoError) for one in updates):
         return OutcomeUnknown(f"some keys were written, and {len(errors)} failed: {errors[0]}")
     errors[0].definite = True

@@ -116,18 +116,21 @@ def _copy(source: Path, copy: Path, console: Console, *, is_cluster: bool, compa
         (copy / home).mkdir(DIRECTORY_MODE)
     for node in _nodes_in(source):
         _require_current(source / node)
-    in_doubt = {node: doubt_of(source / node / ENGINE) for node in _nodes_in(source)}
+    suspicions = {node: doubt_of(source / node / ENGINE) for node in _nodes_in(source)}
     made_at_ms = time.time_ns() // 1_000_000
     with ExitStack() as held:
-        stores = {node: _snapshot(source / node, held, compact=compact) for node in in_doubt}
+        stores = {node: _snapshot(source / node, held, compact=compact) for node in suspicions}
         _copy_nodes(source, copy, stores, console, made_at_ms)
-    for node, doubt in in_doubt.items():  # verify each copy, since copying does not detect damage
+    for (
+        node,
+        suspicion,
+    ) in suspicions.items():  # verify each copy, since copying does not detect damage
         damaged = StorageError(f"the store in {source / node / ENGINE} is damaged")
         try:
             require_whole(copy / node / ENGINE)
         except StartupError as error:
             raise damaged from error
-        if doubt and damage_of(copy / node / ENGINE / DATA_FILE):
+        if suspicion and damage_of(copy / node / ENGINE / DATA_FILE):
             raise damaged
     if is_cluster:  # the marker last: `dynamo up` refuses a directory without it
         history = [HISTORY] if (source / HISTORY).exists() else []

@@ -43,9 +43,9 @@ async def encode_replies(
                 if pace.is_due:
                     await pace.pause()
         except DynamoError as error:
-            doubt = OutcomeUnknown(f"the command was run, but {error}")
+            unknown = OutcomeUnknown(f"the command was run, but {error}")
             had_effect = plans.may_write(plan) or client.published > published
-            failure = plans.failure_reply(client, doubt if had_effect else error)
+            failure = plans.failure_reply(client, unknown if had_effect else error)
             output[start:] = b"".join(chain.from_iterable(encode(failure, client.protocol)))
         published = client.published
     memory.shrink_to(len(output))

@@ -16,8 +16,8 @@ _TYPES_NAMED_MAX: Final = 5  # the search for a similar name is slow
 def warnings_about(change: UserChange, user: User, types: Mapping[bytes, bool]) -> list[str]:
     """The warnings of a change that has led to `user`. `types` says whether each is active."""
     by_type = {grant.bucket_type: grant for grant in change.grant if grant.bucket_type}
-    doubts = (doubt for grant in by_type.values() for doubt in _warnings_about_type(grant, types))
-    said = list(islice(doubts, _TYPES_NAMED_MAX))
+    warnings = (one for grant in by_type.values() for one in _warnings_about_type(grant, types))
+    said = list(islice(warnings, _TYPES_NAMED_MAX))
     said += [
         f"channels belong to no database, so {grant.permission} is granted only on the channel"
         f" named {grant.bucket}; for all channels, grant it on `redis`"

@@ -84,19 +84,19 @@ def require_whole(store: Path) -> None:
     Raises:
         StartupError: it is damaged.
     """
-    doubt = doubt_of(store)
-    if doubt is None:
+    suspicion = doubt_of(store)
+    if suspicion is None:
         return
     data = store / DATA_FILE
     log.warning(
         "reading the store through before it is used",
-        extra={"why": doubt, "file": data, "bytes": data.stat().st_size},
+        extra={"why": suspicion, "file": data, "bytes": data.stat().st_size},
     )
     damage = damage_of(data)
     if damage is None and _is_short(store) and _is_cut_off(store):
         damage = "it ends within a value"
     if damage is not None:
-        raise StartupError(f"{data} is damaged: {damage} ({doubt}); {REMEDY}")
+        raise StartupError(f"{data} is damaged: {damage} ({suspicion}); {REMEDY}")
     mark_unused(store)
 
 
