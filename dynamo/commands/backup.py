@@ -172,7 +172,7 @@ def _copy_nodes(
     free_bytes = shutil.disk_usage(copy).free
     if free_bytes < bytes_max:  # refuse before filling a disk that the nodes may use
         raise StorageError(
-            f"{copy} has room for {decimal(free_bytes)}, and {decimal(bytes_max)} may be needed"
+            f"{copy} has {decimal(free_bytes)} free, and {decimal(bytes_max)} may be needed"
         )
     columns = TextColumn("copying"), BarColumn(), DownloadColumn(), TimeRemainingColumn()
     with Progress(*columns, console=console, disable=not console.is_terminal) as bar:

@@ -76,14 +76,14 @@ def _print(headline: str, nodes: Sequence[NodeShare], notes: list[tuple[str, str
     table = table_of("node", *["machine"] * has_machines, "state", "zone", "weight", *sizes)
     for node in group_by_machine(nodes):
         numbers = map(str, (node.weight, node.copies_now, node.copies_then))
-        room = "?" if node.room_bytes is None else decimal(node.room_bytes)
+        free_space = "?" if node.room_bytes is None else decimal(node.room_bytes)
         names = (
             node.node,
             *[node.machine or node.node] * has_machines,
             _state_text(node),
             node.zone,
         )
-        table.add_row(*map(printable, names), *numbers, decimal(node.bytes_then), room)
+        table.add_row(*map(printable, names), *numbers, decimal(node.bytes_then), free_space)
     console = plain_console()
     console.print(headline)
     console.print(table)

@@ -183,15 +183,15 @@ def _state_text(member: Member, one: NodeHealth | None, seen: _StatusReports) ->
     return verdict.troubles.get(one.node, "no report" if one.vitals is None else usual)
 
 
-def _usage_cells(vitals: Vitals | None, room: HintUsage | None) -> tuple[str, str, str]:
+def _usage_cells(vitals: Vitals | None, usage: HintUsage | None) -> tuple[str, str, str]:
     """The table cells for a node's data, free space and hints."""
     if vitals is None:
         return _UNKNOWN, _UNKNOWN, _UNKNOWN
     hints = [f"{sum(kept.hints for kept in vitals.hints):,}"]
-    if room and (percent := 100 * room.hints_bytes // max(room.hints_bytes_max, 1)):
+    if usage and (percent := 100 * usage.hints_bytes // max(usage.hints_bytes_max, 1)):
         hints.append(f"{percent} % full")
-    if room and room.hints_refused_total:
-        hints.append(f"{room.hints_refused_total:,} refused")
+    if usage and usage.hints_refused_total:
+        hints.append(f"{usage.hints_refused_total:,} refused")
     return decimal(vitals.held_bytes), decimal(vitals.room_bytes), ", ".join(hints)
 
 

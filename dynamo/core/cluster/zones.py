@@ -90,8 +90,8 @@ class DomainCopies(NamedTuple):
         """Whether a domain may get a copy besides those in the domains `taken`."""
         if self.most == 1:
             return len(taken) < self.last and domain not in taken
-        room = self.most if len(self.full(taken)) < self.last else self.most - 1
-        return taken.count(domain) < room
+        capacity = self.most if len(self.full(taken)) < self.last else self.most - 1
+        return taken.count(domain) < capacity
 
     def full(self, taken: Sequence[_Node]) -> list[_Node]:
         """The domains among `taken` that have a copy of the last round."""

@@ -180,6 +180,6 @@ def _check_free_space(after: Placement, survey: Survey) -> None:
     for load in loads_of(after, survey.told):
         if load.room_bytes is not None and load.incoming_bytes > load.room_bytes:
             raise BadRequest(
-                f"{load.node} needs room for about {load.incoming_bytes:,} bytes,"
-                f" and has room for {load.room_bytes:,}"
+                f"{load.node} needs about {load.incoming_bytes:,} bytes of free space,"
+                f" and has {load.room_bytes:,}"
             )

@@ -86,7 +86,7 @@ class MemtableOverlay:
     ) -> list[tuple[bytes, bytes]]:
         """As `Engine.scan`."""
         found: list[tuple[bytes, bytes]] = []
-        room = sys.maxsize if bytes_max is None else bytes_max
+        left_bytes = sys.maxsize if bytes_max is None else bytes_max
         if limit <= 0:
             return found
         memtables = [one for one in self.memtables if one.changes(table, start, stop)]
@@ -101,8 +101,8 @@ class MemtableOverlay:
                     break
                 if value is not None:
                     found.append((key, value))
-                    room -= len(value)
-                    if len(found) == limit or room < 0:
+                    left_bytes -= len(value)
+                    if len(found) == limit or left_bytes < 0:
                         break
         return found
 
