@@ -93,7 +93,7 @@ class Readiness:
         view = self._view
         properties = view.properties.of(bucket)
         prefix = encode_bucket(bucket) if bucket.bucket else type_prefix(bucket.bucket_type)
-        assert properties is not None, "the type of a usable door is active"
+        assert properties is not None, "the type of a usable front end is active"
         served = partitions_served(
             view.ring,
             view.overrides.of(prefix, properties.n_val),

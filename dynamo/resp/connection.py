@@ -122,7 +122,7 @@ class RedisConnection(asyncio.Protocol):
     def _on_done(self, _key_request: object) -> None:
         """Finish a single command that ran without the task, and send its reply if possible."""
         session, self._has_key_request = self._session, False
-        assert session is not None, "otherwise the job is cancelled"
+        assert session is not None, "otherwise the key request is cancelled"
         try:
             is_next = not (self.client.mailbox or self._transport.get_write_buffer_size())
             reply = session.end(may_send=is_next)

@@ -66,7 +66,7 @@ class ShareStatus(msgspec.Struct, frozen=True, kw_only=True):
         among: the names of its regions.
         claims: the region that decides claims, or "each"; "" if none may.
         stage: clients get 503 until it is "serving".
-        problem: how another region's book differs; "" if none is known to.
+        problem: how another region's configuration differs; "" if none is known to.
         keys_received: copies that have come from other regions, since the nodes started.
         dead_keys: deleted and expired keys that are not collected yet.
         deletes: whether a delete in this region wins against concurrent updates of what it deletes.

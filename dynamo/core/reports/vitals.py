@@ -22,7 +22,7 @@ FREE_BYTES_MIN: Final = 16 * 2**20
 
 
 class Counts(Struct, frozen=True, kw_only=True):
-    """What a node counted in some period, by the names of its figures.
+    """What a node counted in some period, by the names of its metrics.
 
     Attributes:
         http_shed: requests refused for overload; they are not among the gets and puts.

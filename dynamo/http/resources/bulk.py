@@ -55,25 +55,25 @@ _ONLY_FOR_ONE_KEY: Final = text(
 )
 
 _Item = TypeVar("_Item", bound=Item)
-_Job = TypeVar("_Job")
+_Argument = TypeVar("_Argument")
 _Done = TypeVar("_Done")
 
 
-class _BulkKind(NamedTuple, Generic[_Item, _Job, _Done]):
+class _BulkKind(NamedTuple, Generic[_Item, _Argument, _Done]):
     """The parts that differ between bulk get, put and delete.
 
     Attributes:
         method: the HTTP method of the equivalent single-key request.
-        job: builds the argument for `run` from an item and the time, or raises `BadRequest`.
+        to_argument: builds the argument for `run` from an item and the time, or raises `BadRequest`.
         show: fills in the result of a key that did not fail.
     """
 
     method: str
     decoder: Decoder[Items[_Item | str]]
     of_name: Callable[[str], _Item]
-    job: Callable[[_Item, int], _Job]
+    to_argument: Callable[[_Item, int], _Argument]
     run: Callable[
-        [Bucket, Sequence[_Job], RequestOptions, float], Awaitable[list[_Done | DynamoError]]
+        [Bucket, Sequence[_Argument], RequestOptions, float], Awaitable[list[_Done | DynamoError]]
     ]
     show: Callable[[BulkResult, _Done], None]
 
@@ -104,7 +104,7 @@ class BulkRequests:
 
     async def _answer(
         self,
-        kind: _BulkKind[_Item, _Job, _Done],
+        kind: _BulkKind[_Item, _Argument, _Done],
         request: HttpRequest,
         target: PathNames,
         wanted: Parameters,
@@ -126,15 +126,15 @@ class BulkRequests:
         failures: list[tuple[BulkResult, DynamoError]] = []
         if refusal is not None:
             failures += [(result, refusal) for result in results[allowed:]]
-        jobs, begun, now_ms = [], [], self._api.wall_ms()
+        arguments, begun, now_ms = [], [], self._api.wall_ms()
         for item, result in zip(items[:allowed], results, strict=False):
             try:
-                jobs.append(kind.job(item, now_ms))
+                arguments.append(kind.to_argument(item, now_ms))
                 begun.append(result)
             except BadRequest as error:
                 failures.append((result, error.with_traceback(None)))
         bucket, left_s = Bucket(target.bucket_type, target.bucket), deadline_s - self._clock_s()
-        outcomes = await kind.run(bucket, jobs, wanted.asked, left_s)
+        outcomes = await kind.run(bucket, arguments, wanted.asked, left_s)
         for result, done in zip(begun, outcomes, strict=True):
             if isinstance(done, DynamoError):
                 failures.append((result, done))
@@ -176,7 +176,7 @@ def _is_for_one_key(request: HttpRequest, wanted: Parameters) -> bool:
     )
 
 
-def _parse_items(body: bytes, kind: _BulkKind[_Item, _Job, _Done]) -> list[_Item | str]:
+def _parse_items(body: bytes, kind: _BulkKind[_Item, _Argument, _Done]) -> list[_Item | str]:
     try:
         items = from_json(body, kind.decoder).keys
     except ValueError as error:

@@ -28,7 +28,7 @@ _OF_CLUSTER: Final = {
     "partitions": ("Partitions", "Read the replicas and stand-ins of each partition"),
     "moves": ("MoveStatus", "Poll how far the current move is"),
     "comparison": ("Comparison", "Read how many partitions have equal replicas"),
-    "each/stats": ("EachStats", "Read the figures of all nodes"),
+    "each/stats": ("EachStats", "Read the metrics of all nodes"),
     "each/hints": ("EachHints", "Read the hints of all nodes"),
     "each/tombstones": ("EachTombstones", "Read the deleted keys that all nodes keep"),
 }

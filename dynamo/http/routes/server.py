@@ -25,7 +25,7 @@ _RESOURCES: Final[Answers] = {
     "303": answer("A browser is led to `/console`.", PAGE_BODY),
 }
 _METRICS: Final = answer(
-    "All figures, in the text format or as OpenMetrics.",
+    "All metrics, in the text format or as OpenMetrics.",
     {**TEXT_BODY, "application/openmetrics-text": {"schema": schema_ref("Text")}},
     ("Vary",),
 )
@@ -78,7 +78,7 @@ def routes() -> Iterator[HttpRoute]:
         lambda on: on.info.stats,
         "readStats",
         "Read what the node counts, by Riak's names and its own.",
-        {**WITH_FORMS, "200": answer("All figures.", {**json_of("Stats"), **TEXT_BODY}, ("Vary",))},
+        {**WITH_FORMS, "200": answer("All metrics.", {**json_of("Stats"), **TEXT_BODY}, ("Vary",))},
         needs=(Permission.OBSERVE,),
         tag=SERVER,
         before_join=True,

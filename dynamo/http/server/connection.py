@@ -207,7 +207,7 @@ class HttpConnection(asyncio.Protocol):
 
     def _on_done(self, _key_request: object) -> None:
         request, ended = self._admitted_request, self._pending_reply.pop()
-        assert request is not None, "otherwise the job is cancelled"
+        assert request is not None, "otherwise the key request is cancelled"
         assert type(ended) is PendingReply
         is_behind = self._transport.get_write_buffer_size()
         reply = ended if is_behind else self._dispatcher.answer_now(request, ended)

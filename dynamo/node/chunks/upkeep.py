@@ -62,7 +62,11 @@ class ChunkUpkeep(Part):
         self._repaired = 0
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"free chunks": self._free, "sweep chunks": self._sweep, "mend chunks": self._repair}
+        return {
+            "free chunks": self._free,
+            "sweep chunks": self._sweep,
+            "repair chunks": self._repair,
+        }
 
     def metrics(self) -> Sequence[Metric]:
         return [

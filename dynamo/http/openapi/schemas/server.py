@@ -14,7 +14,7 @@ SCHEMAS: Final[Mapping[str, Json]] = {
                 array({"type": ["string", "object"]}),
             ]
         },
-        "Figure to value: times in microseconds, `_total` since start, others of the last minute.",
+        "Metric to value: times in microseconds, `_total` since start, others of the last minute.",
     ),
     "Description": schema_of("This description.", {"type": "object"}),
 }
