@@ -28,8 +28,8 @@ class Changes(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     Attributes:
         join: nodes that wait, to be taken in.
         leave: members that hand over what they hold, and end.
-        replace: by member, the node that takes over its partitions. The member leaves if it answers, and is
-            dead otherwise.
+        replace: by member, the node that takes over its partitions. The member leaves if it
+            answers, and is dead otherwise.
         dead: members that will not return.
         weight: new shares of the load, relative to others; 0 makes a gateway.
         zone: new zones, each for all nodes of that node's machine.

@@ -64,7 +64,8 @@ class _BulkKind(NamedTuple, Generic[_Item, _Argument, _Done]):
 
     Attributes:
         method: the HTTP method of the equivalent single-key request.
-        to_argument: builds the argument for `run` from an item and the time, or raises `BadRequest`.
+        to_argument: builds the argument for `run` from an item and the time, or raises
+            `BadRequest`.
         show: fills in the result of a key that did not fail.
     """
 
