@@ -196,6 +196,8 @@ def decode_siblings(encoded: bytes) -> Siblings:
 
 def entries_in(encoded: bytes) -> int:
     """How many actors and values the encoded siblings declare. Raises as `clock_of`."""
+    if is_lone(encoded):
+        return 2
     clock = clock_of(encoded)
     actors = len(clock) // _ENTRY_BYTES
     if actors > STATE_ENTRIES_MAX:
@@ -278,6 +280,17 @@ def has_one_sibling(encoded: bytes) -> bool:
     clock_bytes, _, counter, live, size = _LONE.unpack_from(encoded)
     is_whole: bool = clock_bytes == _ENTRY_BYTES and size == len(encoded) - _LONE_BYTES
     return is_whole and 1 == live <= counter <= _COUNTER_MAX
+
+
+def split_lone(encoded: bytes) -> tuple[bytes, bytes]:
+    """For siblings that are `is_lone`: the state that has only seen the value, and the value."""
+    return encoded[:_ENTRY_BYTES] + _U32.pack(0), encoded[_LONE_BYTES:]
+
+
+def with_first_value(seen: bytes, actor: Actor, value: bytes) -> bytes:
+    """Add the first value of another actor to a state that `split_lone` has returned."""
+    clock = sorted((seen[_U32_BYTES:], _CLOCK_ENTRY.pack(actor, 1, 1)))
+    return b"".join((_U32.pack(2 * _ENTRY_BYTES), *clock, _U32.pack(len(value)), value))
 
 
 def written_death_ms(encoded: bytes) -> int | None:
@@ -363,6 +376,17 @@ def stamp_of(value: Encoded, at: int = 0) -> bytes:
         return bytes(value[state + 2 : state + 2 + value[state + 1]])
     except (struct.error, IndexError, CodecError):
         return b""
+
+
+def unstamped(value: bytes) -> bytes:
+    """A valid encoded value without its stamp, so that it merges like an unordered write."""
+    state = _U32_BYTES + _length_at(value)[0]
+    *fields, state_bytes, deleted = _decode_head(value[_U32_BYTES:state])
+    if not state_bytes or value[state] != STAMPED:
+        return value
+    stamp_bytes = 2 + value[state + 1]
+    head: bytes = _pack_head((*fields, state_bytes - stamp_bytes, deleted))
+    return b"".join((_U32.pack(len(head)), head, value[state + stamp_bytes :]))
 
 
 def index_entries(encoded: bytes) -> list[tuple[bytes, bytes]]:

@@ -94,6 +94,7 @@ class Generations:
         self.known: dict[bytes, Generation] = {}
         self._stored: dict[bytes, Generation] = {}
         self._regions = regions
+        self._last_tagged: tuple[bytes, ...] = ()  # a current prefix: most keys repeat the bucket
 
     # -- facts -----------------------------------------------------------------------------------
 
@@ -101,6 +102,7 @@ class Generations:
         """Apply a newer fact, and return the generation now in force. Raises `CodecError`."""
         heard = decode_generation(fact)
         self.known[heard.bucket] = current = max(heard, self._first_generation(heard.bucket))
+        self._last_tagged = ()
         return current.to_fact()
 
     def stored(self, fact: Fact) -> None:
@@ -167,8 +169,12 @@ class Generations:
 
     def is_current(self, key: bytes) -> bool:
         """Whether a key, or a prefix with all of its bucket, is of the current generation."""
+        if key.startswith(self._last_tagged):
+            return True
         bucket, number = generation_of(key)
         known = self.known.get(bucket)
+        if known and known.number:
+            self._last_tagged = (bucket + generation_tag(known.number),)
         return number == (known.number if known else 0)
 
     def flushed_below(self, bucket: bytes) -> int:
@@ -178,7 +184,7 @@ class Generations:
 
     def is_flushed(self, key: bytes) -> bool:
         """Whether a key may be dropped."""
-        if not self.known:
+        if not self.known or self.is_current(key):
             return False
         bucket, number = generation_of(key)
         return number < self.flushed_below(bucket)

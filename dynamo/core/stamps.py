@@ -164,8 +164,10 @@ def winning_stamps(stamps: Collection[bytes]) -> set[bytes]:
 
 def is_plausible(stamp: bytes) -> bool:
     """Whether bytes from outside are the stamps of a value, and leave room for all later ones."""
-    has_size = not is_own(stamp) or len(stamp) in (_ROOT_BYTES, _TERM_END + _SERIAL_BYTES)
-    return has_size and all(
-        instant_of(one) < INSTANT_US_MAX // 2 and term_of(one) < b"\x80"
-        for one in highest([stamp]).values()
-    )
+    if is_own(stamp):
+        return len(stamp) in (_ROOT_BYTES, _TERM_END + _SERIAL_BYTES) and _has_successors(stamp)
+    return all(map(_has_successors, highest([stamp]).values()))
+
+
+def _has_successors(stamp: bytes) -> bool:
+    return instant_of(stamp) < INSTANT_US_MAX // 2 and term_of(stamp) < b"\x80"

@@ -17,7 +17,6 @@ A value without `datatype_state` is a plain object, whatever its bucket and its 
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from typing import Annotated, Final, NamedTuple, TypeVar
 
 import msgspec
@@ -169,11 +168,6 @@ def _parts_of(value: Value) -> tuple[bytes, int, bytes]:
         end = 2 + state[1]
         stamp, state = state[2:end], state[end:]
     return stamp, _LEVEL_BY_FIRST_BYTE.get(state[:1], 2), state
-
-
-def without_stamp(value: Value) -> Value:
-    """The value without its ordering stamp, so that it merges like an unordered write."""
-    return replace(value, datatype_state=_parts_of(value)[2])
 
 
 def level_of(value: Value) -> int:

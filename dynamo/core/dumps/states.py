@@ -26,18 +26,20 @@ from dynamo.core.codec import (
     encode_value,
     is_of_level_2,
     lone_head,
-    stamp_of,
+    split_lone,
     stamps_in,
+    unstamped,
+    with_first_value,
 )
 from dynamo.core.conflicts import visible_values
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
 from dynamo.core.datatypes.members.chunked import is_chunked
-from dynamo.core.datatypes.versions import level_of, to_version, without_stamp
+from dynamo.core.datatypes.versions import level_of, to_version
 from dynamo.core.dumps.counts import KEY_ITEMS_MAX, check_entries, check_items, check_join
 from dynamo.core.ids import ACTOR_BYTES, TAG_START, Actor, check_encoded_key
 from dynamo.core.quorum import Conflicts
-from dynamo.core.siblings import Encoded, Siblings
+from dynamo.core.siblings import Siblings
 from dynamo.core.stamps import is_plausible
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, CodecError
@@ -124,10 +126,12 @@ def _is_string(encoded: bytes, level: int) -> bool:
     """Whether the one value of a state is a valid Redis string, with one incarnation."""
     if len(encoded) > KEY_ITEMS_MAX:
         return False
-    [value] = values_of(decode_siblings(encoded))
-    if level_of(value) > level or not all(map(is_plausible, filter(None, stamps_in(encoded)))):
+    version = to_version(decode_value(split_lone(encoded)[1]))
+    if version.level > level or (
+        version.stamp and not (level >= 4 and is_plausible(version.stamp))
+    ):
         return False
-    incarnation, *others = to_version(value).incarnations
+    incarnation, *others = version.incarnations
     return incarnation.kind is Kind.STRING and not others and incarnation.value is not None
 
 
@@ -223,19 +227,18 @@ def _with_new_dots(dumped: Siblings, replaced: Siblings) -> Siblings:
     """`replaced` plus the dumped values under new dots, with their touches applied."""
     # Of values with the same time, readers get the one with the highest dot.
     by_dot = sorted(expiry.values_of(dumped), key=lambda entry: entry[0], reverse=True)
-    values = tuple(encode_value(without_stamp(value)) for _, value in by_dot)
-    return _under_new_actor(values, encode_siblings(dumped), replaced)
+    values = tuple(unstamped(encode_value(value)) for _, value in by_dot)
+    actor = _new_actor(encode_siblings(dumped), encode_siblings(replaced))
+    return Siblings({**replaced.entries, actor: (len(values), values)})
 
 
 def _plain_with_new_dots(encoded: bytes) -> bytes:
     """`_with_new_dots` for one plain value whose key the cluster does not hold."""
-    [(actor, (counter, values))] = decode_siblings(encoded).entries.items()
-    if stamp_of(values[0]):
-        values = (encode_value(without_stamp(decode_value(values[0]))),)
-    return encode_siblings(_under_new_actor(values, encoded, Siblings({actor: (counter, ())})))
+    seen, value = split_lone(encoded)
+    return with_first_value(seen, _new_actor(encoded, seen), unstamped(value))
 
 
-def _under_new_actor(values: tuple[Encoded, ...], dumped: bytes, replaced: Siblings) -> Siblings:
-    digest = hashlib.blake2b(encode_siblings(replaced), digest_size=ACTOR_BYTES)
+def _new_actor(dumped: bytes, replaced: bytes) -> Actor:
+    digest = hashlib.blake2b(replaced, digest_size=ACTOR_BYTES)
     digest.update(dumped)
-    return Siblings({**replaced.entries, Actor(digest.digest()): (len(values), values)})
+    return Actor(digest.digest())

@@ -11,9 +11,10 @@ from dynamo.core.codec import (
     encode_value,
     stamp_of,
     stamps_in,
+    unstamped,
 )
 from dynamo.core.datatypes.content import Content, ContentNode, Kind
-from dynamo.core.datatypes.versions import Version, to_value, to_version, without_stamp
+from dynamo.core.datatypes.versions import Version, to_value, to_version
 from dynamo.core.deaths import death_ms
 from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
@@ -51,7 +52,7 @@ def test_a_stamp_is_found_whatever_the_length_of_the_state(actors, counter):
     seen = {bytes([number]) * 8: counter + number for number in range(actors)}
     value = to_value(Version(seen, stamp=of_set(7)), 0)
     assert stamp_of(encode_value(value)) == to_version(value).stamp == of_set(7)
-    assert without_stamp(value) == to_value(Version(seen), 0)
+    assert unstamped(encode_value(value)) == encode_value(to_value(Version(seen), 0))
 
 
 def test_the_body_of_a_plain_object_is_never_taken_for_a_stamp():
