@@ -88,7 +88,7 @@ class TreeIndex:
         """
         prefix = partition_prefix(partition)
         entries, more = self._scan(after or prefix, after_prefix(prefix), limit)
-        for count, entry in enumerate(entries[:-1], 1):
+        for count, entry in enumerate(entries[:-1] if bytes_max < sys.maxsize else (), 1):
             if (bytes_max := bytes_max - len(entry.key or b"")) < 0:
                 return entries[:count], True
         return entries, more

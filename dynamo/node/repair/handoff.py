@@ -21,7 +21,8 @@ import contextlib
 import enum
 import logging
 from bisect import bisect_right
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from itertools import accumulate
 
 from dynamo.core.codec import clock_of
@@ -41,6 +42,9 @@ log = logging.getLogger(__name__)
 
 BATCH = 64
 """Maximum number of hints that are being sent to one target."""
+
+IDLE_BATCH = 256
+"""The same while this node has hardly any clients. More hints then share each commit."""
 
 BATCH_BYTES = 2**20
 """Maximum size of the hints that are being sent to one target, unless a single one is larger."""
@@ -63,6 +67,21 @@ class _Outcome(enum.IntEnum):
 
     UNANSWERED = enum.auto()
     """No answer, or the target is overloaded. Nothing more is sent to it in this round."""
+
+
+class _Deliveries:
+    """The outcomes of hints that are sent together."""
+
+    def __init__(self, count: int) -> None:
+        self.outcomes = [_Outcome.UNANSWERED] * count
+        self.ended = asyncio.Event()
+        self._left = count
+
+    def end(self, at: int, outcome: _Outcome) -> None:
+        self.outcomes[at] = outcome
+        self._left -= 1
+        if not self._left:
+            self.ended.set()
 
 
 class Handoff(Part):
@@ -150,7 +169,9 @@ class Handoff(Part):
         after = began_after = self._next.pop(target, 0)
         try:
             while True:
-                rows = self._hints.rows(target, after, BATCH)
+                rows = self._hints.rows(
+                    target, after, IDLE_BATCH if self._pacer.is_light else BATCH
+                )
                 if not rows and not began_after:
                     break
                 if not rows:
@@ -178,33 +199,42 @@ class Handoff(Part):
         await self._pacer.admit(
             min(max(count / UNIT_HINTS, sizes_bytes[count - 1] / UNIT_BYTES), count)
         )
-        return await asyncio.gather(*map(self._deliver, rows[:count]))
+        deliveries = _Deliveries(count)
+        for at, row in enumerate(rows[:count]):
+            self._deliver(row, partial(deliveries.end, at))
+        await deliveries.ended.wait()
+        return deliveries.outcomes
 
-    def _deliver(self, row: HintRow) -> "asyncio.Future[_Outcome]":
-        """Send a hint, and drop it after all receivers have confirmed."""
+    def _deliver(self, row: HintRow, end: Callable[[_Outcome], None]) -> None:
+        """Send a hint, and drop it after all receivers have confirmed.
+
+        The delivery ends after the drop, so that drops cannot pile up before a slow disk.
+        """
         target, key = row.target, row.key
-        outcome: asyncio.Future[_Outcome] = asyncio.get_running_loop().create_future()
         state = self._hints.get(target, key)
         receivers = self._receivers(target, key)
         if state is None or not receivers:
-            outcome.set_result(_Outcome.SKIPPED)
-            return outcome
+            end(_Outcome.SKIPPED)
+            return
         outcomes: list[_Outcome] = []
+
+        def on_dropped(error: DynamoError | None) -> None:
+            _dropped(error)
+            end(_Outcome.DELIVERED)
 
         def on_reply(node: NodeId, reply: Reply | DynamoError) -> None:
             outcomes.append(_outcome_of(node, reply))
             if len(outcomes) < len(receivers):
                 return
-            if max(outcomes) is _Outcome.DELIVERED:
+            if (outcome := max(outcomes)) is _Outcome.DELIVERED:
                 self._counters.hints_rehomed += receivers != (target,)
-                self._hints.drop(target, key, state, _dropped)
-            if not outcome.done():
-                outcome.set_result(max(outcomes))
+                self._hints.drop(target, key, state, on_dropped)
+            else:
+                end(outcome)
 
         request = ReplicaPut(key, state, "")
         for node in receivers:
             self._send(node, request, self._replica_timeout_s, on_reply)
-        return outcome
 
     async def _drop_if_known(self, row: HintRow) -> None:
         """Drop a refused hint if all receivers have its write already."""

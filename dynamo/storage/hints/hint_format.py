@@ -10,8 +10,11 @@ number 8. Each record has exactly one row, and both carry a checksum.
 """
 
 from collections import Counter
+from functools import lru_cache
 from struct import Struct
 from typing import Final, NamedTuple
+
+import msgspec
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import Corrupted
@@ -26,7 +29,7 @@ _ROW = Struct(">QQQ")
 _LEDGER = Struct(">QQQQ")
 
 
-class HintRow(NamedTuple):
+class HintRow(msgspec.Struct, frozen=True, order=True, gc=False):
     """A hint without its state.
 
     Attributes:
@@ -72,12 +75,14 @@ class HintCounts(NamedTuple):
         )
 
 
+@lru_cache(maxsize=256)
 def prefix_of(target: NodeId) -> bytes:
     """What the storage keys of a target's hints begin with, in either table."""
     name = target.encode()
     return bytes([len(name)]) + name
 
 
+@lru_cache(maxsize=4096)
 def hint_prefix(target: NodeId, partition: int) -> bytes:
     """What the storage keys of a target's hints in one partition begin with."""
     return prefix_of(target) + partition_prefix(partition)

@@ -140,11 +140,11 @@ class HintReader:
             if not found:
                 break
             for storage_key, sealed in found:
-                _, after = split_row_storage_key(storage_key)
                 try:
                     rows.append(unseal_row(storage_key, sealed))
                 except Corrupted:
-                    self._on_unreadable(target, after)
+                    self._on_unreadable(*split_row_storage_key(storage_key))
+            _, after = split_row_storage_key(found[-1][0])
         return rows
 
     def oldest(self) -> Iterator[HintRow]:

@@ -15,6 +15,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Final, Literal, NamedTuple
 
 from dynamo.core.chunks.heads import roots_of
@@ -47,6 +48,10 @@ it.
 
 _MERGE_BYTES: Final = 256
 """The memory of a merge besides its key and state."""
+
+_REMOVAL_BYTES: Final = 2**16
+_REMOVALS_MIN: Final = 64
+"""A removal needs free space for the pages that it rewrites, so a full disk gets fewer at once."""
 
 OnDone = Callable[[DynamoError | None], None]
 """Called once on the event loop: None if the change is durable, else why nothing of it is."""
@@ -303,14 +308,16 @@ class HintStore(HintReader):
         """Fill a batch with queued changes, removals first."""
         # On a full disk, removals may still fit without merges.
         merges = {} if self._has_failed and self._removals else self._merges
-        for name in dict.fromkeys((*self._removals, *merges)):
+        removals_max = max(self._engine.size.room_bytes // _REMOVAL_BYTES, _REMOVALS_MIN)
+        for name in dict.fromkeys((*islice(self._removals, removals_max), *merges)):
             waiting = merges.get(name, [])
             taken = self._change(batch, name, self._removals.get(name, ()), waiting)
             if taken is None:
                 break
             self._removals.pop(name, None)
-            self._waiting_bytes -= sum([merge.size_bytes for merge in waiting[:taken]])
-            del waiting[:taken]
+            if taken:
+                self._waiting_bytes -= sum([merge.size_bytes for merge in waiting[:taken]])
+                del waiting[:taken]
             if waiting:  # the batch is full
                 break
             merges.pop(name, None)

@@ -117,6 +117,16 @@ async def test_hints_are_sent_in_order_and_limited_in_number_and_rate() -> None:
         assert await holder.held() == {N2: len(NAMES) - BATCH}
 
 
+async def test_a_node_without_clients_sends_more_hints_at_once(monkeypatch) -> None:
+    monkeypatch.setattr(Pace, "is_light", True)
+    async with holding(reachable=[N2]) as holder:
+        await holder.keep(N2, *NAMES)
+        start(holder)
+        await holder.sent(len(NAMES))
+        holder.answer_all(Done())
+        assert await holder.held() == {}
+
+
 async def test_fewer_large_hints_are_sent_at_once() -> None:
     async with holding(reachable=[N2]) as holder:
         await holder.keep(N2, *NAMES[:9], text=b"x" * (BATCH_BYTES // 3))
