@@ -30,7 +30,7 @@ from tests.benchmarks.move import Foreground
 from tests.benchmarks.stores import empty, preload
 from tests.cluster.harness import free_base_port
 
-STEPS = ("refill", "restore", "hints", "join")
+STEPS = ("refill", "restore", "repeat", "hints", "join")
 STEP_S_MAX = 7200.0
 QUIET_S = 2.5
 """A store that has not changed for so long has all that its log holds."""
@@ -49,6 +49,7 @@ class BulkSteps:
     def __init__(self, cluster, client, options):
         self._cluster, self._client, self._options = cluster, client, options
         self._nodes = cluster.nodes
+        self._dump = cluster.data_dir / "all.dump"
 
     async def refill(self):
         async def is_refilled():
@@ -62,11 +63,15 @@ class BulkSteps:
         )
 
     async def restore(self):
-        file = self._cluster.data_dir / "all.dump"
-        await self._command("dump", file)
+        await self._command("dump", self._dump)
         await empty(self._cluster)
-        for name in "restore", "restore again":
-            await self._measure(name, self._options.keys, self._command("restore", file))
+        await self._measure("restore", self._options.keys, self._command("restore", self._dump))
+
+    async def repeat(self):
+        """A restore of keys that are there, as after an interruption."""
+        if not self._dump.exists():
+            await self._command("dump", self._dump)
+        await self._measure("repeat", self._options.keys, self._command("restore", self._dump))
 
     async def hints(self):
         """A third as many further keys, for a node that returns."""
@@ -182,6 +187,8 @@ async def main(kind=BulkSteps, names=STEPS, **settings):
         async with cluster, Client(cluster.urls, timeout_s=60) as client:
             await preload(cluster, options.keys, value_bytes=options.value_bytes)
             gc.freeze()  # a full collection in this process would count as latency
+            store_bytes = (await client.stats())["store_bytes"]
+            tell(f"a store has {store_bytes / options.keys:,.0f} bytes for each key")
             steps = kind(cluster, client, options)
             for step in filter(options.steps.__contains__, names):
                 if options.rate:
