@@ -62,6 +62,20 @@ def test_a_refill_has_its_least_rate_and_gets_each_key_about_once(rate):
     in_world(1, options(refill_bytes_per_s_min=rate), scenario)
 
 
+def test_a_refill_keeps_its_least_rate_on_busy_nodes_with_slow_disks(monkeypatch):
+    monkeypatch.setattr(pacing, "LIGHT_REQUESTS_MAX", 0)
+    huge, rate = state(A, bytes(100_000)), 3 * RATE
+
+    async def scenario(world):
+        await world.start_all()
+        await hold(world, world.names, KEYS, huge)
+        await refill_begun(world)
+        assert len(KEYS) * len(huge) / await refill_s(world) > 0.7 * rate
+
+    slow = replace(options(refill_bytes_per_s_min=rate), partitions=8, commit_s=(0.15, 0.15))
+    in_world(1, slow, scenario)
+
+
 @pytest.mark.usefixtures("overloaded")
 @pytest.mark.parametrize("is_dead", [False, True])
 def test_a_move_has_the_least_rate_only_if_it_replaces_a_dead_node(is_dead):

@@ -11,6 +11,9 @@ from typing import Final
 from dynamo.node.context import NodeContext
 from dynamo.node.sync.state_puller import PAUSE_S_MAX, UNIT_BYTES
 
+PARTITIONS_AT_ONCE: Final = 3
+"""How many partitions are copied concurrently. Each has one page in memory."""
+
 PAGE_BYTES_MAX: Final = 2**20
 """The page size on an idle node. Merging such a page takes the event loop up to 5 ms."""
 
@@ -19,6 +22,9 @@ BUSY_PAGE_BYTES_MAX: Final = 256 * 1024
 
 PAGE_BYTES_MIN: Final = 64 * 1024
 """The page size at the pacer's lowest rates, and on a link that is too slow for large pages."""
+
+_HEADROOM: Final = 1.5
+"""A copy also spends round trips on comparing."""
 
 
 class CopyBudget:
@@ -34,10 +40,16 @@ class CopyBudget:
         """Whether requests would notice a wait of the event loop."""
         return not self._pacer.is_light
 
-    def page_bytes(self, partition: int) -> int:
-        """How large the next page may be."""
-        burst_bytes = int(self._pacer.burst(self._rate_min(partition)) * UNIT_BYTES)
-        return min(burst_bytes, BUSY_PAGE_BYTES_MAX if self.has_clients else PAGE_BYTES_MAX)
+    def page_bytes(self, partition: int, *, needed_bytes: float = 0.0) -> int:
+        """How large the next page may be. A copy with a minimum rate gets what that needs."""
+        rate_min = self._rate_min(partition)
+        burst_bytes = self._pacer.burst(rate_min) * UNIT_BYTES
+        size_bytes = min(burst_bytes, BUSY_PAGE_BYTES_MAX) if self.has_clients else burst_bytes
+        return int(min(max(size_bytes, needed_bytes if rate_min else 0), PAGE_BYTES_MAX))
+
+    def needed_bytes(self, round_trip_s: float) -> float:
+        """The page size that reaches the minimum rate, if a page takes this long to be stored."""
+        return _HEADROOM * self._refill_rate_min * UNIT_BYTES * round_trip_s / PARTITIONS_AT_ONCE
 
     def charge_ms(self, partition: int, units: float) -> int:
         """Count a page. Returns how long to wait before the next."""

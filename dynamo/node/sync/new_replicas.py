@@ -27,8 +27,9 @@ from dynamo.core.moves.survey import sources_of
 from dynamo.errors import DynamoError, NoRoom
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
+from dynamo.node.sync.copy_budget import PARTITIONS_AT_ONCE
 from dynamo.node.sync.pace import MoveMeter
-from dynamo.node.sync.partition_copier import PARTITIONS_AT_ONCE, CopyCursor, PartitionCopier
+from dynamo.node.sync.partition_copier import CopyCursor, PartitionCopier
 
 log = logging.getLogger(__name__)
 

@@ -12,7 +12,6 @@ starts the list again. Level 1 has no streams.
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import compress
-from typing import Final
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import NotReady, ProtocolError
@@ -26,9 +25,6 @@ from dynamo.node.sync.state_puller import StatePuller
 from dynamo.rpc.messages.sync import ListPartition, PartitionPage, ReadRange
 from dynamo.storage.ranges import Range, range_of
 from dynamo.storage.records import partition_prefix
-
-PARTITIONS_AT_ONCE: Final = 3
-"""How many partitions are copied concurrently. Each has one page in memory."""
 
 
 @dataclass(slots=True)

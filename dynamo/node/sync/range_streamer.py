@@ -8,6 +8,7 @@ event loop then reads it from the system's cache and sends it in the same turn, 
 requires. A record that fails its checksum is left out.
 """
 
+import asyncio
 from collections.abc import Iterable
 from typing import Final
 
@@ -78,23 +79,25 @@ class RangeStreamer(Part):
         self._budget = budget
         self._page_bytes_max = min(PAGE_BYTES_MAX, ctx.config.siblings_bytes_max // 2)
         self._asked_bytes = PAGE_BYTES_MIN  # doubles with each page that arrives
+        self._needed_bytes = 0.0
 
     def handlers(self) -> Handlers:
         return {ReadRange: self._on_read}
 
-    def _paced(self, partition: int, size_bytes: int) -> int:
+    def _paced(self, partition: int, size_bytes: int, needed_bytes: float = 0.0) -> int:
         """The size of a page, or less if the pacer does not allow so much at once."""
-        return max(min(size_bytes, self._budget.page_bytes(partition)), PAGE_BYTES_MIN)
+        allowed_bytes = self._budget.page_bytes(partition, needed_bytes=needed_bytes)
+        return max(min(size_bytes, allowed_bytes), PAGE_BYTES_MIN)
 
     # -- the source ------------------------------------------------------------------------------
 
     def _on_read(self, request: ReadRange, asked: Asked) -> None:
         start, stop = request.start[:KEY_BYTES_MAX], request.stop or None
         partition = int.from_bytes(start[:PARTITION_BYTES])
-        paced_bytes = self._paced(partition, request.bytes_max)
+        asked_bytes = request.bytes_max
         limits = (
-            max(paced_bytes, BUSY_PAGE_BYTES_MAX) // _KEY_BYTES,
-            min(paced_bytes, self._page_bytes_max),
+            max(self._paced(partition, asked_bytes), BUSY_PAGE_BYTES_MAX) // _KEY_BYTES,
+            min(self._paced(partition, asked_bytes, asked_bytes), self._page_bytes_max),
         )
 
         def respond() -> None:
@@ -127,15 +130,20 @@ class RangeStreamer(Part):
             DynamoError: the source or the disk failed.
         """
         partition = int.from_bytes(wanted.start[:PARTITION_BYTES])
-        request = ReadRange(
-            *wanted, self._paced(partition, self._asked_bytes), self._view.ring.epoch
-        )
+        size_bytes = self._paced(partition, self._asked_bytes, self._needed_bytes)
+        request = ReadRange(*wanted, size_bytes, self._view.ring.epoch)
+        clock_s = asyncio.get_running_loop().time
+        began_s = clock_s()
         try:
             page = await self._pulling.merged(source, request, self._own_states)
         except DynamoError:
             self._asked_bytes = PAGE_BYTES_MIN
             raise
         self._asked_bytes = min(2 * self._asked_bytes, PAGE_BYTES_MAX)
+        if page.rest:
+            # Pages of small keys do not grow: their time is spent on merging, not on waiting.
+            needed_bytes = self._budget.needed_bytes(clock_s() - began_s)
+            self._needed_bytes = min(needed_bytes, 2 * sum(map(len, page.states)))
         states, rest = [state for _, state in self._own_states(page)], page.rest
         if last := page.keys[-1:]:
             if not all(are_held_here(self._view, last)):  # skip the rest of a bucket not held here

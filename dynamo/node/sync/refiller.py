@@ -12,8 +12,9 @@ from dynamo.core.metrics import Gauge, Metric
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.part import Job, Part
+from dynamo.node.sync.copy_budget import PARTITIONS_AT_ONCE
 from dynamo.node.sync.pace import RefillMeter
-from dynamo.node.sync.partition_copier import PARTITIONS_AT_ONCE, CopyCursor, PartitionCopier
+from dynamo.node.sync.partition_copier import CopyCursor, PartitionCopier
 
 log = logging.getLogger(__name__)
 
