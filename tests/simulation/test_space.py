@@ -11,6 +11,7 @@ from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.values import Value
 from dynamo.errors import OutOfSpace
 from dynamo.http.failures import reply_to
+from dynamo.node.space.evictor import Evictor
 from tests.simulation.support.copies import holders, primaries, wrong_ledgers
 from tests.simulation.support.links import Weather
 from tests.simulation.support.redis_clients import redis
@@ -320,6 +321,27 @@ def test_a_bucket_with_eviction_refuses_no_write_and_spares_the_others(bucket_ty
         assert len(left) + world.counted()["evicted_keys"] in range(len(names), 2 * len(names))
         assert [await shown(world, "n2", one) for one in kept] == [[BODY]] * 3
         assert not world.counted()["commits_failed"]
+
+
+def test_a_replica_goes_on_evicting_while_another_is_always_first(monkeypatch):
+    @story()
+    async def _(world):
+        await only(world, "n1", "n2")
+        for number in range(25):
+            await put(world, "n1", key("nearest", number), ttl_s=3600)
+        space, replace_victims = world.node("n1").stores.objects.space, Evictor.replace
+        gave_up = []
+
+        async def as_if_by_another(*args, **options):
+            await replace_victims(*args, **options)
+            return False
+
+        monkeypatch.setattr(Evictor, "replace", as_if_by_another)
+        monkeypatch.setattr(space, "give_up", lambda: gave_up.append(True))
+        world.machines["n1"].disk.bytes_max = DISK_BYTES // 4
+        await until(lambda: space.is_short, within_s=5)
+        await until(lambda: not space.is_short, within_s=20)
+        assert not gave_up
 
 
 def test_the_nearest_expiries_go_first():

@@ -47,21 +47,21 @@ KEYS_AT_ONCE: Final = 64
 BYTES_AT_ONCE: Final = 4 * 2**20
 
 CHOICES_MAX: Final = 3
-"""How often victims are chosen in vain. Another replica may just have evicted the same ones."""
+"""How often victims are chosen in vain, as when their TTLs were just extended."""
 
 
 class SpaceReclaimer(Part):
     """Frees the space of one node."""
 
     def __init__(
-        self, ctx: NodeContext, hint_expiry: HintExpiry, victims: Victims, replacing: Evictor
+        self, ctx: NodeContext, hint_expiry: HintExpiry, victims: Victims, evictor: Evictor
     ) -> None:
         self._stores = ctx.stores
         self._space = ctx.stores.objects.space
         self._clock_s = ctx.clock_s
         self._hint_expiry = hint_expiry
         self._victims = victims
-        self._replacing = replacing
+        self._evictor = evictor
         self._is_serving = ctx.is_serving
         self._chosen: deque[Victim] = deque()
         self._chosen_until_s = -math.inf
@@ -133,7 +133,9 @@ class SpaceReclaimer(Part):
         is_freed = False
         while self._chosen and (self._is_needed() or self._has_many_hints):
             batch = self._next_batch()
-            if await self._replacing.replace(batch, evicts_small=self._evicts_small()):
+            is_stored = await self._evictor.replace(batch, evicts_small=self._evicts_small())
+            # Replicas choose the same victims, and another may always be a moment ahead.
+            if is_stored or await self._victims.is_any_gone(batch):
                 is_freed = True
                 await self._stores.objects.chunks.freed([one.key for one in batch], FREED_S_MAX)
                 self._space.refresh()

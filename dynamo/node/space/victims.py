@@ -9,7 +9,7 @@ not depend on the size of the store. Buckets of both policies lose the same frac
 
 import asyncio
 import math
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from typing import Final, NamedTuple
 
 from dynamo.core.buckets.eviction import Eviction
@@ -18,6 +18,7 @@ from dynamo.core.datatypes.updates import SETTLED_MS
 from dynamo.core.deaths import death_ms
 from dynamo.core.ids import decode_key, prefixes_of
 from dynamo.errors import CodecError, Corrupted
+from dynamo.node.calls import committed
 from dynamo.node.context import NodeContext
 from dynamo.storage.records import CUT_BYTES, after_prefix, partition_prefix
 
@@ -57,9 +58,9 @@ class _Lowest:
         if len(self._kept) == 2 * CHOSEN_MAX:
             self._kept = sorted(self._kept)[:CHOSEN_MAX]
 
-    def share(self, share: int) -> list[tuple[float, Victim]]:
-        """The lowest 1/`share` of the victims, each with its quantile from 0 to 1."""
-        lowest = sorted(self._kept)[: min(self.offered // share + 1, CHOSEN_MAX)]
+    def lowest(self, one_in: int) -> list[tuple[float, Victim]]:
+        """The lowest 1/`one_in` of the victims, each with its quantile from 0 to 1."""
+        lowest = sorted(self._kept)[: min(self.offered // one_in + 1, CHOSEN_MAX)]
         return [(at / self.offered, victim) for at, (_, victim) in enumerate(lowest)]
 
 
@@ -110,8 +111,23 @@ class Victims:
             async for key in self._copies_to_draw():
                 size_bytes = self._stores.objects.large.size_bytes(key)
                 drawn.offer(self._rng.random(), Victim(key, math.inf, size_bytes))
-        evicted = sorted(nearest.share(CHOSEN_ONE_IN) + drawn.share(CHOSEN_ONE_IN))
-        return self._own_first(expired.share(1)) + self._own_first(evicted)
+        evicted = sorted(nearest.lowest(CHOSEN_ONE_IN) + drawn.lowest(CHOSEN_ONE_IN))
+        return self._own_first(expired.lowest(1)) + self._own_first(evicted)
+
+    async def is_any_gone(self, victims: Iterable[Victim]) -> bool:
+        """Whether only a tombstone is left of some victim, so that it will not be chosen again.
+
+        Raises:
+            Overloaded, StorageError: the queued writes cannot be awaited, or the disk failed.
+        """
+        stores = self._stores
+        await committed(stores.trees.barrier)
+        return any(
+            stores.deleted.has(storage_key := stores.objects.storage_key(victim.key))
+            and not stores.deleted.expiring.has(storage_key)
+            and not stores.hints.has_hint(victim.key)
+            for victim in victims
+        )
 
     def _own_first(self, ranked: list[tuple[float, Victim]]) -> list[Victim]:
         """Move forward the keys of which this node is the first reachable primary.
@@ -156,22 +172,22 @@ class Victims:
         for partition in range(self._view.ring.partitions):
             after = b""
             while storage_keys := objects.storage_keys(partition, after, _PAGE):
-                for place in storage_keys:
-                    after = place
-                    if (key := self._key_at(place)) is None:
+                for storage_key in storage_keys:
+                    after = storage_key
+                    if (key := self._key_at(storage_key)) is None:
                         continue
                     if self.policy_of(key) is not Eviction.ALLKEYS_RANDOM:
                         bucket = partition_prefix(partition) + prefixes_of(key)[0]
                         if len(bucket) < CUT_BYTES:
-                            after = after_prefix(bucket) or place
-                    elif not self._stores.deleted.has(place):
+                            after = after_prefix(bucket) or storage_key
+                    elif not self._stores.deleted.has(storage_key):
                         yield key
                 await asyncio.sleep(0)
 
-    def _key_at(self, place: bytes) -> bytes | None:
+    def _key_at(self, storage_key: bytes) -> bytes | None:
         """The encoded key at a storage key; None if the record is gone or damaged."""
         try:
-            key = self._stores.objects.key_of(place)
+            key = self._stores.objects.key_of(storage_key)
             return key if key and decode_key(key) else None
         except (CodecError, Corrupted):
             return None
