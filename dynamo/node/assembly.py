@@ -41,7 +41,7 @@ from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.gate import MembershipGate
-from dynamo.node.membership.marks import LineageTracker
+from dynamo.node.membership.lineage_tracker import LineageTracker
 from dynamo.node.membership.own_record import OwnRecord
 from dynamo.node.membership.publisher import Publisher
 from dynamo.node.membership.redis_addresses import RedisAddresses

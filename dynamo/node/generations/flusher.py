@@ -56,15 +56,15 @@ class Flusher(Part):
         """
         self._check(buckets)
         generations, encoded = self._generations, [*map(encode_bucket, buckets)]
-        shares, known = self._shares(encoded), [*map(generations.of, encoded)]
+        shared, known = self._shared(encoded), [*map(generations.of, encoded)]
         await self._store(known)
         if (latest := [*map(generations.of, encoded)]) != known:
             await self._store(latest)
         self._check(buckets)
-        self._check_shares(encoded, shares)
+        self._check_shared(encoded, shared)
         try:
             await self._store([*map(generations.after, latest)])
-            self._check_shares(encoded, shares)
+            self._check_shared(encoded, shared)
         except DynamoError as error:
             raise OutcomeUnknown(
                 f"the flush may still take effect, so repeat it until it succeeds: {error}"
@@ -85,21 +85,21 @@ class Flusher(Part):
                     " of a cluster: delete the keys of this one, or use one of those again"
                 )
 
-    def _shares(self, buckets: Sequence[bytes]) -> list[Share | None]:
+    def _shared(self, buckets: Sequence[bytes]) -> list[Share | None]:
         return [*map(self._view.regions.region_config.share_of, buckets)]
 
-    def _check_shares(self, buckets: Sequence[bytes], before: list[Share | None]) -> None:
-        if self._shares(buckets) != before:
+    def _check_shared(self, buckets: Sequence[bytes], before: list[Share | None]) -> None:
+        if self._shared(buckets) != before:
             raise NotReady("the regions of the bucket have just changed: try again")
 
     async def _store(self, generations: Sequence[Generation]) -> None:
         """`FlushQuorum.store` in all regions that have the buckets."""
         region_config = self._view.regions.region_config
         abroad = [
-            self._store_in(region, share, generation, sorted(share.among))
+            self._store_in(region, shared, generation, sorted(shared.among))
             for generation in generations
-            if (share := region_config.share_of(generation.bucket))
-            for region in region_config.others(share)
+            if (shared := region_config.share_of(generation.bucket))
+            for region in region_config.others(shared)
         ]
         here = self._quorum.store(generations)
         for error in await asyncio.gather(here, *abroad, return_exceptions=True):
@@ -109,26 +109,26 @@ class Flusher(Part):
     # -- other regions ---------------------------------------------------------------------------
 
     async def _store_in(
-        self, region: RegionId, share: Share, generation: Generation, among: Sequence[str] = ()
+        self, region: RegionId, shared: Share, generation: Generation, among: Sequence[str] = ()
     ) -> None:
         region_config, (bucket, _, number) = self._view.regions.region_config, generation
         try:
-            if not region_config.may_cross(share.origin, region, [bucket]):
+            if not region_config.may_cross(shared.origin, region, [bucket]):
                 raise NotReady("the link is paused")
-            request = RegionGeneration(share.origin, bucket, number, [*among])
+            request = RegionGeneration(shared.origin, bucket, number, [*among])
             held = await self._ask_region(region, request, ROUND_S_MAX + 1)
             if held.number > number:
                 self._view.learn(_numbered(generation, held.number).to_fact())
         except DynamoError as error:
             raise NotReady(
-                f"a flush of {share} needs the region {region_config.name_of(region)} (see `dynamo"
+                f"a flush of {shared} needs the region {region_config.name_of(region)} (see `dynamo"
                 f" region status`): {error}"
             ) from error
         if number:
-            self._delivered[share.origin, region, bucket] = number
+            self._delivered[shared.origin, region, bucket] = number
 
     async def deliver(self, origin: bytes, region: RegionId, *, is_pass: bool) -> None:
-        """Send a region the generations of a share. The region may be new, or have missed a flush.
+        """Send a region the generations of shared buckets. It may be new, or have missed a flush.
 
         With `is_pass`, confirmed generations are sent too, since a region that joins again forgets
         them.
@@ -137,13 +137,13 @@ class Flusher(Part):
             NotReady: the region has not confirmed them.
         """
         for bucket in [*self._generations.known]:
-            share, known = (
+            shared, known = (
                 self._view.regions.region_config.share_of(bucket),
                 self._generations.of(bucket),
             )
             confirmed = 0 if is_pass else self._delivered.get((origin, region, bucket), 0)
-            if known.number > confirmed and share and share.origin == origin:
-                await self._store_in(region, share, known)
+            if known.number > confirmed and shared and shared.origin == origin:
+                await self._store_in(region, shared, known)
 
     async def answer(self, request: RegionGeneration, asked: Asked) -> GenerationHeld:
         """Answer another region."""

@@ -94,7 +94,7 @@ class GenerationSweeper(Part):
         is_whole = True
         for bounds in compress(ranges, self._engine.may_hold(Table.OBJECTS, ranges)):
             rest: Range | None = Range(*bounds)
-            # The number goes back when this region joins a share.
+            # The number goes back when this region begins to share the bucket.
             while rest and self._generations.flushed_below(bucket) >= below:
                 _, kept, rest = await self._drop(rest)
                 is_whole &= not kept

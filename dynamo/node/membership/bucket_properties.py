@@ -37,7 +37,7 @@ class BucketProperties:
         if current is not None and lifetime_of(changes).ttl_s not in (0, current.lifetime.ttl_s):
             self._view.require(Feature.EXPIRY)
         if current is not None:
-            self._check_share(
+            self._check_shared(
                 bucket,
                 Properties.of({**current.everything, **coerced(changes)[0]}, rw_is_set=False),
             )
@@ -52,17 +52,17 @@ class BucketProperties:
         fact = self._view.properties.reset(bucket, self._view.me)
         if fact is not None:
             if (of_type := self._view.properties.of((bucket.bucket_type, b""))) is not None:
-                self._check_share(bucket, of_type)
+                self._check_shared(bucket, of_type)
             await self._publisher.publish(fact)
 
-    def _check_share(self, bucket: Bucket, after: Properties) -> None:
+    def _check_shared(self, bucket: Bucket, after: Properties) -> None:
         """Refuse properties that would change how a shared bucket treats conflicts."""
         prefix = prefix_of(bucket)
-        for share in self._view.regions.region_config.shares.values():
-            overlaps = overlap(prefix, share.prefix)
+        for shared in self._view.regions.region_config.shares.values():
+            overlaps = overlap(prefix, shared.prefix)
             before = self._view.properties.of(bucket)
             if overlaps and before is not None and fixed_in(after) != fixed_in(before):
                 raise BadRequest(
-                    f"{share} is shared with other regions, so its conflict policy and data type"
+                    f"{shared} is shared with other regions, so its conflict policy and data type"
                     " cannot change"
                 )

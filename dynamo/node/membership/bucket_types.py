@@ -92,12 +92,12 @@ class BucketTypes(Part):
         """Wait until no node can activate an older version than this one."""
         unconfirmed = await self._unconfirmed(fact)
         if unconfirmed and not self._is_activated_meanwhile(fact):
-            doubt = OutcomeUnknown(
+            unknown = OutcomeUnknown(
                 f"the type is created again, but not every node knows this. {_listed(unconfirmed)}."
                 " One of them may be activating the old version: check the type again"
             )
-            doubt.acks = 1 + len(self._view.peers() - unconfirmed.keys())
-            raise doubt
+            unknown.acks = 1 + len(self._view.peers() - unconfirmed.keys())
+            raise unknown
 
     async def activate(self, name: bytes) -> bool:
         """Activate a type on all nodes. Returns False if it was active before.

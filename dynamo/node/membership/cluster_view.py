@@ -109,13 +109,13 @@ class ClusterView:
 
         Raises:
             CodecError: the fact does not decode.
-            Overloaded: there is no room for it.
+            Overloaded: it exceeds the limits for all facts.
         """
         fact = self.facts.joined(fact)
         if fact == self.facts.get(fact.name):
             return False
         kind = fact.name[:1]
-        self._check_room(
+        self._check_limits(
             fact, is_member=kind in (MEMBER, PLACEMENT, USER, LEVEL, REGIONS, GENERATION)
         )
         if kind == MEMBER:
@@ -182,15 +182,15 @@ class ClusterView:
         if self.ring.placement is not None and self.ring.placement.is_foreign(placement):
             raise CodecError("a placement is of another cluster with the same name")
 
-    def _check_room(self, fact: Fact, *, is_member: bool) -> None:
+    def _check_limits(self, fact: Fact, *, is_member: bool) -> None:
         facts = self.facts
         reserved, reserved_bytes = (0, 0) if is_member else (MEMBERS_MIN, MEMBERS_BYTES_MIN)
         if facts.get(fact.name) is None and len(facts) >= FACTS_MAX - reserved:
-            raise Overloaded(f"{len(facts)} facts are known, and there is no room for another")
+            raise Overloaded(f"{len(facts)} facts are known, and there is no space for another")
         growth_bytes = facts.growth_bytes(fact)
         if growth_bytes > 0 and facts.size_bytes + growth_bytes > FACTS_BYTES_MAX - reserved_bytes:
             raise Overloaded(
-                f"the known facts have {facts.size_bytes} bytes, and there is no room for"
+                f"the known facts have {facts.size_bytes} bytes, and there is no space for"
                 f" {growth_bytes} more"
             )
 

@@ -17,13 +17,13 @@ from dynamo.core.regions.region_config import RegionConfig
 from dynamo.errors import CodecError, HandshakeRefused, PeerError, StartupError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
-from dynamo.node.membership.marks import LineageTracker
+from dynamo.node.membership.lineage_tracker import LineageTracker
 from dynamo.rpc.peers import Peers
 
 CHECK_S = 0.5
 
 
-async def forget_originals(marks: LineageTracker, memory: FactStore) -> None:
+async def forget_originals(tracker: LineageTracker, memory: FactStore) -> None:
     """Remove the original cluster's start numbers from the disk of a detached clone.
 
     The clone is linked to no region. The buckets that its original shared are fenced
@@ -33,12 +33,12 @@ async def forget_originals(marks: LineageTracker, memory: FactStore) -> None:
         StorageError: the disk failed.
         Overloaded: too many writes wait for the disk.
     """
-    if marks.lineage.knows_originals:
+    if tracker.lineage.knows_originals:
         facts = [*memory.load()]
         # Store the fences before the region config is cleared.
         for changed in (_fences(facts), _without_starts(facts)):
             await asyncio.gather(*map(memory.write, changed))
-        marks.rewrite(replace(marks.lineage, knows_originals=False))
+        tracker.rewrite(replace(tracker.lineage, knows_originals=False))
 
 
 def _fences(facts: Iterable[Fact]) -> list[Fact]:

@@ -31,7 +31,7 @@ from dynamo.core.ids import NodeId
 from dynamo.core.metrics import Gauge, Metric
 from dynamo.errors import StorageError
 from dynamo.node.context import NodeContext
-from dynamo.node.membership.marks import LineageTracker
+from dynamo.node.membership.lineage_tracker import LineageTracker
 from dynamo.node.part import Part
 from dynamo.storage.engine import Table
 
@@ -68,7 +68,7 @@ class MembershipGate(Part):
     """
 
     def __init__(
-        self, ctx: NodeContext, marks: LineageTracker, *, disk: Callable[[], bytes]
+        self, ctx: NodeContext, tracker: LineageTracker, *, disk: Callable[[], bytes]
     ) -> None:
         """`disk` returns the id by which placements list this node's disk."""
         self.answers: dict[NodeId, MembershipStatement] = {}
@@ -76,7 +76,7 @@ class MembershipGate(Part):
         self._view = ctx.view
         self._engine = ctx.engine
         self._level_lock = ctx.level_lock
-        self._marks = marks
+        self._tracker = tracker
         self._refill = ctx.stores.refill
         self._clock_s = ctx.clock_s
         self._disk = disk
@@ -103,7 +103,7 @@ class MembershipGate(Part):
     @property
     def shut_out(self) -> str:
         """Why this node must stop and stay stopped; "" if it may serve."""
-        return self._marks.lineage.shut_out
+        return self._tracker.lineage.shut_out
 
     @property
     def strangers(self) -> list[NodeId]:
@@ -126,7 +126,7 @@ class MembershipGate(Part):
         removed = [one.node_id for one in view.membership.all() if view.is_removed(one.node_id)]
         seat = placement.members.get(peer) if placement else None
         record = view.membership.get(peer)
-        marks = (LineagePoint(record.start) if record else None, self._marks.seen.get(peer))
+        points = (LineagePoint(record.start) if record else None, self._tracker.seen.get(peer))
         return MembershipStatement(
             born_ms=self._born_ms(),
             level=self._level_lock.level,
@@ -137,7 +137,7 @@ class MembershipGate(Part):
             side_size=len(view.reachable),
             side_lowest=min(view.reachable, default=view.me),
             your_disk=seat.voter if seat else b"",
-            your_marks=tuple(filter(None, marks)),
+            your_marks=tuple(filter(None, points)),
             you_are_removed=view.is_removed(peer),
         )
 
@@ -161,7 +161,7 @@ class MembershipGate(Part):
 
     def _was_listed(self, placement: Placement) -> bool:
         # An operator who detaches directories has chosen them, whatever their placements say.
-        is_chosen = self._marks.lineage.is_just_detached
+        is_chosen = self._tracker.lineage.is_just_detached
         return self._listed_in == placement.born_ms and not is_chosen
 
     def _on_fact(self, fact: Fact) -> None:
@@ -183,7 +183,7 @@ class MembershipGate(Part):
         if self.shut_out:
             return
         try:
-            self._marks.rewrite(replace(self._marks.lineage, shut_out=reason))
+            self._tracker.rewrite(replace(self._tracker.lineage, shut_out=reason))
         except StorageError as error:
             log.warning("the refusal of this directory is not noted", extra={"reason": str(error)})
         self._changed()
@@ -242,8 +242,8 @@ class MembershipGate(Part):
 
         Also true of a detached clone whose new cluster has already run with another clone.
         """
-        lineage = self._marks.lineage
-        has_met_nobody = bool(lineage.originals) and not self._marks.seen
+        lineage = self._tracker.lineage
+        has_met_nobody = bool(lineage.originals) and not self._tracker.seen
         if has_met_nobody and any(map(lineage.is_other, theirs.your_marks[1:])):
             return True
         return any(map(lineage.is_behind, theirs.your_marks))
@@ -253,7 +253,7 @@ class MembershipGate(Part):
 
         That disk may have taken writes, but no tombstone was collected meanwhile.
         """
-        return any(map(self._marks.lineage.is_other, theirs.your_marks[:1]))
+        return any(map(self._tracker.lineage.is_other, theirs.your_marks[:1]))
 
     def _refuse_stranger(self, peer: NodeId, *, is_believed: bool) -> str:
         refusal = f"{self._view.me} and {peer} are of two clusters that were founded apart"

@@ -95,7 +95,7 @@ class Gossip(Part):
         Raises:
             PeerError: `node` did not answer everything in time.
             ProtocolError: an answer was not valid.
-            Overloaded: there is no room here for all its facts.
+            Overloaded: there is no space here for all its facts.
             RequestError: `node` refused.
         """
         deadline_s = asyncio.get_running_loop().time() + timeout_s
@@ -110,16 +110,16 @@ class Gossip(Part):
     async def _exchange_pieces(self, node: NodeId, digest: GossipDigest, deadline_s: float) -> None:
         """Exchange pieces. Each sends facts or brings wanted ones, which limits their number."""
         trade = FactExchange(self._view.facts, digest.names, digest.versions)
-        no_room: Overloaded | None = None
+        overflow: Overloaded | None = None
         while any(piece := trade.next_piece()):
             reply = await self._ask(node, GossipExchange(*piece), PIECE_S_MAX, deadline_s)
             if not is_piece(reply.facts):
                 raise _unexpected(node, reply)
             names, refused = self._learn(reply.facts, node)
-            no_room = refused or no_room
+            overflow = refused or overflow
             trade.got(names)
-        if no_room is not None:
-            raise no_room
+        if overflow is not None:
+            raise overflow
 
     async def _ask(
         self, node: NodeId, request: Request[R], timeout_s: float, deadline_s: float
@@ -157,10 +157,10 @@ class Gossip(Part):
         """Learn all valid facts, unless the peer was removed.
 
         Returns:
-            The names of all facts, and the error if there was no room for one.
+            The names of all facts, and the error if there was no space for one.
         """
         names: list[bytes] = []
-        no_room: Overloaded | None = None
+        overflow: Overloaded | None = None
         for encoded in facts:
             try:
                 fact = decode_fact(encoded)
@@ -172,8 +172,8 @@ class Gossip(Part):
                 self._log_refusal(peer, error)
             except Overloaded as error:
                 self._log_refusal(peer, error)
-                no_room = error.with_traceback(None)
-        return names, no_room
+                overflow = error.with_traceback(None)
+        return names, overflow
 
     def _log_refusal(self, peer: NodeId, error: DynamoError) -> None:
         record = self._view.membership.get(peer)

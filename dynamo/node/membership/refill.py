@@ -162,8 +162,8 @@ class Refill:
         )
 
     def _save(self) -> None:
-        mark = [_ANYWHERE] if self._asks_all and self._uncompared else []
-        named = " ".join([*mark, *sorted(self._uncompared)]).encode()
+        flag = [_ANYWHERE] if self._asks_all and self._uncompared else []
+        named = " ".join([*flag, *sorted(self._uncompared)]).encode()
         self._engine.commit([PutRow(Table.META, _META_KEY, named)], _ignore)
 
 

@@ -1,8 +1,8 @@
-"""Advances the mark of this node's directory, sends it to the peers, and remembers theirs.
+"""Advances the lineage of this node's directory, sends peers its last point, and keeps theirs.
 
-A mark is a start of the node and a count of ticks. It lets peers detect a directory that was rolled
-back or cloned (`core/cluster/lineage.py`). No request waits for a mark, and an idle node makes
-none.
+A point is a start of the node and a count of ticks. It lets peers detect a directory that was
+rolled back or cloned (`core/cluster/lineage.py`). No request waits for a point, and an idle node
+makes none.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ class LineageTracker(Part):
 
     Attributes:
         lineage: as it is on disk.
-        seen: the last mark that each other node has shown; on disk after the next tick.
+        seen: the last point that each other node has shown; on disk after the next tick.
     """
 
     def __init__(
@@ -44,7 +44,7 @@ class LineageTracker(Part):
         *,
         is_accepted: Callable[[], bool],
     ) -> None:
-        """No mark is sent until a backup `is_accepted`, so a wrong backup can still be replaced."""
+        """No point is sent until a backup `is_accepted`, so a wrong one can still be replaced."""
         self.lineage = lineage
         self.seen = dict(lineage.seen)
         self._view = ctx.view
@@ -56,13 +56,13 @@ class LineageTracker(Part):
         self._shown: dict[NodeId, LineagePoint] = {}
         ctx.view.on_return.append(
             self._shown.clear
-        )  # the peer may have restarted and lost the mark
+        )  # the peer may have restarted and lost the point
 
     def handlers(self) -> Handlers:
         return {ShowMark: self._remember}
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"marks": self.step}
+        return {"lineage": self.step}
 
     def rewrite(self, lineage: Lineage) -> None:
         """Replace the lineage; it is on disk when this returns.
@@ -74,32 +74,32 @@ class LineageTracker(Part):
         self._store.write(lineage)
 
     async def step(self) -> None:
-        """Wait for a tick, store what has changed, and show the mark to those that lack it."""
+        """Wait for a tick, store what has changed, and show the point to those that lack it."""
         await asyncio.sleep(TICK_S * (1 + len(self._view.peers()) // PEERS_PER_TICK))
-        with contextlib.suppress(StorageError):  # a full disk: the last mark stays
+        with contextlib.suppress(StorageError):  # a full disk: the last point stays
             await self._tick()
-        mark = self.lineage.mark
+        point = self.lineage.mark
         for node in sorted(self._view.reachable - {self._view.me}):
-            if self._shown.get(node) != mark and self._is_accepted():
-                self._send(node, ShowMark(*mark), TICK_S, partial(self._was_shown, mark))
+            if self._shown.get(node) != point and self._is_accepted():
+                self._send(node, ShowMark(*point), TICK_S, partial(self._was_shown, point))
 
     async def _tick(self) -> None:
         before, batches = self.lineage, self._engine.commit_counts.batches
-        seen = {node: mark for node, mark in self.seen.items() if not self._view.is_removed(node)}
+        seen = {node: point for node, point in self.seen.items() if not self._view.is_removed(node)}
         after = replace(before if batches == self._batches else before.ticked(), seen=seen)
         if after != before:
             await self._store.save(after)
             if self.lineage is before:  # or else it was rewritten meanwhile
                 self.lineage, self._batches = after, batches
 
-    def _was_shown(self, mark: LineagePoint, node: NodeId, reply: Reply | DynamoError) -> None:
+    def _was_shown(self, point: LineagePoint, node: NodeId, reply: Reply | DynamoError) -> None:
         if reply == DONE:
-            self._shown[node] = mark
+            self._shown[node] = point
 
     def _remember(self, request: ShowMark, asked: Asked) -> None:
-        mark, known = LineagePoint(request.start, request.ticks), self.seen.get(asked.node)
-        if len(mark.start) != START_BYTES or self._view.membership.get(asked.node) is None:
-            raise BadRequest(f"{asked.node} is not known here, or its mark is malformed")
-        if known is None or known.start != mark.start or known.ticks < mark.ticks:
-            self.seen[asked.node] = mark
+        point, known = LineagePoint(request.start, request.ticks), self.seen.get(asked.node)
+        if len(point.start) != START_BYTES or self._view.membership.get(asked.node) is None:
+            raise BadRequest(f"{asked.node} is not known here, or its lineage is malformed")
+        if known is None or known.start != point.start or known.ticks < point.ticks:
+            self.seen[asked.node] = point
         asked.respond(DONE)
