@@ -16,7 +16,7 @@ from typing import Annotated, Final, Literal, NamedTuple
 
 import msgspec
 
-from dynamo.core.buckets.property_rules import coerced
+from dynamo.core.buckets.property_rules import coerce_properties
 from dynamo.core.cluster.ring import PARTITIONS_MAX
 from dynamo.core.ids import BUCKET_TYPE_BYTES_MAX, Address, NodeId
 from dynamo.core.moves.waves import WAVE_BYTES_MAX
@@ -223,11 +223,11 @@ class ClusterConfig:
         if not (self.bucket_types or self.bucket_defaults or self.type_defaults):
             return ""
         given = [
-            {name: coerced(properties)[0] for name, properties in self.types.items()},
-            coerced(self.bucket_defaults)[0],
+            {name: coerce_properties(properties)[0] for name, properties in self.types.items()},
+            coerce_properties(self.bucket_defaults)[0],
         ]
         if self.type_defaults:
-            given.append(coerced(self.type_defaults)[0])
+            given.append(coerce_properties(self.type_defaults)[0])
         text = json.dumps(given, sort_keys=True, default=str)
         return f" {BUCKET_SETTINGS}={hashlib.blake2b(text.encode(), digest_size=4).hexdigest()}"
 

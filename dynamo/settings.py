@@ -25,7 +25,7 @@ from dynamo.core.buckets.property_rules import (
     DEFAULTS,
     TYPE_DEFAULTS,
     allowed_values,
-    coerced,
+    coerce_properties,
     contradictions,
     known_names,
     nearest_name,
@@ -243,7 +243,7 @@ def _check_properties(
                 f"{where} the property {_shown(name)} is unknown;"
                 f" the nearest known is {nearest_name(name)}"
             )
-    good, reasons = coerced(given)
+    good, reasons = coerce_properties(given)
     for name in reasons | own_errors(good):
         raise ConfigError(
             f"{where} {name} is {_shown(given[name])}, but must be {allowed_values(name)}"

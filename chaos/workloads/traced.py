@@ -12,7 +12,7 @@ from chaos.access.clients import LabClient
 from chaos.model.modes import Mode
 from chaos.model.recording import Placement
 from chaos.workloads.workload import Memory, Workload
-from dynamo.core.receipts import Account, Receipt
+from dynamo.core.receipts import QuorumTrace, Receipt
 
 _TOOK: Final = "took_ms"
 
@@ -68,7 +68,7 @@ class Traced(Workload):
                 client.history.remark(reply.index, _told(account))
 
 
-def _told(account: Account) -> str:
+def _told(account: QuorumTrace) -> str:
     """The note that records how long each replica took."""
     took = [
         f"{answer.node}={answer.took_ms:g}"

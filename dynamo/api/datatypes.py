@@ -170,7 +170,11 @@ class Datatypes:
             operations += (Look(EVERY_MEMBER),)
         if is_touched := at_ms is not None or asked.ttl_s == 0:
             operations += (touch_from_now(at_ms, node.cluster_ms()),)
-        known = {} if session is None else session.covering(node.view.generations.encode(key), {})
+        known = (
+            {}
+            if session is None
+            else session.covering_context(node.view.generations.encode(key), {})
+        )
         applied = await node.coordinator.update(
             key,
             Update(operations, update.context, is_atomic=True),

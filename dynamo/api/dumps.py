@@ -22,7 +22,7 @@ from dynamo.core.dumps.contents import (
 )
 from dynamo.core.dumps.states import Outcome, each_checked
 from dynamo.core.features import Feature
-from dynamo.core.regions.region_config import overlap
+from dynamo.core.regions.region_config import prefixes_overlap
 from dynamo.core.steps import DECODED_BYTES_PER_STEP
 from dynamo.errors import BadRequest, OutcomeUnknown, Overloaded, UnknownBucketType
 from dynamo.node.node import Node
@@ -62,7 +62,7 @@ class Dumps:
         """
         wanted = selection.encoded()
         for prefix in self._view.regions.region_config.closed:
-            if overlap(prefix, wanted):  # a dump of a closed bucket would be incomplete
+            if prefixes_overlap(prefix, wanted):  # a dump of a closed bucket would be incomplete
                 self._view.regions.check_serves(prefix)
         if not (entries := entries_of(self._view.properties, selection)):
             raise UnknownBucketType(selection.bucket_type)

@@ -121,7 +121,7 @@ def key_existed(answer: Answer) -> bool:
         if not reached_primary(answer):
             raise only_stand_ins()
         return False
-    expect(answer, 204, read=False)
+    expect_status(answer, 204, read=False)
     return True
 
 
@@ -160,7 +160,7 @@ def is_served(answer: Answer) -> bool:
     return answer.status <= 300 or is_not_found(answer)
 
 
-def expect(answer: Answer, *statuses: int, read: bool) -> None:
+def expect_status(answer: Answer, *statuses: int, read: bool) -> None:
     """Check that the status is one of these.
 
     Raises:
@@ -190,7 +190,7 @@ def json_object(answer: Answer, *, read: bool = True) -> JsonObject:
         Refused: the server rejected the request.
         BadAnswer: not a JSON object.
     """
-    expect(answer, 200, read=read)
+    expect_status(answer, 200, read=read)
     try:
         parsed = json.loads(answer.body)
     except (ValueError, RecursionError) as error:
@@ -205,7 +205,7 @@ def _sibling_parts(answer: Answer) -> Sequence[tuple[Mapping[str, str], bytes]]:
     if is_not_found(answer):
         return ()
     # 204: a write returned an empty value.
-    expect(answer, 200, 204, 300, read=False)
+    expect_status(answer, 200, 204, 300, read=False)
     if "x-riak-vclock" not in answer.headers:
         raise BadAnswer(f"a value without X-Riak-Vclock (status {answer.status})")
     if answer.status != 300:

@@ -8,7 +8,7 @@ from typing import Generic, TypeVar, Unpack
 
 from dynamo.client.answers import (
     Answer,
-    expect,
+    expect_status,
     key_existed,
     parse_found,
     require_route,
@@ -92,7 +92,9 @@ class BucketClient(WholeBucket, Generic[T]):
             Refused: with status 412, `if_none_match` was given and the key has a value.
         """
         written = with_indexes(encode_with(value, self._codec, content_type), indexes)
-        expect(await self._write(key, written, context, if_none_match, options), 204, read=False)
+        expect_status(
+            await self._write(key, written, context, if_none_match, options), 204, read=False
+        )
 
     async def put_returning(
         self,
@@ -243,7 +245,7 @@ class BucketClient(WholeBucket, Generic[T]):
             elif (expires_at_s := asked_at_s + seen.ttl_s) <= time.monotonic():
                 return None
         answer = await self._write(key, value, seen.context, False, put, expires_at_s=expires_at_s)
-        expect(answer, 204, read=False)
+        expect_status(answer, 204, read=False)
         is_dropped = seen.ttl_s is not None and TTL not in answer.headers
         if is_dropped and keep_ttl is None and options.get("ttl_s") is None:
             self._warn_of_dropped_expiry()

@@ -17,7 +17,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, ClassVar, Literal, Self
 from urllib.parse import quote
 
-from dynamo.client.answers import JsonObject, expect, json_object
+from dynamo.client.answers import JsonObject, expect_status, json_object
 from dynamo.client.bucket_requests import LISTING_S, BucketRequests, ClientParts, OnReceipt
 from dynamo.client.buckets import BucketClient
 from dynamo.client.codecs import NO_CODEC, Codec, T
@@ -169,7 +169,7 @@ class Client:
     async def ping(self) -> None:
         """Check that a node answers."""
         request = ClientRequest(method="GET", path="/ping")
-        expect(await self._client_parts.exchange(request), 200, read=True)
+        expect_status(await self._client_parts.exchange(request), 200, read=True)
 
     async def stats(self) -> JsonObject:
         """The statistics of a node, with Riak's names."""
@@ -200,7 +200,7 @@ class Client:
             if error.status == 503:
                 return False
             raise
-        expect(answer, 200, read=False)
+        expect_status(answer, 200, read=False)
         return True
 
     async def ring(self) -> JsonObject:
@@ -329,7 +329,7 @@ class Client:
             body=json.dumps({"props": properties}).encode(),
             is_idempotent=True,
         )
-        expect(await self._client_parts.exchange(request), 204, read=False)
+        expect_status(await self._client_parts.exchange(request), 204, read=False)
 
     async def remove(self, node: str, *, even_if_up: bool = False) -> None:
         """Remove a node from the cluster for good.
@@ -340,7 +340,7 @@ class Client:
         force: tuple[Option, ...] = (("force", "true"),) if even_if_up else ()
         path = f"/admin/members/{quote(node, safe='')}"
         request = ClientRequest(method="DELETE", path=path, options=force)
-        expect(await self._client_parts.exchange(request), 204, read=False)
+        expect_status(await self._client_parts.exchange(request), 204, read=False)
 
     async def _get_report(self, path: str, *options: Option) -> JsonObject:
         request = ClientRequest(method="GET", path=path, options=options)

@@ -5,7 +5,7 @@ from typing import TypeVar
 
 import msgspec
 
-from dynamo.client.answers import expect, require_route
+from dynamo.client.answers import expect_status, require_route
 from dynamo.client.bucket_requests import ClientParts
 from dynamo.client.errors import BadAnswer
 from dynamo.client.requests import ClientRequest
@@ -90,7 +90,7 @@ class RegionAdmin:
         self, request: ClientRequest, kind: type[_T], timeout_s: float | None = None
     ) -> _T:
         answer = require_route(await self._client_parts.exchange(request, timeout_s), "regions")
-        expect(answer, 200, read=request.is_read)
+        expect_status(answer, 200, read=request.is_read)
         try:
             return msgspec.json.decode(answer.body, type=kind)
         except (msgspec.DecodeError, UnicodeError) as error:

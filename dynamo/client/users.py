@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from dynamo.client.answers import expect, require_route
+from dynamo.client.answers import expect_status, require_route
 from dynamo.client.bucket_requests import ClientParts
 from dynamo.client.errors import BadAnswer
 from dynamo.client.requests import ClientRequest
@@ -90,7 +90,7 @@ class Users:
 
     async def _ask(self, request: ClientRequest, kind: type[_T]) -> _T:
         answer = require_route(await self._client_parts.exchange(request), "users")
-        expect(answer, 200, read=request.is_read)
+        expect_status(answer, 200, read=request.is_read)
         try:
             return msgspec.json.decode(answer.body, type=kind)
         except (msgspec.DecodeError, UnicodeError) as error:

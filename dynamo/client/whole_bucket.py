@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Mapping
 from dynamo.client.answers import (
     Json,
     JsonObject,
-    expect,
+    expect_status,
     json_object,
 )
 from dynamo.client.bucket_requests import LISTING_S, BucketRequests
@@ -56,7 +56,7 @@ class WholeBucket:
     async def flush(self, *, timeout_s: float | None = None) -> None:
         """Remove all keys, in all regions that share the bucket. Its properties stay."""
         request = ClientRequest(method="POST", path=f"{self._path}/flush")
-        expect(await self._client_parts.exchange(request, timeout_s), 204, read=False)
+        expect_status(await self._client_parts.exchange(request, timeout_s), 204, read=False)
 
     def query(
         self, field: str, first: Term, last: Term | None = None, *, timeout_s: float | None = None
@@ -105,12 +105,12 @@ class WholeBucket:
         request = ClientRequest(
             method="PUT", path=path, headers=headers, body=body, is_idempotent=True
         )
-        expect(await self._client_parts.exchange(request), 204, read=False)
+        expect_status(await self._client_parts.exchange(request), 204, read=False)
 
     async def reset_properties(self) -> None:
         """Reset the bucket to the properties of its type."""
         request = ClientRequest(method="DELETE", path=f"{self._path}/props", is_idempotent=True)
-        expect(await self._client_parts.exchange(request), 204, read=False)
+        expect_status(await self._client_parts.exchange(request), 204, read=False)
 
     async def locate(self, key: Name) -> JsonObject:
         """The partition of `key` and the nodes that hold it."""

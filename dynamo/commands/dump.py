@@ -18,8 +18,8 @@ from dynamo.commands.dump_requests import (
     DumpClient,
     ProgressLine,
     dump_options,
-    retried,
     selection_of,
+    with_retries,
     without_older_nodes,
 )
 from dynamo.commands.key_options import examples
@@ -33,7 +33,7 @@ from dynamo.core.dumps.contents import (
     Selection,
 )
 from dynamo.core.dumps.frames import FIRST_LINES, FrameReader, FrameWriter
-from dynamo.core.reports.wording import many
+from dynamo.core.reports.wording import pluralize
 from dynamo.errors import BadRequest, CodecError, DynamoError
 from dynamo.terminal.options import STANDARD_OUTPUT, OutputPath, asks_nodes
 
@@ -104,10 +104,16 @@ def dump(
             write(out, written := _DumpProgress())
         to = ""
     if written.may_lack:
-        ProgressLine.say("warning: too few nodes answered, so acknowledged writes may be missing")
+        ProgressLine.print_message(
+            "warning: too few nodes answered, so acknowledged writes may be missing"
+        )
     if not written.keys and selection.encoded():
-        ProgressLine.say("warning: no key has this --type, --bucket and --prefix; check the names")
-    ProgressLine.say(f"dumped {many(written.keys, 'key')}{to}", err=file == STANDARD_OUTPUT)
+        ProgressLine.print_message(
+            "warning: no key has this --type, --bucket and --prefix; check the names"
+        )
+    ProgressLine.print_message(
+        f"dumped {pluralize(written.keys, 'key')}{to}", err=file == STANDARD_OUTPUT
+    )
 
 
 def _to_file(
@@ -187,8 +193,8 @@ async def _dump(
             out.write(FIRST_LINES[header.format] + written.frames.frame(header))
         progress = ProgressLine("dumping", header.partitions)
         while written.cursor.partition < header.partitions:
-            page = await retried(next_page, retry_s)
+            page = await with_retries(next_page, retry_s)
             out.write(written.frames.frame(page))
             out.flush()
             written.count(page)
-            progress.at(page.cursor.partition, written.keys)
+            progress.update(page.cursor.partition, written.keys)

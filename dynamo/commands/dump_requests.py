@@ -8,14 +8,14 @@ from typing import Final, TypeVar
 
 import click
 
-from dynamo.client.answers import Answer, expect, require_route
+from dynamo.client.answers import Answer, expect_status, require_route
 from dynamo.client.client import Client
 from dynamo.client.errors import BadAnswer, RateLimited, Unsupported
 from dynamo.client.paths import name_bytes
 from dynamo.client.requests import ClientRequest
 from dynamo.core.dumps.contents import Selection, decode, encode
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
-from dynamo.core.reports.wording import many
+from dynamo.core.reports.wording import pluralize
 from dynamo.credentials import CredentialOptions
 from dynamo.errors import BadRequest, DynamoError
 from dynamo.terminal.options import FiniteRange, credentials
@@ -91,7 +91,7 @@ class DumpClient(Client):
         """POST a MessagePack request, with failover, and decode the answer as `shape`."""
         request = ClientRequest(method="POST", path=path, body=encode(asked), is_idempotent=True)
         answer = await self.ask(request, "dump and restore")
-        expect(answer, 200, read=False)
+        expect_status(answer, 200, read=False)
         try:
             return decode(answer.body, shape)
         except BadRequest as error:
@@ -115,7 +115,7 @@ async def without_older_nodes(urls: list[str], path: str) -> list[str]:
     return [url for url, is_old in zip(urls, older, strict=True) if not is_old] or urls
 
 
-async def retried(attempt: Callable[[bool], Awaitable[_T]], retry_s: float) -> _T:
+async def with_retries(attempt: Callable[[bool], Awaitable[_T]], retry_s: float) -> _T:
     """Retry `attempt` until it succeeds. Its argument says whether an earlier attempt failed.
 
     Raises:
@@ -130,7 +130,7 @@ async def retried(attempt: Callable[[bool], Awaitable[_T]], retry_s: float) -> _
             if is_refused or (failures >= _QUIET_PAUSES and time.monotonic() >= until_s):
                 raise
             if failures >= _QUIET_PAUSES and said != (said := str(error)):
-                ProgressLine.say(f"{said}; trying again for up to {retry_s:g} s")
+                ProgressLine.print_message(f"{said}; trying again for up to {retry_s:g} s")
         await asyncio.sleep(PAUSES_S[min(failures, len(PAUSES_S) - 1)])
         failures += 1
 
@@ -145,16 +145,18 @@ class ProgressLine:
         self._every_s = 0.2 if self._is_terminal else 10.0
         self._next_s = time.monotonic() + self._every_s
 
-    def at(self, partition: int, keys: int) -> None:
+    def update(self, partition: int, keys: int) -> None:
         """Report the current partition and the number of keys so far."""
         if time.monotonic() >= self._next_s:
             self._next_s = time.monotonic() + self._every_s
-            line = f"{self._label}: {100 * partition // self._partitions} %, {many(keys, 'key')}"
+            line = (
+                f"{self._label}: {100 * partition // self._partitions} %, {pluralize(keys, 'key')}"
+            )
             shown = f"\x1b[K{line}\r" if self._is_terminal else f"{line}\n"
             click.echo(shown, unguarded_stream(sys.stderr), nl=False)
 
     @staticmethod
-    def say(line: str, *, err: bool = True) -> None:
+    def print_message(line: str, *, err: bool = True) -> None:
         """Clear the progress line, and print a message."""
         if sys.stderr.isatty():
             click.echo("\x1b[K", unguarded_stream(sys.stderr), nl=False)

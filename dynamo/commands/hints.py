@@ -13,7 +13,7 @@ from dynamo.commands.one_node import POLL_S, one_node, warn_of_silent_nodes
 from dynamo.commands.printing import Exit, print_json, table_of
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.holdings import Hints
-from dynamo.core.reports.wording import subject
+from dynamo.core.reports.wording import subject_and_verb
 from dynamo.errors import DynamoError
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import FiniteRange, asks_nodes, repeated_options
@@ -64,7 +64,9 @@ def _print(each: _Each) -> None:
     heard = each.keys() - silent
     none = "no hints are held"
     if silent or len(heard) == 1:  # name the nodes: one that has not joined reports only itself
-        none = f"{subject(heard, 'holds', 'hold')} no hints" if heard else "no node answered"
+        none = (
+            f"{subject_and_verb(heard, 'holds', 'hold')} no hints" if heard else "no node answered"
+        )
     plain_console().print(table if table.row_count else none)
     warn_of_silent_nodes(silent)
 

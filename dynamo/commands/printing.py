@@ -8,7 +8,7 @@ from rich.console import Console
 from rich.table import Table
 
 from dynamo.client.answers import Json
-from dynamo.core.receipts import Account, Receipt, ReplicaAnswer
+from dynamo.core.receipts import QuorumTrace, Receipt, ReplicaAnswer
 
 
 class Exit(IntEnum):
@@ -44,7 +44,7 @@ def print_receipt(console: Console, receipt: Receipt) -> None:
             console.print(_table_of_answers(account))
 
 
-def _headline(what: str, account: Account) -> str:
+def _headline(what: str, account: QuorumTrace) -> str:
     by = f"{what} coordinated by {account.coordinator}"
     if account.term is not None:
         by += f" in term {account.term}"
@@ -55,7 +55,7 @@ def _headline(what: str, account: Account) -> str:
     return f"{by}, its quorum met after {account.met_ms:g} ms"
 
 
-def _table_of_answers(account: Account) -> Table:
+def _table_of_answers(account: QuorumTrace) -> Table:
     table = table_of("node", "as", "answer", "version", "ms")
     for answer in account.replicas:
         role = f"stand-in for {answer.stands_in_for}" if answer.stands_in_for else "primary"

@@ -10,7 +10,7 @@ import msgspec
 from dynamo.client.client import Client
 from dynamo.client.reports import parse_report
 from dynamo.core.moves.report import MoveStatus
-from dynamo.core.reports.wording import many
+from dynamo.core.reports.wording import pluralize
 from dynamo.errors import DynamoError
 from dynamo.terminal.options import asks_nodes, credentials
 
@@ -53,13 +53,13 @@ async def _warn_of_loss(urls: Sequence[str], node: str) -> None:
         click.echo(f"it is not known whether {node} has the last replica of any keys", err=True)
         return
     if last := sum(share.last_copies for share in status.nodes if share.node == node):
-        said = f"in {many(last, 'partition')}, {node} has the last replica of the keys"
+        said = f"in {pluralize(last, 'partition')}, {node} has the last replica of the keys"
         click.echo(f"{said} with the lowest n_val: they are lost if it is removed", err=True)
     members = {share.node for share in status.nodes if share.state not in ("waiting", "dead")}
     replicas, left = status.copies // partitions, len(members) - 1
     if node in members and left < replicas:
         click.echo(
-            f"{many(left, 'member')} will be left, fewer than n_val: keys lose a replica, and"
+            f"{pluralize(left, 'member')} will be left, fewer than n_val: keys lose a replica, and"
             f" requests that need {replicas} nodes fail until you add a node",
             err=True,
         )

@@ -15,8 +15,8 @@ from dynamo.commands.dump_requests import (
     DumpClient,
     ProgressLine,
     dump_options,
-    retried,
     selection_of,
+    with_retries,
     without_older_nodes,
 )
 from dynamo.commands.key_options import examples
@@ -27,7 +27,7 @@ from dynamo.core.dumps.contents import PageGiven, Preparation, RestoreNotes, Sel
 from dynamo.core.dumps.frames import FrameReader
 from dynamo.core.dumps.states import Outcome, checked_states
 from dynamo.core.dumps.tries import TriesCheck
-from dynamo.core.reports.wording import many
+from dynamo.core.reports.wording import pluralize
 from dynamo.errors import BadRequest, CodecError, DynamoError
 from dynamo.terminal.options import asks_nodes
 
@@ -84,7 +84,7 @@ def restore(
         start = 0 if check else file.tell()
         with _name_file_in_errors(file, "Nothing was restored."):
             said = _verify_dump(_open_reader(file), selection)
-        ProgressLine.say(said, err=not check)
+        ProgressLine.print_message(said, err=not check)
         if check:
             return
         file.seek(start)
@@ -97,14 +97,16 @@ def restore(
             )
     except (DynamoError, click.ClickException):
         if outcomes:
-            ProgressLine.say(f"stopped after {many(outcomes.total(), 'key')}; it can be run again")
+            ProgressLine.print_message(
+                f"stopped after {pluralize(outcomes.total(), 'key')}; it can be run again"
+            )
         raise
     if may_lack and not file.seekable():  # for a seekable file, the check has already warned
-        ProgressLine.say(_MAY_LACK)
-    ProgressLine.say(f"restored {many(outcomes['restored'], 'key')}", err=False)
+        ProgressLine.print_message(_MAY_LACK)
+    ProgressLine.print_message(f"restored {pluralize(outcomes['restored'], 'key')}", err=False)
     for outcome, words in _OTHER_OUTCOMES.items():
         if outcomes[outcome]:
-            click.echo(many(outcomes[outcome], *words))
+            click.echo(pluralize(outcomes[outcome], *words))
 
 
 @contextmanager
@@ -148,14 +150,14 @@ def _verify_dump(reader: FrameReader, selection: Selection) -> str:
             raise CodecError(str(error)) from error
         keys += sum(key.startswith(prefix) for key in page.keys)
         may_lack |= page.may_lack
-        progress.at(page.cursor.partition, keys)
+        progress.update(page.cursor.partition, keys)
     if prefix and not keys:
         raise CodecError(_NONE_SELECTED)
     if not keys:
-        ProgressLine.say("warning: the dump has no keys")
+        ProgressLine.print_message("warning: the dump has no keys")
     began_at = datetime.fromtimestamp(header.began_at_ms // 1000, UTC)
     return (
-        f"the dump is whole: {many(keys, 'key')} of the cluster {printable(header.origin.name)},"
+        f"the dump is whole: {pluralize(keys, 'key')} of the cluster {printable(header.origin.name)},"
         f" {began_at:%Y-%m-%d %H:%M} UTC" + (f"\n{_MAY_LACK}" if may_lack else "")
     )
 
@@ -192,11 +194,11 @@ async def _restore(
             left = {key: state for key, state in pairs if key.startswith(prefix)}
             pieces = [piece for piece in page.pieces if piece.key.startswith(prefix)]
             while left or pieces:
-                done = Counter(await retried(send, retry_s))
+                done = Counter(await with_retries(send, retry_s))
                 outcomes.update(done)
                 left, pieces = dict(list(left.items())[done.total() :]), []
             may_lack |= page.may_lack
-            progress.at(page.cursor.partition, outcomes.total())
+            progress.update(page.cursor.partition, outcomes.total())
     if prefix and not outcomes:
         raise CodecError(_NONE_SELECTED)
     return may_lack
@@ -215,4 +217,4 @@ def _print_notes(prepared: RestoreNotes) -> None:
             )
         )
     for note in prepared.notes:
-        ProgressLine.say(printable(note))
+        ProgressLine.print_message(printable(note))

@@ -17,7 +17,7 @@ from dynamo.core.reports.evidence import Tone
 from dynamo.core.reports.members import Member, Members
 from dynamo.core.reports.verdict import Health
 from dynamo.core.reports.vitals import NodeHealth, Vitals
-from dynamo.core.reports.wording import group_by_machine, listed, many
+from dynamo.core.reports.wording import group_by_machine, list_nodes, pluralize
 from dynamo.errors import ConfigError, DynamoError
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import FiniteRange, asks_nodes
@@ -146,9 +146,9 @@ def _print(seen: _StatusReports) -> None:
     console = plain_console()
     machines = {member.machine or member.node for member in members.present}
     has_machines = any(member.machine for member in members.present)
-    counts = many(len(members.present), "node")
-    counts += f" on {many(len(machines), 'machine')}" * has_machines
-    counts += f", {many(len(seen.vitals) or 1, 'answers', 'answer')}"
+    counts = pluralize(len(members.present), "node")
+    counts += f" on {pluralize(len(machines), 'machine')}" * has_machines
+    counts += f", {pluralize(len(seen.vitals) or 1, 'answers', 'answer')}"
     level = members.level or 1  # a release that reports no level supports only level 1
     console.print(f"cluster {members.cluster}, {counts}, level {level}, seen from {members.node}")
     nodes = {} if health is None else {one.node: one for one in health.nodes}
@@ -167,7 +167,7 @@ def _print(seen: _StatusReports) -> None:
     for line in (*_notes(seen), "", *_verdict_lines(health, members.node)):
         console.print(printable(line))
     if exposed := [node for node, one in seen.vitals.items() if one.is_unprotected]:
-        said = f"Other machines reach {listed(exposed)} without a login or certificate"
+        said = f"Other machines reach {list_nodes(exposed)} without a login or certificate"
         console.print(printable(f"{said}; see docs/security.md."))
 
 
@@ -202,8 +202,8 @@ def _notes(seen: _StatusReports) -> Iterator[str]:
             yield f"{said}, and give it a node_id of its own"
     if stuck := {node: one.expired for node, one in seen.vitals.items() if one.expired.obstacle}:
         most = max(stuck.values(), key=lambda expired: expired.size_bytes)
-        keys = f"{many(most.keys, 'expired key')} ({decimal(most.size_bytes)})"
-        yield f"up to {keys} wait on {listed(stuck)}: {most.obstacle}"
+        keys = f"{pluralize(most.keys, 'expired key')} ({decimal(most.size_bytes)})"
+        yield f"up to {keys} wait on {list_nodes(stuck)}: {most.obstacle}"
     if seen.health is not None and seen.health.can_upgrade:
         yield "all nodes know a higher level: `dynamo cluster upgrade` switches new features on"
 

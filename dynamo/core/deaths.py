@@ -13,7 +13,7 @@ from dynamo.core.datatypes.merging import deletes
 from dynamo.core.datatypes.versions import Version, ended_by, level_of, to_value
 from dynamo.core.expiry import NEVER_MS
 from dynamo.core.siblings import Siblings
-from dynamo.core.stamps import inherited
+from dynamo.core.stamps import inherited_stamps
 from dynamo.core.values import Value
 from dynamo.errors import CodecError
 
@@ -87,7 +87,7 @@ def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
         ended = deletes.ending(versions, {}, at_ms) if wins else deletes.ended_in(versions)
         stamps = {version.stamp for version in versions}
         has_one = len(stamps) == 1 and len(versions) == len(values)
-        stamp = stamps.pop() if has_one else inherited(stamps)
+        stamp = stamps.pop() if has_one else inherited_stamps(stamps)
         version = Version(state.seen(), level=4 if ended else 2, ended=ended, stamp=stamp)
         return encode_value(to_value(version, at_ms))
     return encode_value(Value(body=b"", content_type="", modified_at_ms=at_ms, deleted=True))

@@ -156,7 +156,7 @@ class SharedTree:
         return (node - (1 << depth)) * leaves, leaves
 
 
-class Descent:
+class TreeDescent:
     """The search for differences between two trees, one level at a time.
 
     Stops at a node below which one side has no keys: all keys of the other side differ.

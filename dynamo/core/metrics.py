@@ -64,7 +64,7 @@ class Histogram(NamedTuple):
 Metric = Count | Gauge | Histogram
 
 
-def named(metrics: Iterable[Metric]) -> dict[str, float]:
+def values_by_name(metrics: Iterable[Metric]) -> dict[str, float]:
     """The current values by their names in `/stats`."""
     now: dict[str, float] = {}
     for metric in metrics:

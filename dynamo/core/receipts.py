@@ -47,7 +47,7 @@ class ReplicaAnswer:
     """The answer of one node.
 
     Attributes:
-        stands_in_for: the primary that this node replaces; in `Account.hints`, the node that the
+        stands_in_for: the primary that this node replaces; in `QuorumTrace.hints`, the node that the
             hint is for.
         version: tag of the version it holds; reads only.
         reason: why it failed.
@@ -65,7 +65,7 @@ class ReplicaAnswer:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Account:
+class QuorumTrace:
     """The course of one read or write. Times count from its start at the coordinator.
 
     Attributes:
@@ -106,8 +106,8 @@ class Receipt:
         read: the last read, if there were several.
     """
 
-    read: Account | None = None
-    write: Account | None = None
+    read: QuorumTrace | None = None
+    write: QuorumTrace | None = None
 
     @property
     def is_empty(self) -> bool:
@@ -136,7 +136,7 @@ def encode_receipt(receipt: Receipt) -> str:
     return json.dumps(shown, separators=(",", ":"))
 
 
-def _account_json(account: Account) -> dict[str, object]:
+def _account_json(account: QuorumTrace) -> dict[str, object]:
     shown: dict[str, object] = {
         "coordinator": account.coordinator,
         "forwarded_by": account.forwarded_by,
@@ -180,11 +180,11 @@ def decode_receipt(text: str) -> Receipt:
     return Receipt(read=_parse_account(said.get("read")), write=_parse_account(said.get("write")))
 
 
-def _parse_account(said: object) -> Account | None:
+def _parse_account(said: object) -> QuorumTrace | None:
     if said is None:
         return None
     fields = _parse_fields(said)
-    return Account(
+    return QuorumTrace(
         coordinator=_parse_node(fields.get("coordinator")),
         version=_parse_text(fields.get("version"), _VERSION_CHARS_MAX),
         met_ms=_parse_ms(fields.get("met_ms")),

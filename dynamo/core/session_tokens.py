@@ -83,7 +83,7 @@ class SessionState:
         """What the session knows of a key."""
         return self._entries.get(_hash(key))
 
-    def covering(self, key: bytes, context: Context) -> Context:
+    def covering_context(self, key: bytes, context: Context) -> Context:
         """A context that also covers what the session knows of a key."""
         entry = self.entry(key)
         return context if entry is None else entry.join(SessionEntry(context, 0)).context
@@ -97,7 +97,7 @@ class SessionState:
                 entry = entry.join(before)
             self._entries[_hash(key)] = entry
 
-    def wrote(self, key: bytes, clock: Clock, primaries: int, home: bytes = b"") -> None:
+    def record_write(self, key: bytes, clock: Clock, primaries: int, home: bytes = b"") -> None:
         """Record a write, given the clock of the coordinator's state after it."""
         before = self._entries.pop(_hash(key), None)
         entry = SessionEntry(_context_of(clock), primaries, home)

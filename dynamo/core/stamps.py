@@ -136,7 +136,7 @@ def is_own(stamp: bytes) -> bool:
     return len(stamp) % _INHERITED_BYTES > 0
 
 
-def highest(stamps: Iterable[bytes]) -> dict[bytes, bytes]:
+def highest_stamps(stamps: Iterable[bytes]) -> dict[bytes, bytes]:
     """By cluster, the highest of the own and inherited stamps of some values."""
     size = _INHERITED_BYTES
     single = [stamp[at : at + size] for stamp in stamps for at in range(0, len(stamp), size)]
@@ -146,19 +146,19 @@ def highest(stamps: Iterable[bytes]) -> dict[bytes, bytes]:
 def latest_instant(stamps: Collection[bytes]) -> int:
     """The latest instant in the own and inherited stamps of some values; 0 without any."""
     if max(map(len, stamps), default=0) > _INHERITED_BYTES:
-        stamps = highest(stamps).values()
+        stamps = highest_stamps(stamps).values()
     return int.from_bytes(max([one[_CLUSTER_BYTES:_INSTANT_END] for one in stamps], default=b""))
 
 
-def inherited(stamps: Iterable[bytes]) -> bytes:
+def inherited_stamps(stamps: Iterable[bytes]) -> bytes:
     """What a merging value keeps of the stamps of the values that it replaces."""
-    newest = sorted(highest(stamps).values(), key=instant_of)[-_INHERITED_MAX:]
+    newest = sorted(highest_stamps(stamps).values(), key=instant_of)[-_INHERITED_MAX:]
     return b"".join([stamp.ljust(_INHERITED_BYTES, b"\0") for stamp in newest])
 
 
 def winning_stamps(stamps: Collection[bytes]) -> set[bytes]:
     """The stamps of the siblings that no other sibling outranks."""
-    winners = highest(stamps).values()
+    winners = highest_stamps(stamps).values()
     return {stamp for stamp in stamps if not is_own(stamp) or stamp in winners}
 
 
@@ -166,7 +166,7 @@ def is_plausible(stamp: bytes) -> bool:
     """Whether bytes from outside are the stamps of a value, and leave room for all later ones."""
     if is_own(stamp):
         return len(stamp) in (_ROOT_BYTES, _TERM_END + _SERIAL_BYTES) and _has_successors(stamp)
-    return all(map(_has_successors, highest([stamp]).values()))
+    return all(map(_has_successors, highest_stamps([stamp]).values()))
 
 
 def _has_successors(stamp: bytes) -> bool:

@@ -15,7 +15,7 @@ from typing import Final
 
 from dynamo.core.cluster.placement import NAME, Seat, SeatState
 from dynamo.core.moves.survey import OBSTACLE_CHARS_MAX, MoveProgress
-from dynamo.core.moves.transitions import founded
+from dynamo.core.moves.transitions import found_cluster
 from dynamo.errors import OutcomeUnknown
 from dynamo.node.context import NodeContext
 from dynamo.node.maintenance import Maintenance
@@ -172,7 +172,7 @@ class Elasticity:
                     " level 2, one has a weight above 0, and a second seed answers"
                 )
             return
-        deal = partial(founded, members, view.ring.partitions, view.n_vals.now, born_ms)
+        deal = partial(found_cluster, members, view.ring.partitions, view.n_vals.now, born_ms)
         placement = await self._planner.run(deal)
         if not (view.ring.placement or view.facts.get(NAME)):
             with suppress(OutcomeUnknown):

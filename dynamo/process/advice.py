@@ -5,7 +5,7 @@ from typing import Final, cast
 
 from dynamo.config import ClusterConfig, NodeConfig, is_loopback
 from dynamo.core.buckets.properties import Properties
-from dynamo.core.buckets.property_rules import DEFAULTS, coerced
+from dynamo.core.buckets.property_rules import DEFAULTS, coerce_properties
 from dynamo.errors import BadRequest
 
 _QUORUMS: Final = ("r", "w", "rw", "pr", "pw", "dw", "node_confirms")
@@ -48,7 +48,7 @@ def _warnings_about_quorums(cluster: ClusterConfig) -> Iterator[str]:
     tables = {"bucket_defaults": cluster.bucket_defaults, "type_defaults": cluster.type_defaults}
     tables |= {f"bucket_types.{name}": given for name, given in cluster.types.items()}
     for title, given in tables.items():
-        properties = {**DEFAULTS, **coerced(given)[0]}
+        properties = {**DEFAULTS, **coerce_properties(given)[0]}
         n_val = cast("int", properties["n_val"])
         for name in _QUORUMS:
             if isinstance(count := properties[name], int) and count > n_val:

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from jsonschema_rs import validator_for
 
-from dynamo.core.buckets.property_rules import DEFAULTS, coerced, known_names
+from dynamo.core.buckets.property_rules import DEFAULTS, coerce_properties, known_names
 from dynamo.http.description import document
 from dynamo.http.openapi.parameters import PARAMETERS
 from dynamo.http.parameters import BOOLEAN_PARAMETERS, QUORUM_PARAMETERS
@@ -147,7 +147,7 @@ _VALUES = st.one_of(
     st.lists(st.integers(), max_size=2),
 )
 _CHECKED = sorted(
-    name for name in known_names() if coerced({name: object()})[1]
+    name for name in known_names() if coerce_properties({name: object()})[1]
 )  # what refuses an object refuses something
 
 
@@ -158,7 +158,7 @@ def test_a_property_takes_what_its_schema_says_and_shows_what_its_schema_says(
     taken, shown = (
         SCHEMAS[schema]["properties"][name] for schema in ("PropertyChanges", "Properties")
     )
-    good, refused = coerced({name: value})
+    good, refused = coerce_properties({name: value})
     assert validator_for(taken).is_valid(value) == (not refused)
     if not refused:
         assert validator_for(shown).is_valid(good[name])

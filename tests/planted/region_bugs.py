@@ -7,8 +7,8 @@ from msgspec.structs import replace
 from dynamo.core.actors import Minter
 from dynamo.core.deaths import death_ms, is_dead
 from dynamo.core.regions import changes
-from dynamo.core.regions.facts import Inner, RegionFacts
-from dynamo.core.regions.region_config import Region, Stage
+from dynamo.core.regions.facts import NodeInnerActors, RegionFacts
+from dynamo.core.regions.region_config import Region, ShareStage
 from dynamo.node.regions.local_region import LocalRegion
 from dynamo.node.regions.pauses import Pauses
 from dynamo.node.regions.proof import SharedQuestions, SharedRounds
@@ -155,7 +155,9 @@ def added_by_one():
         def with_share(region_config, share, theirs, **known):
             region_config = right(region_config, share, theirs, **known)
             share = region_config.entries[share.prefix.hex()]
-            return region_config.with_share(replace(share, stage=max(share.stage, Stage.FILLING)))
+            return region_config.with_share(
+                replace(share, stage=max(share.stage, ShareStage.FILLING))
+            )
 
         return with_share
 
@@ -188,7 +190,7 @@ def pause_unconfirmed():
         ):
             ctx.stores.objects.minter.renew()
             await ctx.region.publish(
-                Inner().with_actor(ctx.stores.objects.minter.actor, ()).to_fact(view.me)
+                NodeInnerActors().with_actor(ctx.stores.objects.minter.actor, ()).to_fact(view.me)
             )
 
     def sealed_by(facts, _seal):

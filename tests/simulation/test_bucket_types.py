@@ -40,7 +40,7 @@ async def activate(world: World, at: str, *, name: bytes = NAME) -> bool:
 async def create_unheard(world: World, at: str, *, name: bytes = NAME) -> None:
     """Create a type at a node that can tell nobody before it asks for confirmations."""
     node = world.node(at)
-    node.view.learn(node.properties.creation(name, {"n_val": 1}, node.view.me))
+    node.view.learn(node.properties.creation_fact(name, {"n_val": 1}, node.view.me))
 
 
 def uses(node: Node) -> int | None:
@@ -158,7 +158,7 @@ def test_a_cut_stands_in_the_way_as_well() -> None:
 def test_a_confirmation_is_not_forgotten_by_a_node_that_loses_power(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
-        fact = world.node("n1").properties.creation(NAME, {}, NodeId("n1"))
+        fact = world.node("n1").properties.creation_fact(NAME, {}, NodeId("n1"))
         for name in world.names[:3]:
             world.crash(name)
         asked, replies = ConfirmType(encode_fact(fact)), list[Reply]()
@@ -408,8 +408,8 @@ def test_a_type_is_not_said_to_be_activated_where_another_node_activated_it_as_s
         await until(lambda: knows(other) == 3, within_s=5)
         activating = asyncio.create_task(activate(world, "n1"))
         await asyncio.sleep(0.004)
-        other.view.learn(other.properties.creation(NAME, {"n_val": 1}, other.view.me))
-        node.view.learn(other.properties.activation(NAME, other.view.me))
+        other.view.learn(other.properties.creation_fact(NAME, {"n_val": 1}, other.view.me))
+        node.view.learn(other.properties.activation_fact(NAME, other.view.me))
         with pytest.raises(BadRequest, match="active already, with other properties"):
             await activating
         assert not await activate(world, "n1")

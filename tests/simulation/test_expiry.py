@@ -9,7 +9,7 @@ import pytest
 from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import encode_key
-from dynamo.core.metrics import named
+from dynamo.core.metrics import values_by_name
 from dynamo.core.values import Value
 from dynamo.storage.engine import Table
 from tests.planted import expiry_bugs
@@ -98,7 +98,7 @@ def test_one_wrong_clock_changes_no_ttl_even_right_after_its_start(skew_ms):
         assert [await shown(world, at) for at in world.names] == [[b"v"]] * 3
         await asyncio.sleep(0.2)
         assert [await shown(world, at) for at in world.names] == [[]] * 3
-        offset_s = named(world.node("n1").metrics)["clock_offset_seconds"]
+        offset_s = values_by_name(world.node("n1").metrics)["clock_offset_seconds"]
         assert offset_s == pytest.approx(skew_ms / 1000, abs=0.1)
 
     in_world(1, HASTY, scenario)

@@ -12,7 +12,7 @@ from dynamo.config import NodeConfig
 from dynamo.core.codec import decode_siblings
 from dynamo.core.deaths import is_dead
 from dynamo.core.ids import Key, NodeId, encode_key
-from dynamo.core.metrics import named
+from dynamo.core.metrics import values_by_name
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import BadRequest, QuorumError
 from dynamo.node.repair.hint_expiry import FULLNESS_MAX
@@ -84,7 +84,7 @@ def hints_for(world: World, target: str) -> int:
 
 def hints_at(world: World, name: str) -> float:
     """How many hints a node holds."""
-    return named(world.node(name).metrics)["hints_held"]
+    return values_by_name(world.node(name).metrics)["hints_held"]
 
 
 def lacking(world: World, keys: Sequence[Key] = KEYS) -> list[str]:
@@ -102,12 +102,12 @@ def lacking(world: World, keys: Sequence[Key] = KEYS) -> list[str]:
 
 def hints_bytes(world: World) -> list[float]:
     """How many bytes of hints each running node holds."""
-    return [named(node.metrics)["hints_bytes"] for node in world.running()]
+    return [values_by_name(node.metrics)["hints_bytes"] for node in world.running()]
 
 
 def total(world: World, name: str) -> float:
     """A figure of all running nodes together."""
-    return sum(named(node.metrics)[name] for node in world.running())
+    return sum(values_by_name(node.metrics)[name] for node in world.running())
 
 
 async def all_arrived(world: World, keys: Sequence[Key] = KEYS) -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from dynamo.api.databases import DATABASES
 from dynamo.core.chunks import forest
-from dynamo.core.metrics import named
+from dynamo.core.metrics import values_by_name
 from dynamo.node.chunks import copier
 from dynamo.node.requests.collections import forests
 from tests.simulation.support.chunks import wrong_chunks
@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 
 def slices(world):
-    return sum(named(node.metrics)["collection_slices_total"] for node in world.running())
+    return sum(values_by_name(node.metrics)["collection_slices_total"] for node in world.running())
 
 
 def adding(numbers):

@@ -9,7 +9,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from dynamo.api.api import Api
 from dynamo.core.ids import Bucket, Key
-from dynamo.core.metrics import Histogram, named
+from dynamo.core.metrics import Histogram, values_by_name
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
@@ -106,7 +106,7 @@ def test_every_figure_can_be_read_and_shares_its_names_with_no_other() -> None:
         node = world.node("n1")
         names = [metric.name for metric in node.metrics]
         assert len(set(names)) == len(names)
-        shown = named(node.metrics)
+        shown = values_by_name(node.metrics)
         histograms = sum(isinstance(metric, Histogram) for metric in node.metrics)
         assert len(shown) == len(names) + 4 * histograms
         assert shown.items() <= node.statistics.read().items()
@@ -209,10 +209,10 @@ def test_a_write_shows_in_the_commits_of_all_its_replicas() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         nodes = list(world.running())
-        before = [named(node.metrics) for node in nodes]
+        before = [values_by_name(node.metrics) for node in nodes]
         await _write(nodes[0])
         for node, then in zip(nodes, before, strict=True):
-            now = named(node.metrics)
+            now = values_by_name(node.metrics)
             assert now["commits_total"] > then["commits_total"]
             assert now["commit_writes_total"] > then["commit_writes_total"]
             assert now["commit_bytes_total"] >= then["commit_bytes_total"] + len(b"value")
@@ -228,7 +228,7 @@ def test_a_read_shows_in_the_figures_of_the_node_that_was_asked() -> None:
         await _write(node)
         quorum = ReadQuorum(n=3, r=2, pr=0, node_confirms=0, sloppy=True)
         await node.coordinator.get(KEY, quorum, timeout_s=5)
-        now = named(node.metrics)
+        now = values_by_name(node.metrics)
         assert now["node_gets_total"] == 1
         assert node.statistics.read()["node_gets"] == 1
         assert now["node_get_fsm_time_100"] > 0

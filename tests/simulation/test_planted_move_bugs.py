@@ -13,7 +13,7 @@ import pytest
 from dynamo.core.cluster.placement import first_placement
 from dynamo.core.moves import transitions
 from dynamo.core.moves.changes import Changes
-from dynamo.core.moves.due import due
+from dynamo.core.moves.due import due_placement
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError
 from dynamo.node import elasticity
@@ -79,7 +79,9 @@ async def move(world, *, also_to=()):
     now = world.node("n4").ring.placement
     await tell(world, transitions.begin_moves(now, now.members, [NEW] * 2), [*NEW, *also_to])
     survey = await world.call("n4", lambda node: node.elasticity.surveys.take())
-    if after := due(survey, world.node("n4").view.n_vals, may_admit=False, may_switch_some=False):
+    if after := due_placement(
+        survey, world.node("n4").view.n_vals, may_admit=False, may_switch_some=False
+    ):
         await tell(world, after, NEW)
 
 

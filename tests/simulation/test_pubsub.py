@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from dynamo.core.metrics import named
+from dynamo.core.metrics import values_by_name
 from dynamo.errors import DeadlineExceeded
 from dynamo.node.calls import call
 from dynamo.node.pubsub import feed
@@ -46,7 +46,9 @@ def texts(socket):
 
 
 def counted(world, node, name):
-    return named(one for one in world.node(node).metrics if one.name == name)[f"{name}_total"]
+    return values_by_name(one for one in world.node(node).metrics if one.name == name)[
+        f"{name}_total"
+    ]
 
 
 def test_a_message_goes_once_to_each_node_with_a_subscriber_and_to_no_other():

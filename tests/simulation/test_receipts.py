@@ -9,7 +9,7 @@ import pytest
 from dynamo.core.codec import clock_of, encode_siblings
 from dynamo.core.ids import ACTOR_BYTES, Actor, Key, NodeId, encode_key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
-from dynamo.core.receipts import Account, Outcome, Receipt, decode_receipt, version_tag
+from dynamo.core.receipts import Outcome, QuorumTrace, Receipt, decode_receipt, version_tag
 from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
 from dynamo.errors import DeadlineExceeded, DynamoError, OutcomeUnknown, QuorumError
@@ -62,7 +62,7 @@ async def traced(
 
 async def write(
     world: World, at: str, key: Key, quorum: WriteQuorum = WRITE, *, timeout_s: float = 10.0
-) -> tuple[Account, DynamoError | None]:
+) -> tuple[QuorumTrace, DynamoError | None]:
     def request(node: Node, trace: Trace) -> Awaitable[object]:
         return node.coordinator.put(
             key,
@@ -81,7 +81,7 @@ async def write(
 
 async def read(
     world: World, at: str, key: Key, quorum: ReadQuorum = READ
-) -> tuple[Account, DynamoError | None]:
+) -> tuple[QuorumTrace, DynamoError | None]:
     receipt, failure = await traced(
         world,
         at,
@@ -123,7 +123,7 @@ def forwarding_to_a_liar(world: World, garbled: Callable[[Reply], Reply]) -> tup
     return node.view.me, key
 
 
-def agrees(account: Account, world: World, key: Key) -> None:
+def agrees(account: QuorumTrace, world: World, key: Key) -> None:
     """Whoever is said to have stored the write holds it, in that version, and nobody else."""
     said = {
         (answer.node, answer.stands_in_for): account.version
@@ -139,7 +139,7 @@ def agrees(account: Account, world: World, key: Key) -> None:
     assert found == said
 
 
-def outcomes(account: Account) -> dict[NodeId, Outcome]:
+def outcomes(account: QuorumTrace) -> dict[NodeId, Outcome]:
     return {answer.node: answer.outcome for answer in account.replicas}
 
 
@@ -322,7 +322,7 @@ def test_of_a_write_whose_coordinator_is_lost_that_is_all_there_is_to_tell() -> 
         world.crash(first[0])
         wrote, failure = await write(world, others[0], key)
         assert isinstance(failure, OutcomeUnknown)
-        assert wrote == Account(coordinator=first[0], forwarded_by=others[0])
+        assert wrote == QuorumTrace(coordinator=first[0], forwarded_by=others[0])
         assert decode_receipt(failure.receipt).write == wrote
 
     in_world(1, FIVE, scenario)

@@ -11,7 +11,7 @@ from dynamo.core.codec import encode_siblings, encode_value
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Delete, Increment, SetText, Take, Touch, Update
 from dynamo.core.ids import encode_key
-from dynamo.core.metrics import named
+from dynamo.core.metrics import values_by_name
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.siblings import EMPTY
 from dynamo.core.touches import touch_until
@@ -101,7 +101,7 @@ def history(seed, *, declines):
                 merge(encode_key(KEYS[0]), encode_siblings(missed), lambda _: None)
             await asyncio.sleep(0.1)
         for node in world.running():
-            metrics.update(named(node.coordinator.batcher.metrics()))
+            metrics.update(values_by_name(node.coordinator.batcher.metrics()))
 
     settings = replace(Options().settings, anti_entropy=False, siblings_max=4)
     # A claim dates from its read, whose length differs too.

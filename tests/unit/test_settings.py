@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.config import ClusterConfig, NodeConfig, Seed
-from dynamo.core.buckets.property_rules import coerced, known_names
+from dynamo.core.buckets.property_rules import coerce_properties, known_names
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import ConfigError
 from dynamo.settings import Settings, load, load_shared, parse_address, write, write_shared
@@ -402,7 +402,7 @@ def test_a_wrong_bucket_property_is_refused_with_what_is_right(file, text, facts
 
 
 def test_every_property_that_can_be_refused_has_words_for_what_is_right(file: Write) -> None:
-    for name in coerced({name: {} for name in known_names()})[1]:
+    for name in coerce_properties({name: {} for name in known_names()})[1]:
         assert f"{name} is {{}}, but must be" in refusal(
             file(MINIMAL + f"[cluster.bucket_defaults]\n{name} = {{}}")
         )

@@ -13,7 +13,7 @@ from typing import Any, Final, Generic, Literal, TypeVar
 from msgspec import Struct
 from msgspec.json import Decoder
 
-from dynamo.client.answers import Answer, expect, require_route, server_error
+from dynamo.client.answers import Answer, expect_status, require_route, server_error
 from dynamo.client.bucket_requests import BucketRequests
 from dynamo.client.errors import BadAnswer, BulkError, RateLimited, Refused, Unreachable
 from dynamo.client.options import KeyOptions, parameters_of
@@ -185,7 +185,7 @@ class BulkCall(Generic[_Given, _Done]):
         answer = require_route(
             await self._client_parts.exchange(request, timeout_s), "bulk requests"
         )
-        expect(answer, 200, read=self._is_read)
+        expect_status(answer, 200, read=self._is_read)
         try:
             results = from_json(answer.body, _RESULTS).results
         except ValueError as error:

@@ -17,7 +17,7 @@ from dynamo.client.answers import (
     Answer,
     Json,
     JsonObject,
-    expect,
+    expect_status,
     is_not_found,
     only_stand_ins,
     reached_primary,
@@ -123,7 +123,7 @@ class DataTypeKey(Generic[_V]):
                     "the update may have been applied; a repeated increment counts twice"
                 )
             raise
-        expect(answer, 200 if returns else 204, read=False)
+        expect_status(answer, 200 if returns else 204, read=False)
         return answer
 
     async def _apply(
@@ -161,7 +161,7 @@ class DataTypeKey(Generic[_V]):
     def _parse_fetched(self, answer: Answer, *, read: bool) -> Fetched[_V]:
         exists = not is_not_found(answer)
         if exists:
-            expect(answer, 200, read=read)
+            expect_status(answer, 200, read=read)
         try:
             if self._is_plain:
                 said: Any = {"type": "counter", "value": int(answer.body) if exists else 0}

@@ -11,7 +11,7 @@ from functools import partial
 import aiohttp
 from yarl import URL
 
-from dynamo.client.answers import Answer, expect, json_object, server_error
+from dynamo.client.answers import Answer, expect_status, json_object, server_error
 from dynamo.client.errors import BadAnswer, Lost, NoAnswer, Unreachable
 from dynamo.client.headers import EPOCH, RECEIPT
 from dynamo.client.network.endpoints import Endpoints
@@ -131,7 +131,7 @@ class Transport:
                 async with asyncio.timeout(attempt.answer_s):
                     response = await self._open(request, attempt)
                     if response.status != 200:
-                        expect(await _read(response, read=True), 200, read=True)
+                        expect_status(await _read(response, read=True), 200, read=True)
                     return response
 
         response = await self._failover.first(request, deadline_s, opened)

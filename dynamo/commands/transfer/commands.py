@@ -32,7 +32,7 @@ from dynamo.commands.transfer.summary import TransferSummary
 from dynamo.commands.transfer.tables import header_row, row_of
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.ids import Bucket
-from dynamo.core.reports.wording import many
+from dynamo.core.reports.wording import pluralize
 from dynamo.process.installation import command_for_extra
 from dynamo.terminal.options import STANDARD_OUTPUT, OutputPath, asks_nodes, credentials
 
@@ -188,7 +188,7 @@ def import_(
         requests = Requests(urls, Bucket(name_bytes(bucket_type), name_bytes(name)))
         destination = Destination(bucket, requests, as_objects=objects)
         if name_bytes(bucket_type) == REDIS_TYPE and not (destination.is_redis or objects):
-            ProgressLine.say(
+            ProgressLine.print_message(
                 "warning: Redis clients cannot read this bucket, only databases 0 to 15"
             )
         storable, read = destination.storable, partial(read, is_redis=destination.is_redis)
@@ -199,7 +199,12 @@ def import_(
             total = _checked(storable(read(file, lambda _: None)), file, size_bytes)
             file.seek(start)
         summary = TransferSummary(destination.ttl_s if ttl_s is None else 0)
-        _import(importer(bucket, requests), storable(read(file, ProgressLine.say)), summary, total)
+        _import(
+            importer(bucket, requests),
+            storable(read(file, ProgressLine.print_message)),
+            summary,
+            total,
+        )
 
 
 def _import(
@@ -211,16 +216,16 @@ def _import(
         before = summary.total
         goes_on = summary.add(page)
         if total is not None:
-            progress.at(summary.total, summary.total)
+            progress.update(summary.total, summary.total)
         elif before // _PIPE_STEP < summary.total // _PIPE_STEP:  # a pipe's length is unknown
-            ProgressLine.say(f"importing: {many(summary.total, 'key')}")
+            ProgressLine.print_message(f"importing: {pluralize(summary.total, 'key')}")
         return goes_on
 
     try:
         importer.run(entries, tell)
     finally:
         for line in summary.lines():
-            ProgressLine.say(line, err=False)
+            ProgressLine.print_message(line, err=False)
     if summary.failed:
         raise click.ClickException(summary.failure())
 
@@ -230,7 +235,7 @@ def _checked(entries: Iterable[ImportEntry], file: io.BufferedReader, size_bytes
     try:
         for count, _ in enumerate(entries, start=1):
             if not count % 1000:
-                progress.at(file.tell(), count)
+                progress.update(file.tell(), count)
     except BadLine as error:
         error.add_note("Nothing was imported.")
         raise
@@ -301,11 +306,11 @@ def export(
             file.writelines(map(render, its))
             keys += bool(found.siblings)
             conflicts += len(found.siblings) > 1
-            progress.at(keys, keys)
-    ProgressLine.say(f"exported {many(keys, 'key')}", err=path == STANDARD_OUTPUT)
+            progress.update(keys, keys)
+    ProgressLine.print_message(f"exported {pluralize(keys, 'key')}", err=path == STANDARD_OUTPUT)
     if conflicts:
-        ProgressLine.say(
-            f"{many(conflicts, 'key has', 'keys have')} siblings, each in a record of its own"
+        ProgressLine.print_message(
+            f"{pluralize(conflicts, 'key has', 'keys have')} siblings, each in a record of its own"
         )
 
 

@@ -19,7 +19,7 @@ from dynamo.commands.transfer.requests import Requests
 from dynamo.commands.transfer.retries import patiently
 from dynamo.core.bulk import KEYS_MAX
 from dynamo.core.lifetimes import lifetime_of
-from dynamo.core.reports.wording import many
+from dynamo.core.reports.wording import pluralize
 from dynamo.errors import DynamoError
 
 LISTING_S: Final = 3600.0
@@ -35,7 +35,7 @@ def list_into(spool: IO[bytes], bucket: SyncBucketClient, prefix: str | None = N
         spool.write(f"{name_bytes(key).hex()}\n".encode())
         count += 1
         if not count % 100_000:
-            ProgressLine.say(f"listing: {many(count, 'key')}")
+            ProgressLine.print_message(f"listing: {pluralize(count, 'key')}")
     spool.seek(0)
     return count
 

@@ -10,12 +10,12 @@ from typing import Final, Literal, TypeVar
 
 import msgspec
 
-from dynamo.client.answers import expect, is_not_found
+from dynamo.client.answers import expect_status, is_not_found
 from dynamo.client.errors import BadAnswer, Denied
 from dynamo.client.paths import key_path
 from dynamo.client.requests import ClientRequest
 from dynamo.client.values import Found
-from dynamo.commands.dump_requests import DumpClient, retried
+from dynamo.commands.dump_requests import DumpClient, with_retries
 from dynamo.commands.transfer.redis_values import as_value
 from dynamo.commands.transfer.requests import Requests
 from dynamo.commands.transfer.spooled import SpooledCollection, spooled
@@ -107,9 +107,9 @@ class LargeKeyTransfer:
                 for at, chunks in enumerate(_pieces(collection.chunks(roots))):
                     piece = TriePiece(encoded, roots, chunks, is_first=not at)
                     page = PageGiven(_NO_CLUSTER, [], [], pieces=[piece])
-                    await retried(partial(give, client, page), self._retry_s)
+                    await with_retries(partial(give, client, page), self._retry_s)
                 page = PageGiven(_NO_CLUSTER, [encoded], [encode_siblings(state)], undelete=True)
-                await retried(partial(give, client, page), self._retry_s)
+                await with_retries(partial(give, client, page), self._retry_s)
 
         try:
             asyncio.run(run())
@@ -136,7 +136,7 @@ class LargeKeyTransfer:
             request = ClientRequest(method="GET", path=path, options=options)
             if is_not_found(answer := await client.ask(request, "large collections")):
                 raise NotPresent("the key is gone")
-            expect(answer, 200, read=True)
+            expect_status(answer, 200, read=True)
             try:
                 return parse(answer.body)
             except msgspec.DecodeError as error:
@@ -147,7 +147,9 @@ class LargeKeyTransfer:
             runner.run((opened := AsyncExitStack()).enter_async_context(client))
             try:
                 while continuation is not None:
-                    yield (page := runner.run(retried(partial(ask, continuation), self._retry_s)))
+                    yield (
+                        page := runner.run(with_retries(partial(ask, continuation), self._retry_s))
+                    )
                     continuation = page.continuation
             finally:
                 runner.run(opened.aclose())

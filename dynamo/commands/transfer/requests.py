@@ -10,7 +10,7 @@ from typing import Final, TypeVar
 import msgspec
 from msgspec import Raw
 
-from dynamo.client.answers import expect, is_not_found
+from dynamo.client.answers import expect_status, is_not_found
 from dynamo.client.bulk.pages import error_of
 from dynamo.client.errors import BadAnswer, Lost, Unreachable, Unsupported
 from dynamo.client.paths import Quorum, bucket_path, key_path
@@ -57,7 +57,7 @@ class Requests:
         async def ask() -> Limits:
             async with self.client() as client:
                 answer = await client.ask(ClientRequest(method="GET", path=self._limits_path), "")
-            expect(answer, 200, read=True)
+            expect_status(answer, 200, read=True)
             return msgspec.json.decode(answer.body, type=Limits)
 
         try:
@@ -76,7 +76,7 @@ class Requests:
             answer = await client.ask(request, _FEATURE)
             if is_not_found(answer):
                 return None
-            expect(answer, 200, read=True)
+            expect_status(answer, 200, read=True)
             try:
                 return decode(answer.body, RedisKey)
             except BadRequest as error:
@@ -115,7 +115,7 @@ class Requests:
             method="POST", path=path, options=options, body=encode(RedisPage(page))
         )
         answer = await client.ask(request, _FEATURE)
-        expect(answer, 200, read=False)
+        expect_status(answer, 200, read=False)
         try:
             results = msgspec.json.decode(answer.body, type=Results).results
             return [

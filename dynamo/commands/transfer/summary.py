@@ -6,7 +6,7 @@ from typing import Final
 
 from dynamo.commands.printing import one_line
 from dynamo.commands.transfer.importer import Done, ImportOutcome
-from dynamo.core.reports.wording import many
+from dynamo.core.reports.wording import pluralize
 from dynamo.errors import DynamoError
 
 _NAMED_MAX: Final = 5
@@ -59,34 +59,36 @@ class TransferSummary:
     def lines(self) -> Iterator[str]:
         """The number of keys that were written, and a line for each other thing that happened."""
         counts = self._counts
-        yield f"imported {many(sum(counts[outcome] for outcome in _WRITTEN), 'key')}"
+        yield f"imported {pluralize(sum(counts[outcome] for outcome in _WRITTEN), 'key')}"
         if replaced := counts[ImportOutcome.REPLACED] + counts[ImportOutcome.RESOLVED]:
-            yield f"{many(replaced, 'key')} had a value, which is replaced"
+            yield f"{pluralize(replaced, 'key')} had a value, which is replaced"
         if resolved := counts[ImportOutcome.RESOLVED]:
             where = self._where(ImportOutcome.RESOLVED)
-            yield f"{many(resolved, 'key')} of these had siblings: {where}"
+            yield f"{pluralize(resolved, 'key')} of these had siblings: {where}"
         if self._with_siblings:
-            yield f"{many(self._with_siblings, 'key has', 'keys have')} siblings, as in the file"
+            yield f"{pluralize(self._with_siblings, 'key has', 'keys have')} siblings, as in the file"
         if self._given_ttl:
             yield (
-                f"{many(self._given_ttl, 'key')} had no expiry, and got the bucket's ttl_s of"
+                f"{pluralize(self._given_ttl, 'key')} had no expiry, and got the bucket's ttl_s of"
                 f" {self._bucket_ttl_s:g}; with --ttl 0 such keys never expire"
             )
         if counts[ImportOutcome.EQUAL]:
-            yield f"skipped {many(counts[ImportOutcome.EQUAL], 'key')} with the same value"
+            yield f"skipped {pluralize(counts[ImportOutcome.EQUAL], 'key')} with the same value"
         if counts[ImportOutcome.KEPT]:
             yield (
-                f"skipped {many(counts[ImportOutcome.KEPT], 'key')} with another value,"
+                f"skipped {pluralize(counts[ImportOutcome.KEPT], 'key')} with another value,"
                 " which --replace"
                 f" would overwrite: {self._where(ImportOutcome.KEPT)}"
             )
         if counts[ImportOutcome.EXPIRED]:
             where = self._where(ImportOutcome.EXPIRED)
-            yield f"skipped {many(counts[ImportOutcome.EXPIRED], 'expired key')}: {where}"
+            yield f"skipped {pluralize(counts[ImportOutcome.EXPIRED], 'expired key')}: {where}"
 
     def failure(self) -> str:
         """Why the import stopped."""
-        stopped = f"{many(self.failed, 'key')} failed. Remove the cause, and run the import again."
+        stopped = (
+            f"{pluralize(self.failed, 'key')} failed. Remove the cause, and run the import again."
+        )
         return "\n".join([stopped, *self._errors])
 
     def _where(self, outcome: ImportOutcome) -> str:

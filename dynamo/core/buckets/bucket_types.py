@@ -9,7 +9,7 @@ changes nothing.
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
-from dynamo.core.buckets.property_rules import coerced, complete_type, contradictions
+from dynamo.core.buckets.property_rules import coerce_properties, complete_type, contradictions
 from dynamo.core.cluster.fact_json import from_body, to_body
 from dynamo.core.cluster.facts import TYPE, Fact, Revision, decode_revision
 from dynamo.core.ids import BUCKET_TYPE_BYTES_MAX, DEFAULT_BUCKET_TYPE, NodeId, is_node_id
@@ -92,7 +92,7 @@ def decode_type(fact: Fact) -> BucketType:
         case {"props": dict(given), "active": bool(active), "claimant": str(claimant)} if (
             is_node_id(claimant) and fact.version[0] == active
         ):
-            good, reasons = coerced(given)
+            good, reasons = coerce_properties(given)
             reasons |= contradictions(complete_type(good), typed=True)
             if reasons:
                 raise CodecError(f"a bucket type with invalid properties: {reasons}")

@@ -21,7 +21,7 @@ from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_rules import (
     actual_changes,
     change_errors,
-    coerced,
+    coerce_properties,
     creation_errors,
 )
 from dynamo.core.buckets.property_settings import (
@@ -191,7 +191,7 @@ class PropertyRegistry:
         )
         return {name: active[name] for name in sorted(active, key=_default_first)}
 
-    def creation(self, name: bytes, given: Mapping[str, object], by: NodeId) -> Fact:
+    def creation_fact(self, name: bytes, given: Mapping[str, object], by: NodeId) -> Fact:
         """The fact that creates an inactive type. Does not apply it.
 
         Raises:
@@ -211,11 +211,11 @@ class PropertyRegistry:
         reasons = creation_errors(given) | misplaced_errors(Bucket(name, b""), given)
         if reasons:
             raise BadRequest(f"{shown} cannot be created: {_format_errors(reasons)}")
-        good, _ = coerced(given)
+        good, _ = coerce_properties(given)
         made = BucketType(name=name, given=good, active=False, claimant=by)
         return self._type_fact(made, by)
 
-    def activation(self, name: bytes, by: NodeId) -> Fact:
+    def activation_fact(self, name: bytes, by: NodeId) -> Fact:
         """The fact that activates a created type. Does not apply it."""
         return self._type_fact(self._created_types[name].bucket_type.activated(), by)
 
@@ -264,7 +264,9 @@ class PropertyRegistry:
             raise BadRequest(_format_errors(reasons))
         if bucket.bucket:
             self._check_count(bucket)
-        good, _ = coerced({name: value for name, value in changes.items() if name != "name"})
+        good, _ = coerce_properties(
+            {name: value for name, value in changes.items() if name != "name"}
+        )
         current = self.of(bucket)
         assert current is not None, "refused() has checked it"
         new = actual_changes(good, current.everything)
@@ -331,7 +333,7 @@ class PropertyRegistry:
             return _CreatedType(fact, decode_type(fact))
         bucket = bucket_of(fact.name)
         changes = decode_changes(fact)
-        good, reasons = coerced(changes.properties())
+        good, reasons = coerce_properties(changes.properties())
         if reasons:
             raise CodecError(f"invalid bucket properties: {reasons}")
         return _PropertyChange(fact, bucket, good, len(fact.name) + changes.size_bytes)

@@ -80,7 +80,7 @@ def own_errors(given: Mapping[str, object]) -> dict[str, str]:
     return errors
 
 
-def coerced(properties: Mapping[str, object]) -> tuple[dict[str, object], dict[str, str]]:
+def coerce_properties(properties: Mapping[str, object]) -> tuple[dict[str, object], dict[str, str]]:
     """Check each property by itself and convert its value to the stored form.
 
     Returns:
@@ -130,7 +130,7 @@ def complete_type(given: Mapping[str, object]) -> dict[str, object]:
 
 def creation_errors(given: Mapping[str, object]) -> dict[str, str]:
     """Errors by name if a bucket type cannot be created with these properties; else empty."""
-    good, reasons = coerced(given)
+    good, reasons = coerce_properties(given)
     reasons |= contradictions(complete_type(good), typed=True) | own_errors(good)
     if "active" in given:
         reasons["active"] = "Cannot modify active property"
@@ -160,7 +160,7 @@ def change_errors(
     current: Mapping[str, object], changes: Mapping[str, object], *, typed: bool
 ) -> dict[str, str]:
     """Errors by name if a bucket or type with properties `current` cannot take these changes."""
-    good, reasons = coerced(changes)
+    good, reasons = coerce_properties(changes)
     new = actual_changes(good, current)
     # Existing contradictions, caused by changes on other nodes or to the type, do not make this
     # change invalid.

@@ -3,7 +3,12 @@
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from dynamo.core.buckets.property_rules import DEFAULTS, coerced, complete_type, contradictions
+from dynamo.core.buckets.property_rules import (
+    DEFAULTS,
+    coerce_properties,
+    complete_type,
+    contradictions,
+)
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId
 from dynamo.errors import ConfigError
 
@@ -70,14 +75,14 @@ def redis_properties(default: InitialProperties, claimant: NodeId | None) -> Ini
 
 
 def _defaults(given: Mapping[str, object]) -> dict[str, object]:
-    good, reasons = coerced(given)
+    good, reasons = coerce_properties(given)
     made = {**DEFAULTS, **good}
     _check("bucket_defaults", {**made, **given}, reasons or contradictions(made, typed=False))
     return made
 
 
 def _type_properties(name: str, given: Mapping[str, object]) -> dict[str, object]:
-    good, reasons = coerced(given)
+    good, reasons = coerce_properties(given)
     made = complete_type(good)
     where = f"bucket_types.{name}"
     _check(where, {**made, **given}, reasons or contradictions(made, typed=True))

@@ -13,24 +13,24 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 
-class Offset(NamedTuple):
+class ClockOffset(NamedTuple):
     """The least and the most by which a time is ahead of this node's monotonic clock."""
 
     low_ms: float
     high_ms: float
 
-    def gap_ms(self, other: "Offset") -> float:
+    def gap_ms(self, other: "ClockOffset") -> float:
         """The least by which two times differ."""
         return max(self.low_ms - other.high_ms, other.low_ms - self.high_ms, 0)
 
-    def narrowed(self, earlier: "Offset", drift_ms: float) -> "Offset":
+    def narrowed(self, earlier: "ClockOffset", drift_ms: float) -> "ClockOffset":
         """Intersect with an earlier offset if they overlap. A slow reply gives wide bounds."""
         low_ms = max(self.low_ms, earlier.low_ms - drift_ms)
         high_ms = min(self.high_ms, earlier.high_ms + drift_ms)
-        return Offset(low_ms, high_ms) if low_ms <= high_ms else self
+        return ClockOffset(low_ms, high_ms) if low_ms <= high_ms else self
 
 
-class Agreement(NamedTuple):
+class ClockAgreement(NamedTuple):
     """What the votes say. The defaults are for a node that knows no other clock.
 
     Attributes:
@@ -39,18 +39,18 @@ class Agreement(NamedTuple):
         passed_ms: an offset that a majority of all machines has reached, even if some did not vote.
     """
 
-    offset: Offset = Offset(-math.inf, math.inf)
+    offset: ClockOffset = ClockOffset(-math.inf, math.inf)
     tie_ms: float = 0
     passed_ms: float = -math.inf
 
 
-def agreement(votes: Collection[Offset], machines: int) -> Agreement:
+def agreement(votes: Collection[ClockOffset], machines: int) -> ClockAgreement:
     """What the votes agree on. `machines` is the total, including those that did not vote."""
     if not votes:
-        return Agreement()
+        return ClockAgreement()
     lows = sorted((one.low_ms for one in votes), reverse=True)
     highs = sorted(one.high_ms for one in votes)
     middle, majority = len(votes) // 2, machines // 2 + 1
     tie_ms = 0 if len(votes) % 2 else max(lows[middle - 1] - highs[middle - 1], 0)
     passed_ms = lows[majority - 1] if len(votes) >= majority else -math.inf
-    return Agreement(Offset(lows[middle], highs[middle]), tie_ms, passed_ms)
+    return ClockAgreement(ClockOffset(lows[middle], highs[middle]), tie_ms, passed_ms)

@@ -287,7 +287,7 @@ class FactExchange:
         fingerprint = self._registry.fingerprint
         return (name for name, theirs in self._wanted_facts.items() if fingerprint(name) != theirs)
 
-    def got(self, names: Iterable[bytes]) -> None:
+    def record_received(self, names: Iterable[bytes]) -> None:
         """The other side sent the facts of these names.
 
         Raises:

@@ -68,7 +68,7 @@ def decode_level(fact: Fact) -> int:
     return fact.version[0]
 
 
-def listed(reasons: Mapping[_Name, str]) -> str:
+def describe_nodes(reasons: Mapping[_Name, str]) -> str:
     """Nodes with what is wrong with each, such as "n2 is down, n3 runs version 0.1.0"."""
     named = [f"{node} {reason}" for node, reason in reasons.items()]
     more = f", and {len(named) - _NAMED_MAX} more" if len(named) > _NAMED_MAX else ""
@@ -78,6 +78,6 @@ def listed(reasons: Mapping[_Name, str]) -> str:
 def obstacles_in_words(obstacles: Mapping[_Name, str]) -> str:
     """Why the level cannot be raised, and the remedy."""
     return (
-        f"{listed(obstacles)}. Start every node with version {VERSION}, or remove those that are"
+        f"{describe_nodes(obstacles)}. Start every node with version {VERSION}, or remove those that are"
         " gone for good"
     )

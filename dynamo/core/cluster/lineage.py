@@ -106,7 +106,7 @@ class Lineage:
             before = replace(self, directory=drawn[ID_BYTES:], starts=(), ticks={})
         return replace(before, starts=(*before.starts, number), ticks={**before.ticks, number: 0})
 
-    def ticked(self) -> "Lineage":
+    def after_tick(self) -> "Lineage":
         """The lineage with the next mark of the last start."""
         return replace(self, ticks={**self.ticks, self.starts[-1]: self.mark.ticks + 1})
 

@@ -68,7 +68,7 @@ def counts_during_resize(counts: Counts, n_vals: NVals) -> Counts:
     }
 
 
-class Overrides:
+class ReplicaCountOverrides:
     """Overrides the N of a request while the placement follows a change of `n_val`.
 
     Attributes:

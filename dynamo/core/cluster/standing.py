@@ -134,7 +134,7 @@ def has_caught_up(mine: MembershipStatement, theirs: MembershipStatement) -> boo
     return mine.epoch >= theirs.epoch and (is_full or not _removals_only_in_first(theirs, mine))
 
 
-def names(nodes: Iterable[NodeId]) -> bytes:
+def encode_names(nodes: Iterable[NodeId]) -> bytes:
     """Encode the first `NAMES_MAX` nodes as a set for a `MembershipStatement`."""
     hashes = (zlib.crc32(node.encode()) for node in islice(nodes, NAMES_MAX))
     return b"".join(number.to_bytes(_HASH_BYTES, "big") for number in hashes)

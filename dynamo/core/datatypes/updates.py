@@ -57,7 +57,7 @@ from dynamo.core.datatypes.versions import (
 from dynamo.core.expiry import NEVER_MS
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.siblings import Context, Siblings, join_contexts
-from dynamo.core.stamps import inherited
+from dynamo.core.stamps import inherited_stamps
 from dynamo.core.steps import Steps
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, NotReady
@@ -266,7 +266,7 @@ class _Found:
         if moment.stamping is not None:
             stamp = moment.stamping.stamp
         else:
-            stamp = inherited(one.stamp for one in self._versions)
+            stamp = inherited_stamps(one.stamp for one in self._versions)
         whole = least = Version(seen, shown, level, stamp=stamp)
         if draft.expired and level >= 3 and (kept := _unsettled(draft.expired, moment.settled_ms)):
             surplus = max(len(kept) + len(shown) - INCARNATIONS_MAX, 0)

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from dynamo.core.buckets.bucket_changes import JOINED_BYTES_MAX
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_registry import PropertyRegistry
-from dynamo.core.buckets.property_rules import QUORUMS, QUORUMS_FROM_0, coerced
+from dynamo.core.buckets.property_rules import QUORUMS, QUORUMS_FROM_0, coerce_properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.cluster.fact_json import from_body, to_text
 from dynamo.core.dumps.contents import BucketEntry, DumpHeader, Selection
@@ -38,7 +38,7 @@ class RestorePlan(NamedTuple):
     conflicts: list[str]
 
 
-def selected(registry: PropertyRegistry, selection: Selection) -> dict[Bucket, Properties]:
+def selected_buckets(registry: PropertyRegistry, selection: Selection) -> dict[Bucket, Properties]:
     """The active types, and the buckets with properties of their own, that a selection has."""
     found = registry.in_use()
     if (redis := registry.of((REDIS_TYPE, b""))) is not None:  # even without a Redis port
@@ -48,7 +48,7 @@ def selected(registry: PropertyRegistry, selection: Selection) -> dict[Bucket, P
 
 def entries_of(registry: PropertyRegistry, selection: Selection) -> list[BucketEntry]:
     """The entries for the header of a dump."""
-    found, entries = selected(registry, selection), []
+    found, entries = selected_buckets(registry, selection), []
     for name, properties in found.items():
         base = found[Bucket(name.bucket_type, b"")].everything if name.bucket else {}
         own = {
@@ -76,7 +76,7 @@ def plan(
         BadRequest: an entry is malformed.
     """
     dumped = {entry.name: _given_properties(entry) for entry in header.buckets}
-    here = selected(registry, header.selection)
+    here = selected_buckets(registry, header.selection)
     made = RestorePlan({}, [], [])
     for name in sorted({*dumped, *here}):
         its_type = Bucket(name.bucket_type, b"")
@@ -100,7 +100,7 @@ def plan(
 
 def _given_properties(entry: BucketEntry) -> Given:
     try:
-        good, reasons = coerced(from_body(entry.properties, 2 * JOINED_BYTES_MAX))
+        good, reasons = coerce_properties(from_body(entry.properties, 2 * JOINED_BYTES_MAX))
         if reasons:
             raise CodecError(str(reasons))
     except CodecError as error:

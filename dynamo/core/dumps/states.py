@@ -51,7 +51,7 @@ _COUNTER_MAX: Final = 2**62
 """Far below what a stored state may have, so that later writes find free dots."""
 
 
-class Dumped(NamedTuple):
+class DumpedState(NamedTuple):
     """A state of a dump that has passed the checks.
 
     Attributes:
@@ -83,12 +83,14 @@ class Dumped(NamedTuple):
         return outcome, b"" if state is None else encode_siblings(state)
 
 
-def checked_states(keys: Sequence[bytes], states: Sequence[bytes], level: int) -> list[Dumped]:
+def checked_states(keys: Sequence[bytes], states: Sequence[bytes], level: int) -> list[DumpedState]:
     """The results of `each_checked` as a list."""
     return list(each_checked(keys, states, level))
 
 
-def each_checked(keys: Sequence[bytes], states: Sequence[bytes], level: int) -> Iterator[Dumped]:
+def each_checked(
+    keys: Sequence[bytes], states: Sequence[bytes], level: int
+) -> Iterator[DumpedState]:
     """Check the states of a page, which anybody may have made, for a cluster of this level.
 
     Raises:
@@ -104,7 +106,7 @@ def each_checked(keys: Sequence[bytes], states: Sequence[bytes], level: int) -> 
             entries = check_entries(encoded, entries)
             if not (until_ms := _plain_until_ms(encoded, level)):
                 _check_state(encoded, level)
-            yield Dumped(encoded, until_ms)
+            yield DumpedState(encoded, until_ms)
         except CodecError as error:
             raise BadRequest(f"the key {key!r:.100} cannot be restored: {error}") from error
 

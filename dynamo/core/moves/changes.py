@@ -51,7 +51,7 @@ class Commit(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     plan: str
 
 
-def planned(changes: Changes, survey: Survey) -> Placement:
+def planned_placement(changes: Changes, survey: Survey) -> Placement:
     """The next placement, in which these changes begin.
 
     Raises:
@@ -60,7 +60,7 @@ def planned(changes: Changes, survey: Survey) -> Placement:
     placement = survey.placement
     _check_names(changes, survey)
     check_can_decide(survey)
-    dead = {*changes.dead, *changes.replace} - survey.told.keys()
+    dead = {*changes.dead, *changes.replace} - survey.progress_by_node.keys()
     if placement.targets and not dead:
         raise BadRequest(
             f"{len(placement.targets)} partitions still move: wait for them, or give up that move"
@@ -85,7 +85,7 @@ def check_can_decide(survey: Survey) -> None:
     """
     voters = survey.placement.voters
     if not survey.can_decide:
-        silent = sorted(voters - survey.told.keys() - survey.removed)
+        silent = sorted(voters - survey.progress_by_node.keys() - survey.removed)
         wiped = sorted(node for node, remembers in survey.remembers_votes.items() if not remembers)
         besides = f" besides {', '.join(wiped)}, whose votes were lost with a disk" if wiped else ""
         raise BadRequest(
@@ -107,26 +107,28 @@ def _check_names(changes: Changes, survey: Survey) -> None:
     if twice := [node for node, count in Counter(coming + going).items() if count > 1]:
         raise BadRequest(f"{twice[0]:.64} is named twice")
     for node in coming:
-        if node not in survey.told or not survey.told[node].seat.voter:
+        if node not in survey.progress_by_node or not survey.progress_by_node[node].seat.voter:
             raise BadRequest(f"{node:.64} does not answer: start it with this cluster's seeds")
-        if survey.told[node].awaits_level and node not in survey.placement.nodes:
-            raise BadRequest(f"{node} {survey.told[node].obstacle}")
+        if survey.progress_by_node[node].awaits_level and node not in survey.placement.nodes:
+            raise BadRequest(f"{node} {survey.progress_by_node[node].obstacle}")
     members = survey.members
     for node in (*going, *changes.weight, *changes.zone):
         if node not in coming and (node not in members or members[node].state is SeatState.GONE):
             raise BadRequest(f"{node:.64} is not a member")
     for node in changes.leave:
-        if node not in survey.told:
+        if node not in survey.progress_by_node:
             raise BadRequest(f"{node} does not answer: start it, or declare it dead")
     for node in changes.dead:
-        if node in survey.told:
+        if node in survey.progress_by_node:
             raise BadRequest(f"{node} is up: let it leave, so that it hands over what it holds")
 
 
 def _members_after(changes: Changes, survey: Survey, dead: set[NodeId]) -> dict[NodeId, Seat]:
     members, n = survey.members, survey.placement.n_max
     for node in (*changes.join, *changes.replace.values()):
-        members[node] = members.get(node, survey.told[node].seat)._replace(state=SeatState.STAYS)
+        members[node] = members.get(node, survey.progress_by_node[node].seat)._replace(
+            state=SeatState.STAYS
+        )
     for node in (*changes.leave, *changes.dead, *changes.replace):
         state = SeatState.GONE if node in dead else SeatState.LEAVES
         members[node] = members[node]._replace(state=state)
@@ -167,7 +169,7 @@ def _only_replaces(changes: Changes, placement: Placement, members: Mapping[Node
 
 
 def _check_loss(after: Placement, survey: Survey, accepted: int) -> None:
-    lost = without_live_copy(after, survey.told)
+    lost = without_live_copy(after, survey.progress_by_node)
     if lost and lost != accepted:
         raise BadRequest(
             f"in {lost} partitions, keys with n_val {after.n_min} have all their replicas on dead"
@@ -177,7 +179,7 @@ def _check_loss(after: Placement, survey: Survey, accepted: int) -> None:
 
 
 def _check_free_space(after: Placement, survey: Survey) -> None:
-    for load in loads_of(after, survey.told):
+    for load in loads_of(after, survey.progress_by_node):
         if load.room_bytes is not None and load.incoming_bytes > load.room_bytes:
             raise BadRequest(
                 f"{load.node} needs about {load.incoming_bytes:,} bytes of free space,"

@@ -11,7 +11,7 @@ from dynamo.core.moves.survey import Survey
 from dynamo.core.moves.waves import WAVE_BYTES_MAX, in_waves
 
 
-def due(
+def due_placement(
     survey: Survey,
     n_vals: NVals,
     *,

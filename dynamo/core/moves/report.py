@@ -137,7 +137,7 @@ class Preview(msgspec.Struct, frozen=True, kw_only=True):
 
 def status_of(survey: Survey, *, resize_due: bool = False) -> MoveStatus:
     """How far the current move is."""
-    placement, told = survey.placement, survey.told
+    placement, told = survey.placement, survey.progress_by_node
     behind = {partition: survey.behind(partition) for partition in sorted(placement.targets)}
     left = Counter(node for p in behind for node in placement.newcomers(p) if node in behind[p])
     waits = _waits(survey, behind)
@@ -154,7 +154,7 @@ def status_of(survey: Survey, *, resize_due: bool = False) -> MoveStatus:
         copies_done=placement.copies_done + _incoming_counts(placement).total() - left.total(),
         bytes_left=left.total() * each_bytes,
         left_s=round(max(left[node] * paces_s[node] for node in left), 1) if is_steady else None,
-        waiting=sorted([*survey.strangers, *paused]),
+        waiting=sorted([*survey.non_members, *paused]),
         waits=waits,
         majority=Majority(
             needed=min(majority, reached) if survey.can_decide else max(majority, reached + 1),
@@ -238,7 +238,9 @@ def _expected_loads(survey: Survey) -> list[NodeShare]:
         members[node] = members[node]._replace(state=SeatState.GONE)
     return [
         msgspec.structs.replace(load, state="joining") if load.node in arriving else load
-        for load in loads_of(replace(survey.placement, members=members | arriving), survey.told)
+        for load in loads_of(
+            replace(survey.placement, members=members | arriving), survey.progress_by_node
+        )
     ]
 
 
@@ -265,18 +267,20 @@ def _waits(survey: Survey, behind: Mapping[int, list[NodeId]]) -> list[Wait]:
             held_up.update(found.keys())
             reasons |= found
     if not reasons:  # otherwise these are only consequences
-        reasons = {node: said.obstacle for node, said in survey.told.items() if said.obstacle}
+        reasons = {
+            node: said.obstacle for node, said in survey.progress_by_node.items() if said.obstacle
+        }
     for node, needed_bytes in survey.too_small.items():
         reasons[node] = (
             f"needs about {needed_bytes:,} bytes of free space for its share, and has"
-            f" {survey.told[node].room_bytes:,}: give it more, or a lower weight"
+            f" {survey.progress_by_node[node].room_bytes:,}: give it more, or a lower weight"
         )
     return [Wait(node=n, partitions=held_up[n], reason=why) for n, why in sorted(reasons.items())]
 
 
 def _obstacles(survey: Survey, partition: int, behind: list[NodeId]) -> dict[NodeId, str]:
     """The nodes that hold up a partition, each with its reason."""
-    told, old = survey.told, {*sources_of(survey.placement, partition)} - survey.removed
+    told, old = survey.progress_by_node, {*sources_of(survey.placement, partition)} - survey.removed
     if silent := old.union(behind) - told.keys() - survey.removed:
         return dict.fromkeys(silent, "does not answer")
     found = {}

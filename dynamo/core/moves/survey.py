@@ -107,12 +107,12 @@ class Survey:
 
     Attributes:
         placement: the current placement.
-        told: each node's report, including nodes that are not members yet.
+        progress_by_node: each node's report, including nodes that are not members yet.
         removed: the members that will not return.
     """
 
     placement: Placement
-    told: Mapping[NodeId, MoveProgress]
+    progress_by_node: Mapping[NodeId, MoveProgress]
     removed: Set[NodeId] = frozenset()
 
     @property
@@ -122,7 +122,7 @@ class Survey:
         for node, seat in placement.members.items():
             if seat.state is SeatState.GONE and node not in placement.nodes:
                 continue
-            said = self.told.get(node)
+            said = self.progress_by_node.get(node)
             if node in self.removed or (said and said.is_empty and said.epoch == placement.epoch):
                 members[node] = seat._replace(state=SeatState.GONE)
             elif said and said.seat.voter and said.epoch == placement.epoch:
@@ -135,11 +135,11 @@ class Survey:
         return members
 
     @property
-    def strangers(self) -> dict[NodeId, Seat]:
+    def non_members(self) -> dict[NodeId, Seat]:
         """The nodes that are not members yet, with the seats that they ask for."""
         return {
             node: said.seat
-            for node, said in self.told.items()
+            for node, said in self.progress_by_node.items()
             if node not in self.placement.members and said.seat.voter
         }
 
@@ -156,10 +156,12 @@ class Survey:
         applicants = {node: seat for node, seat in self._applicants.items() if seat.has_share}
         staying = {n: seat for n, seat in self.members.items() if seat.has_share}
         while applicants:  # rejecting one applicant enlarges the loads of the others
-            each_bytes = copy_bytes(placement, self.told)
+            each_bytes = copy_bytes(placement, self.progress_by_node)
             loads = _fair_copies(placement, staying | applicants)
             needed = {node: math.ceil(loads[node]) * each_bytes for node in applicants}
-            short = [node for node in applicants if needed[node] > self.told[node].room_bytes]
+            short = [
+                node for node in applicants if needed[node] > self.progress_by_node[node].room_bytes
+            ]
             if not short:
                 break
             found |= {node: needed[node] for node in short}
@@ -168,25 +170,27 @@ class Survey:
 
     @property
     def _applicants(self) -> dict[NodeId, Seat]:
-        return {n: seat for n, seat in self.strangers.items() if seat.state is SeatState.STAYS}
+        return {n: seat for n, seat in self.non_members.items() if seat.state is SeatState.STAYS}
 
     @property
     def is_unanimous(self) -> bool:
         """Whether all know the same facts, so that nobody has newer properties or tokens."""
-        return len({said.facts for said in self.told.values()}) == 1
+        return len({said.facts for said in self.progress_by_node.values()}) == 1
 
     @property
     def is_undecided(self) -> bool:
         """Whether a node has accepted a placement to follow the current one."""
         epoch = self.placement.epoch
-        return any(said.is_undecided and said.epoch == epoch for said in self.told.values())
+        return any(
+            said.is_undecided and said.epoch == epoch for said in self.progress_by_node.values()
+        )
 
     @property
     def remembers_votes(self) -> dict[NodeId, bool]:
         """For each voter that has answered, whether it still has the disk with its votes."""
         return {
-            node: self.placement.remembers_votes(node, self.told[node].seat.voter)
-            for node in self.placement.voters & self.told.keys()
+            node: self.placement.remembers_votes(node, self.progress_by_node[node].seat.voter)
+            for node in self.placement.voters & self.progress_by_node.keys()
         }
 
     @property
@@ -200,7 +204,7 @@ class Survey:
         return [
             node
             for node in placement.targets[partition]
-            if (said := self.told.get(node)) is None
+            if (said := self.progress_by_node.get(node)) is None
             or partition not in said.copied
             or not placement.changed[partition] <= said.epoch <= placement.epoch
         ]

@@ -21,7 +21,9 @@ from dynamo.core.moves.dealing import MemberLoad, assign_partitions
 Members = Mapping[NodeId, Seat]
 
 
-def founded(members: Members, partitions: int, ns: Mapping[bytes, int], born_ms: int) -> Placement:
+def found_cluster(
+    members: Members, partitions: int, ns: Mapping[bytes, int], born_ms: int
+) -> Placement:
     """The first placement of a new cluster, whose buckets have these numbers of replicas."""
     replicas = assign_partitions([()] * partitions, _member_loads(members), max(ns.values()))
     return replace(first_placement(members, replicas, born_ms=born_ms), counts=settled_counts(ns))
@@ -130,7 +132,7 @@ def finish_moves(placement: Placement, members: Members, partitions: Collection[
     )
 
 
-def given_up(placement: Placement) -> Placement:
+def abort_moves(placement: Placement) -> Placement:
     """Abort the move: partitions that are still moving stay on their old replicas.
 
     Leavers that still serve something stay, and joiners that serve nothing yet wait. A gateway

@@ -33,11 +33,13 @@ def in_waves(after: Placement, survey: Survey, bytes_max: int) -> Placement:
         bytes_max: the most data that one node has to copy in one wave.
     """
     before = survey.placement
-    copies_max = max(bytes_max // max(copy_bytes(before, survey.told), 1), WAVE_COPIES_MIN)
+    copies_max = max(
+        bytes_max // max(copy_bytes(before, survey.progress_by_node), 1), WAVE_COPIES_MIN
+    )
     copies = Counter[tuple[NodeId, bool]]()
     queued, changed = set(), [*after.changed]
     for partition in sorted(after.targets, key=lambda p: (p not in before.joint, p)):
-        can_end = _can_end(after, partition, survey.told)
+        can_end = _can_end(after, partition, survey.progress_by_node)
         waves = [(node, can_end) for node in after.newcomers(partition)]
         if partition in before.joint:
             copies.update(waves)

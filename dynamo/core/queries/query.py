@@ -58,7 +58,7 @@ class RangeQuery(NamedTuple):
         return zlib.crc32(self.bucket + self.field + row).to_bytes(_CHECKSUM_BYTES)
 
 
-def of_prefix(bucket: Bucket, prefix: bytes) -> RangeQuery:
+def prefix_query(bucket: Bucket, prefix: bytes) -> RangeQuery:
     """The query for the keys that begin with a prefix."""
     stem = prefix.rstrip(b"\xff")
     return RangeQuery(

@@ -60,15 +60,15 @@ def term_in(field: bytes, row: bytes) -> bytes:
     return b"%d" % (number - (1 << 8 * len(term[2:])) if is_negative else number)
 
 
-def held_starts(field: bytes, state: bytes) -> set[bytes]:
+def stored_row_starts(field: bytes, state: bytes) -> set[bytes]:
     """The `row_start` of each row of an encoded state, including hidden and expired values."""
     return {b""} if field == KEYS else _row_starts(field, index_entries(state))
 
 
-def shown_starts(
+def visible_row_starts(
     field: bytes, state: Siblings, conflicts: Conflicts, now_ms: Callable[[], int]
 ) -> set[bytes]:
-    """`held_starts` for only the values that a read shows. Reads the clock only if one expires.
+    """`stored_row_starts` for only the values that a read shows. Reads the clock only if one expires.
 
     Raises:
         CodecError: a stored value is malformed.

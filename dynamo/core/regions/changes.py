@@ -22,9 +22,9 @@ from dynamo.core.regions.region_config import (
     RegionConfig,
     RegionId,
     Share,
-    Stage,
+    ShareStage,
     State,
-    overlap,
+    prefixes_overlap,
 )
 from dynamo.errors import BadRequest
 
@@ -181,15 +181,15 @@ def with_state(region_config: RegionConfig, name: str, state: State) -> RegionCo
 def without_share(region_config: RegionConfig, asked: Sharing) -> RegionConfig:
     """Stop sharing a bucket. Data that was already replicated stays."""
     share = region_config.entries.get(asked.prefix.hex())
-    if share is None or share.stage is Stage.ENDED:
+    if share is None or share.stage is ShareStage.ENDED:
         for other in region_config.shares.values():
-            if overlap(other.prefix, asked.prefix):
+            if prefixes_overlap(other.prefix, asked.prefix):
                 raise BadRequest(f"{other} is shared as a whole, and is unshared by that name")
         raise BadRequest("that is not shared: `dynamo region status` lists the shares")
-    return region_config.with_share(replace(share, stage=Stage.ENDED))
+    return region_config.with_share(replace(share, stage=ShareStage.ENDED))
 
 
-def drafted(
+def draft_share(
     region_config: RegionConfig, asked: Sharing, properties: Properties, origin: bytes
 ) -> Share:
     """The requested share, validated against this region's config only."""
@@ -223,12 +223,12 @@ def drafted(
         deletes_win=asked.deletes == "win",
         era=before.era if before else 0,
     )
-    if before and before.stage is not Stage.ENDED:
+    if before and before.stage is not ShareStage.ENDED:
         if asked.deletes is None:
             share = replace(share, deletes_win=before.deletes_win)
         return replace(share, origin=before.origin, stage=before.stage, since=before.since)
     for other in region_config.shares.values():
-        if overlap(other.prefix, share.prefix):
+        if prefixes_overlap(other.prefix, share.prefix):
             raise BadRequest(f"{other} is shared already, and a bucket belongs to one share")
     if len(region_config.shares) >= SHARES_MAX:
         raise BadRequest(f"there are {SHARES_MAX} shares already: share a bucket type instead")
@@ -248,7 +248,7 @@ def with_share(
 
     Args:
         region_config: the region config.
-        share: from `drafted`.
+        share: from `draft_share`.
         theirs: what its other regions share with this one under its prefix.
         is_empty: whether no node of this region holds anything of it.
         is_undone: whether no key can have been collected without the regions that are named again.
@@ -266,9 +266,9 @@ def with_share(
                 " them. They count until they are collected, so repeat this command in a few"
                 f" minutes. Only if {name} has no data in it, unshare it there and begin here"
             )
-        share = replace(share, origin=founded.origin, stage=Stage.JOINING, era=era)
+        share = replace(share, origin=founded.origin, stage=ShareStage.JOINING, era=era)
     for region, other in theirs.items():
-        is_back = bool(before and region not in before.among and other.stage != Stage.JOINING)
+        is_back = bool(before and region not in before.among and other.stage != ShareStage.JOINING)
         if conflict := _conflict(
             region_config, share, region, other, is_foreign=is_back and not is_undone
         ):
@@ -317,9 +317,9 @@ def leaving_risk(share: str, here: str, left: Sequence[str], *, is_ended: bool) 
 def warning_of(region_config: RegionConfig, changed: RegionConfig, prefix: bytes) -> str:
     """A warning if a change of a share may be irreversible; otherwise ""."""
     before, after = (one.entries.get(prefix.hex()) for one in (region_config, changed))
-    if before is None or after is None or before.stage is Stage.ENDED:
+    if before is None or after is None or before.stage is ShareStage.ENDED:
         return ""
-    is_ended = after.stage is Stage.ENDED
+    is_ended = after.stage is ShareStage.ENDED
     left = [
         region_config.name_of(one)
         for one in region_config.others(before)

@@ -59,7 +59,7 @@ class RollbackCounters(msgspec.Struct, frozen=True):
         return Fact(MARKS, b"", msgspec.msgpack.encode(self, order="deterministic"))
 
 
-class Inner(msgspec.Struct, frozen=True):
+class NodeInnerActors(msgspec.Struct, frozen=True):
     """The inner actors of a node.
 
     Attributes:
@@ -71,10 +71,10 @@ class Inner(msgspec.Struct, frozen=True):
     version: int = 0
     actors: tuple[tuple[Actor, tuple[bytes, ...]], ...] = ()
 
-    def with_actor(self, actor: Actor, seals: tuple[bytes, ...]) -> "Inner":
+    def with_actor(self, actor: Actor, seals: tuple[bytes, ...]) -> "NodeInnerActors":
         """A copy with one more actor, and without the actors that have none of these seals."""
         kept = [one for one in self.actors if set(one[1]) & set(seals)]
-        return Inner(self.version + 1, (*kept, (actor, seals))[-INNER_MAX:])
+        return NodeInnerActors(self.version + 1, (*kept, (actor, seals))[-INNER_MAX:])
 
     def to_fact(self, node: NodeId) -> Fact:
         """The actors for gossip."""
@@ -123,17 +123,17 @@ class RegionFacts:
 
     def __init__(self) -> None:
         self.region_config = RegionConfig()
-        self.marks = RollbackCounters()
+        self.rollback_counters = RollbackCounters()
         self.received_ms: dict[RegionId, int] = {}
         self.clock_ahead_ms: dict[RegionId, int] = {}
         self.channels = SharedChannels()
         self.fences = Fences()
         self.fenced: Mapping[bytes, str] = {}
         self._answering_regions: set[RegionId] = set()
-        self._inner: dict[str, Inner] = {}
+        self._inner: dict[str, NodeInnerActors] = {}
 
     @property
-    def inner(self) -> Mapping[str, Inner]:
+    def inner(self) -> Mapping[str, NodeInnerActors]:
         """The inner actors of each node."""
         return self._inner
 
@@ -146,17 +146,17 @@ class RegionFacts:
         if fact.name == NAME:
             self.region_config = decode_as(fact.body, RegionConfig)
         elif fact.name == MARKS:
-            self.marks = decode_as(fact.body, RollbackCounters)
+            self.rollback_counters = decode_as(fact.body, RollbackCounters)
         elif fact.name.startswith(INNER):
             node = fact.name.removeprefix(INNER).decode(errors="replace")
-            self._inner[node] = decode_as(fact.body, Inner)
+            self._inner[node] = decode_as(fact.body, NodeInnerActors)
         elif fact.name.startswith(CHANNELS):
             self.channels.apply(fact)
         elif fact.name.startswith(FENCE):
             self.fences.apply(fact)
         self.fenced = self.fences.reasons(self.region_config, self._answering_regions)
 
-    def pinged(self, region: RegionId, *, answers: bool) -> None:
+    def record_ping(self, region: RegionId, *, answers: bool) -> None:
         """Record whether a region answers this node's pings."""
         (self._answering_regions.add if answers else self._answering_regions.discard)(region)
         self.fenced = self.fences.reasons(self.region_config, self._answering_regions)
@@ -183,7 +183,7 @@ class RegionFacts:
                 f" {self.region_config.share_of(key)}: `dynamo region status` shows the progress"
             )
 
-    def check_claims(self, key: bytes) -> None:
+    def check_conditional_writes(self, key: bytes) -> None:
         """Check that this region may decide an operation with one winner.
 
         Raises:

@@ -89,7 +89,7 @@ class Fences:
                 facts.append(self._change_fact(_RESTORED + share.prefix, reason))
         return facts
 
-    def released(self, prefix: bytes) -> Fact:
+    def release_fact(self, prefix: bytes) -> Fact:
         """The fact that lifts the fence of a restore."""
         return self._change_fact(_RESTORED + prefix, "")
 

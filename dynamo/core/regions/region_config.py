@@ -88,7 +88,7 @@ class Region(msgspec.Struct, frozen=True):
         return "removed" if self.is_removed else "paused" if self.turns % 2 else "linked"
 
 
-class Stage(enum.IntEnum):
+class ShareStage(enum.IntEnum):
     """How far a region is with a share. The numbers are stored, and only rise."""
 
     JOINING = 1
@@ -133,7 +133,7 @@ class Share(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     conflicts: Conflicts
     datatype: str = _always_encoded("")
     claims: str = _always_encoded("")
-    stage: Stage = _always_encoded(Stage.SERVING)
+    stage: ShareStage = _always_encoded(ShareStage.SERVING)
     since: int = _always_encoded(1)
     version: int = _always_encoded(1)
     deletes_win: bool = False
@@ -169,7 +169,7 @@ class RegionConfig(msgspec.Struct, frozen=True, dict=True):
     def shares(self) -> Mapping[bytes, Share]:
         """The shares by origin, in the order of their prefixes."""
         ordered = (share for _, share in sorted(self.entries.items()))
-        return {share.origin: share for share in ordered if share.stage is not Stage.ENDED}
+        return {share.origin: share for share in ordered if share.stage is not ShareStage.ENDED}
 
     @cached_property
     def prefixes(self) -> tuple[bytes, ...]:
@@ -179,7 +179,9 @@ class RegionConfig(msgspec.Struct, frozen=True, dict=True):
     @cached_property
     def closed(self) -> tuple[bytes, ...]:
         """The prefixes of the shares that serve no client yet."""
-        return tuple(one.prefix for one in self.shares.values() if one.stage is not Stage.SERVING)
+        return tuple(
+            one.prefix for one in self.shares.values() if one.stage is not ShareStage.SERVING
+        )
 
     @cached_property
     def linked(self) -> Mapping[RegionId, Region]:
@@ -209,7 +211,7 @@ class RegionConfig(msgspec.Struct, frozen=True, dict=True):
         Sender and receiver both ask this, for every message that names a key or has a digest.
         """
         share = self.shared_with(origin, region)
-        if share is None or share.stage is Stage.JOINING:
+        if share is None or share.stage is ShareStage.JOINING:
             return False
         return all(key.startswith(share.prefix) for key in keys)
 
@@ -252,7 +254,7 @@ class RegionConfig(msgspec.Struct, frozen=True, dict=True):
 _encode = msgspec.msgpack.Encoder(order="deterministic").encode
 
 
-def overlap(one: bytes, other: bytes) -> bool:
+def prefixes_overlap(one: bytes, other: bytes) -> bool:
     """Whether a key can begin with both of these prefixes."""
     return one.startswith(other) or other.startswith(one)
 

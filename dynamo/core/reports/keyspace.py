@@ -36,7 +36,7 @@ class KeyCount(NamedTuple):
     is_estimate: bool
 
 
-def extrapolated(samples: Sequence[KeySample], partitions: int) -> KeyCount | None:
+def extrapolate_count(samples: Sequence[KeySample], partitions: int) -> KeyCount | None:
     """The count of all partitions; None if the samples cover nothing. Hashes spread keys evenly."""
     covered = sum(one.partitions for one in samples)
     if covered < 2**-32:

@@ -6,7 +6,7 @@ from typing import Final
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.evidence import Evidence, Finding, Tone
 from dynamo.core.reports.vitals import RECENT_MIN, NodeHealth, Vitals
-from dynamo.core.reports.wording import listed, many, pronoun_for, subject
+from dynamo.core.reports.wording import list_nodes, pluralize, pronoun_for, subject_and_verb
 
 LATELY: Final = f"in the last {RECENT_MIN} min"
 
@@ -49,33 +49,33 @@ def disk_findings(seen: Evidence) -> Iterator[Finding]:
     more_space = "Add a node, enlarge the disk, or delete keys."
     fewer = "No. New writes get fewer replicas, or fail."
     if full := seen.full:
-        said = f"{subject(full, 'has', 'have')} no free space left."
+        said = f"{subject_and_verb(full, 'has', 'have')} no free space left."
         yield Finding(Tone.BAD, "A disk is full", said, fewer, more_space)
     if failing := seen.nodes_where(_SIGNS["cannot store"]):
-        writes = many(seen.total(lambda vitals: vitals.recent.commits_failed), "write")
+        writes = pluralize(seen.total(lambda vitals: vitals.recent.commits_failed), "write")
         yield Finding(
             Tone.BAD,
             "Writes were not stored",
-            f"{listed(failing)} could not store {writes} {LATELY}.",
+            f"{list_nodes(failing)} could not store {writes} {LATELY}.",
             "No. These writes have fewer replicas until they are repaired.",
-            f"Read the log of {listed(failing)}, and check the disk.",
+            f"Read the log of {list_nodes(failing)}, and check the disk.",
         )
     if stalled := seen.nodes_where(_SIGNS["stalled"]):
-        said = f"{subject(stalled, 'stores', 'store')} nothing, although writes wait."
+        said = f"{subject_and_verb(stalled, 'stores', 'store')} nothing, although writes wait."
         yield Finding(Tone.BAD, "A disk stands still", said, fewer, "Check the disk.")
     if filling := seen.nodes_where(_SIGNS["nearly full"]) - full:
-        said = f"{subject(filling, 'has', 'have')} used over 90 % of the space for data."
+        said = f"{subject_and_verb(filling, 'has', 'have')} used over 90 % of the space for data."
         wait = "No. A full disk refuses writes."
         yield Finding(Tone.WARN, "A disk is nearly full", said, wait, more_space)
     if damaged := seen.nodes_where(_SIGNS["damaged"]):
-        said = f"{listed(damaged)} found damaged records {LATELY}."
+        said = f"{list_nodes(damaged)} found damaged records {LATELY}."
         wait = "No. They are replaced from other replicas, but the disk may be failing."
         yield Finding(Tone.WARN, "Records were damaged", said, wait, "Check the disk.")
     if crowded := seen.nodes_where(lambda vitals: vitals.recent.hints_refused):
         yield Finding(
             Tone.WARN,
             "Hints were refused",
-            f"{listed(crowded)} had no space for hints {LATELY}.",
+            f"{list_nodes(crowded)} had no space for hints {LATELY}.",
             "No. Writes that need a stand-in may fail.",
             "Start the nodes that are away, or raise `hints_bytes_max`.",
         )
@@ -90,8 +90,8 @@ def expired_keys(seen: Evidence) -> Iterator[Finding]:
         yield Finding(
             Tone.WARN,
             "Expired keys fill a disk",
-            f"{min(stuck)} cannot collect {many(expired.keys, 'expired key')}: {expired.obstacle}.",
-            f"No. On {listed(stuck)} they take over a quarter as much space as is free.",
+            f"{min(stuck)} cannot collect {pluralize(expired.keys, 'expired key')}: {expired.obstacle}.",
+            f"No. On {list_nodes(stuck)} they take over a quarter as much space as is free.",
             "Start the nodes that are away, or remove those that will not return.",
         )
 
@@ -102,7 +102,7 @@ def duplicate_nodes(seen: Evidence) -> Iterator[Finding]:
         yield Finding(
             Tone.BAD,
             "Two processes have one name",
-            f"{subject(twice, 'runs', 'run')} twice.",
+            f"{subject_and_verb(twice, 'runs', 'run')} twice.",
             "No. Each of the two gets only a part of the writes.",
             "Stop one of them; `dynamo status` says where they run.",
         )
@@ -114,7 +114,7 @@ def identity_findings(seen: Evidence) -> Iterator[Finding]:
         yield Finding(
             Tone.BAD,
             "Nodes were removed on both sides of a split",
-            f"{listed(rivals)} went on apart, and may have writes that this cluster lacks.",
+            f"{list_nodes(rivals)} went on apart, and may have writes that this cluster lacks.",
             "No. The smaller side stops, and its writes are only on its disks.",
             'Keep those disks, and read "Removed on both sides" in docs/members.md.',
         )
@@ -122,16 +122,16 @@ def identity_findings(seen: Evidence) -> Iterator[Finding]:
         yield Finding(
             Tone.WARN,
             "A node of another cluster is in the way",
-            f"A node of another cluster answers at the address of {listed(strangers)}.",
+            f"A node of another cluster answers at the address of {list_nodes(strangers)}.",
             "No. Clients that use this address reach the wrong cluster.",
-            f"Stop that node, and give {listed(strangers)} the address back.",
+            f"Stop that node, and give {list_nodes(strangers)} the address back.",
         )
     if waiting := seen.nodes_where(lambda vitals: vitals.refills and vitals.awaited):
-        awaited = listed({node for one in waiting for node in seen.vitals[one].awaited})
+        awaited = list_nodes({node for one in waiting for node in seen.vitals[one].awaited})
         yield Finding(
             Tone.WARN,
             "A node with a new disk waits",
-            f"{subject(waiting, 'is', 'are')} not refilled and cannot vote without {awaited}.",
+            f"{subject_and_verb(waiting, 'is', 'are')} not refilled and cannot vote without {awaited}.",
             "At a cost. Replicas are missing meanwhile.",
             f"Start {awaited} or check the network. Declare dead what will not return.",
         )
@@ -144,11 +144,11 @@ def link_findings(seen: Evidence) -> Iterator[Finding]:
     if broken := sum(map(len, cut.values())):
         worst = max(cut, key=lambda node: len(cut[node]))
         others = broken - len(cut[worst])
-        end = f"; {many(others, 'more link is', 'more links are')} broken." if others else "."
+        end = f"; {pluralize(others, 'more link is', 'more links are')} broken." if others else "."
         yield Finding(
             Tone.WARN,
             "The network is partly broken",
-            f"{worst} cannot reach {listed(cut[worst])}{end}",
+            f"{worst} cannot reach {list_nodes(cut[worst])}{end}",
             "At a cost. Some writes miss replicas, and reads may miss these writes.",
             "Check the network between these nodes.",
         )
@@ -160,9 +160,9 @@ def slow_nodes(seen: Evidence) -> Iterator[Finding]:
         yield Finding(
             Tone.WARN,
             "Answers are slow",
-            f"{subject(slow, 'is', 'are')} slow: answers take more than {SLOW_MS} ms.",
+            f"{subject_and_verb(slow, 'is', 'are')} slow: answers take more than {SLOW_MS} ms.",
             f"At a cost. Requests that need {pronoun_for(slow)} take longer.",
-            f"Check processor, disk and network of {listed(slow)}.",
+            f"Check processor, disk and network of {list_nodes(slow)}.",
         )
 
 
@@ -183,9 +183,9 @@ def silent_nodes(seen: Evidence) -> Iterator[Finding]:
         yield Finding(
             Tone.WARN,
             "Not all is known",
-            f"{listed(silent)} can be reached, but gave no report.",
+            f"{list_nodes(silent)} can be reached, but gave no report.",
             "That is not known.",
-            f"If this lasts, read the log of {listed(silent)}.",
+            f"If this lasts, read the log of {list_nodes(silent)}.",
         )
 
 
@@ -195,9 +195,9 @@ def idle_nodes(seen: Evidence) -> Iterator[Finding]:
         yield Finding(
             Tone.WARN,
             "Not all nodes serve",
-            f"{subject(idle, 'is', 'are')} starting or stopping.",
+            f"{subject_and_verb(idle, 'is', 'are')} starting or stopping.",
             "Yes, if clients can use other nodes.",
-            f"If this lasts, read the log of {listed(idle)}.",
+            f"If this lasts, read the log of {list_nodes(idle)}.",
         )
 
 
@@ -208,9 +208,9 @@ def wrong_clocks(seen: Evidence) -> Iterator[Finding]:
         yield Finding(
             Tone.WARN,
             "A clock is wrong",
-            f"The clock of {listed(wrong)} is off by up to {error_s:,.1f} s.",
+            f"The clock of {list_nodes(wrong)} is off by up to {error_s:,.1f} s.",
             "At a cost. Where the last write wins, an earlier one may win instead.",
-            f"Check the time service (NTP) of {listed(wrong)}.",
+            f"Check the time service (NTP) of {list_nodes(wrong)}.",
         )
 
 
@@ -225,7 +225,7 @@ def expired_certificates(seen: Evidence) -> Iterator[Finding]:
         yield Finding(
             Tone.BAD,
             "A certificate has expired",
-            f"The certificate of {listed(expired)} has expired.",
+            f"The certificate of {list_nodes(expired)} has expired.",
             "No. New connections with TLS fail.",
             _RENEW,
         )
@@ -240,13 +240,13 @@ def certificate_findings(seen: Evidence) -> Iterator[Finding]:
         if vitals.certificate_left_s is not None
     }
     if due := {node: left for node, left in days.items() if 0 <= left < CERTIFICATE_DAYS_MIN}:
-        left = many(min(due.values()), "whole day is", "whole days are")
-        said = f"{subject(due, 'needs', 'need')} a new certificate: {left} left."
+        left = pluralize(min(due.values()), "whole day is", "whole days are")
+        said = f"{subject_and_verb(due, 'needs', 'need')} a new certificate: {left} left."
         can_wait = wait if min(due.values()) < _CERTIFICATE_DAYS_URGENT else "Yes, for some days."
         yield Finding(Tone.WARN, "A certificate expires", said, can_wait, _RENEW)
     if refusing := seen.nodes_where(lambda vitals: vitals.certificate_is_refused):
-        said = f"{listed(refusing)} cannot use the new certificate files, only the old ones."
-        to_do = f"Read in the log of {listed(refusing)} what is wrong with the files."
+        said = f"{list_nodes(refusing)} cannot use the new certificate files, only the old ones."
+        to_do = f"Read in the log of {list_nodes(refusing)} what is wrong with the files."
         yield Finding(Tone.WARN, "A certificate is refused", said, wait, to_do)
 
 
@@ -258,10 +258,10 @@ def failed_requests(seen: Evidence) -> Iterator[Finding]:
         return
     shed = seen.total(lambda vitals: vitals.recent.http_shed)
     if 2 * shed > failed:
-        said = f"{many(shed, 'request was', 'requests were')} refused for overload {LATELY}."
+        said = f"{pluralize(shed, 'request was', 'requests were')} refused for overload {LATELY}."
         to_do = "Send fewer requests, or add nodes."
     else:
-        said = f"{many(failed - shed, 'request')} ended without a quorum {LATELY}."
+        said = f"{pluralize(failed - shed, 'request')} ended without a quorum {LATELY}."
         to_do = "See under Traffic in the console why they failed."
     if failed > ALARMING_FRACTION * requests:
         yield Finding(Tone.BAD, "Requests failed", said, "No. Many clients get errors.", to_do)

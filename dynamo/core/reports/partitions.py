@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.cluster.placement import Placement, SeatState
-from dynamo.core.cluster.replica_counts import NVals, Overrides, ReplicaCount, entry_of
+from dynamo.core.cluster.replica_counts import NVals, ReplicaCount, ReplicaCountOverrides, entry_of
 from dynamo.core.cluster.ring import PreferenceList, Ring
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.core.reports.vitals import Quorums, ReplicaSets, State
@@ -51,7 +51,9 @@ def _receivers(placement: Placement) -> set[NodeId]:
     return {node for partition in placement.targets for node in placement.newcomers(partition)}
 
 
-def fewest_placed(ring: Ring, n_vals: NVals, overrides: Overrides) -> dict[int, ReplicaCount]:
+def fewest_placed(
+    ring: Ring, n_vals: NVals, overrides: ReplicaCountOverrides
+) -> dict[int, ReplicaCount]:
     """For each `n_val`, the fewest replicas with which any of its buckets is placed."""
     fewest: dict[int, ReplicaCount] = {}
     for prefix in (*n_vals.now, *(ring.placement.counts if ring.placement else ())):

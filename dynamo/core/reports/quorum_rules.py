@@ -15,7 +15,7 @@ from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.reports.evidence import Evidence, Finding, Tone
 from dynamo.core.reports.partitions import replica_sets
 from dynamo.core.reports.vitals import Quorums, ReplicaSets
-from dynamo.core.reports.wording import listed
+from dynamo.core.reports.wording import list_nodes
 
 _Quorum = ReadQuorum | WriteQuorum
 
@@ -179,7 +179,9 @@ class QuorumOutlook:
         kinds, hit = sorted({kind for kind, _ in is_total}), {quorums for _, quorums in is_total}
         extent = "all" if sum(is_total.values()) == len(kinds) * len(hit) else "some"
         names = [name for quorums in hit for name in by_quorums[quorums]]
-        where = "" if len(hit) == len(by_quorums) else f" in {listed(names, 'types and buckets')}"
+        where = (
+            "" if len(hit) == len(by_quorums) else f" in {list_nodes(names, 'types and buckets')}"
+        )
         return f"{extent} {' and '.join(kinds)} with default quorums{where}{self._at}"
 
 

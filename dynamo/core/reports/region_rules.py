@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from dynamo.core.reports.evidence import Evidence, Finding, Tone
-from dynamo.core.reports.regions import Regions, RegionStatus, of_all
-from dynamo.core.reports.wording import many
+from dynamo.core.reports.regions import Regions, RegionStatus, combine_reports
+from dynamo.core.reports.wording import pluralize
 
 LAG_MS_MAX: Final = 60_000
 
@@ -29,7 +29,7 @@ def region_findings(seen: Evidence) -> Iterator[Finding]:
     reports = [vitals.regions for vitals in seen.vitals.values() if vitals.regions.name]
     if not reports:
         return
-    report = of_all(reports[0], reports[1:], [])
+    report = combine_reports(reports[0], reports[1:], [])
     for one in report.regions:
         yield from _findings_of_region(report, one)
         yield from warnings_of(report.name, one)
@@ -53,7 +53,9 @@ def _findings_of_region(report: Regions, one: RegionStatus) -> Iterator[Finding]
     elif one.problem:
         to_do = _STATUS
         if (dead := report.dead_keys(one.name)) >= PAUSE_KEYS_MIN:
-            wait = f"No. {many(dead, 'dead key')} cannot be collected, and more fill the disks."
+            wait = (
+                f"No. {pluralize(dead, 'dead key')} cannot be collected, and more fill the disks."
+            )
             to_do = f"Run `dynamo region pause {one.name}`, or `remove` if it is gone for good."
         said = f"The region {one.name} cannot be reached."
         yield Finding(Tone.WARN, "A region is cut off", said, wait, to_do)
@@ -76,7 +78,7 @@ def warnings_of(here: str, one: RegionStatus) -> Iterator[Finding]:
             "Let the machines of both regions follow the same time, as with NTP.",
         )
     if (left_s := one.authority_left_s) is not None and left_s < AUTHORITY_S_MIN:
-        ends = f"expires in {many(left_s // 86_400, 'day')}" if left_s > 0 else "has expired"
+        ends = f"expires in {pluralize(left_s // 86_400, 'day')}" if left_s > 0 else "has expired"
         yield Finding(
             Tone.WARN,
             "The authority of a region expires",

@@ -138,7 +138,7 @@ class Regions(msgspec.Struct, frozen=True, kw_only=True):
         return replace(self, regions=regions)
 
 
-def of_all(own: Regions, others: list[Regions], silent: list[str]) -> Regions:
+def combine_reports(own: Regions, others: list[Regions], silent: list[str]) -> Regions:
     """The worst that any node says of each region and share. A silent node's lag is unknown."""
     reports = [own, *others]
     regions = []
@@ -155,11 +155,11 @@ def of_all(own: Regions, others: list[Regions], silent: list[str]) -> Regions:
             replace(
                 region,
                 problem=max(one.problem for one in same),
-                lag_ms=worst([one.lag_ms for one in same]) if is_whole else None,
+                lag_ms=longest_time([one.lag_ms for one in same]) if is_whole else None,
                 queued_keys=sum(one.queued_keys for one in same),
-                compared_ms_ago=worst([one.compared_ms_ago for one in same]),
+                compared_ms_ago=longest_time([one.compared_ms_ago for one in same]),
                 waits_for=max(one.waits_for for one in same),
-                slow_key=slowest(one.slow_key for one in same),
+                slow_key=slowest_key(one.slow_key for one in same),
                 clock_ahead_ms=max(ahead_ms, key=abs, default=None),
             )
         )
@@ -179,7 +179,7 @@ def of_all(own: Regions, others: list[Regions], silent: list[str]) -> Regions:
     return Regions(name=own.name, regions=regions, shares=shares, silent=silent, fenced=fenced)
 
 
-def slowest(keys: Iterable[SlowKey | None]) -> SlowKey | None:
+def slowest_key(keys: Iterable[SlowKey | None]) -> SlowKey | None:
     """The key most worth reporting: a stuck one, or else one in transit."""
     found = filter(None, keys)
     return max(
@@ -187,6 +187,6 @@ def slowest(keys: Iterable[SlowKey | None]) -> SlowKey | None:
     )
 
 
-def worst(times_ms: list[int | None]) -> int | None:
+def longest_time(times_ms: list[int | None]) -> int | None:
     """The longest of some times; None if one is unknown."""
     return None if None in times_ms else max(filter(None, times_ms), default=0)

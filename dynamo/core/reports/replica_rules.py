@@ -4,7 +4,13 @@ from collections.abc import Iterator
 
 from dynamo.core.reports.evidence import Evidence, Finding, Tone
 from dynamo.core.reports.quorum_rules import QuorumOutlook
-from dynamo.core.reports.wording import duration, listed, many, pronoun_for, subject
+from dynamo.core.reports.wording import (
+    duration,
+    list_nodes,
+    pluralize,
+    pronoun_for,
+    subject_and_verb,
+)
 
 SAFE = "Data is safe"
 
@@ -21,7 +27,7 @@ def missing_replicas(seen: Evidence, outlook: QuorumOutlook) -> Iterator[Finding
                 _safety_text(seen),
                 said,
                 "Yes.",
-                f"Start {listed(seen.as_machines(seen.away))} again.",
+                f"Start {list_nodes(seen.as_machines(seen.away))} again.",
             )
         return
     n = min(short, key=lambda n: (min(seen.live[n]), n != usual, n))
@@ -30,11 +36,11 @@ def missing_replicas(seen: Evidence, outlook: QuorumOutlook) -> Iterator[Finding
     count = live[fewest] if fewest < 2 else live.total() - live[n]
     cause, to_do = _cause(seen, n)
     which = "" if n == usual else f"in buckets with n_val {n}, "
-    said = f"{cause}: {which}{count:,} of {many(live.total(), 'partition')}"
+    said = f"{cause}: {which}{count:,} of {pluralize(live.total(), 'partition')}"
     said += " has" if count == 1 else " have"
     hints = sum(seen.hints[node] for node in seen.away)
     end = (
-        f"; {many(hints, 'write waits', 'writes wait')}"
+        f"; {pluralize(hints, 'write waits', 'writes wait')}"
         f" for {pronoun_for(seen.as_machines(seen.away))}."
         if hints
         else "."
@@ -79,7 +85,7 @@ def shared_machines(seen: Evidence) -> Iterator[Finding]:
             "No. If that machine fails, they are out of reach."
             if seen.away
             else "For trying things out, yes. If that machine fails, they are out of reach.",
-            f"Start {listed(seen.as_machines(seen.away))} again."
+            f"Start {list_nodes(seen.as_machines(seen.away))} again."
             if seen.away
             else "Run nodes on three machines or more.",
         )
@@ -88,9 +94,11 @@ def shared_machines(seen: Evidence) -> Iterator[Finding]:
 def _cause(seen: Evidence, n: int) -> tuple[str, str]:
     """Why replicas are missing, and what to do about it."""
     situation = seen.situation
-    refills = seen.refilling and subject(seen.refilling, "lost its disk", "lost their disks")
+    refills = seen.refilling and subject_and_verb(
+        seen.refilling, "lost its disk", "lost their disks"
+    )
     if seen.away:
-        away = listed(seen.as_machines(seen.away))
+        away = list_nodes(seen.as_machines(seen.away))
         to_do = f"Start {away} again, empty if a disk is lost; what is missing follows by itself."
         if 2 * len(seen.away) >= len(situation.nodes):
             to_do = f"Check the network first: {situation.me} may be cut off. {to_do}"
@@ -99,7 +107,7 @@ def _cause(seen: Evidence, n: int) -> tuple[str, str]:
         return refills, "Wait: the data is being copied back from the other replicas."
     gateways = seen.nodes_in_state("gateway")
     if (count := len(situation.nodes) - len(gateways)) < n:
-        nodes = many(count, "node") + " besides gateways" * bool(gateways)
+        nodes = pluralize(count, "node") + " besides gateways" * bool(gateways)
         return f"The cluster has only {nodes}", f"Run {n} nodes or more, or lower n_val."
     return "Replicas have yet to be copied", "Follow the move with `dynamo cluster status`."
 
@@ -107,8 +115,8 @@ def _cause(seen: Evidence, n: int) -> tuple[str, str]:
 def _away_text(seen: Evidence) -> str:
     names = seen.as_machines(seen.away)
     if all(one.opinion == "down" for one in seen.situation.nodes if one.node in seen.away):
-        return subject(names, "is down", "are down")
-    return subject(names, "does not answer", "do not answer")
+        return subject_and_verb(names, "is down", "are down")
+    return subject_and_verb(names, "does not answer", "do not answer")
 
 
 def _safety_text(seen: Evidence) -> str:
@@ -123,17 +131,17 @@ def move_findings(seen: Evidence) -> Iterator[Finding]:
     """Partitions that move or wait, and nodes that wait to be taken in."""
     moving = seen.situation.moving
     changes = [
-        subject(nodes, f"{verb}s", verb)
+        subject_and_verb(nodes, f"{verb}s", verb)
         for state, verb in (("joining", "join"), ("leaving", "leave"))
         if (nodes := seen.nodes_in_state(state))
     ]
     if not changes and (receivers := seen.nodes_in_state("receiving")):
-        changes = [f"{subject(receivers, 'takes', 'take')} over data"]
+        changes = [f"{subject_and_verb(receivers, 'takes', 'take')} over data"]
     change = ", ".join(changes) or "The placement changes"
     if moving.waits or (moving.partitions and moving.lacks_majority):
         obstacles = [f"{n} {why}." for n, why in moving.waits.items() if n in seen.vitals]
         lacks_majority = moving.lacks_majority and not obstacles
-        awaited = "a majority of the members" if lacks_majority else listed(moving.waits)
+        awaited = "a majority of the members" if lacks_majority else list_nodes(moving.waits)
         to_do = obstacles[0] if obstacles else "It goes on when enough nodes answer again."
         yield Finding(
             Tone.WARN,
@@ -146,7 +154,7 @@ def move_findings(seen: Evidence) -> Iterator[Finding]:
         yield Finding(
             Tone.OK,
             _safety_text(seen),
-            f"{change}: {many(moving.partitions, 'partition is', 'partitions are')} moving.",
+            f"{change}: {pluralize(moving.partitions, 'partition is', 'partitions are')} moving.",
             "Yes.",
             "Nothing. This ends by itself.",
         )
@@ -154,7 +162,7 @@ def move_findings(seen: Evidence) -> Iterator[Finding]:
         yield Finding(
             Tone.OK,
             _safety_text(seen),
-            f"{subject(waiting, 'waits', 'wait')} to be taken in.",
+            f"{subject_and_verb(waiting, 'waits', 'wait')} to be taken in.",
             "Yes.",
             f"If this lasts, run `dynamo cluster change --join {min(waiting)}`.",
         )
@@ -173,8 +181,10 @@ def refill_rates(seen: Evidence) -> Iterator[Finding]:
 def handoff_findings(seen: Evidence) -> Iterator[Finding]:
     """Hints for members that are back."""
     if back := (seen.hints.keys() & {one.node for one in seen.situation.nodes}) - seen.away:
-        writes = many(sum(seen.hints[n] for n in back), "write is on its", "writes are on their")
-        said = f"{writes} way to {listed(back)}."
+        writes = pluralize(
+            sum(seen.hints[n] for n in back), "write is on its", "writes are on their"
+        )
+        said = f"{writes} way to {list_nodes(back)}."
         yield Finding(Tone.OK, _safety_text(seen), said, "Yes. This ends by itself.", "Nothing.")
 
 

@@ -13,7 +13,7 @@ from dynamo.core.reports import node_rules, quorum_rules, region_rules, replica_
 from dynamo.core.reports.evidence import Evidence, Finding, Tone
 from dynamo.core.reports.quorum_rules import QuorumOutlook
 from dynamo.core.reports.vitals import Moving, NodeHealth, Situation
-from dynamo.core.reports.wording import listed, many
+from dynamo.core.reports.wording import list_nodes, pluralize
 
 
 class Verdict(Finding, frozen=True, kw_only=True):
@@ -105,7 +105,9 @@ def judge(situation: Situation) -> Verdict:
         clients=_effect_on_clients(seen, outlook),
         next_failure=quorum_rules.next_failure(seen, outlook),
         also=also,
-        unknown=f"Requests, hints and disk of {listed(silent)} are not known." if silent else "",
+        unknown=f"Requests, hints and disk of {list_nodes(silent)} are not known."
+        if silent
+        else "",
         live=[seen.live[situation.n_val][replicas] for replicas in range(situation.n_val + 1)],
         away=sorted(seen.away),
         troubles={
@@ -118,9 +120,9 @@ def judge(situation: Situation) -> Verdict:
 def _effect_on_clients(seen: Evidence, outlook: QuorumOutlook) -> str:
     requests = seen.total(lambda vitals: vitals.recent.requests)
     failed = seen.total(lambda vitals: vitals.recent.failed)
-    counted = f"{failed:,} of {many(requests, 'request')} failed {node_rules.LATELY}."
+    counted = f"{failed:,} of {pluralize(requests, 'request')} failed {node_rules.LATELY}."
     if expired := node_rules.uncertified_nodes(seen):
-        return f"Yes: {listed(expired)} cannot be reached with TLS."
+        return f"Yes: {list_nodes(expired)} cannot be reached with TLS."
     if outlook.now:
         return f"Yes: {outlook.now} fail."
     if failed > node_rules.NOTICED_FRACTION * requests:

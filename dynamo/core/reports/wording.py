@@ -17,12 +17,12 @@ class _OnMachine(Protocol):
 _Member = TypeVar("_Member", bound=_OnMachine)
 
 
-def many(count: int, one: str, more: str = "") -> str:
+def pluralize(count: int, one: str, more: str = "") -> str:
     """A count with the words that follow it: "1 write waits", "2,418 writes wait"."""
     return f"{count:,} {one if count == 1 else more or one + 's'}"
 
 
-def listed(nodes: Collection[str], what: str = "nodes") -> str:
+def list_nodes(nodes: Collection[str], what: str = "nodes") -> str:
     """The names of a few nodes, or the number of many."""
     if len(nodes) > _NAMED_MAX:
         return f"{len(nodes)} {what}"
@@ -42,9 +42,9 @@ def group_by_machine(members: Iterable[_Member]) -> list[_Member]:
     ]
 
 
-def subject(nodes: Collection[str], one: str, more: str) -> str:
+def subject_and_verb(nodes: Collection[str], one: str, more: str) -> str:
     """Nodes with their verb: "n3 is down", "n3 and n5 are down"."""
-    return f"{listed(nodes)} {one if len(nodes) == 1 else more}"
+    return f"{list_nodes(nodes)} {one if len(nodes) == 1 else more}"
 
 
 def pronoun_for(nodes: Collection[str]) -> str:

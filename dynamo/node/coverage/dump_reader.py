@@ -25,12 +25,12 @@ from msgspec.structs import replace
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.cluster.ring import Slot
 from dynamo.core.deaths import is_dead
-from dynamo.core.dumps.buckets import selected
+from dynamo.core.dumps.buckets import selected_buckets
 from dynamo.core.dumps.contents import DumpCursor, DumpPage, PageWanted
 from dynamo.core.ids import NodeId, generation_prefix, prefixes_of, untagged
 from dynamo.core.quorum import Conflicts
 from dynamo.core.reports.holdings import Hints
-from dynamo.core.reports.wording import many, subject
+from dynamo.core.reports.wording import pluralize, subject_and_verb
 from dynamo.errors import NotReady, QuorumTooLarge, RequestError
 from dynamo.node.chunks.dumps import DumpedChunks, fill_a_page
 from dynamo.node.context import NodeContext
@@ -119,7 +119,7 @@ class DumpReader:
         """The lowest W among the wanted buckets."""
         if self._view.overrides.is_changing:  # writes were counted by another n_val
             return 1
-        buckets = selected(self._view.properties, wanted.selection)
+        buckets = selected_buckets(self._view.properties, wanted.selection)
         return min(map(_w_of, buckets.values()), default=1)
 
     async def _part(self, wanted: PageWanted, cursor: DumpCursor, needed: int) -> DumpPage:
@@ -207,6 +207,6 @@ def _is_valid(page: KeysPage) -> bool:
 
 def _too_few(nodes: Set[NodeId], needed: int) -> NotReady:
     return NotReady(
-        f"{subject(nodes, 'is', 'are')} down, damaged or behind, and a write needs only"
-        f" {many(needed, 'node')}, so acknowledged writes could be missing (see `dynamo status`)"
+        f"{subject_and_verb(nodes, 'is', 'are')} down, damaged or behind, and a write needs only"
+        f" {pluralize(needed, 'node')}, so acknowledged writes could be missing (see `dynamo status`)"
     )

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.codec import clock_of
-from dynamo.core.dumps.states import Dumped, Outcome
+from dynamo.core.dumps.states import DumpedState, Outcome
 from dynamo.core.ids import NodeId, decode_key, prefixes_of
 from dynamo.core.quorum import Conflicts, WriteQuorum
 from dynamo.core.tally import QuorumVerdict, Tally
@@ -49,7 +49,7 @@ class DumpRestorer:
         self._clock_s = asyncio.get_running_loop().time
 
     async def page(
-        self, states: Mapping[bytes, Dumped], *, is_own: bool, undelete: bool
+        self, states: Mapping[bytes, DumpedState], *, is_own: bool, undelete: bool
     ) -> Counter[Outcome]:
         """Restore a leading part of these encoded keys, at least one. For the flags see `restored`.
 

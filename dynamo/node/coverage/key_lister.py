@@ -33,8 +33,8 @@ from dynamo.core.ids import (
     type_prefix,
 )
 from dynamo.core.metrics import Gauge, Metric
-from dynamo.core.queries.query import RangeQuery, of_prefix
-from dynamo.core.queries.rows import KEYS, shown_starts
+from dynamo.core.queries.query import RangeQuery, prefix_query
+from dynamo.core.queries.rows import KEYS, visible_row_starts
 from dynamo.core.quorum import Conflicts, ReadQuorum
 from dynamo.core.siblings import Siblings
 from dynamo.errors import BadRequest, DeadlineExceeded, Overloaded, QuorumError
@@ -119,7 +119,7 @@ class KeyLister(Part):
             DeadlineExceeded: not in time.
             Overloaded: too many listings are under way.
         """
-        whole = of_prefix(bucket, prefix or b"")
+        whole = prefix_query(bucket, prefix or b"")
 
         async def find(query: RangeQuery, coverage: Coverage) -> _Pages:
             if prefix is not None and self._view.level >= FindRows.level:
@@ -346,4 +346,4 @@ class KeyLister(Part):
             # The log names the key, so that an operator need not look for it among a million.
             log.warning("a listing ends at a key that cannot be read", extra={"key": repr(key)})
             raise
-        return shown_starts(field, state, coverage.conflicts, self._cluster_ms)
+        return visible_row_starts(field, state, coverage.conflicts, self._cluster_ms)

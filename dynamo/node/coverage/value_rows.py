@@ -14,7 +14,7 @@ from dynamo.core.chunks.heads import roots_in
 from dynamo.core.codec import decode_siblings
 from dynamo.core.datatypes.join import values_of
 from dynamo.core.deaths import death_ms
-from dynamo.core.queries.rows import KEYS, held_starts, shown_starts
+from dynamo.core.queries.rows import KEYS, stored_row_starts, visible_row_starts
 from dynamo.core.quorum import Conflicts
 from dynamo.errors import CodecError, NotReady
 
@@ -102,7 +102,7 @@ class RowsCache:
                 if is_same and cached.expired == self._expired(cached.expiries_ms):
                     self._keep(name, cached._replace(used_at_s=self._clock_s()))
                     return cached.rows
-        starts = held_starts(field, state)
+        starts = stored_row_starts(field, state)
         held = Starts(starts)
         try:
             dies_at_ms = death_ms(state)
@@ -114,7 +114,7 @@ class RowsCache:
             elif len(siblings := decode_siblings(state)) > 1:
                 expiries_ms += filter(None, (one.expires_at_ms for one in values_of(siblings)))
                 expired += self._expired(expiries_ms[len(expired) :])
-                shown = Starts(shown_starts(field, siblings, conflicts, self._now_ms))
+                shown = Starts(visible_row_starts(field, siblings, conflicts, self._now_ms))
                 if field == KEYS and roots_in(siblings):  # only its chunks show if it is empty
                     shown = NO_ROWS.held
         except (NotReady, CodecError):  # the coordinator reads the key, and tells the client why

@@ -8,7 +8,7 @@ from dynamo.core.cluster.facts import encode_fact
 from dynamo.core.generations import Generation
 from dynamo.core.ids import NodeId, decode_bucket
 from dynamo.core.needs import scaled_quorum
-from dynamo.core.reports.wording import listed
+from dynamo.core.reports.wording import list_nodes
 from dynamo.errors import DynamoError, NotReady, PlacementPassed, UnknownBucketType
 from dynamo.node.calls import call
 from dynamo.node.context import NodeContext
@@ -74,7 +74,7 @@ class FlushQuorum:
                 break
             await asyncio.sleep(RETRY_S)
         raise NotReady(
-            f"a flush needs more nodes: {listed(missing)} did not confirm it, and could go on"
+            f"a flush needs more nodes: {list_nodes(missing)} did not confirm it, and could go on"
             " serving the old keys (see `dynamo status`)"
         )
 

@@ -3,12 +3,12 @@
 from collections.abc import Mapping
 
 from dynamo.core.buckets.properties import Properties
-from dynamo.core.buckets.property_rules import coerced
+from dynamo.core.buckets.property_rules import coerce_properties
 from dynamo.core.features import Feature
 from dynamo.core.ids import BUCKET_BYTES_MAX, Bucket
 from dynamo.core.lifetimes import lifetime_of
 from dynamo.core.regions.changes import fixed_in, prefix_of
-from dynamo.core.regions.region_config import overlap
+from dynamo.core.regions.region_config import prefixes_overlap
 from dynamo.errors import BadRequest
 from dynamo.node.context import NodeContext
 
@@ -39,7 +39,9 @@ class BucketProperties:
         if current is not None:
             self._check_shared(
                 bucket,
-                Properties.of({**current.everything, **coerced(changes)[0]}, rw_is_set=False),
+                Properties.of(
+                    {**current.everything, **coerce_properties(changes)[0]}, rw_is_set=False
+                ),
             )
         await self._publisher.publish(fact)
 
@@ -59,7 +61,7 @@ class BucketProperties:
         """Refuse properties that would change how a shared bucket treats conflicts."""
         prefix = prefix_of(bucket)
         for shared in self._view.regions.region_config.shares.values():
-            overlaps = overlap(prefix, shared.prefix)
+            overlaps = prefixes_overlap(prefix, shared.prefix)
             before = self._view.properties.of(bucket)
             if overlaps and before is not None and fixed_in(after) != fixed_in(before):
                 raise BadRequest(

@@ -80,7 +80,7 @@ class BucketTypes(Part):
         """
         registry = self._view.properties
         is_anew = registry.is_created(name)
-        fact = registry.creation(name, {**self._type_defaults, **given}, self._view.me)
+        fact = registry.creation_fact(name, {**self._type_defaults, **given}, self._view.me)
         if lifetime_of(given).ttl_s:
             self._view.require(Feature.EXPIRY)
         self._check_not_activating(fact)
@@ -121,7 +121,7 @@ class BucketTypes(Part):
                 " Start these nodes, or remove those that are gone for good"
             )
         # Stored before it is used: after a crash, a used type could be created again differently.
-        activation = registry.activation(name, self._view.me)
+        activation = registry.activation_fact(name, self._view.me)
         self._activating.add(fact.name)
         try:
             await self._memory.write(activation)

@@ -11,7 +11,7 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from dynamo.core.cluster.clocks import Agreement, Offset, agreement
+from dynamo.core.cluster.clocks import ClockAgreement, ClockOffset, agreement
 from dynamo.core.ids import NodeId
 from dynamo.core.metrics import Gauge, Metric
 from dynamo.errors import DynamoError, NotReady
@@ -42,7 +42,7 @@ _VOTES_ENOUGH: Final = 3  # to outvote one wrong clock
 
 
 class _Heard(NamedTuple):
-    offset: Offset
+    offset: ClockOffset
     at_s: float
 
 
@@ -63,7 +63,7 @@ class ClusterTime(Part):
         self._heard: dict[NodeId, _Heard] = {}
         self._ask_again: set[NodeId] = set()
         self._own_ms = self._own_offset_ms()  # this node's offset when `_heard` was measured
-        self._agreed = Agreement()
+        self._agreed = ClockAgreement()
         self._is_alone = True
         self._why_unsynchronised = ""
         self._wake = asyncio.Event()
@@ -176,7 +176,7 @@ class ClusterTime(Part):
         if self._has_jumped(own_ms):  # the answer may be from before a suspend
             return
         # One more millisecond on each side, since all clocks count whole ones.
-        offset = Offset(clock.wall_ms - 1000 * came_s - 1, clock.wall_ms - 1000 * sent_s + 1)
+        offset = ClockOffset(clock.wall_ms - 1000 * came_s - 1, clock.wall_ms - 1000 * sent_s + 1)
         before = self._heard.get(node)
         has_moved = before is not None and offset.gap_ms(before.offset) > JUMP_MS
         has_jumped = self._has_jumped(self._own_ms)
@@ -202,11 +202,11 @@ class ClusterTime(Part):
             self._own_ms = self._own_offset_ms()
         votes = {voters[node]: heard.offset for node, heard in self._heard.items()}
         if view.me in voters:
-            votes[voters[view.me]] = Offset(self._own_ms - 1, self._own_ms + 1)
+            votes[voters[view.me]] = ClockOffset(self._own_ms - 1, self._own_ms + 1)
         machines = len(set(voters.values()))
         self._is_alone = machines == 1 and view.me in voters
         is_compared = bool(self._heard) and not self._is_alone
-        self._agreed = agreement(votes.values(), machines) if is_compared else Agreement()
+        self._agreed = agreement(votes.values(), machines) if is_compared else ClockAgreement()
         self._why_unsynchronised = ""
         if self._agreed.tie_ms > TIE_MS_MAX:
             self._why_unsynchronised = (

@@ -32,7 +32,7 @@ from dynamo.core.cluster.membership import (
     member_name,
 )
 from dynamo.core.cluster.placement import Placement, decode_placement
-from dynamo.core.cluster.replica_counts import NVals, Overrides
+from dynamo.core.cluster.replica_counts import NVals, ReplicaCountOverrides
 from dynamo.core.cluster.ring import PreferenceList, Ring, Route, ring_of
 from dynamo.core.cluster.token_ring import placement_of_tokens
 from dynamo.core.features import Feature
@@ -102,7 +102,7 @@ class ClusterView:
         self._members_hash = b""
         self._peers: frozenset[NodeId] | None = None
         self._n_vals: NVals | None = None
-        self._overrides: Overrides | None = None
+        self._overrides: ReplicaCountOverrides | None = None
 
     def learn(self, fact: Fact) -> bool:
         """Merge a fact into the known ones. Returns whether it was new.
@@ -266,15 +266,17 @@ class ClusterView:
         return self._n_vals
 
     @property
-    def overrides(self) -> Overrides:
+    def overrides(self) -> ReplicaCountOverrides:
         """The buckets that are placed with another number of replicas than their `n_val`."""
         if self._overrides is None:
             placement = self.ring.placement
             if placement is None or not placement.counts:
-                self._overrides = Overrides({}, NVals({}, {}), is_moving=False)
+                self._overrides = ReplicaCountOverrides({}, NVals({}, {}), is_moving=False)
             else:
                 is_moving = bool(placement.resizing)
-                self._overrides = Overrides(placement.counts, self.n_vals, is_moving=is_moving)
+                self._overrides = ReplicaCountOverrides(
+                    placement.counts, self.n_vals, is_moving=is_moving
+                )
         return self._overrides
 
     def reached(self, node: NodeId) -> None:

@@ -22,9 +22,9 @@ from dynamo.core.cluster.placement import NAME, Placement, decode_placement
 from dynamo.core.cluster.standing import (
     MembershipStatement,
     Relation,
+    encode_names,
     is_replaced,
     must_yield,
-    names,
     relation_of,
 )
 from dynamo.core.ids import NodeId
@@ -132,8 +132,8 @@ class MembershipGate(Part):
             level=self._level_lock.level,
             epoch=placement.epoch if placement else 0,
             disk=self._disk() if placement and self._was_listed(placement) else b"",
-            removed=names(removed),
-            reached=names([view.me, *sorted(view.reachable - {view.me})] if removed else []),
+            removed=encode_names(removed),
+            reached=encode_names([view.me, *sorted(view.reachable - {view.me})] if removed else []),
             side_size=len(view.reachable),
             side_lowest=min(view.reachable, default=view.me),
             your_disk=seat.voter if seat else b"",

@@ -117,7 +117,7 @@ class Gossip(Part):
                 raise _unexpected(node, reply)
             names, refused = self._learn(reply.facts, node)
             overflow = refused or overflow
-            trade.got(names)
+            trade.record_received(names)
         if overflow is not None:
             raise overflow
 

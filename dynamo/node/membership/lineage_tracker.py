@@ -86,7 +86,7 @@ class LineageTracker(Part):
     async def _tick(self) -> None:
         before, batches = self.lineage, self._engine.commit_counts.batches
         seen = {node: point for node, point in self.seen.items() if not self._view.is_removed(node)}
-        after = replace(before if batches == self._batches else before.ticked(), seen=seen)
+        after = replace(before if batches == self._batches else before.after_tick(), seen=seen)
         if after != before:
             await self._store.save(after)
             if self.lineage is before:  # or else it was rewritten meanwhile

@@ -24,7 +24,7 @@ from collections.abc import Callable, Mapping, Sequence, Set
 from contextlib import suppress
 
 from dynamo.core.cluster.facts import LEVEL, Fact
-from dynamo.core.cluster.levels import Program, level_fact, listed, obstacles_in_words
+from dynamo.core.cluster.levels import Program, describe_nodes, level_fact, obstacles_in_words
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.core.metrics import Gauge, Metric
 from dynamo.errors import DynamoError, LevelTooLow, OutcomeUnknown, StorageError
@@ -121,7 +121,7 @@ class Upgrade(Part):
             )
         if failures := await self._prepare_all():
             raise OutcomeUnknown(
-                f"the upgrade has begun and is not complete: {listed(failures)}. The cluster"
+                f"the upgrade has begun and is not complete: {describe_nodes(failures)}. The cluster"
                 f" serves at level {self._view.level}; run the upgrade again"
             )
         await self._publisher.publish(level_fact(self.level_max), peers_max=FACTS_MAX)

@@ -21,7 +21,7 @@ from typing import Any
 
 from dynamo.core.cluster.standing import has_caught_up
 from dynamo.core.ids import NodeId
-from dynamo.core.reports.wording import listed
+from dynamo.core.reports.wording import list_nodes
 from dynamo.errors import NotReady
 from dynamo.node.context import NodeContext
 from dynamo.rpc.messages.base import ANY_EPOCH, Awaits, Request
@@ -86,5 +86,5 @@ class Witnesses:
 
     def refusal(self) -> NotReady:
         """The answer to a request that is held back."""
-        awaited = listed(self.awaited or ["its cluster"])
+        awaited = list_nodes(self.awaited or ["its cluster"])
         return NotReady(f"{self._view.me} is not refilled before it has reached {awaited}")

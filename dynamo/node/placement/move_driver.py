@@ -14,7 +14,7 @@ from typing import Final
 
 from dynamo.core.cluster.placement import Placement, SeatState
 from dynamo.core.ids import NodeId
-from dynamo.core.moves.due import due
+from dynamo.core.moves.due import due_placement
 from dynamo.core.moves.survey import Survey
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
@@ -104,12 +104,12 @@ class MoveDriver(Part):
         if not survey.can_decide:
             return False
         now_s = self._clock_s()
-        if not survey.strangers.keys() <= self._strangers:
+        if not survey.non_members.keys() <= self._strangers:
             self._stranger_came_s = now_s
-        self._strangers = survey.strangers.keys()
+        self._strangers = survey.non_members.keys()
         may_admit = now_s - self._stranger_came_s >= QUIET_S
         compute = partial(
-            due,
+            due_placement,
             survey,
             self._view.n_vals,
             may_admit=may_admit,
@@ -131,7 +131,9 @@ class MoveDriver(Part):
 
     def _overdue(self, survey: Survey, now_s: float) -> list[NodeId]:
         self._joiners_seen_s = {
-            node: now_s if node in survey.told else self._joiners_seen_s.get(node, now_s)
+            node: now_s
+            if node in survey.progress_by_node
+            else self._joiners_seen_s.get(node, now_s)
             for node in sorted(survey.placement.joiners)
         }
         return [n for n, at_s in self._joiners_seen_s.items() if now_s - at_s > JOINER_AWAY_S_MAX]
@@ -143,5 +145,8 @@ def _is_under_way(survey: Survey) -> bool:
         bool(placement.targets)
         or not survey.is_unanimous
         or any(seat.state is SeatState.LEAVES for seat in placement.members.values())
-        or any(not one.seat.voter or one.epoch != placement.epoch for one in survey.told.values())
+        or any(
+            not one.seat.voter or one.epoch != placement.epoch
+            for one in survey.progress_by_node.values()
+        )
     )

@@ -14,7 +14,7 @@ import msgspec
 from dynamo.core.cluster.placement import Placement, SeatState
 from dynamo.core.features import Feature
 from dynamo.core.moves import transitions
-from dynamo.core.moves.changes import Changes, check_can_decide, planned
+from dynamo.core.moves.changes import Changes, check_can_decide, planned_placement
 from dynamo.core.moves.due import lacks_counts
 from dynamo.core.moves.report import MoveStatus, Preview, preview_of, status_of
 from dynamo.core.moves.survey import Survey
@@ -103,15 +103,17 @@ class Plans(Part):
         if not survey.placement.targets:
             raise BadRequest("nothing moves")
         check_can_decide(survey)
-        await self._decide(survey.placement, transitions.given_up(survey.placement))
+        await self._decide(survey.placement, transitions.abort_moves(survey.placement))
         return await self.status()
 
     async def _planned(self, changes: Changes, survey: Survey) -> tuple[Placement, Preview]:
         """The placement in which the changes begin, and what they will do."""
 
         def compute() -> tuple[Placement, Preview]:
-            after = planned(changes, survey)
-            preview = preview_of(_id_of(changes, survey.placement, after), after, survey.told)
+            after = planned_placement(changes, survey)
+            preview = preview_of(
+                _id_of(changes, survey.placement, after), after, survey.progress_by_node
+            )
             return in_waves(after, survey, self._wave_bytes_max), preview
 
         if 0 in changes.weight.values():

@@ -145,7 +145,7 @@ class RegionAnswers(Part):
             [share.origin for share in shares],
             [ctx.region.terms(share) for share in shares],
             self._delivered_ms.get(region, 0),
-            self._view.regions.marks.stored.get(region_config.me, 0),
+            self._view.regions.rollback_counters.stored.get(region_config.me, 0),
             2 * len(self._view.reachable) <= len(self._view.peers()),
             ctx.time.now_ms(),
             blake2b(msgspec.msgpack.encode(self._shares(region)), digest_size=8).digest(),

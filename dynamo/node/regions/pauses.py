@@ -16,7 +16,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from dynamo.core.features import Feature
-from dynamo.core.regions.facts import Inner
+from dynamo.core.regions.facts import NodeInnerActors
 from dynamo.node.context import NodeContext
 from dynamo.node.regions.proof import SharedRounds
 
@@ -64,7 +64,10 @@ class Pauses:
         """Take an inner actor, unless the current one has the seals of all paused shares."""
         ctx, view = self._ctx, self._ctx.view
         seals = tuple(sorted(one.seal for one in rounds if one.paused))
-        inner, minter = view.regions.inner.get(view.me, Inner()), ctx.stores.objects.minter
+        inner, minter = (
+            view.regions.inner.get(view.me, NodeInnerActors()),
+            ctx.stores.objects.minter,
+        )
         if seals and (minter.actor, seals) not in inner.actors[-1:]:
             minter.renew()
             await ctx.region.publish(inner.with_actor(minter.actor, seals).to_fact(view.me))

@@ -72,7 +72,7 @@ class RegionPinger:
     async def _fence(self, region: RegionId, *, has_answered: bool) -> None:
         """Record whether a region refuses this one for good (`core/regions/fences.py`)."""
         ctx, facts = self._ctx, self._ctx.view.regions
-        facts.pinged(region, answers=ctx.link.is_up(region))
+        facts.record_ping(region, answers=ctx.link.is_up(region))
         known = facts.fences.refusal_by(region)
         refusal = ctx.link.expulsions.pop(region, known)
         if (reason := "" if has_answered else refusal) != known:

@@ -14,7 +14,7 @@ from dynamo.core.cluster.facts import MEMBER, Fact
 from dynamo.core.cluster.membership import decode_member
 from dynamo.core.codec import decode_siblings, encode_context
 from dynamo.core.regions.facts import are_inner
-from dynamo.core.regions.region_config import NAME, RegionId, Share, Stage
+from dynamo.core.regions.region_config import NAME, RegionId, Share, ShareStage
 from dynamo.core.session_tokens import SessionEntry
 from dynamo.core.siblings import Siblings
 from dynamo.errors import DynamoError, NotReady
@@ -144,7 +144,7 @@ class RegionReplication:
                 region not in region_config.linked for region in region_config.others(share)
             )
             has_dead = any(collector.waiting_for[rounds] for collector in self._collectors)
-            return has_dead or is_paused or share.stage is Stage.JOINING
+            return has_dead or is_paused or share.stage is ShareStage.JOINING
 
         async def run() -> None:
             while self._rounds.get(origin) is rounds:

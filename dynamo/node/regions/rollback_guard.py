@@ -49,16 +49,16 @@ class RollbackGuard(Part):
 
     def remember(self, region: RegionId, mark: int) -> None:
         """Record that all nodes of a region have stored this mark."""
-        if mark > self._view.regions.marks.stored.get(region, 0):
+        if mark > self._view.regions.rollback_counters.stored.get(region, 0):
             self._view.learn(RollbackCounters(stored={region: mark}).to_fact())
 
     async def step(self) -> None:
         """Pause, and raise the mark if there was a round and no other node has raised it."""
         ctx, facts = self._ctx, self._view.regions
-        before = facts.marks.stored.get(ctx.region.config.me, 0)
+        before = facts.rollback_counters.stored.get(ctx.region.config.me, 0)
         await asyncio.sleep(settle_s(ctx.cluster.stragglers_s_max) / 4)
         is_asked, self._relay.is_asked = self._relay.is_asked, False
-        if is_asked and facts.marks.stored.get(ctx.region.config.me, 0) == before:
+        if is_asked and facts.rollback_counters.stored.get(ctx.region.config.me, 0) == before:
             mark = before + 1
             try:
                 await ctx.region.ask_all(StoreMarks(RollbackCounters(own=mark).to_fact().body))

@@ -12,7 +12,7 @@ import logging
 
 from msgspec.structs import replace
 
-from dynamo.core.regions.region_config import Share, Stage
+from dynamo.core.regions.region_config import Share, ShareStage
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.regions.proof import SharedRounds
@@ -32,13 +32,13 @@ class ShareJoiner:
     async def on_round(self, rounds: SharedRounds) -> None:
         """All linked regions of a share have just shown the same terms."""
         share = self._ctx.region.config.shares[rounds.origin]
-        if share.stage is Stage.JOINING and not rounds.paused:
-            await self._advance(share, Stage.FILLING)
+        if share.stage is ShareStage.JOINING and not rounds.paused:
+            await self._advance(share, ShareStage.FILLING)
 
     async def ask_for_barriers(self) -> None:
         """Ask the other regions to fill this one, and serve when they have."""
         ctx, region_config = self._ctx, self._ctx.region.config
-        filling = [one for one in region_config.shares.values() if one.stage is Stage.FILLING]
+        filling = [one for one in region_config.shares.values() if one.stage is ShareStage.FILLING]
         self._tickets = {
             one: self._tickets.get(one) or 1 + self._rng.getrandbits(62) for one in filling
         }
@@ -49,9 +49,9 @@ class ShareJoiner:
             except DynamoError:
                 continue
             if all(answer.is_done for answer in answers):
-                await self._advance(share, Stage.SERVING)
+                await self._advance(share, ShareStage.SERVING)
 
-    async def _advance(self, share: Share, stage: Stage) -> None:
+    async def _advance(self, share: Share, stage: ShareStage) -> None:
         region_config = self._ctx.region.config
         if region_config.shares.get(share.origin) == share:
             log.info(

@@ -14,7 +14,7 @@ from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId, type_prefix
 from dynamo.core.moves.report import MoveStatus
 from dynamo.core.reports.history import History, NodeStep, history_of
 from dynamo.core.reports.key_copies import Excerpt, KeyCopies, copies_of
-from dynamo.core.reports.keyspace import KeyCount, KeySample, extrapolated
+from dynamo.core.reports.keyspace import KeyCount, KeySample, extrapolate_count
 from dynamo.core.reports.partitions import (
     Partitions,
     fewest_placed,
@@ -199,7 +199,7 @@ class Reports(Part):
         reports = await self.inquiry.ask("keyspace", list[KeySample], timeout_s=KEYSPACE_S_MAX)
         whole = [one for one in reports.values() if one and len(one) == len(DATABASES)]
         return {
-            database: extrapolated([one[at] for one in whole], self._view.ring.partitions)
+            database: extrapolate_count([one[at] for one in whole], self._view.ring.partitions)
             for at, database in enumerate(DATABASES)
         }
 

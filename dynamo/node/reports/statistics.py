@@ -8,7 +8,7 @@ from importlib.metadata import version
 from typing import Final
 
 from dynamo.core.cluster.ring import Ring
-from dynamo.core.metrics import Metric, named
+from dynamo.core.metrics import Metric, values_by_name
 from dynamo.node.context import NodeContext
 from dynamo.node.peers.links import Links
 from dynamo.node.reports.last_minute import LastMinute
@@ -89,7 +89,7 @@ class Statistics:
         view = self._view
         return {
             **_NOTHING_HERE,
-            **named(self.metrics),
+            **values_by_name(self.metrics),
             **self._stats.recent_counts(),
             **self.last_minute.counted(),
             **machine_metrics(self._data_dir),

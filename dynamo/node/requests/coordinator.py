@@ -171,7 +171,7 @@ class Coordinator:
         if self._regions.fenced:
             self._regions.check_takes_writes(encoded)
         if session is not None and conflicts is not Conflicts.SIBLINGS:
-            context = session.covering(encoded, context)
+            context = session.covering_context(encoded, context)
         request = KeyRequest(
             self._begin, _written, key, encoded, self._clock_s() + timeout_s, trace, session
         )
@@ -209,7 +209,7 @@ class Coordinator:
         if self._regions.region_config.prefixes and any(
             is_claim(one, level) for one in update.operations
         ):
-            self._regions.check_claims(encoded)
+            self._regions.check_conditional_writes(encoded)
         modes = self._ctx.modes
         if (strict := modes.strict.get(key[:2])) is not None and write.n != strict.n_val:
             read, write = strict.read_quorum(), strict.write_quorum()  # majorities of all replicas
@@ -219,7 +219,7 @@ class Coordinator:
         )
         request.mode = modes.of(key, update, read, write)
         request.is_ordered = is_ordered or request.mode.needs_term
-        request.known = session.covering(encoded, {}) if session else None
+        request.known = session.covering_context(encoded, {}) if session else None
         return request
 
     async def touch(

@@ -44,9 +44,9 @@ def _retry(generations: Generations, on_done: _OnDone, first: AnyKeyRequest) -> 
     if isinstance(change := first.change, Store):
         again.change = change = replace(change, key=again.encoded)
         if first.session and change.conflicts is not Conflicts.SIBLINGS:
-            change.context = first.session.covering(again.encoded, change.context)
+            change.context = first.session.covering_context(again.encoded, change.context)
     elif change is not None and first.session:
-        again.known = first.session.covering(again.encoded, {})
+        again.known = first.session.covering_context(again.encoded, {})
     first.on_done = on_done
     again.begin(partial(_conclude, first))
 

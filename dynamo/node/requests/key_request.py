@@ -18,7 +18,7 @@ from dynamo.core.datatypes.operations import Result, Seen, Update
 from dynamo.core.datatypes.updates import Updated
 from dynamo.core.ids import Actor, Key, NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
-from dynamo.core.receipts import Account
+from dynamo.core.receipts import QuorumTrace
 from dynamo.core.session_tokens import SessionState
 from dynamo.core.siblings import EMPTY, Clock, Context, Siblings
 from dynamo.errors import DynamoError
@@ -142,7 +142,7 @@ class KeyRequest(Struct, Generic[_T], eq=False):
     minted_by: Actor | None = None
     written: bytes = b""
     writing: Write | None = None
-    account: Callable[[], Account] | None = None
+    account: Callable[[], QuorumTrace] | None = None
 
     error: Exception | None = None
     state: Siblings = EMPTY

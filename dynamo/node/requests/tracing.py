@@ -14,8 +14,8 @@ from dataclasses import replace
 from dynamo.core.ids import NodeId
 from dynamo.core.receipts import (
     REASON_CHARS_MAX,
-    Account,
     Outcome,
+    QuorumTrace,
     Receipt,
     ReplicaAnswer,
     decode_receipt,
@@ -36,7 +36,7 @@ class Trace:
         self._clock_s = clock_s
         self._read: Notes | None = None
         self._write: Notes | None = None
-        self._forwarded_write: Account | None = None
+        self._forwarded_write: QuorumTrace | None = None
         self._awaited = 0
         self._changed = asyncio.Event()
 
@@ -58,7 +58,7 @@ class Trace:
 
     def forwarded(self, node: NodeId, me: NodeId) -> None:
         """The write was sent to `node`. Without a receipt from there, no more is known."""
-        self._forwarded_write = Account(coordinator=node, forwarded_by=me)
+        self._forwarded_write = QuorumTrace(coordinator=node, forwarded_by=me)
 
     def receipt_came(self, node: NodeId, me: NodeId, receipt: str, took_s: float) -> None:
         """Add the receipt of a forwarded write.
@@ -158,9 +158,9 @@ class Notes:
         self._repairs: dict[NodeId, _Note] = {}
         self._hints: list[_Note] = []
 
-    def account(self) -> Account:
+    def account(self) -> QuorumTrace:
         """The record as far as it is known now, for the receipt."""
-        return Account(
+        return QuorumTrace(
             coordinator=self._me,
             version=self._version,
             term=self._term,
@@ -274,7 +274,7 @@ def untraced_account(
     slots: Iterable[tuple[NodeId, NodeId | None]],
     asked_s: Mapping[NodeId, float],
     replies: Replies,
-) -> Account:
+) -> QuorumTrace:
     """What is known of a request without a trace. `asked_s` has the nodes that were asked later."""
     answers = []
     for node, stands_in_for in slots:
@@ -290,7 +290,7 @@ def untraced_account(
             else:
                 note.outcome, note.reason = _failure(reply)
         answers.append(note.answer())
-    return Account(coordinator=me, replicas=tuple(answers))
+    return QuorumTrace(coordinator=me, replicas=tuple(answers))
 
 
 def _failure(reply: Reply | DynamoError) -> tuple[Outcome, str]:

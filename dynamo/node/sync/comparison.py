@@ -12,7 +12,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from dynamo.core.ids import NodeId
-from dynamo.core.merkle import ROOT, Descent, SharedTree, leaves_of
+from dynamo.core.merkle import ROOT, SharedTree, TreeDescent, leaves_of
 from dynamo.core.quorum import N_MAX
 from dynamo.errors import BadRequest, NotReady, ProtocolError, StorageError
 from dynamo.node.membership.cluster_view import ClusterView
@@ -263,7 +263,7 @@ class TreeComparison:
         """
         roots = await self._roots()
         nodes = self._nodes
-        descent = Descent(nodes, breadth_max=BREADTH_MAX, turn=self._turn)
+        descent = TreeDescent(nodes, breadth_max=BREADTH_MAX, turn=self._turn)
         descent.answer(*roots)
         while asked := descent.asked:
             descent.answer(*await self._read(asked))

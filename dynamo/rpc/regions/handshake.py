@@ -116,7 +116,11 @@ class RegionGreeter:
         return self._unfit()
 
     def _check_greeting(self, theirs: Greeting, proven: str | None) -> str:
-        region_config, marks, mine = self._facts.region_config, self._facts.marks, self._program()
+        region_config, marks, mine = (
+            self._facts.region_config,
+            self._facts.rollback_counters,
+            self._program(),
+        )
         if refusal := self.refusal(theirs.region, theirs.node, theirs.name):
             return refusal
         if self._has_tls and f"{theirs.region}/{theirs.node}" not in (proven or "").split():
@@ -142,7 +146,7 @@ class RegionGreeter:
     def _frame(self, kind: str | bool, region: RegionId, slot: int) -> bytes:
         region_config, marks, program = (
             self._facts.region_config,
-            self._facts.marks,
+            self._facts.rollback_counters,
             self._program(),
         )
         who = region_config.me, region_config.name, self.node_id, region, slot
@@ -158,7 +162,7 @@ class RegionGreeter:
     def hello(self, wanted: NodeId) -> bytes:
         """The dialler's frame."""
         name, slot = wanted.split("/")
-        self._rollback_counters_sent[wanted] = self._facts.marks.own
+        self._rollback_counters_sent[wanted] = self._facts.rollback_counters.own
         return self._frame(
             "region", self._facts.region_config.named(name) or RegionId(""), int(slot)
         )
@@ -197,7 +201,8 @@ class RegionGreeter:
         )
         # A starting node may not have heard the marks yet, and a newer mark may overtake a hello.
         is_current = (
-            not self._unfit() and self._rollback_counters_sent.get(wanted) == self._facts.marks.own
+            not self._unfit()
+            and self._rollback_counters_sent.get(wanted) == self._facts.rollback_counters.own
         )
         if is_for_good and is_current and (is_proven or not self._has_tls):
             self.expulsions[region] = reason

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from dynamo.core.ids import Bucket, encode_key
-from dynamo.core.regions.region_config import Stage
+from dynamo.core.regions.region_config import ShareStage
 from dynamo.errors import DeadlineExceeded
 from dynamo.node.regions.sending import anti_entropy
 from dynamo.node.sync.new_replicas import IncomingMoves
@@ -113,7 +113,9 @@ def test_a_fill_does_not_end_on_one_disk():
             us.node(name).replica.take_writes(False)
         await until(lambda: globe.holders(KEY, ["us"]), within_s=30)
         await asyncio.sleep(6)
-        assert [one.stage for one in view.regions.region_config.shares.values()] == [Stage.FILLING]
+        assert [one.stage for one in view.regions.region_config.shares.values()] == [
+            ShareStage.FILLING
+        ]
         for node in us.running():
             node.replica.take_writes(True)
         await globe.serving("us")

@@ -20,7 +20,7 @@ from dynamo.core.codec import decode_siblings
 from dynamo.core.conflicts import visible_values
 from dynamo.core.expiry import values_of
 from dynamo.core.ids import Bucket, encode_key
-from dynamo.core.queries.query import of_prefix, term_query
+from dynamo.core.queries.query import prefix_query, term_query
 from dynamo.core.queries.rows import name_in, term_in
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
@@ -132,7 +132,7 @@ class Seekers:
     async def _query(self, rng, field, first, last):
         """Terms and keys, asked for in pages."""
         bucket = Bucket(*key_of(self._keys[0])[:2])
-        query = of_prefix(bucket, PREFIX.encode())
+        query = prefix_query(bucket, PREFIX.encode())
         if field:
             query = term_query(bucket, field.encode(), str(first).encode(), str(last).encode())
         rows, wanted, rest = [], rng.choice([None, None, 1, 3]), query

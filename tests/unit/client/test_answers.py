@@ -4,7 +4,7 @@ import pytest
 
 from dynamo.client.answers import (
     Answer,
-    expect,
+    expect_status,
     json_object,
     key_existed,
     parse_found,
@@ -155,7 +155,7 @@ def test_json_must_be_an_object() -> None:
 
 def test_an_unexpected_status_is_a_bad_answer() -> None:
     with pytest.raises(BadAnswer):
-        expect(answer(200), 204, read=False)
+        expect_status(answer(200), 204, read=False)
 
 
 def test_a_number_of_acks_that_is_too_long_is_unknown():

@@ -12,13 +12,13 @@ from dynamo.commands import cluster
 from dynamo.commands.moves_printing import duration
 from dynamo.commands.printing import Exit
 from dynamo.core.cluster.placement import SeatState
-from dynamo.core.moves.changes import Changes, planned
+from dynamo.core.moves.changes import Changes, planned_placement
 from dynamo.core.moves.report import preview_of, status_of
 from tests.unit.core.moves.clusters import SEAT, born, finished, surveyed
 from tests.unit.http.nodes import until
 
 FOUR = born(4)
-LEAVING = planned(Changes(leave=["n4"]), surveyed(FOUR))
+LEAVING = planned_placement(Changes(leave=["n4"]), surveyed(FOUR))
 PREVIEW = preview_of("8f3a02c1", LEAVING, surveyed(FOUR).told)
 ASKS = {"seat": SEAT._replace(state=SeatState.WAITS)}
 

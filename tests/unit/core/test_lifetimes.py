@@ -6,7 +6,7 @@ import pytest
 
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.buckets.property_rules import creation_errors
-from dynamo.core.cluster.clocks import Offset, agreement
+from dynamo.core.cluster.clocks import ClockOffset, agreement
 from dynamo.core.ids import Bucket
 from dynamo.core.lifetimes import TTL_S_MAX, Lifetime
 
@@ -52,4 +52,4 @@ def test_an_invalid_stored_property_is_ignored_and_can_be_written_back():
     ],
 )
 def test_only_a_majority_of_the_votes_limits_the_own_clock(votes_ms, machines, agreed):
-    assert agreement([Offset(one - 1, one + 1) for one in votes_ms], machines) == agreed
+    assert agreement([ClockOffset(one - 1, one + 1) for one in votes_ms], machines) == agreed

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from dynamo.core.cluster.placement import Seat
 from dynamo.core.cluster.ring import Ring
-from dynamo.core.moves.transitions import founded
+from dynamo.core.moves.transitions import found_cluster
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.tally import QuorumVerdict, ReadTally, Tally
 
@@ -21,7 +21,7 @@ moving_or_not = pytest.mark.parametrize("sets", [(), [{"a1", "a2", "b1"}, {"a1",
 @given(data=st.data(), machines=st.lists(st.sampled_from("abcd"), min_size=1, max_size=9))
 def test_slots_are_on_as_many_machines_as_can_be_reached(data, machines):
     seats = {f"n{i}": Seat(machine=machine) for i, machine in enumerate(machines)}
-    ring = Ring(8, founded(seats, 8, {b"type": 3}, born_ms=1))
+    ring = Ring(8, found_cluster(seats, 8, {b"type": 3}, born_ms=1))
     up = data.draw(st.sets(st.sampled_from([*seats])))
     for partition in range(8):
         slots = ring.slots(partition, 3, up)
@@ -33,7 +33,7 @@ def test_slots_are_on_as_many_machines_as_can_be_reached(data, machines):
 
 def test_the_stand_ins_for_a_dead_machine_are_spread_over_all_other_nodes():
     seats = {f"{machine}{i}": Seat(machine=machine) for machine in "abc" for i in range(4)}
-    ring = Ring(256, founded(seats, 256, {b"type": 3}, born_ms=1))
+    ring = Ring(256, found_cluster(seats, 256, {b"type": 3}, born_ms=1))
     up = {node for node in seats if node[0] != "c"}
     slots = (slot for partition in range(256) for slot in ring.slots(partition, 3, up))
     loads = Counter(node for node, stands_in_for in slots if stands_in_for)

@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 from dynamo.core.merkle import (
     POSITION_BITS,
     ROOT,
-    Descent,
     HashTree,
     SharedTree,
+    TreeDescent,
     digest_of,
     leaves_of,
     position_of,
@@ -57,7 +57,7 @@ def below(tree: SharedTree, node: int, held: Held) -> set[tuple[int, int]]:
 def found(ours: Held, theirs: Held, *, breadth_max: int = 1000, turn: int = 0) -> set[int]:
     """The nodes that a descent finds."""
     one, other = shared(ours), shared(theirs)
-    descent = Descent(one.nodes, breadth_max=breadth_max, turn=turn)
+    descent = TreeDescent(one.nodes, breadth_max=breadth_max, turn=turn)
     while asked := descent.asked:
         descent.answer(*([tree.digest(node) for node in asked] for tree in (one, other)))
     assert len(set(descent.differing)) == len(descent.differing)

@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 from dynamo.core.ids import NodeId
 from dynamo.core.receipts import (
     RECEIPT_CHARS_MAX,
-    Account,
     Outcome,
+    QuorumTrace,
     Receipt,
     ReplicaAnswer,
     decode_receipt,
@@ -33,7 +33,7 @@ ANSWERS = st.builds(
 )
 LISTS = st.lists(ANSWERS, max_size=4).map(tuple)
 ACCOUNTS = st.builds(
-    Account,
+    QuorumTrace,
     coordinator=NODES,
     version=st.sampled_from(["", "00ff00ff00ff"]),
     met_ms=TIMES,
@@ -56,7 +56,7 @@ def test_a_receipt_survives_its_encoding(receipt: Receipt) -> None:
 
 
 def test_a_receipt_lists_each_node_and_its_answer() -> None:
-    account = Account(
+    account = QuorumTrace(
         coordinator=N1,
         version="00ff00ff00ff",
         met_ms=1.5,

@@ -13,7 +13,7 @@ from dynamo.core.regions.region_config import (
     Region,
     RegionConfig,
     Share,
-    Stage,
+    ShareStage,
     decode_as,
     join_configs,
 )
@@ -37,7 +37,7 @@ shares = st.builds(
     lambda **fields: replace(SHARE, **fields),
     origin=st.sampled_from([b"o", b"p"]),
     claims=st.sampled_from(["", EU]),
-    stage=st.sampled_from(Stage),
+    stage=st.sampled_from(ShareStage),
     deletes_win=st.booleans(),
     since=small,
     version=small,
@@ -62,8 +62,8 @@ def test_books_join_in_any_order_to_the_same_bytes(a, b, c):
         (REGION_CONFIG, US, b"\x01ukey"),
         (changes.with_state(REGION_CONFIG, "us", "paused"), US, b"\x01tkey"),
         (changes.with_state(REGION_CONFIG, "us", "removed"), US, b"\x01tkey"),
-        (REGION_CONFIG.with_share(replace(SHARE, stage=Stage.JOINING)), US, b"\x01tkey"),
-        (REGION_CONFIG.with_share(replace(SHARE, stage=Stage.ENDED)), US, b"\x01tkey"),
+        (REGION_CONFIG.with_share(replace(SHARE, stage=ShareStage.JOINING)), US, b"\x01tkey"),
+        (REGION_CONFIG.with_share(replace(SHARE, stage=ShareStage.ENDED)), US, b"\x01tkey"),
         (REGION_CONFIG.with_share(replace(SHARE, origin=b"p")), US, b"\x01tkey"),
     ],
 )
@@ -89,7 +89,7 @@ def test_a_region_that_has_left_a_share_comes_back_only_empty():
     without = REGION_CONFIG.with_share(replace(SHARE, among=(EU,)))
     with pytest.raises(BadRequest, match="may hold deleted values"):
         changes.with_share(without, SHARE, {US: SHARE}, is_empty=False)
-    joining = {US: replace(SHARE, stage=Stage.JOINING)}
+    joining = {US: replace(SHARE, stage=ShareStage.JOINING)}
     assert changes.with_share(without, SHARE, joining, is_empty=False) == REGION_CONFIG
 
 

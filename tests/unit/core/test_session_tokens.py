@@ -24,7 +24,7 @@ def written_by(*actors, replacing=False):
 def session_of(clock, primaries, keys=(b"k",)):
     session = SessionState()
     for key in keys:
-        session.wrote(key, clock, primaries)
+        session.record_write(key, clock, primaries)
     return SessionState.of(session.token())
 
 
@@ -44,7 +44,7 @@ def test_a_key_with_many_siblings_pushes_older_keys_out():
 
 def test_a_write_that_has_not_seen_the_mark_is_added_to_it():
     session = session_of(written_by(A), 1)
-    session.wrote(b"k", written_by(B), 2)
+    session.record_write(b"k", written_by(B), 2)
     assert session.entry(b"k") == SessionEntry({A: 1, B: 1}, 1)
 
 

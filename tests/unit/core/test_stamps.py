@@ -77,7 +77,9 @@ def test_a_stamp_does_not_change_when_a_lone_value_dies(until_ms, now_ms, is_del
 
 
 def test_a_merging_value_hides_what_the_values_that_it_replaces_have_hidden():
-    merging = stamps.inherited([stamps.inherited([of_set(5)]), of_set(5, cluster=OTHER), b""])
+    merging = stamps.inherited_stamps(
+        [stamps.inherited_stamps([of_set(5)]), of_set(5, cluster=OTHER), b""]
+    )
     later, losers = of_update(of_set(5)), [of_update(of_set(4)), of_set(4, cluster=OTHER)]
     assert stamps.winning_stamps([merging, *losers, later]) == {merging, later}
     assert stamps.winning_stamps([merging, *losers]) == {merging}

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from dynamo.core.metrics import named
+from dynamo.core.metrics import values_by_name
 from dynamo.http.openapi.parameters import PARAMETERS
 from tests.unit.http.nodes import running
 from tests.unit.http.talk import connected, serving, talking
@@ -45,7 +45,7 @@ def test_no_bytes_make_the_server_fail(pieces):
                 assert b" 500 " not in await talk.reader.read(2**20)
             async with connected(server) as talk:
                 assert (await talk.get("/ping")).status == 200
-            assert named(server.metrics)["http_failures_total"] == 0
+            assert values_by_name(server.metrics)["http_failures_total"] == 0
 
     asyncio.run(send())
 

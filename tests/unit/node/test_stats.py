@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.ids import Actor
-from dynamo.core.metrics import Count, Histogram, named
+from dynamo.core.metrics import Count, Histogram, values_by_name
 from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.node.stats import Counters, Distribution, RecentLatency, Stats
 
@@ -37,9 +37,9 @@ def test_every_count_is_a_figure_with_a_help_of_its_own() -> None:
 
 def test_figures_show_the_current_counts() -> None:
     stats = Stats(_Clock())
-    before = named(stats.metrics)
+    before = values_by_name(stats.metrics)
     stats.counters.hints_rehomed += 3
-    after = named(stats.metrics)
+    after = values_by_name(stats.metrics)
     assert (before["hints_rehomed_total"], after["hints_rehomed_total"]) == (0, 3)
     assert {name for name in after if after[name] != before[name]} == {"hints_rehomed_total"}
 
@@ -49,8 +49,8 @@ def test_reading_changes_no_count() -> None:
     stats.get_latency.add(0.25)
     stats.answered([_state(b"value")])
     counted = replace(stats.counters)
-    first = named(stats.metrics), [_histogram(stats, "get_seconds").read()]
-    second = named(stats.metrics), [_histogram(stats, "get_seconds").read()]
+    first = values_by_name(stats.metrics), [_histogram(stats, "get_seconds").read()]
+    second = values_by_name(stats.metrics), [_histogram(stats, "get_seconds").read()]
     assert first == second
     assert stats.counters == counted
 
@@ -77,7 +77,7 @@ def test_latencies_are_in_seconds_since_the_start_and_in_microseconds_recently()
     assert dict(read.up_to)[1] == 4
     assert dict(read.up_to)[2.5] == 5
     assert (read.values, round(read.total, 6)) == (5, 2.002)
-    recent = named(stats.metrics)
+    recent = values_by_name(stats.metrics)
     assert recent["node_get_fsm_time_median"] in range(496, 505)
     assert recent["node_get_fsm_time_100"] in range(1_980_000, 2_020_000)
     assert recent["node_put_fsm_time_100"] == 0
@@ -104,13 +104,13 @@ def test_siblings_and_sizes_of_reads_are_counted() -> None:
     sizes = _histogram(stats, "read_object_bytes").read()
     assert (dict(sizes.up_to)[256], dict(sizes.up_to)[1024]) == (1, 2)
     assert (sizes.values, sizes.total) == (2, 603), "a missing key has no size"
-    recent = named(stats.metrics)
+    recent = values_by_name(stats.metrics)
     assert (recent["node_get_fsm_siblings_median"], recent["node_get_fsm_siblings_100"]) == (1, 3)
     assert recent["node_get_fsm_objsize_100"] in range(595, 606)
 
 
 def test_riak_s_names_for_distributions_are_all_there() -> None:
-    names = named(Stats(_Clock()).metrics).keys()
+    names = values_by_name(Stats(_Clock()).metrics).keys()
     for what in ("get_fsm_time", "put_fsm_time", "get_fsm_siblings", "get_fsm_objsize"):
         for how in ("mean", "median", "95", "99", "100"):
             assert f"node_{what}_{how}" in names

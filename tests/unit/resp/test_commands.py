@@ -9,7 +9,7 @@ import pytest
 from dynamo.api import keys
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.ids import Bucket, Key, generation_tag
-from dynamo.core.metrics import named
+from dynamo.core.metrics import values_by_name
 from dynamo.core.values import Value
 from dynamo.errors import OutcomeUnknown, QuorumError
 from dynamo.resp import plans
@@ -185,7 +185,7 @@ async def test_reads_of_a_pipeline_share_pages_and_still_follow_the_writes_of_th
             ("MGET", "a", "b", "c", "d"), ("SET", "c", 4), ("GET", "c")
         )
         assert replies[::2] == [[b"1", b"2", b"3", None], b"4"]
-        assert named(at.node.metrics)["keys_paged_total"] == 3 + 4 + 2
+        assert values_by_name(at.node.metrics)["keys_paged_total"] == 3 + 4 + 2
 
 
 async def test_an_overloaded_node_refuses_commands_with_keys():

@@ -13,7 +13,7 @@ from click.testing import CliRunner
 from dynamo.api.api import Api
 from dynamo.cli import main
 from dynamo.config import NodeConfig
-from dynamo.core.metrics import named
+from dynamo.core.metrics import values_by_name
 from dynamo.errors import ConfigError
 from dynamo.process.advice import warnings_about_open_ports
 from dynamo.settings import load
@@ -93,7 +93,7 @@ def test_unusable_new_files_leave_the_old_certificate_in_use_until_good_ones_com
         case "its folder":
             shutil.copytree(issued(tmp_path / "other", "n1"), file.parent, dirs_exist_ok=True)
     certificates.reload_if_changed()
-    metrics = named(certificates.metrics())
+    metrics = values_by_name(certificates.metrics())
     assert certificates.contexts is before
     assert (
         metrics["certificate_files_refused"],
@@ -101,7 +101,7 @@ def test_unusable_new_files_leave_the_old_certificate_in_use_until_good_ones_com
     ) == (1, 10)
     issued(tmp_path / "certs", "n1")
     certificates.reload_if_changed()
-    metrics = named(certificates.metrics())
+    metrics = values_by_name(certificates.metrics())
     assert (
         metrics["certificate_files_refused"],
         round(metrics["certificate_expires_seconds"] / 86400),
@@ -112,9 +112,9 @@ def test_an_authority_near_its_end_is_renewed_and_still_accepts_what_it_issued(t
     issued(tmp_path, "n1", days_ago=CA_LIFE.days - 100)
     old_authority = (tmp_path / "ca.pem").read_bytes()
     folder = issued(tmp_path, "n2")
-    assert named(loaded(folder).metrics())["certificate_expires_seconds"] > 799 * 86400
+    assert values_by_name(loaded(folder).metrics())["certificate_expires_seconds"] > 799 * 86400
     (folder / "ca.pem").write_bytes(old_authority)
-    assert named(loaded(folder).metrics())["certificate_expires_seconds"] < 101 * 86400
+    assert values_by_name(loaded(folder).metrics())["certificate_expires_seconds"] < 101 * 86400
 
 
 def test_the_command_says_who_needs_the_certificate_of_a_renewed_authority(tmp_path):
@@ -131,7 +131,7 @@ def test_the_command_warns_of_an_address_that_only_the_new_node_lacks(tmp_path):
 
 
 def days_left(certificates):
-    return round(named(certificates.metrics())["certificate_expires_seconds"] / 86400)
+    return round(values_by_name(certificates.metrics())["certificate_expires_seconds"] / 86400)
 
 
 def test_an_authority_is_changed_without_a_restart_if_it_is_trusted_first(tmp_path):
@@ -188,7 +188,7 @@ def test_key_and_certificate_may_be_in_separate_files_and_a_new_key_is_noticed(t
     certificates = loaded(tmp_path, "n1", **files)
     write_secret(0, ["tls.key"])
     certificates.reload_if_changed()
-    assert named(certificates.metrics())["certificate_files_refused"] == 1
+    assert values_by_name(certificates.metrics())["certificate_files_refused"] == 1
     write_secret(0, ["tls.key", "tls.crt"])
     certificates.reload_if_changed()
     assert days_left(certificates) == 800

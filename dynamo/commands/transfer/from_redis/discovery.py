@@ -19,7 +19,7 @@ from dynamo.commands.transfer.from_redis.server import (
 )
 from dynamo.commands.transfer.from_redis.url import Login, RedisUrl
 from dynamo.core.ids import Address
-from dynamo.core.reports.wording import many
+from dynamo.core.reports.wording import pluralize
 
 SLOTS: Final = frozenset(range(16_384))
 
@@ -151,7 +151,7 @@ class Discovery:
                 break
             if behind_bytes:
                 found.gaps.append(
-                    f"{said} that is {many(behind_bytes, 'byte')} behind its master. Import from"
+                    f"{said} that is {pluralize(behind_bytes, 'byte')} behind its master. Import from"
                     f" the master, {master.address}"
                 )
                 return
@@ -178,10 +178,10 @@ class Discovery:
 
     def _add_cluster(self, found: Topology, first: SourceServer) -> None:
         masters, first_id = _masters(first), _own_line(first)[0]
-        found.name = f"the Redis Cluster at {first.address} ({many(len(masters), 'master')})"
+        found.name = f"the Redis Cluster at {first.address} ({pluralize(len(masters), 'master')})"
         if lacking := SLOTS.difference(*(slots for _, slots in masters.values())):
             found.gaps.append(
-                f"{first.address} knows no master for {many(len(lacking), 'hash slot')} of its"
+                f"{first.address} knows no master for {pluralize(len(lacking), 'hash slot')} of its"
                 " cluster. See `redis-cli --cluster check`"
             )
         for node_id, (address, slots) in sorted(masters.items()):

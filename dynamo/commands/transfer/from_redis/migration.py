@@ -35,7 +35,7 @@ from dynamo.core.datatypes.updates import MEMBERS_MAX
 from dynamo.core.expiry import NEVER_MS
 from dynamo.core.features import Feature
 from dynamo.core.ids import KEY_BYTES_MAX
-from dynamo.core.reports.wording import many
+from dynamo.core.reports.wording import pluralize
 from dynamo.core.transfers import Elements, Limits, is_sorted_set
 
 EXPIRY_SLACK_S: Final = 5.0
@@ -77,7 +77,7 @@ class Findings:
             _say(f"{heading}:")
         for reason, (count, names) in self._by_reason.items():
             more = ", ..." if count > len(names) else ""
-            _say(f"  {reason}: {many(count, 'key')} ({', '.join(names)}{more})")
+            _say(f"  {reason}: {pluralize(count, 'key')} ({', '.join(names)}{more})")
 
 
 class Migration:
@@ -107,10 +107,10 @@ class Migration:
                 if entry.siblings[0].value.body.startswith(b"HYLL"):
                     sketches.add(database, entry.key, "a HyperLogLog")
         self._total = count + unfit.count
-        _say(f"{many(count, 'key')} of {name} can move")
+        _say(f"{pluralize(count, 'key')} of {name} can move")
         sketches.say("these move as strings, and there is no PFCOUNT here")
         partly.say("these move without the expiries of their fields, as there is no HEXPIRE here")
-        unfit.say(f"{many(unfit.count, 'key')} cannot move")
+        unfit.say(f"{pluralize(unfit.count, 'key')} cannot move")
         return unfit.count + partly.count
 
     def copy(self) -> None:
@@ -148,13 +148,13 @@ class Migration:
                 for keys in listed(spool):
                     for key in self._source.lacks(database, keys):
                         further.add(database, key, "only here")
-        _say(f"compared: {many(equal, 'key is', 'keys are')} equal")
+        _say(f"compared: {pluralize(equal, 'key is', 'keys are')} equal")
         if allows_unfit:
             partly.say("except that the fields of these no longer expire")
         further.say(
-            f"Redis does not have {many(further.count, 'key')}, which an import never deletes"
+            f"Redis does not have {pluralize(further.count, 'key')}, which an import never deletes"
         )
-        differing.say(many(differing.count, "key differs", "keys differ"))
+        differing.say(pluralize(differing.count, "key differs", "keys differ"))
         return differing.count
 
     def _databases(
@@ -170,7 +170,7 @@ class Migration:
         def entries(database: int) -> Iterator[ImportEntry]:
             for held in self._source.keys(database, self._limits):
                 count = next(counted)
-                progress.at(min(count, total), count)
+                progress.update(min(count, total), count)
                 if isinstance(held, Unfit):
                     unfit.add(database, *held)
                 elif why := self._why_unfit(database, held):
@@ -232,11 +232,11 @@ def _difference(
 
 
 def _say(line: str) -> None:
-    ProgressLine.say(line, err=False)
+    ProgressLine.print_message(line, err=False)
 
 
 def _warn(text: str) -> None:
-    ProgressLine.say(f"Warning: {printable(text)}")
+    ProgressLine.print_message(f"Warning: {printable(text)}")
 
 
 def _warn_of_others(source: Source, named: int) -> None:

@@ -16,10 +16,10 @@ from dynamo.core.regions.region_config import (
     Card,
     RegionId,
     Share,
-    Stage,
+    ShareStage,
     decode_as,
 )
-from dynamo.core.reports.regions import Regions, of_all
+from dynamo.core.reports.regions import Regions, combine_reports
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, NotReady
 from dynamo.node.calls import call_all
 from dynamo.node.context import NodeContext
@@ -70,7 +70,7 @@ class RegionCommands(Part):
                 reports.append(msgspec.json.decode(reply.report, type=Regions))
             else:
                 silent.append(str(node))
-        report = of_all(self._report(), reports, silent)
+        report = combine_reports(self._report(), reports, silent)
         return replace(report, channels=await channel_shares.status(ctx))
 
     async def card(self, asked: Naming) -> Card:
@@ -155,7 +155,7 @@ class RegionCommands(Part):
             shares = (await self._ctx.link.call(region, RegionShares())).shares
         except DynamoError as error:
             return str(error)
-        is_filled = all(decode_as(one, Share).stage is Stage.SERVING for one in shares)
+        is_filled = all(decode_as(one, Share).stage is ShareStage.SERVING for one in shares)
         return "" if is_filled else "it is still being filled"
 
 

@@ -9,7 +9,13 @@ from dynamo.core.ids import Bucket
 from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.core.regions.changes import fixed_in
 from dynamo.core.regions.region_config import RegionId, Share
-from dynamo.core.reports.regions import Regions, RegionStatus, ShareStatus, slowest, worst
+from dynamo.core.reports.regions import (
+    Regions,
+    RegionStatus,
+    ShareStatus,
+    longest_time,
+    slowest_key,
+)
 from dynamo.node.context import NodeContext
 from dynamo.node.part import Part
 from dynamo.node.regions.pinger import Heard
@@ -58,7 +64,7 @@ class RegionReporter(Part):
             problem=ctx.link.contact(region).problem if known.state == "linked" else "",
             lag_ms=None if lag_s == math.inf else math.ceil(1000 * lag_s),
             queued_keys=sum(len(channel.outbox) for channel in channels),
-            compared_ms_ago=worst(ago_ms) if ago_ms else None,
+            compared_ms_ago=longest_time(ago_ms) if ago_ms else None,
             authority_left_s=until_s and until_s - ctx.time.now_ms() // 1000,
         )
         if not ctx.link.is_up(region):
@@ -67,7 +73,7 @@ class RegionReporter(Part):
         return replace(
             status,
             waits_for=max(obstacles, default=""),
-            slow_key=slowest(channel.outbox.large.slowest() for channel in channels),
+            slow_key=slowest_key(channel.outbox.large.slowest() for channel in channels),
             clock_ahead_ms=self._heard[region].clock_ahead_ms,
         )
 

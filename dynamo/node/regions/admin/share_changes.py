@@ -20,10 +20,10 @@ from dynamo.core.regions.changes import Sharing
 from dynamo.core.regions.region_config import (
     RegionId,
     Share,
-    Stage,
+    ShareStage,
     decode_as,
     join_configs,
-    overlap,
+    prefixes_overlap,
 )
 from dynamo.errors import BadRequest, DynamoError, NotReady, UnknownBucketType
 from dynamo.node.context import NodeContext
@@ -61,10 +61,10 @@ class ShareChanges:
         """
         ctx, before, fences = self._ctx, self._ctx.region.config, self._view.regions.fences
         if not asked.among and asked.prefix in fences.restored:
-            await ctx.publisher.publish(fences.released(asked.prefix), peers_max=FACTS_MAX)
+            await ctx.publisher.publish(fences.release_fact(asked.prefix), peers_max=FACTS_MAX)
             return ""
         for prefix, reason in fences.restored.items():
-            if overlap(prefix, asked.prefix):
+            if prefixes_overlap(prefix, asked.prefix):
                 raise BadRequest(f"{reason}; unshare it by that name first")
         if asked.among:
             await self._share(asked)
@@ -89,7 +89,7 @@ class ShareChanges:
         share finished filling.
         """
         ctx, region_config = self._ctx, self._ctx.region.config
-        share = changes.drafted(
+        share = changes.draft_share(
             region_config, asked, self._properties(asked), self._rng.randbytes(8)
         )
         changes.check_takeover(region_config, share, asked)
@@ -114,10 +114,12 @@ class ShareChanges:
         )
         if (
             before
-            and before.stage is Stage.SERVING
+            and before.stage is ShareStage.SERVING
             and before.claims != share.claims == region_config.me
         ):
-            await self._catch_up(share, [r for r in theirs if theirs[r].stage is Stage.SERVING])
+            await self._catch_up(
+                share, [r for r in theirs if theirs[r].stage is ShareStage.SERVING]
+            )
         if is_undone and ctx.clock_s() > asked_s + settle_s(ctx.cluster.stragglers_s_max):
             return False  # the other region may have changed its terms and collected since
         await ctx.region.publish_config(join_configs(ctx.region.config, changed))
@@ -129,7 +131,7 @@ class ShareChanges:
         """Whether this undoes a removal: a region that stayed still has the requested terms."""
         ctx = self._ctx
         for region, other in theirs.items():
-            if region in before.among and other.stage is not Stage.JOINING:
+            if region in before.among and other.stage is not ShareStage.JOINING:
                 try:
                     pong = await ctx.link.call(region, RegionPing())
                 except DynamoError as error:

@@ -17,7 +17,7 @@ from itertools import filterfalse
 from typing import Final, NamedTuple
 
 from dynamo.core.ids import NodeId
-from dynamo.core.merkle import Descent, SharedTree, leaves_of
+from dynamo.core.merkle import SharedTree, TreeDescent, leaves_of
 from dynamo.core.quorum import N_MAX
 from dynamo.core.regions.region_config import RegionId, Share
 from dynamo.errors import DynamoError, NotReady, ProtocolError
@@ -204,7 +204,7 @@ class RegionAntiEntropy:
             self._tree(partitions).nodes,
             bits_of(partitions, self._ctx.view.ring.partitions),
         )
-        descent = Descent(nodes, breadth_max=nodes, turn=0)
+        descent = TreeDescent(nodes, breadth_max=nodes, turn=0)
         while asked := descent.asked:
             ours: list[int] = []
             theirs: list[int] = []

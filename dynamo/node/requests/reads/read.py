@@ -23,7 +23,7 @@ from dynamo.core.codec import clock_of, encode_siblings
 from dynamo.core.deaths import is_dead
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import ReadQuorum
-from dynamo.core.receipts import Account
+from dynamo.core.receipts import QuorumTrace
 from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.core.tally import QuorumVerdict, ReadTally
 from dynamo.errors import (
@@ -300,7 +300,7 @@ class Read:
         """Whether all nodes that have answered hold the same."""
         return not self._copies.differ
 
-    def account(self) -> Account:
+    def account(self) -> QuorumTrace:
         """What the nodes have answered so far."""
         slots = self.route.slots
         return untraced_account(self._ctx.me, self._began_s, slots, self._asked_s, self._replies)

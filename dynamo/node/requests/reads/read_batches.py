@@ -18,7 +18,7 @@ from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import clock_of, decode_siblings
 from dynamo.core.ids import NodeId
 from dynamo.core.needs import fewest, needs_of
-from dynamo.core.receipts import Account
+from dynamo.core.receipts import QuorumTrace
 from dynamo.errors import CodecError, DynamoError, PeerLost
 from dynamo.node.context import NodeContext
 from dynamo.node.requests.key_request import Accept, AnyKeyRequest, FallBack, Reason
@@ -56,7 +56,7 @@ class _Key(Struct, eq=False):
     is_open: bool = True
     of_all: Read | None = None
 
-    def account(self) -> Account:
+    def account(self) -> QuorumTrace:
         """The answers so far, for a receipt. All of them have the same clock."""
         source, witnesses, spares = self.choice
         slots = [(node, None) for node in (source, *witnesses, *spares[: self.hedges])]

@@ -11,7 +11,7 @@ from typing import Final
 from dynamo.core.codec import stamp_of
 from dynamo.core.ids import Actor, NodeId
 from dynamo.core.siblings import EMPTY, Context, Siblings
-from dynamo.core.stamps import OrderPosition, cluster_of, highest, is_own, term_of
+from dynamo.core.stamps import OrderPosition, cluster_of, highest_stamps, is_own, term_of
 from dynamo.errors import DeadlineExceeded, DynamoError, Outranked
 from dynamo.node.context import NodeContext
 from dynamo.node.ordering.terms import Term
@@ -85,7 +85,7 @@ def _base_of(state: Siblings, cluster: bytes) -> tuple[bytes, Context]:
         for value in values:
             if not (is_own(stamp := stamp_of(value)) and stamp.startswith(cluster)):
                 unstamped[actor] = counter
-                stamp = highest([stamp]).get(cluster, b"")
+                stamp = highest_stamps([stamp]).get(cluster, b"")
             base = max(base, stamp)
     return base, unstamped
 

@@ -193,7 +193,7 @@ def apply(
         before, actor, floor, update, moment, ctx.config.siblings_bytes_max, ctx.run_script
     )
     if updated.has_won and share is not None:
-        regions.check_claims(request.encoded)
+        regions.check_conditional_writes(request.encoded)
     if forest is not None and (forest.made or forest.has_resumed):
         ctx.forests.succeeded(request.encoded, forest, roots_in(updated.state))
     request.updated = updated

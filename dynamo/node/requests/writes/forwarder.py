@@ -20,7 +20,7 @@ from dynamo.core.datatypes.operations import Result, Update
 from dynamo.core.datatypes.versions import pack, unpacker
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import N_MAX
-from dynamo.core.receipts import Account
+from dynamo.core.receipts import QuorumTrace
 from dynamo.errors import (
     CodecError,
     DeadlineExceeded,
@@ -224,7 +224,7 @@ class WriteForwarder:
         """Count an attempt, and make its message, which `forwarded.py` decodes."""
         me, change, w = self._ctx.me, key_request.change, key_request.write
         self._ctx.counters.coord_redirs += 1
-        key_request.account = partial(Account, coordinator=node, forwarded_by=me)
+        key_request.account = partial(QuorumTrace, coordinator=node, forwarded_by=me)
         if key_request.trace is not None:
             key_request.trace.forwarded(node, me)
         key, is_traced = key_request.encoded, key_request.trace is not None

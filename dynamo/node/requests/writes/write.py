@@ -32,7 +32,7 @@ from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import clock_of
 from dynamo.core.ids import NodeId, decode_key
 from dynamo.core.quorum import WriteQuorum
-from dynamo.core.receipts import Account
+from dynamo.core.receipts import QuorumTrace
 from dynamo.core.tally import QuorumVerdict, Tally
 from dynamo.errors import (
     BadRequest,
@@ -337,7 +337,7 @@ class Write:
         kept = _ignore if self._notes is None else self._notes.hints(primary)
         self._ctx.send_batched(self._ctx.me, request, self._ctx.config.replica_timeout_s, kept)
 
-    def account(self) -> Account:
+    def account(self) -> QuorumTrace:
         """What the nodes have answered so far."""
         slots = self._waiting.items()
         return untraced_account(self._ctx.me, self._began_s, slots, self._asked_s, self._replies)

@@ -230,9 +230,11 @@ class Writer:
             clock = request.state.clock() if request.return_state else decode_clock(request.clock)
             if request.acks:
                 home = home_of(self._ctx.view, request.encoded)
-                request.session.wrote(request.encoded, clock, self._sure_primaries(request), home)
+                request.session.record_write(
+                    request.encoded, clock, self._sure_primaries(request), home
+                )
             else:
-                request.session.wrote(request.encoded, clock, 0)
+                request.session.record_write(request.encoded, clock, 0)
 
     def _sure_primaries(self, request: AnyKeyRequest) -> int:
         """How many primaries surely have a write that met its quorum."""

@@ -20,7 +20,7 @@ def test_it_is_strict_has_the_default_n_val_and_can_be_loosened():
     assert registry.of(DATABASE).sloppy_quorum
     assert not registry.of(Bucket(b"redis", b"1")).sloppy_quorum
     with pytest.raises(BadRequest, match="built-in"):
-        registry.creation(b"redis", {}, N1)
+        registry.creation_fact(b"redis", {}, N1)
 
 
 @pytest.mark.parametrize("shows", [False, True])
@@ -40,10 +40,10 @@ def test_a_type_of_the_settings_stays_as_it_is():
 @pytest.mark.parametrize("is_active", [False, True])
 def test_a_created_type_stays_as_it_is_in_whichever_order_facts_come(is_active):
     old, early = PropertyRegistry({}, {}), PropertyRegistry({}, {})
-    fact = old.creation(b"redis", {"n_val": 5}, N1)
+    fact = old.creation_fact(b"redis", {"n_val": 5}, N1)
     old.apply(old.decode(fact))
     if is_active:
-        old.apply(old.decode(fact := old.activation(b"redis", N1)))
+        old.apply(old.decode(fact := old.activation_fact(b"redis", N1)))
     before = old.of(DATABASE), old.n_vals(), old.types()
     old.add_built_in()
     early.add_built_in()

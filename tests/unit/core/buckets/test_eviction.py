@@ -3,7 +3,12 @@
 import pytest
 
 from dynamo.core.buckets.eviction import Eviction, eviction_of
-from dynamo.core.buckets.property_rules import DEFAULTS, change_errors, coerced, creation_errors
+from dynamo.core.buckets.property_rules import (
+    DEFAULTS,
+    change_errors,
+    coerce_properties,
+    creation_errors,
+)
 
 
 @pytest.mark.parametrize("policy", Eviction)
@@ -19,5 +24,5 @@ def test_any_other_value_is_refused_and_evicts_nothing_if_it_was_stored_before(w
     given = {"eviction": wrong}
     assert "allkeys-random" in creation_errors(given)["eviction"]
     assert "eviction" in change_errors(DEFAULTS, given, typed=False)
-    assert coerced(given) == (given, {})
+    assert coerce_properties(given) == (given, {})
     assert eviction_of(given) is Eviction.NONE

@@ -250,7 +250,7 @@ def full(*, types: bool = False) -> PropertyRegistry:
     """A registry that is full to the last byte; with `types`, it has an inactive type."""
     kept = registry()
     if types:
-        kept.apply(kept.decode(kept.creation(b"later", {}, N1)))
+        kept.apply(kept.decode(kept.creation_fact(b"later", {}, N1)))
     large: dict[str, object] = {"foo": "x" * 60_000}
     for i in range(REGISTRY_BYTES_MAX // 60_000 + 1):
         try:
@@ -271,7 +271,7 @@ def test_the_total_size_of_properties_and_types_is_bounded() -> None:
     with pytest.raises(BadRequest):
         kept.changed(PLAIN, {"n_val": 4}, N1)
     with pytest.raises(BadRequest):
-        kept.creation(b"new", {"n_val": 4}, N1)
+        kept.creation_fact(b"new", {"n_val": 4}, N1)
     reset = kept.reset(Bucket(b"default", b"0"), N1)
     assert reset is not None
     kept.apply(kept.decode(reset))
@@ -283,7 +283,7 @@ def test_a_full_book_accepts_changes_that_need_no_more_room() -> None:
     kept = full(types=True)
     first = Bucket(b"default", b"0")
     change(kept, first, {"foo": "y" * 60_000})
-    kept.apply(kept.decode(kept.activation(b"later", N1)))
+    kept.apply(kept.decode(kept.activation_fact(b"later", N1)))
     assert of(kept, Bucket(b"later", b"b")).n_val == 3
 
 
@@ -562,8 +562,8 @@ def test_the_rw_of_a_bucket_applies_to_deletes_once_it_is_set(where: str) -> Non
     kept = registry({"t": {"w": "all"} | ({"rw": "quorum"} if where == "settings" else {})})
     if where == "created type":
         kept = registry({})
-        kept.apply(kept.decode(kept.creation(b"t", {"w": "all", "rw": "quorum"}, N1)))
-        kept.apply(kept.decode(kept.activation(b"t", N1)))
+        kept.apply(kept.decode(kept.creation_fact(b"t", {"w": "all", "rw": "quorum"}, N1)))
+        kept.apply(kept.decode(kept.activation_fact(b"t", N1)))
     elif where != "settings":
         assert of(kept, TYPED).delete_quorums()[1].w == 3
         change(kept, TYPED if where == "bucket" else TYPE, {"rw": "quorum"})

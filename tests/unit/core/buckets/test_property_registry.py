@@ -25,13 +25,13 @@ def taken(registry: PropertyRegistry, fact: Fact) -> Fact:
 
 def created(**given: object) -> PropertyRegistry:
     registry = PropertyRegistry({}, {})
-    taken(registry, registry.creation(CARTS, given, N1))
+    taken(registry, registry.creation_fact(CARTS, given, N1))
     return registry
 
 
 def activated(**given: object) -> PropertyRegistry:
     registry = created(**given)
-    taken(registry, registry.activation(CARTS, N2))
+    taken(registry, registry.activation_fact(CARTS, N2))
     return registry
 
 
@@ -70,13 +70,13 @@ def test_an_activated_type_has_the_properties_of_its_creation() -> None:
 
 def test_a_type_can_be_created_anew_until_it_is_active() -> None:
     registry = created(n_val=5)
-    taken(registry, registry.creation(CARTS, {"r": 1}, N2))
+    taken(registry, registry.creation_fact(CARTS, {"r": 1}, N2))
     known = registry.known(TYPE)
     assert known is not None
     assert (known.n_val, known.r, known.everything["claimant"]) == (3, 1, N2)
-    taken(registry, registry.activation(CARTS, N1))
+    taken(registry, registry.activation_fact(CARTS, N1))
     with pytest.raises(BadRequest):
-        registry.creation(CARTS, {}, N1)
+        registry.creation_fact(CARTS, {}, N1)
 
 
 def test_changes_of_an_active_type_apply_to_its_buckets() -> None:
@@ -97,7 +97,7 @@ def test_changes_that_arrive_before_their_type_apply_later() -> None:
     taken(registry, of_bucket)
     taken(registry, change)
     assert registry.of(BUCKET) is None
-    taken(registry, told.activation(CARTS, N1))
+    taken(registry, told.activation_fact(CARTS, N1))
     properties = registry.of(BUCKET)
     assert properties is not None
     assert (properties.n_val, properties.r, properties.w) == (5, 1, 1)
@@ -105,7 +105,7 @@ def test_changes_that_arrive_before_their_type_apply_later() -> None:
 
 def test_a_type_in_the_settings_takes_precedence() -> None:
     registry = PropertyRegistry({"carts": {"n_val": 2}}, {}, claimant=N2)
-    taken(registry, activated(n_val=5).activation(CARTS, N1))
+    taken(registry, activated(n_val=5).activation_fact(CARTS, N1))
     properties = registry.of(TYPE)
     assert properties is not None
     assert (properties.n_val, properties.everything["claimant"]) == (2, N2)
@@ -135,12 +135,12 @@ def test_a_type_with_invalid_properties_is_refused_with_an_error_for_each(
 ) -> None:
     assert creation_errors(given).keys() == names
     with pytest.raises(BadRequest):
-        PropertyRegistry({}, {}).creation(CARTS, given, N1)
+        PropertyRegistry({}, {}).creation_fact(CARTS, given, N1)
 
 
 def test_strong_consistency_is_refused() -> None:
     with pytest.raises(BadRequest):
-        PropertyRegistry({}, {}).creation(CARTS, {"consistent": True}, N1)
+        PropertyRegistry({}, {}).creation_fact(CARTS, {"consistent": True}, N1)
     with pytest.raises(ConfigError):
         PropertyRegistry({"t": {"consistent": True}}, {})
 
@@ -148,13 +148,13 @@ def test_strong_consistency_is_refused() -> None:
 @pytest.mark.parametrize("name", [b"default", b"any"])
 def test_a_reserved_name_is_refused(name: bytes) -> None:
     with pytest.raises(BadRequest):
-        PropertyRegistry({}, {}).creation(name, {}, N1)
+        PropertyRegistry({}, {}).creation_fact(name, {}, N1)
 
 
 def test_a_type_in_the_settings_cannot_be_created_or_activated() -> None:
     registry = PropertyRegistry({"carts": {"active": False}}, {})
     with pytest.raises(BadRequest):
-        registry.creation(CARTS, {}, N1)
+        registry.creation_fact(CARTS, {}, N1)
     with pytest.raises(BadRequest):
         registry.awaits_activation(CARTS)
 
@@ -167,10 +167,10 @@ def test_an_unknown_type_cannot_be_activated() -> None:
 def test_the_number_of_types_is_bounded_but_not_how_often_one_is_created() -> None:
     registry = PropertyRegistry({}, {})
     for i in range(TYPES_MAX):
-        taken(registry, registry.creation(b"t%d" % i, {}, N1))
+        taken(registry, registry.creation_fact(b"t%d" % i, {}, N1))
     with pytest.raises(BadRequest):
-        registry.creation(b"another", {}, N1)
-    assert registry.creation(b"t7", {"n_val": 1}, N1)
+        registry.creation_fact(b"another", {}, N1)
+    assert registry.creation_fact(b"t7", {"n_val": 1}, N1)
 
 
 @pytest.mark.parametrize("name", ["write_once", "consistent"])
@@ -214,9 +214,9 @@ def test_books_with_the_same_facts_have_the_same_types(
         registry = books[node]
         try:
             if step == "create":
-                facts.append(taken(registry, registry.creation(CARTS, given_, node)))
+                facts.append(taken(registry, registry.creation_fact(CARTS, given_, node)))
             elif step == "activate" and registry.is_created(CARTS):
-                facts.append(taken(registry, registry.activation(CARTS, node)))
+                facts.append(taken(registry, registry.activation_fact(CARTS, node)))
                 was_active = True
             elif step == "change" and registry.of(TYPE) is not None:
                 facts.append(taken(registry, registry.changed(TYPE, given_, node)))

@@ -86,7 +86,7 @@ def exchange(one: FactRegistry, other: FactRegistry, bytes_max: int) -> int:
         facts = [decode_fact(encoded) for encoded in answer]
         for fact in facts:
             one.merge(fact)
-        trade.got(fact.name for fact in facts)
+        trade.record_received(fact.name for fact in facts)
         for sent in (given, answer):
             assert len(sent) <= 1 or sum(map(len, sent)) <= bytes_max
         pieces += 1
@@ -135,7 +135,7 @@ def test_a_peer_that_does_not_send_announced_facts_ends_the_exchange() -> None:
     trade = FactExchange(FactRegistry(), [b"p1", b"p2"], [b"12345678"] * 2)
     assert trade.next_piece() == ([], [b"p1", b"p2"])
     with pytest.raises(ProtocolError):
-        trade.got([b"p3"])
+        trade.record_received([b"p3"])
 
 
 def test_a_piece_is_bounded_but_has_at_least_one_fact() -> None:

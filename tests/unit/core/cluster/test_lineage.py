@@ -52,7 +52,7 @@ def test_a_copy_and_its_original_do_not_know_each_others_starts(
 @given(st.lists(st.booleans(), max_size=12), st.data())
 def test_a_state_is_behind_all_later_marks_however_it_goes_on(restarts, data):
     def after(lineage, is_restart):
-        return started(lineage) if is_restart else lineage.ticked()
+        return started(lineage) if is_restart else lineage.after_tick()
 
     history = list(accumulate(restarts, after, initial=new()))
     at = data.draw(st.integers(0, len(restarts)))
@@ -63,7 +63,7 @@ def test_a_state_is_behind_all_later_marks_however_it_goes_on(restarts, data):
 
 
 def test_a_directory_is_not_behind_after_an_earlier_release_has_dropped_its_counts():
-    before = new().ticked().ticked()
+    before = new().after_tick().after_tick()
     assert not started(replace(before, ticks={})).is_behind(before.mark)
 
 

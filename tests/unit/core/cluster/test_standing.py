@@ -7,17 +7,17 @@ from hypothesis import strategies as st
 from dynamo.core.cluster.standing import (
     MembershipStatement,
     Relation,
+    encode_names,
     has_caught_up,
     is_replaced,
     must_yield,
-    names,
     relation_of,
 )
 
 
 def standing(removed="", reached="", **fields):
     return MembershipStatement(
-        removed=names(removed), reached=names(reached), **{"born_ms": 1, **fields}
+        removed=encode_names(removed), reached=encode_names(reached), **{"born_ms": 1, **fields}
     )
 
 

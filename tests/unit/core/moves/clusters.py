@@ -23,7 +23,7 @@ def seats(size, zones=("",)):
 
 def born(size, zones=("",), partitions=32, n=3):
     """The placement of equal nodes that started together."""
-    return transitions.founded(seats(size, zones), partitions, {TYPE: n}, born_ms=1)
+    return transitions.found_cluster(seats(size, zones), partitions, {TYPE: n}, born_ms=1)
 
 
 def finished(placement):

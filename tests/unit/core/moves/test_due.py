@@ -6,9 +6,9 @@ import pytest
 
 from dynamo.core.cluster.placement import SeatState
 from dynamo.core.cluster.replica_counts import NVals
-from dynamo.core.moves.changes import Changes, planned
-from dynamo.core.moves.due import due
-from dynamo.core.moves.transitions import begin_rebalance, given_up
+from dynamo.core.moves.changes import Changes, planned_placement
+from dynamo.core.moves.due import due_placement
+from dynamo.core.moves.transitions import abort_moves, begin_rebalance
 from tests.unit.core.moves.clusters import (
     BUCKET,
     N_IS_3,
@@ -28,7 +28,7 @@ ALL = range(32)
 
 
 def next_of(survey, n_vals=N_IS_3, **how):
-    return due(survey, n_vals, **{"may_admit": True, "may_switch_some": True} | how)
+    return due_placement(survey, n_vals, **{"may_admit": True, "may_switch_some": True} | how)
 
 
 def test_neither_a_node_that_is_down_nor_other_settings_move_anything():
@@ -70,14 +70,14 @@ def test_the_share_of_a_removed_node_is_copied_and_then_its_seat_is_dropped():
 
 
 def test_a_leaver_is_gone_when_it_says_in_this_epoch_that_it_is_empty():
-    dismissed = finished(planned(Changes(leave=["n4"]), surveyed(FOUR)))
+    dismissed = finished(planned_placement(Changes(leave=["n4"]), surveyed(FOUR)))
     assert next_of(surveyed(dismissed)) is None
     assert next_of(surveyed(dismissed, n4={"is_empty": True, "epoch": 2})) is None
     assert next_of(surveyed(dismissed, n4={"is_empty": True})).gone == {"n4"}
 
 
 def test_a_leaver_stays_if_a_removal_leaves_too_few_others():
-    leaving = planned(Changes(leave=["n4"]), surveyed(FOUR))
+    leaving = planned_placement(Changes(leave=["n4"]), surveyed(FOUR))
     assert next_of(surveyed(leaving, removed=["n1"])).staying == {"n2", "n3", "n4"}
 
 
@@ -104,7 +104,7 @@ def test_an_n_val_is_followed_once_all_know_the_same_properties():
 
 def test_giving_up_does_not_keep_replicas_that_a_lowered_n_val_leaves_empty():
     lowering = next_of(surveyed(FOUR), NVals({TYPE: 2}, {TYPE: 3}))
-    assert given_up(lowering).wanted == [nodes[:2] for nodes in FOUR.replicas]
+    assert abort_moves(lowering).wanted == [nodes[:2] for nodes in FOUR.replicas]
 
 
 def test_the_ring_of_tokens_is_recorded_as_it_is_once_all_know_the_same_tokens():

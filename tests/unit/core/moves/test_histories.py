@@ -7,13 +7,13 @@ from dataclasses import astuple, replace
 import pytest
 
 from dynamo.core.cluster.placement import SeatState, decode_placement
-from dynamo.core.cluster.replica_counts import NVals, Overrides, entry_of
+from dynamo.core.cluster.replica_counts import NVals, ReplicaCountOverrides, entry_of
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import Bucket, encode_bucket, type_prefix
 from dynamo.core.moves import due as due_module
 from dynamo.core.moves import transitions, waves
-from dynamo.core.moves.changes import Changes, planned
-from dynamo.core.moves.due import due
+from dynamo.core.moves.changes import Changes, planned_placement
+from dynamo.core.moves.due import due_placement
 from dynamo.core.moves.report import preview_of, status_of
 from dynamo.errors import BadRequest
 from tests.unit.core.moves.clusters import BUCKET, N_IS_3, SEAT, TYPE, born, surveyed
@@ -32,7 +32,7 @@ def waves_of_one_copy(monkeypatch):
 def sets_of(placement, n_vals):
     """The old and the new set of each bucket and partition, on a node with these properties."""
     ring = Ring(len(PARTITIONS), placement)
-    overrides = Overrides(placement.counts, n_vals, is_moving=bool(placement.resizing))
+    overrides = ReplicaCountOverrides(placement.counts, n_vals, is_moving=bool(placement.resizing))
     sets = {}
     for bucket in BUCKETS:
         if n := entry_of(n_vals.now, bucket):
@@ -84,7 +84,7 @@ class History:
 
     def follow(self, survey):
         overdue = self.now.joiners - survey.told.keys()
-        after = due(
+        after = due_placement(
             survey,
             self.n_vals[-1],
             may_admit=True,
@@ -110,12 +110,12 @@ class History:
         changes = Changes(**dict(rng.sample([*wishes.items()], rng.randint(1, 2))))
         survey = self.survey(silent=changes.dead or self.some([one], 0.5), **self.stranger())
         with contextlib.suppress(BadRequest):
-            after = planned(changes, survey)
+            after = planned_placement(changes, survey)
             self.decide(waves.in_waves(after, survey, self.wave_bytes_max), survey)
 
     def give_up(self):
         if self.now.targets:
-            self.decide(transitions.given_up(self.now), self.survey())
+            self.decide(transitions.abort_moves(self.now), self.survey())
 
     def remove(self):
         if len(alive := self.now.voters - self.removed - self.now.gone) > 1:
@@ -157,7 +157,7 @@ def test_every_history_keeps_the_rule_and_ends_with_all_copies_on_members_that_s
     assert end.nodes <= end.staying - history.removed
     assert {seat.state for seat in end.members.values()} <= {SeatState.STAYS, SeatState.WAITS}
     assert {*map(len, end.replicas)} == {min(max(n_vals.now.values()), len(end.staying))}
-    assert not Overrides(end.counts, n_vals, is_moving=False).is_changing
+    assert not ReplicaCountOverrides(end.counts, n_vals, is_moving=False).is_changing
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,8 @@ import pytest
 
 from dynamo.core.cluster.placement import SeatState, decode_placement
 from dynamo.core.moves import transitions
-from dynamo.core.moves.changes import Changes, planned
-from dynamo.core.moves.due import due
+from dynamo.core.moves.changes import Changes, planned_placement
+from dynamo.core.moves.due import due_placement
 from dynamo.core.moves.report import preview_of, status_of
 from dynamo.core.moves.survey import MoveProgress, decode_progress, encode_progress
 from dynamo.errors import BadRequest
@@ -17,11 +17,11 @@ from tests.unit.core.moves.clusters import N_IS_3, SEAT, TYPE, born, finished, h
 
 def on_machines(count, machines):
     seats = {f"n{i + 1}": SEAT._replace(machine=f"m{i % machines + 1}") for i in range(count)}
-    return transitions.founded(seats, 32, {TYPE: 3}, born_ms=1)
+    return transitions.found_cluster(seats, 32, {TYPE: 3}, born_ms=1)
 
 
 def next_of(survey):
-    return due(survey, N_IS_3, may_admit=True, may_switch_some=True)
+    return due_placement(survey, N_IS_3, may_admit=True, may_switch_some=True)
 
 
 def asking(**fields):
@@ -68,14 +68,14 @@ def test_a_gateway_does_not_decide_the_zone_of_its_machine():
 
 def test_a_successor_on_another_machine_gets_no_place_beside_its_neighbours():
     survey = surveyed(on_machines(6, 3), n7=asking(machine="m2"))
-    assert machines_of(planned(Changes(replace={"n1": "n7"}), survey)) == {3}
+    assert machines_of(planned_placement(Changes(replace={"n1": "n7"}), survey)) == {3}
 
 
 def test_a_zone_is_given_to_a_whole_machine():
     survey = surveyed(on_machines(6, 3))
-    assert planned(Changes(zone={"n4": "a"}), survey).members["n1"].zone == "a"
+    assert planned_placement(Changes(zone={"n4": "a"}), survey).members["n1"].zone == "a"
     with pytest.raises(BadRequest, match="one machine"):
-        planned(Changes(zone={"n1": "a", "n4": "b"}), survey)
+        planned_placement(Changes(zone={"n1": "a", "n4": "b"}), survey)
 
 
 def test_a_gateway_joins_without_a_move_and_without_free_space():
@@ -87,19 +87,19 @@ def test_a_gateway_joins_without_a_move_and_without_free_space():
 
 def test_a_gateway_does_not_count_as_a_member_that_is_left():
     with pytest.raises(BadRequest, match="2 would be left"):
-        planned(Changes(weight={"n1": 0}), surveyed(born(3)))
+        planned_placement(Changes(weight={"n1": 0}), surveyed(born(3)))
 
 
 def test_a_node_that_becomes_a_gateway_keeps_a_share_if_that_is_given_up_or_others_die():
-    moving = planned(Changes(weight={"n1": 0}), surveyed(born(4)))
+    moving = planned_placement(Changes(weight={"n1": 0}), surveyed(born(4)))
     assert held_by(finished(moving), "n1") == 0
-    assert next_of(surveyed(transitions.given_up(moving))) is None
+    assert next_of(surveyed(transitions.abort_moves(moving))) is None
     assert all("n1" in nodes for nodes in next_of(surveyed(moving, removed=["n2"])).wanted)
 
 
 def notes_of(placement, **new):
     survey = surveyed(placement, **new)
-    return preview_of("", planned(Changes(join=[*new]), survey), survey.told).notes
+    return preview_of("", planned_placement(Changes(join=[*new]), survey), survey.told).notes
 
 
 @pytest.mark.parametrize(("size", "zones"), [(3, "abc"), (6, "abc")])

@@ -5,13 +5,13 @@ from dataclasses import replace
 from msgspec.structs import astuple
 
 from dynamo.core.cluster.placement import SeatState
-from dynamo.core.moves.changes import Changes, planned
+from dynamo.core.moves.changes import Changes, planned_placement
 from dynamo.core.moves.report import ASSUMED_BYTES_PER_S, preview_of, status_of
 from dynamo.core.moves.transitions import begin_rebalance, finish_moves
 from tests.unit.core.moves.clusters import COPY_BYTES, SEAT, born, finished, seats, surveyed
 
 FOUR = born(4)
-REPLACING = planned(Changes(replace={"n4": "n5"}), surveyed(FOUR, n5={}))
+REPLACING = planned_placement(Changes(replace={"n4": "n5"}), surveyed(FOUR, n5={}))
 MOVING = [*REPLACING.targets]
 
 
@@ -34,7 +34,7 @@ def test_a_preview_counts_copies_bytes_and_time():
 
 def test_a_preview_names_dead_and_silent_nodes_and_too_few_zones_as_risks():
     survey = surveyed(born(6, "ab"), silent=["n5", "n6"])
-    after = planned(Changes(dead=["n6"]), survey)
+    after = planned_placement(Changes(dead=["n6"]), survey)
     risks = preview_of("p", after, survey.told).risks
     for risk, fact in zip(risks, ["16 partitions", "n6", "n5", "2 zones"], strict=True):
         assert fact in risk

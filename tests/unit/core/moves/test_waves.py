@@ -8,8 +8,8 @@ from dynamo.core.cluster.placement import decode_placement
 from dynamo.core.cluster.replica_counts import NVals
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.moves import transitions
-from dynamo.core.moves.changes import Changes, planned
-from dynamo.core.moves.due import due
+from dynamo.core.moves.changes import Changes, planned_placement
+from dynamo.core.moves.due import due_placement
 from dynamo.core.moves.report import status_of
 from dynamo.core.moves.waves import WAVE_COPIES_MIN, in_waves
 from tests.unit.core.moves.clusters import COPY_BYTES, N_IS_3, TYPE, born, seats, surveyed
@@ -18,7 +18,7 @@ WAVE_COPIES = 5
 
 
 def following(placement, n_vals=N_IS_3, *, may_switch_some=True, **how):
-    return due(
+    return due_placement(
         surveyed(placement, **how),
         n_vals,
         may_admit=True,
@@ -94,7 +94,7 @@ def _without(placement, node="n1"):
 def test_partitions_that_lose_a_replica_are_not_queued():
     placement = growing(5)
     survey = surveyed(placement, silent=["n1"])
-    after = in_waves(planned(Changes(dead=["n1"]), survey), survey, 1)
+    after = in_waves(planned_placement(Changes(dead=["n1"]), survey), survey, 1)
     assert after.queued
     assert all("n1" not in after.replicas[partition] for partition in after.queued)
 
@@ -106,6 +106,6 @@ def test_partitions_that_get_more_replicas_are_not_queued():
 
 def test_giving_up_changes_the_stage_only_of_partitions_that_had_begun():
     placement = growing()
-    after = transitions.given_up(placement)
+    after = transitions.abort_moves(placement)
     assert (after.targets, after.queued) == ({}, frozenset())
     assert {p for p in range(64) if after.changed[p] == after.epoch} == placement.joint.keys()

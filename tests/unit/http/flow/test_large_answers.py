@@ -10,7 +10,7 @@ import pytest
 
 from dynamo.api import large_answers
 from dynamo.api.large_answers import LargeAnswers
-from dynamo.core.metrics import named
+from dynamo.core.metrics import values_by_name
 from dynamo.errors import Overloaded
 from dynamo.http.server import connection
 from tests.unit.http.nodes import running, until
@@ -53,7 +53,7 @@ def reserved(server):
 
 def in_line(server):
     """Requests whose answer waits for room: all others here are over."""
-    return named(server.metrics)["http_requests_in_flight"]
+    return values_by_name(server.metrics)["http_requests_in_flight"]
 
 
 async def test_answers_that_nobody_reads_are_bounded_together(

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from dynamo.api.api import Api
-from dynamo.core.metrics import named
+from dynamo.core.metrics import values_by_name
 from dynamo.errors import StartupError
 from dynamo.http.flow import bodies
 from dynamo.http.server import clients, connection, sender
@@ -132,7 +132,7 @@ async def test_requests_at_work_are_bounded():
             told = await other.put(K)
             assert (told.status, told.headers["retry-after"]) == (503, "1")
             assert told.headers["x-dynamo-definite"] == "true"
-            assert named(server.metrics)["http_refused_total"] == 1
+            assert values_by_name(server.metrics)["http_refused_total"] == 1
             reads.let_go.set()
             assert (await waiting).status == 404
             assert (await other.put(K)).status == 204

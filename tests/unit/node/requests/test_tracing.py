@@ -9,7 +9,7 @@ from dynamo.core.cluster.ring import Slot
 from dynamo.core.codec import clock_of, encode_siblings
 from dynamo.core.ids import Actor, NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.receipts import Account, Outcome, ReplicaAnswer, version_tag
+from dynamo.core.receipts import Outcome, QuorumTrace, ReplicaAnswer, version_tag
 from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.errors import Overloaded, PeerLost, PeerUnreachable, QuorumError, StorageError
 from dynamo.node.requests.reads.read import Read
@@ -63,12 +63,12 @@ class Traced:
         write.start(STATE, stored_by=N1)
         return write
 
-    def read_account(self) -> Account:
+    def read_account(self) -> QuorumTrace:
         account = self.trace.receipt().read
         assert account is not None
         return account
 
-    def write_account(self) -> Account:
+    def write_account(self) -> QuorumTrace:
         account = self.trace.receipt().write
         assert account is not None
         return account
@@ -83,7 +83,7 @@ class Traced:
         return whole
 
 
-def replicas_of(account: Account) -> dict[NodeId, tuple[Outcome, str]]:
+def replicas_of(account: QuorumTrace) -> dict[NodeId, tuple[Outcome, str]]:
     return {answer.node: (answer.outcome, answer.version) for answer in account.replicas}
 
 
@@ -197,7 +197,7 @@ async def test_an_invalid_receipt_of_a_forwarded_write_is_ignored(
     with caplog.at_level(logging.ERROR):
         traced.trace.receipt_came(N2, N1, "[", 0.5)
     assert [record.getMessage() for record in caplog.records] == ["a receipt makes no sense"]
-    assert traced.write_account() == Account(coordinator=N2, forwarded_by=N1)
+    assert traced.write_account() == QuorumTrace(coordinator=N2, forwarded_by=N1)
 
 
 async def test_a_write_that_could_not_be_forwarded_names_this_node_as_coordinator() -> None:
@@ -212,6 +212,6 @@ async def test_a_forwarded_write_tells_the_time_between_the_nodes() -> None:
     traced.trace.forwarded(N2, N1)
     receipt = '{"write":{"coordinator":"n2","met_ms":3,"took_ms":10,"replicas":[]}}'
     traced.trace.receipt_came(N2, N1, receipt, 0.012)
-    assert traced.write_account() == Account(
+    assert traced.write_account() == QuorumTrace(
         coordinator=N2, forwarded_by=N1, met_ms=3.0, took_ms=10.0, hop_ms=2.0
     )

@@ -37,10 +37,10 @@ def test_a_detached_lineage_survives_its_file(tmp_path):
 
 async def test_marks_survive_the_file_and_a_later_write_wins_over_a_save(tmp_path):
     store = LineageFile(tmp_path)
-    ticked = replace(begin(store, DRAWN).ticked(), seen={"n2": LineagePoint(DRAWN, 7)})
+    ticked = replace(begin(store, DRAWN).after_tick(), seen={"n2": LineagePoint(DRAWN, 7)})
     await store.save(ticked)
     assert store.read() == ticked
-    saving = asyncio.create_task(store.save(ticked.ticked()))
+    saving = asyncio.create_task(store.save(ticked.after_tick()))
     await asyncio.sleep(0)
     store.write(refused := replace(ticked, shut_out="it is old"))
     await saving
