@@ -49,7 +49,7 @@ from dynamo.settings import Settings, load
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.backup_file import read_backup
 from dynamo.storage.disk.directory import DataDirectory
-from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_unreadable, require_whole
+from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_unreadable, require_intact
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.lmdb_faults import last_words
 from dynamo.storage.disk.local_admin import write_local_admin
@@ -117,7 +117,7 @@ def serve(path: Path, *, stop_on_eof: bool, process: MachineProcess | None = Non
         _warn_of_settings(settings)
         _warn_of_network(directory.engine_path)
         _warn_of_exposure(settings.node, directory.engine_path)
-        require_whole(directory.engine_path)  # may take minutes; a signal ends it at once
+        require_intact(directory.engine_path)  # may take minutes; a signal ends it at once
         with (
             last_words(lambda: _report_unreadable(directory.engine_path, drain_log)),
             asyncio.Runner(loop_factory=_loop_factory()) as runner,

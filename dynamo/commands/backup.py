@@ -38,11 +38,11 @@ from dynamo.storage.disk.directory import (
     FORMAT_FILE,
     LOCK_FILE,
     further_processes,
-    held_for_reading,
+    lock_for_reading,
 )
 from dynamo.storage.disk.files import flush, sync_directory
-from dynamo.storage.disk.lineage import LINEAGE_FILE, LineageFile, detached, encoded
-from dynamo.storage.disk.lmdb_check import DATA_FILE, damage_of, doubt_of, require_whole
+from dynamo.storage.disk.lineage import LINEAGE_FILE, LineageFile, detached_lineage, encode_lineage
+from dynamo.storage.disk.lmdb_check import DATA_FILE, damage_of, require_intact, why_suspect
 from dynamo.storage.disk.lmdb_copy import Snapshot
 from dynamo.storage.disk.lmdb_faults import last_words
 from dynamo.storage.disk.lmdb_files import is_own_pid_in_use
@@ -116,7 +116,7 @@ def _copy(source: Path, copy: Path, console: Console, *, is_cluster: bool, compa
         (copy / home).mkdir(DIRECTORY_MODE)
     for node in _nodes_in(source):
         _require_current(source / node)
-    suspicions = {node: doubt_of(source / node / ENGINE) for node in _nodes_in(source)}
+    suspicions = {node: why_suspect(source / node / ENGINE) for node in _nodes_in(source)}
     made_at_ms = time.time_ns() // 1_000_000
     with ExitStack() as held:
         stores = {node: _snapshot(source / node, held, compact=compact) for node in suspicions}
@@ -127,7 +127,7 @@ def _copy(source: Path, copy: Path, console: Console, *, is_cluster: bool, compa
     ) in suspicions.items():  # verify each copy, since copying does not detect damage
         damaged = StorageError(f"the store in {source / node / ENGINE} is damaged")
         try:
-            require_whole(copy / node / ENGINE)
+            require_intact(copy / node / ENGINE)
         except StartupError as error:
             raise damaged from error
         if suspicion and damage_of(copy / node / ENGINE / DATA_FILE):
@@ -155,7 +155,7 @@ def _snapshot(node: Path, held: ExitStack, *, compact: bool) -> Snapshot:
     is_read_only = not os.access(node / ENGINE, os.W_OK)
     if is_read_only:
         try:
-            held.enter_context(held_for_reading(node))
+            held.enter_context(lock_for_reading(node))
         except BlockingIOError as error:
             raise StorageError(
                 f"{node} is read-only here and its node runs, which would overwrite what is being"
@@ -183,8 +183,8 @@ def _copy_nodes(
             _write(copy / node / ENGINE / DATA_FILE, _with_progress(store.chunks(), bar, task))
             for name, content in store.log.items():
                 _write(copy / node / ENGINE / name, [content])
-            lineage = detached(LineageFile(source / node).read(), os.urandom(ID_BYTES))
-            _write(copy / node / LINEAGE_FILE, [encoded(lineage)])
+            lineage = detached_lineage(LineageFile(source / node).read(), os.urandom(ID_BYTES))
+            _write(copy / node / LINEAGE_FILE, [encode_lineage(lineage)])
             backup = Backup(changed_at_ms=store.changed_at_ms, made_at_ms=made_at_ms)
             _write(copy / node / BACKUP_FILE, [encode_backup(backup)])
             # The format file last: a node refuses a directory without it.

@@ -7,7 +7,7 @@ from rich.filesize import decimal
 
 from dynamo.errors import StartupError, StorageError
 from dynamo.local.cluster_directory import DATA, MARKER
-from dynamo.storage.disk.directory import ENGINE, FORMAT_FILE, further_processes, held
+from dynamo.storage.disk.directory import ENGINE, FORMAT_FILE, further_processes, lock_directory
 from dynamo.storage.disk.lmdb_check import DATA_FILE
 from dynamo.storage.disk.lmdb_compact import compact_store
 
@@ -36,7 +36,7 @@ def compact(data_dir: Path) -> None:
     for node in nodes:
         data = node / ENGINE / DATA_FILE
         try:
-            with held(node):
+            with lock_directory(node):
                 before_bytes = data.stat().st_size
                 compact_store(data.parent)
                 after_bytes = data.stat().st_size

@@ -9,8 +9,8 @@ from rich.console import Console
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.errors import StorageError
 from dynamo.local.cluster_directory import DATA, MARKER
-from dynamo.storage.disk.directory import FORMAT_FILE, further_processes, held
-from dynamo.storage.disk.lineage import LineageFile, detached
+from dynamo.storage.disk.directory import FORMAT_FILE, further_processes, lock_directory
+from dynamo.storage.disk.lineage import LineageFile, detached_lineage
 
 
 def detach(data_dir: Path, console: Console) -> None:
@@ -36,9 +36,9 @@ def detach(data_dir: Path, console: Console) -> None:
         raise StorageError(f"{data_dir} has no data of a node")
     with ExitStack() as idle:
         for node in nodes:  # lock all before changing any
-            idle.enter_context(held(node))
+            idle.enter_context(lock_directory(node))
         for node in nodes:
             lineage = LineageFile(node)
-            lineage.write(detached(lineage.read(), os.urandom(ID_BYTES)))
+            lineage.write(detached_lineage(lineage.read(), os.urandom(ID_BYTES)))
     more = "" if is_cluster else "; detach the copies of the other nodes as well"
     console.print(f"{data_dir} is detached from its original{more}", soft_wrap=True)

@@ -9,7 +9,7 @@ import pytest
 
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
-from dynamo.storage.disk.lmdb_check import opened_alone
+from dynamo.storage.disk.lmdb_check import open_without_lock
 from dynamo.storage.engine import Table
 from tests.cluster.harness import dynamo, eventually, free_base_port
 from tests.cluster.witnesses import Witnesses
@@ -118,7 +118,7 @@ async def test_a_large_collection_outlasts_compaction_a_wipe_a_backup_and_a_rest
         await wiped.stop()
         await on_directory(wiped, "compact")
         await on_directory(wiped, "backup", tmp_path / "backup")
-    with opened_alone(tmp_path / "backup" / "engine") as store, store.begin() as reading:
+    with open_without_lock(tmp_path / "backup" / "engine") as store, store.begin() as reading:
         rows = {table: [*reading.cursor(store.open_db(table.encode(), reading))] for table in Table}
     assert rows[Table.CHUNKS]
     assert not missing_and_left_over(SimpleNamespace(scan=lambda table, *_: rows[table]))[0]

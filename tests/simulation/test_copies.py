@@ -8,7 +8,7 @@ import pytest
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
-from dynamo.storage.disk.lineage import detached
+from dynamo.storage.disk.lineage import detached_lineage
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.world import Options, World, until
@@ -37,7 +37,7 @@ def copy_all(world: World) -> list[NodeId]:
 def detach(world: World, name: str) -> None:
     """What `dynamo detach` does to a machine's disk."""
     lineage = world.machines[NodeId(name)].lineage
-    lineage.write(detached(lineage.read(), world.rng(f"detach {name}").randbytes(ID_BYTES)))
+    lineage.write(detached_lineage(lineage.read(), world.rng(f"detach {name}").randbytes(ID_BYTES)))
 
 
 async def write(world: World, at: str, text: str, key: Key = KEY) -> None:

@@ -11,7 +11,7 @@ from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.core.moves.changes import Changes
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError, QuorumError, StorageError
-from dynamo.storage.disk.lineage import detached
+from dynamo.storage.disk.lineage import detached_lineage
 from tests.planted import move_bugs
 from tests.simulation.support.accidents import restore, shut_out, snapshot_of
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
@@ -199,7 +199,7 @@ def test_snapshots_of_all_nodes_at_different_instants_serve_once_they_are_detach
             if machine.process:
                 world.crash(name)
             drawn = world.rng(name).randbytes(ID_BYTES)
-            machine.lineage.write(detached(machine.lineage.read(), drawn))
+            machine.lineage.write(detached_lineage(machine.lineage.read(), drawn))
         await world.start_all()
         assert await values(world, "n1") == {"secret"}
 

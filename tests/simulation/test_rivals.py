@@ -6,7 +6,7 @@ import pytest
 
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
-from dynamo.storage.disk.lineage import detached
+from dynamo.storage.disk.lineage import detached_lineage
 from tests.simulation.support.accidents import shut_out
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.scenario import in_world
@@ -47,7 +47,7 @@ def test_of_two_halves_one_stops_and_shows_its_writes_once_it_is_detached():
         for name in ("n2", "n4"):
             world.crash(name)
             lineage = world.machines[name].lineage
-            lineage.write(detached(lineage.read(), world.rng(name).randbytes(ID_BYTES)))
+            lineage.write(detached_lineage(lineage.read(), world.rng(name).randbytes(ID_BYTES)))
             await world.start(name)
         await asyncio.sleep(15)
         assert serving(world) == world.names

@@ -87,7 +87,7 @@ class DataDirectory:
             _check_not_foreign(path)
             self._lock = _lock(path)
         except OSError as error:
-            raise StartupError(_obstacle(path, error)) from error
+            raise StartupError(_describe_error(path, error)) from error
         try:
             found = _found_format(path, owner)
             self._format = found or FORMAT_VERSION
@@ -96,7 +96,7 @@ class DataDirectory:
             _make_directory(self.engine_path)
         except OSError as error:
             self.close()
-            raise StartupError(_obstacle(path, error)) from error
+            raise StartupError(_describe_error(path, error)) from error
         except StartupError:
             self.close()
             raise
@@ -160,12 +160,12 @@ def further_processes(path: Path) -> dict[int, Path]:
     try:
         found = [file.parent for file in path.glob(f"{PROCESSES}/*/{FORMAT_FILE}")]
     except OSError as error:
-        raise StartupError(_obstacle(path, error)) from error
+        raise StartupError(_describe_error(path, error)) from error
     return dict(sorted((int(one.name), one) for one in found if one.name.isdecimal()))
 
 
 @contextmanager
-def held(path: Path) -> Iterator[None]:
+def lock_directory(path: Path) -> Iterator[None]:
     """Lock a data directory, so that no node opens it.
 
     Raises:
@@ -174,7 +174,7 @@ def held(path: Path) -> Iterator[None]:
     try:
         lock = _lock(path)
     except OSError as error:
-        raise StartupError(_obstacle(path, error)) from error
+        raise StartupError(_describe_error(path, error)) from error
     try:
         yield
     finally:
@@ -182,8 +182,8 @@ def held(path: Path) -> Iterator[None]:
 
 
 @contextmanager
-def held_for_reading(path: Path) -> Iterator[None]:
-    """The same as `held` on a read-only mount. Other readers may hold the directory too.
+def lock_for_reading(path: Path) -> Iterator[None]:
+    """The same as `lock_directory` on a read-only mount. Other readers may hold the directory too.
 
     Raises:
         BlockingIOError: a node uses it, perhaps through another mount.
@@ -277,7 +277,7 @@ def _write_format(path: Path, owner: dict[str, object], version: int) -> None:
     write_durably(path / FORMAT_FILE, json.dumps(content, indent=2).encode() + b"\n")
 
 
-def _obstacle(path: Path, error: OSError) -> str:
+def _describe_error(path: Path, error: OSError) -> str:
     """One sentence that says what is wrong, and where."""
     if isinstance(error, FileExistsError | NotADirectoryError):
         return f"{path} cannot be a data directory: {error.filename} is not a directory"

@@ -62,7 +62,7 @@ def begin(store: LineageStore, drawn: bytes) -> Lineage:
     return now
 
 
-def detached(lineage: Lineage | None, drawn: bytes) -> Lineage:
+def detached_lineage(lineage: Lineage | None, drawn: bytes) -> Lineage:
     """The lineage for a clone that starts a separate cluster.
 
     `drawn` is `ID_BYTES` random bytes.
@@ -96,11 +96,11 @@ class LineageFile:
     def __init__(self, directory: Path) -> None:
         self._path = directory / LINEAGE_FILE
         self._newest = OF_FORMAT_2
-        self._writing = threading.Lock()
+        self._write_lock = threading.Lock()
 
     def read(self) -> Lineage | None:
         try:
-            return _decoded(self._path.read_bytes())
+            return _decode_lineage(self._path.read_bytes())
         except FileNotFoundError:
             return None
         except OSError as error:
@@ -126,13 +126,13 @@ class LineageFile:
 
     def _write_newest(self) -> None:
         try:
-            with self._writing:
-                write_durably(self._path, encoded(self._newest))
+            with self._write_lock:
+                write_durably(self._path, encode_lineage(self._newest))
         except OSError as error:
             raise StorageError(f"{self._path} cannot be written: {error.strerror}") from error
 
 
-def encoded(lineage: Lineage) -> bytes:
+def encode_lineage(lineage: Lineage) -> bytes:
     """The content of a lineage's file."""
     fields = {
         "directory": lineage.directory.hex(),
@@ -146,7 +146,7 @@ def encoded(lineage: Lineage) -> bytes:
     return json.dumps(fields).encode() + b"\n"
 
 
-def _decoded(content: bytes) -> Lineage:
+def _decode_lineage(content: bytes) -> Lineage:
     fields = {"ticks": {}, "seen": {}, "shut_out": ""} | json.loads(content)  # 0.1.0 drops these
     return Lineage(
         directory=bytes.fromhex(fields["directory"]),

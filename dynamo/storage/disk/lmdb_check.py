@@ -78,13 +78,13 @@ def mark_unused(store: Path) -> None:
         (store / _IN_USE).unlink()
 
 
-def require_whole(store: Path) -> None:
+def require_intact(store: Path) -> None:
     """Verify the whole store if it may be damaged. No process may have it open.
 
     Raises:
         StartupError: it is damaged.
     """
-    suspicion = doubt_of(store)
+    suspicion = why_suspect(store)
     if suspicion is None:
         return
     data = store / DATA_FILE
@@ -100,7 +100,7 @@ def require_whole(store: Path) -> None:
     mark_unused(store)
 
 
-def doubt_of(store: Path) -> str | None:
+def why_suspect(store: Path) -> str | None:
     """Why the store may be damaged; None if there is no reason."""
     if not (store / DATA_FILE).exists():
         return None
@@ -118,14 +118,14 @@ def doubt_of(store: Path) -> str | None:
 
 def _is_short(store: Path) -> bool:
     try:
-        with opened_alone(store) as env:
+        with open_without_lock(store) as env:
             pages = env.info()["last_pgno"] + 1
             return (store / DATA_FILE).stat().st_size < pages * env.stat()["psize"]
     except lmdb.Error:  # whoever opens the store next reports it
         return False
 
 
-def opened_alone(store: Path) -> lmdb.Environment:
+def open_without_lock(store: Path) -> lmdb.Environment:
     """Open a store read-only and without locking. No process may write it meanwhile."""
     return lmdb.open(
         str(store), map_size=0, max_dbs=TABLES_MAX, readonly=True, create=False, lock=False
@@ -177,7 +177,7 @@ def _is_cut_off(store: Path) -> bool:
 
 def _read_values(store: Path) -> None:
     faulthandler.disable()  # a crash is an expected result here, so print no traceback
-    with opened_alone(store) as env, env.begin() as transaction:
+    with open_without_lock(store) as env, env.begin() as transaction:
         for name in transaction.cursor().iternext(values=False):
             table = env.open_db(name, transaction, create=False)
             for _ in transaction.cursor(table):

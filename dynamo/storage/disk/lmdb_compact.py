@@ -24,8 +24,8 @@ from dynamo.storage.disk.lmdb_check import (
     DATA_FILE,
     TABLES_MAX,
     damage_of,
-    opened_alone,
-    require_whole,
+    open_without_lock,
+    require_intact,
 )
 from dynamo.storage.disk.lmdb_copy import compact_bytes
 from dynamo.storage.disk.lmdb_faults import last_words
@@ -51,7 +51,7 @@ def compact_store(store: Path) -> None:
         sys.stderr.write(f"Error: a page of {data} cannot be read\n")
         sys.stderr.flush()
 
-    require_whole(store)
+    require_intact(store)
     new.unlink(missing_ok=True)
     try:
         with last_words(say_unreadable):
@@ -70,7 +70,7 @@ def compact_store(store: Path) -> None:
 def _copy(store: Path, new: Path) -> None:
     old = (store / DATA_FILE).stat()
     try:
-        with opened_alone(store) as env, new.open("xb") as file:
+        with open_without_lock(store) as env, new.open("xb") as file:
             needed_bytes, free_bytes = compact_bytes(env), shutil.disk_usage(store).free
             if needed_bytes > free_bytes:
                 raise StorageError(

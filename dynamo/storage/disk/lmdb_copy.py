@@ -81,17 +81,17 @@ class Snapshot:
                         lock=not is_idle,
                     )
                 )
-                opened.enter_context(self._take(compact=compact))
+                opened.enter_context(self._take_snapshot(compact=compact))
                 self.bytes_max = (store / DATA_FILE).stat().st_size
                 if compact:
                     self.bytes_max = min(self.bytes_max, compact_bytes(self._env))
                 self.changed_at_ms = _changed_at_ms(store)
-                self._opened = opened.pop_all()
+                self._exit_stack = opened.pop_all()
         except (lmdb.Error, OSError) as error:
             raise StorageError(f"the store in {store} cannot be opened: {error}") from error
         self.bytes_max += sum(map(len, self.log.values()))
 
-    def _take(self, *, compact: bool) -> ExitStack:
+    def _take_snapshot(self, *, compact: bool) -> ExitStack:
         """Start the copier and read the log that goes with it; returns what stops the copier."""
         damage = None
         for _ in range(_ATTEMPTS_MAX):
@@ -120,7 +120,7 @@ class Snapshot:
         copying.callback(self._copier.join)
         copying.callback(os.close, self._pipe)  # ends a copier that is not done
         # The first bytes come once LMDB has registered the reader.
-        self._first = os.read(self._pipe, _CHUNK_BYTES)
+        self._first_chunk = os.read(self._pipe, _CHUNK_BYTES)
 
     def __enter__(self) -> Self:
         return self
@@ -131,7 +131,7 @@ class Snapshot:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        self._opened.close()
+        self._exit_stack.close()
 
     def chunks(self) -> Iterator[bytes]:
         """The content of the copy's data file, in order; to be called once.
@@ -139,7 +139,7 @@ class Snapshot:
         Raises:
             StorageError: a part of the store cannot be read.
         """
-        chunk = self._first
+        chunk = self._first_chunk
         while chunk:
             yield chunk
             chunk = os.read(self._pipe, _CHUNK_BYTES)

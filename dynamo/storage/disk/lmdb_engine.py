@@ -25,7 +25,7 @@ from dynamo.storage.disk.lmdb_check import REMEDY
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log.logged_store import Errors, LoggedStore, LogLimits
 from dynamo.storage.disk.log.memtable import Memtable
-from dynamo.storage.disk.readers import Readers
+from dynamo.storage.disk.readers import ReaderThreads
 from dynamo.storage.engine import Batch, CommitCounts, OnCommit, Size, Table
 
 Durability = Literal["fsync", "os"]
@@ -101,15 +101,15 @@ class LmdbEngine:
         self._is_group_under_way = False
         self._is_closing = False
         self._closed: asyncio.Future[None] = self._loop.create_future()
-        self._removed: list[Memtable] = []
-        self._rest_s = log_limits.rest_s
-        self._rest_timer = self._loop.call_later(self._rest_s, self._rest, 0)
+        self._removed_memtables: list[Memtable] = []
+        self._idle_s = log_limits.rest_s
+        self._idle_timer = self._loop.call_later(self._idle_s, self._checkpoint_if_idle, 0)
         # An empty group tells the writer to checkpoint while idle. None tells it to close.
         self._groups: queue.SimpleQueue[list[QueuedCommit] | None] = queue.SimpleQueue()
         self._writer = threading.Thread(target=self._write_groups, name="commit", daemon=True)
         self._writer.start()
         self.is_cold = False
-        self._readers = Readers(partial(setattr, self, "is_cold"))
+        self._readers = ReaderThreads(partial(setattr, self, "is_cold"))
 
     @property
     def failure(self) -> StorageError | None:
@@ -139,7 +139,7 @@ class LmdbEngine:
         convert: Callable[[bytes | memoryview], _T],
         on_done: Callable[[_T | None], None],
     ) -> None:
-        self._readers.run(self._overlay.reading(table, key, convert), on_done)
+        self._readers.run(self._overlay.prepare_read(table, key, convert), on_done)
 
     def commit(self, batch: Batch, on_commit: OnCommit) -> None:
         assert not self._is_closing, "commit after close"
@@ -171,7 +171,7 @@ class LmdbEngine:
 
     async def close(self) -> None:
         self._is_closing = True
-        self._rest_timer.cancel()
+        self._idle_timer.cancel()
         self._readers.close()
         if not self._is_group_under_way:
             self._groups.put(None)
@@ -183,11 +183,11 @@ class LmdbEngine:
         self._groups.put(self._queue.take(_GROUP_BYTES_MAX))
 
     def _end_group(self, group: list[QueuedCommit], stored: list[Batch], errors: Errors) -> None:
-        self._overlay.show(stored)
+        self._overlay.make_visible(stored)
         if removed := self._overlay.take_removed():
-            self._removed.clear()  # frees earlier memtables that `_free` has not finished
-            self._removed = removed
-            self._free(removed)
+            self._removed_memtables.clear()  # frees earlier memtables that `_free_memtables` has not finished
+            self._removed_memtables = removed
+            self._free_memtables(removed)
         # Start the next group first, so that the disk works while this group's callbacks run.
         if self._queue:
             self._start_group()
@@ -197,17 +197,17 @@ class LmdbEngine:
                 self._groups.put(None)
         self._queue.end(group, errors)
 
-    def _free(self, memtables: list[Memtable]) -> None:
+    def _free_memtables(self, memtables: list[Memtable]) -> None:
         """Free memtables in steps. All at once would block the event loop for over 10 ms."""
         if any(memtable.free_some() for memtable in memtables):
-            self._loop.call_soon(self._free, memtables)
+            self._loop.call_soon(self._free_memtables, memtables)
         else:
             memtables.clear()
 
-    def _rest(self, groups_before: int) -> None:
+    def _checkpoint_if_idle(self, groups_before: int) -> None:
         """Have the log written to LMDB if no group was stored since the last call."""
         groups = self._queue.counts.groups
-        self._rest_timer = self._loop.call_later(self._rest_s, self._rest, groups)
+        self._idle_timer = self._loop.call_later(self._idle_s, self._checkpoint_if_idle, groups)
         if groups == groups_before and not (self._is_group_under_way or self._store.is_settled):
             self._is_group_under_way = True
             self._groups.put([])

@@ -84,8 +84,10 @@ class LmdbSpace:
         self._env = env
         self._page_bytes = env.stat()["psize"]
         size_bytes = env.info()["map_size"]
-        self._share_bytes = min(size_bytes // _MAP_RESERVE_ONE_IN, _MAP_RESERVE_BYTES_MAX)
-        self._end_in_map = size_bytes - self._share_bytes - reserve.placements_bytes(partitions)
+        self._map_reserve_bytes = min(size_bytes // _MAP_RESERVE_ONE_IN, _MAP_RESERVE_BYTES_MAX)
+        self._end_in_map = (
+            size_bytes - self._map_reserve_bytes - reserve.placements_bytes(partitions)
+        )
         self._reserved_end = 0
         self._allocated_end = 0
         self._file = os.open(data, os.O_RDWR)
@@ -124,7 +126,7 @@ class LmdbSpace:
         Each key copies a leaf and a branch, which LMDB reuses only after three transactions.
         Scattered over the reserve, they would leave no adjacent pages for a placement.
         """
-        return (self.data_bytes + self._share_bytes) // (2 * 3 * self._page_bytes)
+        return (self.data_bytes + self._map_reserve_bytes) // (2 * 3 * self._page_bytes)
 
     def needed_bytes(self, keys: int, size_bytes: int) -> int:
         """The most that the file may grow when `keys` keys of `size_bytes` in all are written.

@@ -141,7 +141,7 @@ class LmdbStore:
             finally:
                 reading.abort()
         except lmdb.Error as error:
-            raise _unreadable(table, error) from error
+            raise _read_error(table, error) from error
 
     def get_all(self, table: Table, keys: Iterable[bytes]) -> list[bytes | None]:
         """`get` for each key."""
@@ -149,7 +149,7 @@ class LmdbStore:
             with self._env.begin(self._tables[table]) as reading:
                 return [*map(reading.get, keys)]
         except lmdb.Error as error:
-            raise _unreadable(table, error) from error
+            raise _read_error(table, error) from error
 
     def count_held(self, table: Table, keys: Iterable[bytes]) -> int:
         """How many of these keys exist. Their values are not read."""
@@ -194,7 +194,7 @@ class LmdbStore:
             with reading, reading.cursor() as cursor:
                 yield cursor
         except lmdb.Error as error:
-            raise _unreadable(table, error) from error
+            raise _read_error(table, error) from error
 
     @contextmanager
     def rows(
@@ -220,7 +220,7 @@ class LmdbStore:
                 entries: int = reading.stat(self._tables[table])["entries"]
                 replaced = sum(map(cursor.set_key, changes))
         except lmdb.Error as error:
-            raise _unreadable(table, error) from error
+            raise _read_error(table, error) from error
         return entries - replaced + sum(value is not None for value in changes.values())
 
     def write(
@@ -301,5 +301,5 @@ def _keys_between(cursor: _Cursor, start: bytes, stop: bytes | None) -> Iterable
     return keys if stop is None else takewhile(stop.__gt__, map(bytes, keys))
 
 
-def _unreadable(table: Table, error: lmdb.Error) -> StorageError:
+def _read_error(table: Table, error: lmdb.Error) -> StorageError:
     return StorageError(f"cannot read {table.value}: {error}")

@@ -50,46 +50,46 @@ def move_hints(store: Path, partitions: int, *, map_bytes_max: int) -> Iterator[
         map_size = map_bytes(store, map_bytes_max)
         with lmdb.open(str(store), map_size=map_size, max_dbs=len(Table) + 1) as env:
             try:
-                move = _Move(env, Ring(partitions).partition_of)
+                move = _HintMigration(env, Ring(partitions).partition_of)
             except lmdb.NotFoundError:  # the old table is gone: an earlier start moved all
                 return
-            while moved := move.some():
+            while moved := move.move_some():
                 yield moved
             move.end()
     finally:
         mark_unused(store)
 
 
-class _Move:
+class _HintMigration:
     """The move of one store's hints."""
 
     def __init__(self, env: lmdb.Environment, partition_of: Callable[[bytes], int]) -> None:
         self._env = env
-        self._old = env.open_db(OLD_TABLE, create=False)
-        self._new = env.open_db(Table.HINTS.value.encode())
+        self._old_table = env.open_db(OLD_TABLE, create=False)
+        self._new_table = env.open_db(Table.HINTS.value.encode())
         self._order = env.open_db(Table.HINT_ORDER.value.encode())
         self._partition_of = partition_of
 
     def end(self) -> None:
         """Remove the old table, which is empty."""
         with self._env.begin(write=True) as writing:
-            writing.drop(self._old)
+            writing.drop(self._old_table)
 
-    def some(self) -> int:
+    def move_some(self) -> int:
         """Move the first hints of the old table; returns how many, 0 if there were none."""
         moved = size_bytes = 0
-        with self._env.begin(write=True) as writing, writing.cursor(self._old) as cursor:
+        with self._env.begin(write=True) as writing, writing.cursor(self._old_table) as cursor:
             while size_bytes < BATCH_BYTES and cursor.first():
                 storage_key, record = cursor.item()
-                found = self._moved(storage_key, record)
+                found = self._convert_hint(storage_key, record)
                 if found is not None:
-                    writing.put(*found, db=self._new)
+                    writing.put(*found, db=self._new_table)
                 cursor.delete()
                 moved += 1
                 size_bytes += len(record)
         return moved
 
-    def _moved(self, storage_key: bytes, record: bytes) -> tuple[bytes, bytes] | None:
+    def _convert_hint(self, storage_key: bytes, record: bytes) -> tuple[bytes, bytes] | None:
         """New storage key and record of a hint; None if it is unreadable and so is its row.
 
         An unreadable record is moved as it is. The node will drop it and count it in the ledger.

@@ -32,7 +32,7 @@ def network_file_system(path: Path, mounts: str) -> str | None:
         fields = before.split(" ")
         if not separator or len(fields) < 5:
             continue
-        mount_point = Path(_unescaped(fields[4]))
+        mount_point = Path(_unescape(fields[4]))
         if path.is_relative_to(mount_point) and len(mount_point.parts) >= found[0]:
             found = (
                 len(mount_point.parts),
@@ -41,6 +41,6 @@ def network_file_system(path: Path, mounts: str) -> str | None:
     return found[1] if found[1] in _OF_NETWORKS else None
 
 
-def _unescaped(text: str) -> str:
+def _unescape(text: str) -> str:
     """Spaces, tabs, line ends and backslashes are written as three octal digits."""
     return re.sub(r"\\([0-7]{3})", lambda octal: chr(int(octal[1], 8)), text)

@@ -28,7 +28,7 @@ _COLD_S: Final = 1.0
 _T = TypeVar("_T")
 
 
-class Readers:
+class ReaderThreads:
     """Runs reads in threads. Made and used on the event loop."""
 
     def __init__(self, set_cold: Callable[[bool], None]) -> None:
@@ -38,14 +38,14 @@ class Readers:
         self._threads = ThreadPoolExecutor(THREADS, "read")
         self._reads = 0
         self._cold_until_s = -math.inf
-        self._timer = self._loop.call_later(_SAMPLE_S, self._sample, _major_faults())
+        self._timer = self._loop.call_later(_SAMPLE_S, self._sample_page_faults, _major_faults())
 
-    def _sample(self, faults_before: int) -> None:
+    def _sample_page_faults(self, faults_before: int) -> None:
         faults, now_s = _major_faults(), self._loop.time()
         if faults - faults_before >= _FAULTS_MIN:
             self._cold_until_s = now_s + _COLD_S
         self._set_cold(now_s < self._cold_until_s)
-        self._timer = self._loop.call_later(_SAMPLE_S, self._sample, faults)
+        self._timer = self._loop.call_later(_SAMPLE_S, self._sample_page_faults, faults)
 
     def run(self, read: Callable[[], _T], on_done: Callable[[_T | None], None]) -> None:
         """Call `on_done` with the result; with None if the read fails, or too many wait."""

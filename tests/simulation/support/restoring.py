@@ -7,7 +7,7 @@ from dynamo.core.backups import Backup
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.core.dumps.contents import DumpCursor, PageGiven, PageWanted, Preparation, Selection
 from dynamo.errors import RequestError
-from dynamo.storage.disk.lineage import LineageMemory, detached
+from dynamo.storage.disk.lineage import LineageMemory, detached_lineage
 from dynamo.storage.memory_engine import Disk
 from tests.simulation.support.world import EPOCH_MS
 
@@ -28,7 +28,7 @@ def backed_up(world, names):
     copies = {}
     for name in names:
         machine, drawn = world.machines[name], world.rng(f"{name}/{now_ms}").randbytes(ID_BYTES)
-        lineage = LineageMemory(detached(machine.lineage.read(), drawn))
+        lineage = LineageMemory(detached_lineage(machine.lineage.read(), drawn))
         backup = Backup(changed_at_ms=now_ms, made_at_ms=now_ms)
         copies[name] = Copy(machine.disk.copy(), lineage, backup)
     return copies

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 from dynamo.cli import main
 from dynamo.storage.disk import lmdb_compact
-from dynamo.storage.disk.directory import DataDirectory, held
+from dynamo.storage.disk.directory import DataDirectory, lock_directory
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.log.logged_store import LogLimits
 from dynamo.storage.engine import DeleteRow, PutRow, Table
@@ -85,7 +85,7 @@ def test_a_refusal_names_its_cause_and_changes_nothing(node, monkeypatch, cause)
     if cause == "damaged":
         os.truncate(data, 3 * 4096)
     before = data.read_bytes(), sorted(os.listdir(data.parent))
-    with held(node if cause == "in use" else node.parent):
+    with lock_directory(node if cause == "in use" else node.parent):
         refused = compact(data.parent if cause == "no data" else node)
     assert refused.exit_code == 1
     assert cause in refused.output.splitlines()[-1]

@@ -17,7 +17,7 @@ from typing import Final
 
 from dynamo.errors import NoRoom
 from dynamo.storage.disk.lmdb_store import CheckpointPosition, LmdbStore
-from dynamo.storage.disk.log.memtable import Memtable, Row, overlaid
+from dynamo.storage.disk.log.memtable import Memtable, Row, merge_rows
 from dynamo.storage.engine import Table
 
 _STEP_KEYS_MAX: Final = 256
@@ -104,19 +104,19 @@ def drain(store: LmdbStore, memtables: Sequence[Memtable]) -> None:
     for table in Table:
         rows: Iterable[Row] = ()
         for memtable in reversed(memtables):
-            rows = overlaid(memtable.rows(table), rows)
+            rows = merge_rows(memtable.rows(table), rows)
         for key, value in rows:
             held = store.get(table, key)
             if held != value:
                 is_smaller = len(value or b"") < len(held or b"")
                 (freeing if is_smaller else taking)[table].append((key, value))
     for table in Table:
-        for step in _steps(freeing[table]):
+        for step in _split_into_steps(freeing[table]):
             _write_in_halves(store, table, step)
     # LMDB reuses freed pages two transactions later.
     store.write({}, store.position)
     for table in Table:
-        for step in _steps(taking[table]):
+        for step in _split_into_steps(taking[table]):
             # Not in halves: that would take the last pages, without which nothing can be deleted.
             store.write({table: step})
 
@@ -132,8 +132,8 @@ def _write_in_halves(store: LmdbStore, table: Table, rows: list[Row]) -> None:
 
 
 def _steps_in(store: LmdbStore, table: Table, rows: Iterable[Row]) -> Iterator[list[Row]]:
-    for many in _steps(rows, is_dense=True):
-        yield from [many] if _are_neighbours(store, table, many) else _steps(many)
+    for many in _split_into_steps(rows, is_dense=True):
+        yield from [many] if _are_neighbours(store, table, many) else _split_into_steps(many)
 
 
 def _are_neighbours(store: LmdbStore, table: Table, rows: list[Row]) -> bool:
@@ -144,7 +144,7 @@ def _are_neighbours(store: LmdbStore, table: Table, rows: list[Row]) -> bool:
         return next(islice(others, _OTHERS_MAX, None), None) is None
 
 
-def _steps(rows: Iterable[Row], *, is_dense: bool = False) -> Iterator[list[Row]]:
+def _split_into_steps(rows: Iterable[Row], *, is_dense: bool = False) -> Iterator[list[Row]]:
     keys_max = _DENSE_KEYS_MAX if is_dense else _STEP_KEYS_MAX
     bytes_max = _DENSE_BYTES_MAX if is_dense else _STEP_BYTES_MAX
     step: list[Row] = []

@@ -55,7 +55,7 @@ class LogSegment(NamedTuple):
     is_torn: bool
 
 
-class _Head(NamedTuple):
+class _FrameHead(NamedTuple):
     salt: bytes
     generation: int
     offset: int
@@ -101,7 +101,7 @@ def read_generation(content: bytes, salt: bytes, generation: int) -> LogSegment:
     _require_block_at(content, end)
     _require_last(content, end, salt, generation)
     # A head with one flipped bit still has the right salt or the right offset.
-    found = _Head(*_FIELDS.unpack_from(content, end))
+    found = _FrameHead(*_FIELDS.unpack_from(content, end))
     is_broken = head is None and (found.salt == salt or found.offset == end)
     is_torn = is_broken or (head is not None and head.generation == generation)
     return LogSegment(batches, last, end, end_before, is_torn)
@@ -124,13 +124,13 @@ def _require_last(content: bytes, end: int, salt: bytes, generation: int) -> Non
             raise Corrupted(f"the frame at byte {end} is unreadable, and later ones follow")
 
 
-def _head_at(content: bytes, offset: int, salt: bytes) -> _Head | None:
+def _head_at(content: bytes, offset: int, salt: bytes) -> _FrameHead | None:
     if not content.startswith(salt, offset):
         return None
     fields = content[offset : offset + _FIELDS.size]
     if not content.startswith(_checksum(fields), offset + _FIELDS.size):
         return None
-    return _Head(*_FIELDS.unpack(fields))
+    return _FrameHead(*_FIELDS.unpack(fields))
 
 
 def _checksum(data: bytes) -> bytes:

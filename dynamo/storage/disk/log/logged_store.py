@@ -153,7 +153,7 @@ class LoggedStore:
         return self._write_stuck(self._log, batches)
 
     def _write_logged(self, log: LogWriter, batches: Sequence[Batch]) -> None:
-        fill = self._fill(log)
+        fill = self._fill_fraction(log)
         # Back-pressure: the second half of a generation is handed out as the checkpoint advances.
         # So writers that outrun LMDB wait for one transaction at a time, not for all at the end.
         if self._await_checkpoint(log, 2 * fill - 1) and fill >= 1:
@@ -194,7 +194,7 @@ class LoggedStore:
 
     def _write_stuck(self, log: LogWriter, batches: Sequence[Batch]) -> Errors:
         refusal = NoRoom("no room on the disk: the store cannot take what its log holds")
-        has_free_space = self._fill(log) < _STUCK_FILL_MAX
+        has_free_space = self._fill_fraction(log) < _STUCK_FILL_MAX
         errors: Errors = [
             None if has_free_space and not self._adds_data(batch) else refusal for batch in batches
         ]
@@ -211,7 +211,7 @@ class LoggedStore:
 
     # -- checkpoints -----------------------------------------------------------------------------
 
-    def _fill(self, log: LogWriter) -> float:
+    def _fill_fraction(self, log: LogWriter) -> float:
         """How full the current generation is; 1 at its limit."""
         limits = self._limits
         return max(log.end / limits.bytes_max, self.overlay.memtables[0].weight / limits.keys_max)

@@ -20,7 +20,7 @@ _DELETE_WEIGHT: Final = 16
 """A delete fills a memtable as much as this many keys, because scans must step over it."""
 
 
-class _Order:
+class _SortedKeys:
     """The keys of one table, sorted on demand."""
 
     def __init__(self) -> None:
@@ -69,7 +69,7 @@ class Memtable:
         self.keys = 0
         self.size_bytes = 0
         self._deletes = 0
-        self._orders = {table: _Order() for table in Table}
+        self._orders = {table: _SortedKeys() for table in Table}
         self.apply(batches)
 
     @property
@@ -117,7 +117,7 @@ class Memtable:
         return False
 
 
-def overlaid(newer: Iterator[Row], older: Iterable[Row]) -> Iterator[Row]:
+def merge_rows(newer: Iterator[Row], older: Iterable[Row]) -> Iterator[Row]:
     """Merge two sorted sequences of rows. If both have a key, the newer row wins."""
     waiting = next(newer, None)
     for row in older:

@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from dynamo.errors import StorageError
 from dynamo.storage.disk.lmdb_store import LmdbStore
-from dynamo.storage.disk.log.memtable import Memtable, Row, overlaid
+from dynamo.storage.disk.log.memtable import Memtable, Row, merge_rows
 from dynamo.storage.engine import Batch, PutRow, Table
 
 _T = TypeVar("_T")
@@ -27,7 +27,7 @@ class MemtableOverlay:
 
     def __init__(self, store: LmdbStore) -> None:
         self.memtables: tuple[Memtable, ...] = ()
-        self._shown: tuple[Memtable, ...] = ()
+        self._visible_memtables: tuple[Memtable, ...] = ()
         self._store = store
         # Row counts, only of tables passed to `count`: each costs a read for every write.
         self._counts: dict[Table, int] = {}
@@ -48,7 +48,7 @@ class MemtableOverlay:
             found = [*map(memtable.values[table].get, keys, found)]
         return found
 
-    def reading(
+    def prepare_read(
         self, table: Table, key: bytes, convert: Callable[[bytes | memoryview], _T]
     ) -> Callable[[], _T | None]:
         """The work of `Engine.read`, which any thread may do."""
@@ -95,7 +95,7 @@ class MemtableOverlay:
                 return [*islice(stored, limit)]
             rows: Iterable[Row] = stored
             for memtable in reversed(memtables):
-                rows = overlaid(memtable.rows(table, start), rows)
+                rows = merge_rows(memtable.rows(table, start), rows)
             for key, value in rows:
                 if stop is not None and key >= stop:
                     break
@@ -116,7 +116,7 @@ class MemtableOverlay:
             self._counts[table] = self._store.count(table, changes)
         return self._counts[table]
 
-    def show(self, batches: Sequence[Batch]) -> None:
+    def make_visible(self, batches: Sequence[Batch]) -> None:
         """Let reads see batches that have become durable. Never raises."""
         if not self.memtables:  # they were written to LMDB
             self._counts.clear()
@@ -130,10 +130,10 @@ class MemtableOverlay:
 
     def take_removed(self) -> list[Memtable]:
         """The memtables that were removed since the last call."""
-        if self._shown is self.memtables:
+        if self._visible_memtables is self.memtables:
             return []
-        before, self._shown = self._shown, self.memtables
-        return [memtable for memtable in before if memtable not in self._shown]
+        before, self._visible_memtables = self._visible_memtables, self.memtables
+        return [memtable for memtable in before if memtable not in self._visible_memtables]
 
     def _count(self, batches: Sequence[Batch]) -> None:
         counts = self._counts

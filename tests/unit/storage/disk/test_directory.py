@@ -13,7 +13,7 @@ from dynamo.core.cluster.lineage import OF_FORMAT_2
 from dynamo.core.ids import NodeId
 from dynamo.errors import StartupError
 from dynamo.storage.disk.directory import FORMAT_VERSION, DataDirectory
-from dynamo.storage.disk.lineage import LineageFile, detached
+from dynamo.storage.disk.lineage import LineageFile, detached_lineage
 from dynamo.storage.disk.migration import OLD_TABLE
 from dynamo.storage.engine import Table
 from dynamo.storage.records import seal
@@ -192,7 +192,7 @@ def test_data_of_format_2_and_its_copies_have_one_lineage(tmp_path):
 
 def test_a_copy_of_format_2_may_be_detached_before_a_node_opens_it(tmp_path):
     of_format(tmp_path, 2)
-    lineage = detached(None, b"detached")
+    lineage = detached_lineage(None, b"detached")
     LineageFile(tmp_path).write(lineage)
     migrate(tmp_path)
     assert LineageFile(tmp_path).read() == lineage

@@ -8,7 +8,13 @@ import pytest
 
 from dynamo.core.cluster.lineage import ID_BYTES, START_BYTES, LineagePoint
 from dynamo.errors import StartupError, StorageError
-from dynamo.storage.disk.lineage import LINEAGE_FILE, LineageFile, LineageMemory, begin, detached
+from dynamo.storage.disk.lineage import (
+    LINEAGE_FILE,
+    LineageFile,
+    LineageMemory,
+    begin,
+    detached_lineage,
+)
 
 DRAWN = bytes(range(START_BYTES))
 
@@ -30,7 +36,7 @@ def test_every_start_is_noted(tmp_path):
 def test_a_detached_lineage_survives_its_file(tmp_path):
     store = LineageFile(tmp_path)
     for original in (None, begin(LineageMemory(), DRAWN)):
-        lineage = detached(original, bytes(ID_BYTES))
+        lineage = detached_lineage(original, bytes(ID_BYTES))
         store.write(lineage)
         assert store.read() == lineage
 

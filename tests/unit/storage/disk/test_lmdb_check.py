@@ -12,7 +12,7 @@ import pytest
 from lmdb.verify import verify
 
 from dynamo.errors import StartupError
-from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_unreadable, require_whole
+from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_unreadable, require_intact
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.engine import DeleteRow, PutRow, Table
 from tests.unit.storage.engines import NO_LOG, committed
@@ -71,27 +71,27 @@ async def copy(tmp_path, request, monkeypatch):
 
 
 async def test_a_store_that_was_closed_is_not_read_through(tmp_path, reads):
-    require_whole(tmp_path)
+    require_intact(tmp_path)
     engine = LmdbEngine(tmp_path)
     await write(engine, b"1")
     await engine.close()
-    require_whole(tmp_path)
+    require_intact(tmp_path)
     shutil.copytree(tmp_path, tmp_path / "copy")
-    require_whole(tmp_path / "copy")
+    require_intact(tmp_path / "copy")
     assert reads == []
 
 
 def test_a_store_whose_process_was_killed_is_not_read_through(tmp_path, reads):
     killed = subprocess.run([sys.executable, "-c", WRITER, str(tmp_path)], check=False)
     assert killed.returncode == -9
-    require_whole(tmp_path)
+    require_intact(tmp_path)
     assert reads == []
 
 
 async def test_a_copy_of_a_store_at_work_is_used_if_it_happens_to_be_whole(copy, reads):
-    require_whole(copy)
+    require_intact(copy)
     assert len(reads) == 1
-    require_whole(copy)
+    require_intact(copy)
     assert len(reads) == 1, "it was read again"
     engine = LmdbEngine(copy)
     assert engine.get(Table.OBJECTS, b"99") == b"1" * 1000
@@ -110,7 +110,7 @@ async def test_a_copy_of_a_store_at_work_is_refused_if_it_is_of_two_moments(copy
     (copy / "in-use").write_bytes(mark)
     for _ in range(2):
         with pytest.raises(StartupError, match=str(data)):
-            require_whole(copy)
+            require_intact(copy)
 
 
 async def test_a_file_that_ends_within_a_value_is_refused(tmp_path):
@@ -123,7 +123,7 @@ async def test_a_file_that_ends_within_a_value_is_refused(tmp_path):
     with data.open("r+b") as file:
         file.truncate(data.stat().st_size // 2)
     with pytest.raises(StartupError, match=str(data)):
-        require_whole(tmp_path)
+        require_intact(tmp_path)
 
 
 async def test_a_file_that_was_cut_off_is_refused(tmp_path):
@@ -134,13 +134,13 @@ async def test_a_file_that_was_cut_off_is_refused(tmp_path):
     with data.open("r+b") as file:
         file.truncate(data.stat().st_size // 2)
     with pytest.raises(StartupError, match=str(data)):
-        require_whole(tmp_path)
+        require_intact(tmp_path)
 
 
 async def test_a_store_that_could_not_be_read_is_read_through(tmp_path, reads):
     engine = LmdbEngine(tmp_path)
     mark_unreadable(tmp_path)
-    require_whole(tmp_path)
+    require_intact(tmp_path)
     assert len(reads) == 1
     await engine.close()
 
@@ -158,7 +158,7 @@ async def test_whatever_the_engine_writes_is_whole(tmp_path):
         assert await committed(engine, *batch) is None
         if number % 10 == 0:
             mark_unreadable(tmp_path)
-            require_whole(tmp_path)
+            require_intact(tmp_path)
             (tmp_path / "in-use").touch()
     await engine.close()
 
@@ -169,7 +169,7 @@ async def test_a_store_whose_power_was_cut_is_not_read_through(tmp_path, reads, 
     await write(engine, b"1")
     await engine.close()
     (tmp_path / "in-use").write_bytes(left)  # what was not flushed
-    require_whole(tmp_path)
+    require_intact(tmp_path)
     assert reads == []
 
 
@@ -181,7 +181,7 @@ async def test_a_value_that_was_replaced_at_once_by_a_shorter_one_is_no_damage(t
         writing.put(b"k", bytes(6_000), db=table)
     env.close()
     mark_unreadable(tmp_path)
-    require_whole(tmp_path)
+    require_intact(tmp_path)
 
 
 async def test_of_several_writes_of_a_key_the_last_is_stored(tmp_path):
@@ -212,4 +212,4 @@ async def test_headers_that_are_wrong_in_both_directions_are_damage(tmp_path):
     (tmp_path / DATA_FILE).write_bytes(data)
     mark_unreadable(tmp_path)
     with pytest.raises(StartupError, match="damaged"):
-        require_whole(tmp_path)
+        require_intact(tmp_path)

@@ -11,7 +11,7 @@ def test_many_page_faults_make_a_store_cold_for_a_second_and_few_do_not(monkeypa
     monkeypatch.setattr(readers, "_major_faults", lambda: faults[0])
 
     async def main(loop):
-        reading, seen = readers.Readers(told.append), []
+        reading, seen = readers.ReaderThreads(told.append), []
         for more, wait_s in ((1, 0.1), (100, 0.1), (0, 0.5), (0, 1)):
             faults[0] += more
             await asyncio.sleep(wait_s)
