@@ -98,7 +98,7 @@ class Api:
         self.datatypes = Datatypes(node, self.buckets, self.objects)
         self.run_with_request_id = node.request_log.identified
         self.cluster = Cluster(node)
-        self.regions = node.regions.operating
+        self.regions = node.regions.commands
         self.admin = Admin(node, self.buckets, certificates)
         self.dumps = Dumps(node)
         self._passwords = PasswordChecks(secret_bytes)

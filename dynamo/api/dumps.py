@@ -133,7 +133,7 @@ class Dumps:
             keys = [*map(generations.tagged, given.keys)]
             for key in keys if self._view.regions.region_config.prefixes else ():
                 self._view.regions.check_serves(key)
-                self._node.regions.channels.note_detached(key)
+                self._node.regions.channels.enqueue_detached(key)
             if given.pieces:
                 self._view.require(Feature.LARGE_COLLECTIONS)
                 await self._node.dumping.chunks.restore(

@@ -188,7 +188,7 @@ class Assembly(ABC):
 
     def _on_detached(self, key: bytes) -> None:
         self.stores.watch.removed_key(key)
-        self.regions.channels.note_detached(key)
+        self.regions.channels.enqueue_detached(key)
 
     # -- parts -----------------------------------------------------------------------------------
 

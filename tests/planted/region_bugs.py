@@ -10,15 +10,15 @@ from dynamo.core.regions import changes
 from dynamo.core.regions.facts import NodeInnerActors, RegionFacts
 from dynamo.core.regions.region_config import Region, ShareStage
 from dynamo.node.regions.local_region import LocalRegion
-from dynamo.node.regions.pauses import Pauses
+from dynamo.node.regions.pauses import ActorRenewer
 from dynamo.node.regions.proof import SharedQuestions, SharedRounds
 from dynamo.node.regions.regions import RegionReplication
-from dynamo.node.regions.relay import Relay
+from dynamo.node.regions.relay import TombstoneRelay
 from dynamo.node.regions.rollback_guard import RollbackGuard
 from dynamo.node.regions.sending.anti_entropy import RegionAntiEntropy
 from dynamo.node.regions.sending.outbox import Outbox
 from dynamo.node.regions.sending.pieces import PieceTransfer
-from dynamo.node.regions.sending.window import Lane
+from dynamo.node.regions.sending.window import TrafficLane
 from dynamo.node.tombstones import answers
 from dynamo.node.tombstones.answers import digest_of
 from dynamo.node.tombstones.watch import Watch
@@ -100,8 +100,8 @@ def stored_there():
 
     return _all(
         replaced(LocalRegion, "ask_each", only_reachable),
-        _instead(Relay, "ask", ask),
-        replaced(Relay, "collect", collect_where_reachable),
+        _instead(TombstoneRelay, "ask", ask),
+        replaced(TombstoneRelay, "collect", collect_where_reachable),
     )
 
 
@@ -135,7 +135,7 @@ def queue_of_states():
 
         return read
 
-    return _all(replaced(Outbox, "note", keeping), replaced(Outbox, "_read", sending))
+    return _all(replaced(Outbox, "enqueue", keeping), replaced(Outbox, "_read", sending))
 
 
 def askers_clock():
@@ -196,7 +196,7 @@ def pause_unconfirmed():
     def sealed_by(facts, _seal):
         return [actor for inner in facts.inner.values() for actor, _ in inner.actors]
 
-    return _all(_instead(Pauses, "seal", seal), _instead(RegionFacts, "sealed_by", sealed_by))
+    return _all(_instead(ActorRenewer, "seal", seal), _instead(RegionFacts, "sealed_by", sealed_by))
 
 
 def skips_expired():
@@ -252,6 +252,8 @@ def pieces_of_any_age():
     """Each piece of a large state is in time, so the state is."""
 
     async def send(transfer, piece):
-        return await transfer._ctx.link.carry(transfer._region, piece, Lane.LARGE, len(piece.data))
+        return await transfer._ctx.link.carry(
+            transfer._region, piece, TrafficLane.LARGE, len(piece.data)
+        )
 
     return _instead(PieceTransfer, "_send", send)

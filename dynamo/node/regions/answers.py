@@ -20,9 +20,9 @@ from dynamo.node.part import Asked, Handler, Handlers, Part, answered_by
 from dynamo.node.regions.chunks import answer_fill, answer_read
 from dynamo.node.regions.quorums import quorum_digests, quorums_by_partition
 from dynamo.node.regions.receiving import receive
-from dynamo.node.regions.relay import Relay
+from dynamo.node.regions.relay import TombstoneRelay
 from dynamo.node.regions.sending.anti_entropy import LISTED_MAX, owner_of, tree_of
-from dynamo.node.regions.sending.channels import Channels
+from dynamo.node.regions.sending.channels import ReplicationChannels
 from dynamo.node.regions.sending.pieces import PieceAssembler
 from dynamo.node.requests.reads.session_search import SessionSearch
 from dynamo.node.sync.comparison import NODES_MAX, partitions_of
@@ -47,8 +47,8 @@ class RegionAnswers(Part):
     def __init__(
         self,
         ctx: NodeContext,
-        channels: Channels,
-        relay: Relay,
+        channels: ReplicationChannels,
+        relay: TombstoneRelay,
         searching: SessionSearch,
         assembling: PieceAssembler,
         tasks: Tasks,
@@ -57,8 +57,8 @@ class RegionAnswers(Part):
         self._view = ctx.view
         self._channels = channels
         self._relay = relay
-        self._searching = searching
-        self._assembling = assembling
+        self._session_search = searching
+        self._piece_assembler = assembling
         self._authority = ctx.region_wire.authority
         self._tasks = tasks
         self._delivered_ms: dict[str, int] = {}
@@ -66,39 +66,39 @@ class RegionAnswers(Part):
 
     def handlers(self) -> Handlers:
         return {
-            messages.RegionTrees: answered_by(self._trees),
-            messages.RegionDigests: answered_by(self._digests),
+            messages.RegionTrees: answered_by(self._answer_trees),
+            messages.RegionDigests: answered_by(self._answer_digests),
         }
 
     def for_regions(self) -> Handlers:
         """The handlers for requests from other regions. `Asked.node` is the calling region."""
-        relay, later, crossing = self._relay, self._later, self._crossing
+        relay, later, crossing = self._relay, self._as_task_handler, self._only_for_shared_keys
         return {
             messages.RegionPing: lambda _, asked: asked.respond(self._pong(RegionId(asked.node))),
             messages.RegionShares: lambda _, asked: asked.respond(
-                self._shares(RegionId(asked.node))
+                self._answer_shares(RegionId(asked.node))
             ),
             messages.RegionOwners: lambda request, asked: asked.respond(
-                self._owners(request, asked)
+                self._answer_owners(request, asked)
             ),
-            messages.RegionRound: later(self._round),
+            messages.RegionRound: later(self._answer_round),
             messages.RegionInner: answered_by(
                 lambda asked: messages.InnerActors(self._view.regions.sealed_by(asked.seal))
             ),
             messages.RegionPut: crossing(lambda page, asked: receive(self._ctx, page, asked)),
-            messages.RegionPiece: crossing(self._assembling.pass_on),
+            messages.RegionPiece: crossing(self._piece_assembler.forward),
             RegionFill: crossing(later(lambda request, _: answer_fill(self._ctx, request))),
             RegionChunks: crossing(later(lambda request, _: answer_read(self._ctx, request))),
             messages.RegionTrees: crossing(later(self._trees_of_nodes)),
             messages.RegionDigests: crossing(later(self._digests_of_nodes)),
-            messages.RegionSearch: crossing(later(self._search)),
+            messages.RegionSearch: crossing(later(self._answer_search)),
             messages.RegionFlush: crossing(self._sync_barrier),
             RegionGeneration: crossing(later(self._ctx.flusher.answer)),
             messages.RegionAsk: crossing(later(lambda request, _: relay.ask(request))),
             messages.RegionCollect: crossing(later(lambda request, _: relay.collect(request))),
         }
 
-    def _crossing(self, handler: Handler) -> Handler:
+    def _only_for_shared_keys(self, handler: Handler) -> Handler:
         """Wrap a handler in `may_cross`.
 
         The check is repeated at the reply, because the region config may change meanwhile.
@@ -110,18 +110,18 @@ class RegionAnswers(Part):
 
             def respond(reply: Reply | DynamoError) -> None:
                 may_cross = self._ctx.region.config.may_cross(origin, region, ())
-                asked.respond(reply if may_cross else self._not_shared())
+                asked.respond(reply if may_cross else self._not_shared_error())
 
             if not self._ctx.region.config.may_cross(origin, region, keys):
-                raise self._not_shared()
+                raise self._not_shared_error()
             handler(request, asked._replace(respond=respond))
 
         return guarded
 
-    def _not_shared(self) -> NotReady:
+    def _not_shared_error(self) -> NotReady:
         return NotReady(f"{self._ctx.region.config.name} does not share that with this region now")
 
-    def _later(self, answer: Callable[[Any, Asked], Awaitable[Reply]]) -> Handler:
+    def _as_task_handler(self, answer: Callable[[Any, Asked], Awaitable[Reply]]) -> Handler:
         async def respond(request: object, asked: Asked) -> None:
             reply: Reply | DynamoError = OutcomeUnknown(f"{self._view.me} has failed or stopped")
             try:
@@ -148,7 +148,7 @@ class RegionAnswers(Part):
             self._view.regions.rollback_counters.stored.get(region_config.me, 0),
             2 * len(self._view.reachable) <= len(self._view.peers()),
             ctx.time.now_ms(),
-            blake2b(msgspec.msgpack.encode(self._shares(region)), digest_size=8).digest(),
+            blake2b(msgspec.msgpack.encode(self._answer_shares(region)), digest_size=8).digest(),
         )
 
     async def _ask_outboxes(self, region: RegionId) -> None:
@@ -160,27 +160,27 @@ class RegionAnswers(Part):
         self._delivered_ms[region] = min(one.at_ms for one in delivered.values())
         self._asked_s[region] = began_s + FRESH_S
 
-    def _shares(self, region: RegionId) -> messages.SharesHeld:
+    def _answer_shares(self, region: RegionId) -> messages.SharesHeld:
         shares = (one for one in self._ctx.region.config.shares.values() if region in one.among)
         return messages.SharesHeld(
             [*map(msgspec.msgpack.encode, shares)], [*self._ctx.region.gone], self._authority()
         )
 
-    def _owners(self, request: messages.RegionOwners, asked: Asked) -> messages.Owners:
+    def _answer_owners(self, request: messages.RegionOwners, asked: Asked) -> messages.Owners:
         view = self._view
         if not request.origin:
             owners = [owner_of(view, partition) or "" for partition in range(view.ring.partitions)]
         elif share := self._ctx.region.config.shared_with(request.origin, RegionId(asked.node)):
             owners = [*map("+".join, quorums_by_partition(view, share))]
         else:
-            raise self._not_shared()
+            raise self._not_shared_error()
         places = {name: place for place, name in enumerate(sorted({*filter(None, owners)}))}
         found = messages.Owners([*places], [places.get(name, -1) for name in owners])
         return replace(found, are_quorums=True, epoch=view.ring.epoch) if request.origin else found
 
-    async def _round(self, request: messages.RegionRound, asked: Asked) -> messages.Clocks:
+    async def _answer_round(self, request: messages.RegionRound, asked: Asked) -> messages.Clocks:
         if self._ctx.region.config.shared_with(request.origin, RegionId(asked.node)) is None:
-            raise self._not_shared()
+            raise self._not_shared_error()
         self._relay.is_asked = True
         return await self._relay.round(request.origin)
 
@@ -190,10 +190,10 @@ class RegionAnswers(Part):
 
     # -- keys ------------------------------------------------------------------------------------
 
-    async def _search(self, request: messages.RegionSearch, asked: Asked) -> CopyHeld:
+    async def _answer_search(self, request: messages.RegionSearch, asked: Asked) -> CopyHeld:
         mark = SessionEntry(decode_context(request.context), request.primaries)
         return CopyHeld(
-            encode_siblings(await self._searching.here(request.key, mark, asked.deadline_s))
+            encode_siblings(await self._session_search.here(request.key, mark, asked.deadline_s))
         )
 
     async def _trees_of_nodes(self, request: messages.RegionTrees, _asked: Asked) -> DigestsHeld:
@@ -217,10 +217,10 @@ class RegionAnswers(Part):
         if len(asked) > most:
             raise BadRequest(f"at most {most} digests at once, got {len(asked)}")
         if origin not in self._ctx.region.config.shares:
-            raise self._not_shared()
+            raise self._not_shared_error()
         return self._ctx.region.config.shares[origin].prefix
 
-    def _trees(self, request: messages.RegionTrees) -> DigestsHeld:
+    def _answer_trees(self, request: messages.RegionTrees) -> DigestsHeld:
         prefix, in_all = (
             self._prefix(request.origin, request.nodes, NODES_MAX),
             self._view.ring.partitions,
@@ -232,7 +232,7 @@ class RegionAnswers(Part):
             raise BadRequest(f"the tree has {tree.nodes} nodes")
         return DigestsHeld([tree.digest(node) for node in request.nodes])
 
-    def _digests(self, request: messages.RegionDigests) -> DigestsHeld:
+    def _answer_digests(self, request: messages.RegionDigests) -> DigestsHeld:
         self._prefix(request.origin, request.keys, LISTED_MAX)
         index = self._ctx.stores.trees.index
         return DigestsHeld([index.digest(key) or 0 for key in request.keys])

@@ -19,7 +19,7 @@ from dynamo.node.chunks.answers import PIN_S_MAX, keep
 from dynamo.node.context import NodeContext
 from dynamo.node.regions.proof import settle_s
 from dynamo.node.regions.quorums import quorum_of, too_few
-from dynamo.node.regions.sending.window import Lane
+from dynamo.node.regions.sending.window import TrafficLane
 from dynamo.rpc.messages.chunks import (
     ChunksHeld,
     ChunksWanted,
@@ -65,12 +65,12 @@ class CollectionTransfer:
         keep(ctx.stores.objects.chunks.of(key), roots, PIN_S_MAX)
         await ctx.chunks.copy(key, roots, read, partial(self._fill, is_paced))
         await self._admit()
-        if await ctx.region.put(self._region, self._head, Lane.LARGE, is_paced=is_paced):
+        if await ctx.region.put(self._region, self._head, TrafficLane.LARGE, is_paced=is_paced):
             raise ChunksMissing("it has crossed, and is being copied within that region")
 
     async def _admit(self) -> None:
         ctx, head = self._ctx, self._head
-        await ctx.link.contact(self._region).window.admit(Lane.LARGE)
+        await ctx.link.contact(self._region).window.admit(TrafficLane.LARGE)
         now_s = ctx.clock_s()
         if not self.is_wanted or now_s > self._recorded_s + settle_s(ctx.cluster.stragglers_s_max):
             raise NotReady("the state must be read again")
@@ -83,7 +83,9 @@ class CollectionTransfer:
         await self._admit()
         request = RegionFill(self._head.origin, page.key, page.roots, page.chunks)
         size_bytes = sum(map(len, page.chunks))
-        wanted = await self._ctx.link.carry(self._region, request, Lane.LARGE, size_bytes)
+        wanted = await self._ctx.link.call_in_window(
+            self._region, request, TrafficLane.LARGE, size_bytes
+        )
         self.arrived_bytes += size_bytes
         if is_paced:
             await self._ctx.region.pause_after(page.chunks)

@@ -19,7 +19,7 @@ from dynamo.node.calls import call
 from dynamo.node.context import NodeContext
 from dynamo.node.part import Asked, Handlers
 from dynamo.node.peers.links import TLS_S_MAX
-from dynamo.node.regions.sending.window import Lane, Window
+from dynamo.node.regions.sending.window import CongestionWindow, TrafficLane
 from dynamo.rpc.caller import PeersLimits
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX
 from dynamo.rpc.instances import Instances
@@ -44,7 +44,7 @@ BYTES_PER_S_MIN: Final = 400_000
 """The bandwidth assumed when a ping's timeout is extended for the states in flight before it."""
 
 
-class Contact:
+class RegionContact:
     """The state of this node's connection to one region.
 
     Attributes:
@@ -61,7 +61,7 @@ class Contact:
     def __init__(self, slot: int, stragglers_s_max: float) -> None:
         self.slot = slot
         self.problem = "it was not dialled yet"
-        self.window = Window(stragglers_s_max)
+        self.window = CongestionWindow(stragglers_s_max)
         self.turns = defaultdict[int, asyncio.Lock](asyncio.Lock)
         self.carried = self.pings_apart = 0
 
@@ -82,7 +82,7 @@ class RegionLink:
         self._view = ctx.view
         self._stragglers_s_max = ctx.cluster.stragglers_s_max
         self._clock_s = asyncio.get_running_loop().time
-        self._contacts: dict[RegionId, Contact] = {}
+        self._contacts: dict[RegionId, RegionContact] = {}
         self._instances = Instances(silence_s=0)
         self._greeter = RegionGreeter(
             ctx.view.me, ctx.view.regions, program, unfit, has_tls=ctx.region_wire.has_tls
@@ -139,11 +139,11 @@ class RegionLink:
 
     # -- calling ---------------------------------------------------------------------------------
 
-    def contact(self, region: RegionId) -> Contact:
+    def contact(self, region: RegionId) -> RegionContact:
         """The contact for a region. This region's nodes start at different addresses."""
         if region not in self._contacts:
             slot = sum(one < self._view.me for one in self._view.peers())
-            self._contacts[region] = Contact(slot, self._stragglers_s_max)
+            self._contacts[region] = RegionContact(slot, self._stragglers_s_max)
         return self._contacts[region]
 
     def is_up(self, region: RegionId) -> bool:
@@ -157,11 +157,11 @@ class RegionLink:
         config = self._view.regions.region_config
         return config.may_cross(origin, region, keys) and self.is_up(region)
 
-    def keep(self) -> None:
+    def keep_connected(self) -> None:
         """Connect to the contacts of the linked regions, and to no others."""
-        self._peers.keep(map(self._name, self._view.regions.region_config.linked))
+        self._peers.keep(map(self._contact_name, self._view.regions.region_config.linked))
 
-    def _name(self, region: RegionId) -> NodeId:
+    def _contact_name(self, region: RegionId) -> NodeId:
         card = self._view.regions.region_config.regions[region].card
         return NodeId(f"{card.name}/{self.contact(region).slot % max(len(card.addresses), 1)}")
 
@@ -179,30 +179,32 @@ class RegionLink:
         Raises:
             DynamoError: the region may not be talked to, has not answered, or has refused.
         """
-        dialled = self._name(region)
+        dialled = self._contact_name(region)
         self._check(region, dialled)
         reply = await call(self._peers.send, dialled, request, timeout_s)
         self._check(region, dialled)
         return reply
 
-    async def carry(self, region: RegionId, request: Request[R], lane: Lane, size_bytes: int) -> R:
+    async def call_in_window(
+        self, region: RegionId, request: Request[R], lane: TrafficLane, size_bytes: int
+    ) -> R:
         """`call` for a request that the window has admitted.
 
         Writes time out at `stragglers_s_max`.
         """
         contact, sent_s = self.contact(region), self._clock_s()
-        flight = contact.window.sent(lane, size_bytes)
+        flight = contact.window.on_sent(lane, size_bytes)
         try:
             timeout_s = self._stragglers_s_max if request.is_write else CALL_S_MAX
             reply = await self.call(region, request, timeout_s)
         except PeerLost:
-            contact.window.lost(flight)
+            contact.window.on_lost(flight)
             raise
         finally:
-            contact.window.ended(flight)
+            contact.window.on_ended(flight)
         contact.carried += 1
         there_s = getattr(reply, "took_ms", 0) / 1000  # a slow disk is no reason to send less
-        contact.window.arrived(flight, self._clock_s() - sent_s - there_s)
+        contact.window.on_arrived(flight, self._clock_s() - sent_s - there_s)
         return reply
 
     def _check(self, region: RegionId, dialled: NodeId) -> None:
@@ -215,29 +217,31 @@ class RegionLink:
 
     async def ping(self, region: RegionId) -> Pong | None:
         """Ping the contact of a linked region. If that fails, switch to the next address."""
-        contact, dialled = self.contact(region), self._name(region)
+        contact, dialled = self.contact(region), self._contact_name(region)
         carried = contact.carried
         try:
             if dialled not in self._peers.connected:
                 await self._peers.dialled(dialled)
-            timeout_s = min(PING_S_MAX + contact.window.flying_bytes / BYTES_PER_S_MIN, CALL_S_MAX)
+            timeout_s = min(
+                PING_S_MAX + contact.window.in_flight_bytes / BYTES_PER_S_MIN, CALL_S_MAX
+            )
             sent_s = self._clock_s()
             pong = await self.call(region, RegionPing(), timeout_s)
         except DynamoError as error:
             is_busy = contact.carried > carried and dialled in self._peers.connected
             if not (is_busy and isinstance(error, PeerLost)):
                 contact.problem = str(error)
-                self._turn(region)
+                self._switch_contact(region)
             return None
         contact.problem = ""
-        contact.window.pinged(self._clock_s() - sent_s)
+        contact.window.on_ping(self._clock_s() - sent_s)
         contact.pings_apart = contact.pings_apart + 1 if pong.is_apart else 0
         if contact.pings_apart >= PINGS_APART_MAX:
-            self._turn(region)
+            self._switch_contact(region)
         return pong
 
-    def _turn(self, region: RegionId) -> None:
+    def _switch_contact(self, region: RegionId) -> None:
         contact = self.contact(region)
-        self._peers.reset(self._name(region))
+        self._peers.reset(self._contact_name(region))
         contact.slot, contact.pings_apart = contact.slot + 1, 0
-        self.keep()
+        self.keep_connected()

@@ -19,7 +19,7 @@ from dynamo.node.calls import call_all
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import FACTS_MAX
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX
-from dynamo.node.regions.sending.window import Lane
+from dynamo.node.regions.sending.window import TrafficLane
 from dynamo.node.sync.state_puller import state_units
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.base import R, Request
@@ -90,7 +90,7 @@ class LocalRegion:
         return min(size_bytes, (self._bytes_per_s_max if is_paced else 0) or size_bytes)
 
     async def put(
-        self, region: RegionId, page: RegionPut, lane: Lane, *, is_paced: bool
+        self, region: RegionId, page: RegionPut, lane: TrafficLane, *, is_paced: bool
     ) -> list[bytes]:
         """Send states that were read in this turn of the loop, until their quorums have them.
 
@@ -103,12 +103,12 @@ class LocalRegion:
         if not self._link.is_open(page.origin, region, page.keys):
             raise NotReady("the link is closed")
         page, cache = replace(page, is_timed=True), self._objects.chunks.cache
-        if cache.receivers and lane is Lane.QUEUE:
+        if cache.receivers and lane is TrafficLane.QUEUE:
             roots = [root for state in page.states for root in roots_of(state)]
             page.chunks = cache.take_unsent(roots, region, self.page_bytes(region))
         size_bytes = sum(map(len, (*page.keys, *page.states, *page.chunks)))
         try:
-            stored = await self._link.carry(region, page, lane, size_bytes)
+            stored = await self._link.call_in_window(region, page, lane, size_bytes)
         except DynamoError:
             self.counts.pages_failed += 1
             raise

@@ -26,7 +26,7 @@ RENEWAL_S_MIN: Final = 300.0
 """Each actor costs 20 bytes in the keys that it writes, so a flapping link must not draw many."""
 
 
-class Pauses:
+class ActorRenewer:
     """Renews the actor of this node."""
 
     def __init__(self, ctx: NodeContext) -> None:
@@ -34,7 +34,7 @@ class Pauses:
         self._renewed_s = -math.inf
         self._heard_s: dict[str, float] = {}
 
-    def heard(self, region: str) -> None:
+    def on_region_answer(self, region: str) -> None:
         """A region has answered."""
         self._heard_s[region] = self._ctx.clock_s()
 

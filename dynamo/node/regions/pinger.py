@@ -28,7 +28,7 @@ GONE_MAX: Final = 1024
 
 
 @dataclass(slots=True)
-class Heard:
+class RemoteRegionStatus:
     """The status that a region last reported.
 
     Attributes:
@@ -48,16 +48,16 @@ class RegionPinger:
     """Pings the other regions.
 
     Attributes:
-        heard: by region, for those that are pinged.
+        remote_statuses: by region, for those that are pinged.
     """
 
     def __init__(
         self, ctx: NodeContext, marking: RollbackGuard, on_answer: Callable[[RegionId], None]
     ) -> None:
-        self.heard: dict[RegionId, Heard] = {}
+        self.remote_statuses: dict[RegionId, RemoteRegionStatus] = {}
         self._ctx = ctx
         self._wire = ctx.region_wire
-        self._marking = marking
+        self._rollback_guard = marking
         self._on_answer = on_answer
 
     async def step(self, region: RegionId) -> None:
@@ -66,10 +66,10 @@ class RegionPinger:
         pong = await ctx.link.ping(region) if region in ctx.region.config.linked else None
         if pong is not None:
             await self._take_up(region, pong, ctx.ms_since(sent_s))
-        await self._fence(region, has_answered=pong is not None)
+        await self._update_fence(region, has_answered=pong is not None)
         await asyncio.sleep(PING_S if pong else PING_S / 2)
 
-    async def _fence(self, region: RegionId, *, has_answered: bool) -> None:
+    async def _update_fence(self, region: RegionId, *, has_answered: bool) -> None:
         """Record whether a region refuses this one for good (`core/regions/fences.py`)."""
         ctx, facts = self._ctx, self._ctx.view.regions
         facts.record_ping(region, answers=ctx.link.is_up(region))
@@ -85,7 +85,7 @@ class RegionPinger:
                 await ctx.region.publish(facts.fences.refused(region, reason))
 
     async def _take_up(self, region: RegionId, pong: Pong, took_ms: int) -> None:
-        ctx, facts, heard = self._ctx, self._ctx.view.regions, self.heard[region]
+        ctx, facts, heard = self._ctx, self._ctx.view.regions, self.remote_statuses[region]
         self._on_answer(region)
         heard.terms = dict(zip(pong.origins, pong.terms, strict=False))
         # Its clock was read at some time during the ping, so a slow link shows no difference.
@@ -96,7 +96,7 @@ class RegionPinger:
         shares = (one for one in ctx.region.config.shares.values() if region in one.among)
         is_agreed = all(heard.terms.get(one.origin) == ctx.region.terms(one) for one in shares)
         try:
-            self._marking.remember(region, pong.mark)
+            self._rollback_guard.remember(region, pong.mark)
             current = pong.offer, ctx.region.config.regions[region].version
             if current != heard.fetched_for or not is_agreed:  # release 0.3.0 sends no hash
                 await self._fetch_offer(region)
@@ -108,7 +108,7 @@ class RegionPinger:
         ctx = self._ctx
         held = await ctx.link.call(region, RegionShares())
         shares = (decode_as(encoded, Share) for encoded in held.shares)
-        self.heard[region].shares = {share.origin: share for share in shares}
+        self.remote_statuses[region].shares = {share.origin: share for share in shares}
         known = ctx.region.config.regions[region]
         known = replace(known, gone=tuple(filter(is_node_id, held.gone[:GONE_MAX])))
         card = replace(known.card, authority=self._wire.renewed(known.card, held.authority))

@@ -33,7 +33,7 @@ from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import DynamoError, NotReady, ProtocolError
 from dynamo.node.calls import checked
 from dynamo.node.context import NodeContext
-from dynamo.node.regions.relay import Relay
+from dynamo.node.regions.relay import TombstoneRelay
 from dynamo.node.tombstones.questions import Collectable
 from dynamo.node.tombstones.rounds import ClockRounds, Round
 from dynamo.node.tombstones.watch import Since
@@ -48,7 +48,7 @@ def settle_s(stragglers_s_max: float) -> float:
     return 3 * stragglers_s_max + 2 * HANDSHAKE_S_MAX
 
 
-async def _of_each(asked: Mapping[RegionId, Awaitable[_T]]) -> dict[RegionId, _T]:
+async def _gather_answers(asked: Mapping[RegionId, Awaitable[_T]]) -> dict[RegionId, _T]:
     """The answers of some regions, once all have answered or failed. Raises the first error."""
     answers = {}
     outcomes = await asyncio.gather(*asked.values(), return_exceptions=True)
@@ -71,7 +71,7 @@ class SharedRounds(ClockRounds):
     def __init__(
         self,
         ctx: NodeContext,
-        relay: Relay,
+        relay: TombstoneRelay,
         origin: bytes,
         *,
         is_needed: Callable[[], bool],
@@ -99,7 +99,7 @@ class SharedRounds(ClockRounds):
             answers = await self._round(linked)
             region_configs = b"".join(clocks.book for _, clocks in sorted(answers.items()))
             seal = blake2b(self.origin + region_configs, digest_size=16).digest()
-            inner = await self._inner_of(linked, seal) if paused else []
+            inner = await self._inner_actors_of(linked, seal) if paused else []
             if ctx.region.config is not region_config:
                 raise NotReady("the regions changed meanwhile")
         except DynamoError as error:
@@ -109,7 +109,7 @@ class SharedRounds(ClockRounds):
         self._relay.is_asked |= bool(linked)
         wait_s = settle_s(max(clocks.stragglers_ms for clocks in answers.values()) / 1000)
         self._settle_ms = 1000 * wait_s
-        self._add(self._as_one(answers))
+        self._add(self._combine_rounds(answers))
         await self._on_round(self)
 
     async def _round(self, linked: Sequence[RegionId]) -> dict[RegionId, Clocks]:
@@ -118,7 +118,7 @@ class SharedRounds(ClockRounds):
             if not ctx.link.is_up(region):
                 raise NotReady(f"the region {region_config.name_of(region)} cannot be reached")
         asked = {region: ctx.link.call(region, RegionRound(self.origin)) for region in linked}
-        answers = await _of_each({region_config.me: self._relay.round(self.origin), **asked})
+        answers = await _gather_answers({region_config.me: self._relay.round(self.origin), **asked})
         for region, clocks in answers.items():
             if not 0 < len(clocks.nodes) == len(clocks.processes) == len(clocks.clocks_ms):
                 raise ProtocolError(f"{region_config.name_of(region)} gave an invalid answer")
@@ -129,12 +129,14 @@ class SharedRounds(ClockRounds):
         if theirs != ours:
             raise NotReady(f"{self._ctx.region.config.name_of(region)} shares it on other terms")
 
-    async def _inner_of(self, linked: Sequence[RegionId], seal: bytes) -> list[bytes]:
-        theirs = await _of_each({r: self._ctx.link.call(r, RegionInner(seal)) for r in linked})
+    async def _inner_actors_of(self, linked: Sequence[RegionId], seal: bytes) -> list[bytes]:
+        theirs = await _gather_answers(
+            {r: self._ctx.link.call(r, RegionInner(seal)) for r in linked}
+        )
         own = self._view.regions.sealed_by(seal)
         return own + [actor for answer in theirs.values() for actor in answer.actors]
 
-    def _as_one(self, answers: Mapping[RegionId, Clocks]) -> Round:
+    def _combine_rounds(self, answers: Mapping[RegionId, Clocks]) -> Round:
         """One round, in which the nodes of other regions are called `REGION/NODE`."""
         clocks = {}
         for region, one in answers.items():
@@ -153,11 +155,15 @@ class SharedQuestions:
     """Collects dead keys of a share, if all its regions confirm that this is possible."""
 
     def __init__(
-        self, ctx: NodeContext, relay: Relay, rounds: SharedRounds, settled: Round
+        self, ctx: NodeContext, relay: TombstoneRelay, rounds: SharedRounds, settled: Round
     ) -> None:
         self._ctx = ctx
         self._relay = relay
-        self._origin, self._paused, self._inner = rounds.origin, rounds.paused, rounds.inner
+        self._origin, self._paused_regions, self._inner_actors = (
+            rounds.origin,
+            rounds.paused,
+            rounds.inner,
+        )
         self._me = ctx.region.config.me
         self._members = msgspec.msgpack.decode(settled.members, type=dict[RegionId, bytes])
         self._clocks: dict[RegionId, dict[str, Since]] = {region: {} for region in self._members}
@@ -168,11 +174,11 @@ class SharedQuestions:
     def obstacle(self, state: bytes) -> str:
         """Why a dead state cannot be collected, whatever the nodes hold; "" if it can."""
         # A delete that wins by its time also concerns values whose actors are not in the clock.
-        if self._paused and (
+        if self._paused_regions and (
             ends_until_ms(state) >= 0
-            or not are_inner(decode_clock(clock_of(state)).entries, self._inner)
+            or not are_inner(decode_clock(clock_of(state)).entries, self._inner_actors)
         ):
-            return f"the paused region {self._paused[0]} may hold it"
+            return f"the paused region {self._paused_regions[0]} may hold it"
         return ""
 
     async def collect(self, collectable: Sequence[Collectable]) -> dict[bytes, str]:
@@ -180,21 +186,21 @@ class SharedQuestions:
         waits: dict[bytes, str] = {}
         try:
             for more in (
-                await _of_each({r: self._ask(r, collectable) for r in self._members})
+                await _gather_answers({r: self._ask(r, collectable) for r in self._members})
             ).values():
                 waits |= more
             others = [region for region in self._members if region != self._me]
             for regions in (others, [self._me]):
                 if left := [one for one in collectable if one.key not in waits]:
                     for kept in (
-                        await _of_each({r: self._collect(r, left) for r in regions})
+                        await _gather_answers({r: self._collect(r, left) for r in regions})
                     ).values():
                         waits |= dict.fromkeys(kept, "not all replicas have collected it yet")
         except DynamoError as error:
             return {one.key: str(error) for one in collectable}
         return waits
 
-    def _columns(
+    def _keys_and_digests(
         self, region: RegionId, collectable: Sequence[Collectable]
     ) -> tuple[list[bytes], list[bytes]]:
         keys = [one.key for one in collectable]
@@ -208,7 +214,7 @@ class SharedQuestions:
         clocks, ctx = self._clocks[region], self._ctx
         request = RegionAsk(
             self._origin,
-            *self._columns(region, collectable),
+            *self._keys_and_digests(region, collectable),
             self._members[region],
             [*clocks],
             [since.process for since in clocks.values()],
@@ -222,7 +228,7 @@ class SharedQuestions:
         return {key: why if is_own else f"in {name}: {why:.100}" for key, why in reasons if why}
 
     async def _collect(self, region: RegionId, collectable: Sequence[Collectable]) -> set[bytes]:
-        request = RegionCollect(self._origin, *self._columns(region, collectable))
+        request = RegionCollect(self._origin, *self._keys_and_digests(region, collectable))
         if region == self._me:
             return {*(await self._relay.collect(request)).keys}
         return {*(await self._ctx.link.call(region, request)).keys} & {*request.keys}

@@ -26,12 +26,12 @@ from dynamo.node.regions.admin.region_commands import RegionCommands
 from dynamo.node.regions.admin.reporter import RegionReporter
 from dynamo.node.regions.answers import RegionAnswers
 from dynamo.node.regions.chunks import fetch_from
-from dynamo.node.regions.pauses import Pauses
-from dynamo.node.regions.pinger import PING_S, Heard, RegionPinger
+from dynamo.node.regions.pauses import ActorRenewer
+from dynamo.node.regions.pinger import PING_S, RegionPinger, RemoteRegionStatus
 from dynamo.node.regions.proof import SharedRounds
-from dynamo.node.regions.relay import Relay
+from dynamo.node.regions.relay import TombstoneRelay
 from dynamo.node.regions.rollback_guard import RollbackGuard
-from dynamo.node.regions.sending.channels import Channels
+from dynamo.node.regions.sending.channels import ReplicationChannels
 from dynamo.node.regions.sending.messages import RegionBridge
 from dynamo.node.regions.sending.pieces import PieceAssembler
 from dynamo.node.regions.share_joiner import ShareJoiner
@@ -46,7 +46,7 @@ class RegionReplication:
     """This node's part in the link to other regions.
 
     Attributes:
-        operating: handles the operator's commands.
+        commands: handles the operator's commands.
         channels: send what is written here.
         report: returns this node's own view of the regions.
         parts: the parts that have handlers or metrics.
@@ -60,18 +60,20 @@ class RegionReplication:
         self._config = ctx.config
         self._collectors = maintenance.tombstones, maintenance.expired
         self._tasks = tasks = Tasks(tasks_max=TASKS_MAX)
-        self._relay = Relay(ctx)
-        self._joining = ShareJoiner(ctx)
-        self._pauses = Pauses(ctx)
-        self._marking = RollbackGuard(ctx, self._relay, tasks)
+        self._relay = TombstoneRelay(ctx)
+        self._share_joiner = ShareJoiner(ctx)
+        self._actor_renewer = ActorRenewer(ctx)
+        self._rollback_guard = RollbackGuard(ctx, self._relay, tasks)
         self._rounds: dict[bytes, SharedRounds] = {}
-        self._pinging = RegionPinger(ctx, self._marking, self._pauses.heard)
+        self._pinger = RegionPinger(ctx, self._rollback_guard, self._actor_renewer.on_region_answer)
         self._is_region = False
-        self.channels = Channels(ctx)
-        reporting = RegionReporter(ctx, self.channels, self._pinging.heard, self._dead_keys)
+        self.channels = ReplicationChannels(ctx)
+        reporting = RegionReporter(
+            ctx, self.channels, self._pinger.remote_statuses, self._dead_keys
+        )
         self.report = reporting.report
-        self.operating = RegionCommands(ctx, self.channels, reporting)
-        self._assembling = assembling = PieceAssembler(ctx)
+        self.commands = RegionCommands(ctx, self.channels, reporting)
+        self._piece_assembler = assembling = PieceAssembler(ctx)
         answers = RegionAnswers(ctx, self.channels, self._relay, searching, assembling, tasks)
         self._bridge = bridge = RegionBridge(ctx, broker)
         ctx.link.handlers = {**answers.for_regions(), **bridge.for_regions()}
@@ -81,8 +83,8 @@ class RegionReplication:
         self.parts: list[Part] = [
             reporting,
             self.channels,
-            self.operating,
-            self._marking,
+            self.commands,
+            self._rollback_guard,
             answers,
             bridge,
             assembling,
@@ -119,20 +121,20 @@ class RegionReplication:
     def _follow_config(self) -> None:
         ctx, region_config = self._ctx, self._ctx.region.config
         ctx.stores.trees.share(region_config.prefixes)
-        ctx.stores.objects.on_written = self.channels.note if region_config.shares else None
+        ctx.stores.objects.on_written = self.channels.enqueue if region_config.shares else None
         for tasks in self.channels.follow_config():
             self._tasks.spawn(tasks.close(), "closing a channel")
         self._rounds = {
             one: self._rounds.get(one) or self._new_rounds(one) for one in region_config.shares
         }
-        ctx.link.keep()
+        ctx.link.keep_connected()
         if region_config.me and not self._is_region:
             self._is_region = True
-            self._tasks.repeat(self._marking.step, "marks of the region")
-            self._tasks.repeat(self._look_after_shares, "shares")
-        for region in sorted(region_config.linked.keys() - self._pinging.heard.keys()):
-            self._pinging.heard[region] = Heard()
-            self._tasks.repeat(partial(self._pinging.step, region), "pinging a region")
+            self._tasks.repeat(self._rollback_guard.step, "marks of the region")
+            self._tasks.repeat(self._maintain_shares, "shares")
+        for region in sorted(region_config.linked.keys() - self._pinger.remote_statuses.keys()):
+            self._pinger.remote_statuses[region] = RemoteRegionStatus()
+            self._tasks.repeat(partial(self._pinger.step, region), "pinging a region")
 
     def _new_rounds(self, origin: bytes) -> SharedRounds:
         ctx = self._ctx
@@ -158,7 +160,7 @@ class RegionReplication:
             self._relay,
             origin,
             is_needed=is_needed,
-            on_round=self._joining.on_round,
+            on_round=self._share_joiner.on_round,
         )
         self._tasks.spawn(run(), "rounds of a share")
         return rounds
@@ -170,12 +172,12 @@ class RegionReplication:
     def _dead_keys(self, share: Share) -> int:
         return sum(one.waiting_for[self._rounds[share.origin]] for one in self._collectors)
 
-    async def _look_after_shares(self) -> None:
+    async def _maintain_shares(self) -> None:
         await asyncio.sleep(PING_S / 2)
-        self._pauses.renew()
-        self._assembling.drop_idle()
-        await self._pauses.seal(self._rounds.values())
-        await self._joining.ask_for_barriers()
+        self._actor_renewer.renew()
+        self._piece_assembler.drop_idle()
+        await self._actor_renewer.seal(self._rounds.values())
+        await self._share_joiner.ask_for_barriers()
 
     # -- session tokens --------------------------------------------------------------------------
 

@@ -14,7 +14,7 @@ from dynamo.rpc.messages.regions import Clocks, Obstacles, RegionAsk, RegionColl
 from dynamo.rpc.messages.tombstones import TombstoneRound, TombstonesKept
 
 
-class Relay:
+class TombstoneRelay:
     """Asks the nodes of this region, for a collector in this or another one.
 
     Attributes:

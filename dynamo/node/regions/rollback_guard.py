@@ -20,7 +20,7 @@ from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.node.regions.proof import settle_s
-from dynamo.node.regions.relay import Relay
+from dynamo.node.regions.relay import TombstoneRelay
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.regions import StoreMarks
 
@@ -28,7 +28,7 @@ from dynamo.rpc.messages.regions import StoreMarks
 class RollbackGuard(Part):
     """Raises the mark of this region, and remembers those of the others."""
 
-    def __init__(self, ctx: NodeContext, relay: Relay, tasks: Tasks) -> None:
+    def __init__(self, ctx: NodeContext, relay: TombstoneRelay, tasks: Tasks) -> None:
         self._ctx = ctx
         self._view = ctx.view
         self._relay = relay

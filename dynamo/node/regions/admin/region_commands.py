@@ -27,7 +27,7 @@ from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.regions.admin import channel_shares
 from dynamo.node.regions.admin.reporter import RegionReporter
 from dynamo.node.regions.admin.share_changes import POLL_S, ShareChanges
-from dynamo.node.regions.sending.channels import Channels
+from dynamo.node.regions.sending.channels import ReplicationChannels
 from dynamo.rpc.messages.regions import Prospect, ReadProspect, RegionShares
 from dynamo.settings import parse_address
 
@@ -35,11 +35,13 @@ from dynamo.settings import parse_address
 class RegionCommands(Part):
     """Changes this region's config. An invalid request raises `BadRequest` and changes nothing."""
 
-    def __init__(self, ctx: NodeContext, channels: Channels, reporting: RegionReporter) -> None:
+    def __init__(
+        self, ctx: NodeContext, channels: ReplicationChannels, reporting: RegionReporter
+    ) -> None:
         self._ctx = ctx
         self._view = ctx.view
         self._channels = channels
-        self._shares = ShareChanges(ctx)
+        self._share_changes = ShareChanges(ctx)
         self._wire = ctx.region_wire
         self._rng = ctx.rng
         self._cluster = ctx.cluster
@@ -86,7 +88,7 @@ class RegionCommands(Part):
         if not own:
             raise BadRequest("no node listens for other regions: set [node] link_port, and restart")
         addresses, authority = (
-            _checked(asked.addresses or own[:ADDRESSES_MAX]),
+            _checked_addresses(asked.addresses or own[:ADDRESSES_MAX]),
             self._wire.authority(),
         )
         await self._ctx.region.publish_config(
@@ -104,7 +106,7 @@ class RegionCommands(Part):
     async def add(self, card: Card) -> Regions:
         """Link with the region of a card, or take its new addresses and authority."""
         self._view.require(Feature.REGIONS)
-        _checked([*card.addresses])
+        _checked_addresses([*card.addresses])
         region_config, partitions = self._ctx.region.config, self._cluster.partitions
         await self._ctx.region.publish_config(
             changes.with_card(region_config, card, partitions, has_tls=self._wire.has_tls)
@@ -120,7 +122,7 @@ class RegionCommands(Part):
 
     async def share(self, asked: Sharing) -> Regions:
         """Begin, change or end a share; see `ShareChanges.make`."""
-        warning = await self._shares.make(asked)
+        warning = await self._share_changes.make(asked)
         return replace(await self.status(), warning=warning)
 
     async def share_channels(self, asked: ChannelSharing) -> Regions:
@@ -138,16 +140,16 @@ class RegionCommands(Part):
             changes.other_region(self._ctx.region.config, asked.region),
             self._ctx.clock_s(),
         )
-        while obstacle := await self._obstacle(region, asked.region, since_s):
+        while obstacle := await self._why_not_delivered(region, asked.region, since_s):
             if self._ctx.clock_s() > since_s + asked.timeout_s:
                 why = f"{asked.region} may still lack writes: {obstacle}"
                 raise DeadlineExceeded(why, definite=True)
             await asyncio.sleep(POLL_S)
         return await self.status()
 
-    async def _obstacle(self, region: RegionId, name: str, since_s: float) -> str:
+    async def _why_not_delivered(self, region: RegionId, name: str, since_s: float) -> str:
         """Why a region does not serve all that was acknowledged before a time; "" if it does."""
-        if not (channels := self._channels.to(region)):
+        if not (channels := self._channels.to_region(region)):
             raise BadRequest(f"nothing is shared with {name}")
         if left := [one.barriers for one in channels if not one.barriers.has_synced(since_s)]:
             return left[0].obstacle or "the comparison has not ended"
@@ -159,7 +161,7 @@ class RegionCommands(Part):
         return "" if is_filled else "it is still being filled"
 
 
-def _checked(addresses: list[str]) -> tuple[str, ...]:
+def _checked_addresses(addresses: list[str]) -> tuple[str, ...]:
     try:
         return tuple(str(parse_address(address)) for address in addresses)
     except ValueError as error:

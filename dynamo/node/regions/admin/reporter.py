@@ -18,8 +18,8 @@ from dynamo.core.reports.regions import (
 )
 from dynamo.node.context import NodeContext
 from dynamo.node.part import Part
-from dynamo.node.regions.pinger import Heard
-from dynamo.node.regions.sending.channels import Channels
+from dynamo.node.regions.pinger import RemoteRegionStatus
+from dynamo.node.regions.sending.channels import ReplicationChannels
 from dynamo.node.regions.sending.large_keys import SLOW_S
 
 
@@ -29,14 +29,14 @@ class RegionReporter(Part):
     def __init__(
         self,
         ctx: NodeContext,
-        channels: Channels,
-        heard: Mapping[RegionId, Heard],
+        channels: ReplicationChannels,
+        heard: Mapping[RegionId, RemoteRegionStatus],
         dead_keys: Callable[[Share], int],
     ) -> None:
         self._ctx = ctx
         self._view = ctx.view
         self._channels = channels
-        self._heard = heard
+        self._remote_statuses = heard
         self._wire = ctx.region_wire
         self._dead_keys = dead_keys
         self._started_s = ctx.clock_s()
@@ -53,9 +53,9 @@ class RegionReporter(Part):
         return report if names_keys else report.without_keys()
 
     def _status_of(self, region: RegionId) -> RegionStatus:
-        ctx, channels = self._ctx, self._channels.to(region)
+        ctx, channels = self._ctx, self._channels.to_region(region)
         known, lag_s = ctx.region.config.regions[region], self._channels.lag_s(region)
-        compared = [channel.comparing.compared_s for channel in channels]
+        compared = [channel.anti_entropy.compared_s for channel in channels]
         ago_ms = [None if at_s is None else ctx.ms_since(at_s) for at_s in compared]
         until_s = None if known.is_removed else self._wire.valid_until_s(known.card)
         status = RegionStatus(
@@ -73,8 +73,8 @@ class RegionReporter(Part):
         return replace(
             status,
             waits_for=max(obstacles, default=""),
-            slow_key=slowest_key(channel.outbox.large.slowest() for channel in channels),
-            clock_ahead_ms=self._heard[region].clock_ahead_ms,
+            slow_key=slowest_key(channel.outbox.large_keys.slowest() for channel in channels),
+            clock_ahead_ms=self._remote_statuses[region].clock_ahead_ms,
         )
 
     def _problem_with(self, share: Share, region: RegionId) -> str:
@@ -82,14 +82,14 @@ class RegionReporter(Part):
         if not ctx.link.is_up(region):
             return ""
         terms, name = (
-            self._heard[region].terms.get(share.origin),
+            self._remote_statuses[region].terms.get(share.origin),
             ctx.region.config.name_of(region),
         )
         if terms is None:
             return f"{name} does not share it: run `dynamo region share` there, or `unshare` here"
         if terms == ctx.region.terms(share):
             return ""
-        theirs = self._heard[region].shares.get(share.origin, share)
+        theirs = self._remote_statuses[region].shares.get(share.origin, share)
         if (share.claims, theirs.claims) == (ctx.region.config.me, region):
             return (
                 f"both {ctx.region.config.name} and {name} decide its claims, so a lock can have"
@@ -124,7 +124,7 @@ class RegionReporter(Part):
             deletes="win" if share.deletes_win else "lose",
             other_deletes=sorted(
                 region_config.name_of(region)
-                for region, heard in self._heard.items()
+                for region, heard in self._remote_statuses.items()
                 if region in others
                 and heard.shares.get(share.origin, share).deletes_win != share.deletes_win
             ),

@@ -67,14 +67,14 @@ class ShareChanges:
             if prefixes_overlap(prefix, asked.prefix):
                 raise BadRequest(f"{reason}; unshare it by that name first")
         if asked.among:
-            await self._share(asked)
+            await self._apply_share(asked)
         else:
             await ctx.region.publish_config(changes.without_share(before, asked))
         if warning := changes.warning_of(before, ctx.region.config, asked.prefix):
             log.warning("a share has lost a region", extra={"reason": warning})
         return warning
 
-    async def _share(self, asked: Sharing) -> None:
+    async def _apply_share(self, asked: Sharing) -> None:
         if asked.deletes == "win":
             self._view.require(Feature.WINNING_DELETES)
         for _ in range(TRIES_MAX):
@@ -96,7 +96,7 @@ class ShareChanges:
         before = region_config.shares.get(share.origin)
         is_growing = before is None or not {*share.among} <= {*before.among}
         offered = {
-            region: await self._offered(region, share.prefix)
+            region: await self._offered_share(region, share.prefix)
             for region in region_config.others(share)
             if is_growing or region in region_config.linked
         }
@@ -177,7 +177,7 @@ class ShareChanges:
                 raise BadRequest(f"the bucket {name!r} treats conflicts unlike its type: reset it")
         return properties
 
-    async def _offered(self, region: RegionId, prefix: bytes) -> Share | None:
+    async def _offered_share(self, region: RegionId, prefix: bytes) -> Share | None:
         """What a region shares with this one under a prefix. The prefix is not sent."""
         link, until_s = self._ctx.link, self._ctx.clock_s() + DIAL_S_MAX
         while not link.is_up(region) and self._ctx.clock_s() < until_s:  # noqa: ASYNC110

@@ -25,7 +25,7 @@ from dynamo.node.calls import committed
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.regions.sending.outbox import PAGES_MAX, Outbox
-from dynamo.node.regions.sending.window import Lane
+from dynamo.node.regions.sending.window import TrafficLane
 from dynamo.node.sync.comparison import NODES_MAX, bits_of
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.regions import RegionDigests, RegionOwners, RegionTrees
@@ -59,7 +59,7 @@ def tree_of(
     return SharedTree(trees.of_share(partitions, prefix), leaves_of(in_all))
 
 
-class Partner(NamedTuple):
+class ComparisonPartner(NamedTuple):
     """The node or quorum of the other region to compare partitions with (see `Owners`)."""
 
     name: str
@@ -82,14 +82,14 @@ class RegionAntiEntropy:
     all partitions that the node holds with a write quorum there (`quorums.py`).
 
     Attributes:
-        begun: the number of passes that were begun.
-        done: the number of the last pass that left nothing out, and whose large keys have arrived.
+        passes_begun: the number of passes that were begun.
+        passes_done: the number of the last pass that left nothing out, and whose large keys have arrived.
         compared_s: when the last complete comparison began.
         problem: the last error since then.
     """
 
     def __init__(self, ctx: NodeContext, share: Share, region: RegionId, outbox: Outbox) -> None:
-        self.begun = self.done = 0
+        self.passes_begun = self.passes_done = 0
         self.compared_s: float | None = None
         self.problem = ""
         self._ctx = ctx
@@ -97,8 +97,8 @@ class RegionAntiEntropy:
         self._region = region
         self._outbox = outbox
         self._rng = ctx.rng
-        self._wanted = 0
-        self._ending: _FinishedPass | None = None
+        self._passes_wanted = 0
+        self._ending_pass: _FinishedPass | None = None
         self._window = ctx.link.contact(region).window
         self._wake = asyncio.Event()
 
@@ -108,18 +108,20 @@ class RegionAntiEntropy:
         waits = (
             f"{self._ctx.view.me} of {self._ctx.region.config.name} is still sending a large key"
         )
-        return waits if self._ending else self.problem
+        return waits if self._ending_pass else self.problem
 
-    def want(self, number: int) -> None:
-        """Bring `done` up to date, and make passes until it has reached this number."""
-        large = self._outbox.large
-        if self._ending and large.since_s > self._ending.at_s:
-            self.done = self.begun if large.losses == self._ending.losses else self.done
-            self._ending = None
-            if self._wanted > self.done:
+    def request_passes(self, number: int) -> None:
+        """Bring `passes_done` up to date, and make passes until it has reached this number."""
+        large = self._outbox.large_keys
+        if self._ending_pass and large.since_s > self._ending_pass.at_s:
+            self.passes_done = (
+                self.passes_begun if large.losses == self._ending_pass.losses else self.passes_done
+            )
+            self._ending_pass = None
+            if self._passes_wanted > self.passes_done:
                 self._wake.set()
-        if min(number, self.begun + 1) > max(self._wanted, self.done):
-            self._wanted = min(number, self.begun + 1)
+        if min(number, self.passes_begun + 1) > max(self._passes_wanted, self.passes_done):
+            self._passes_wanted = min(number, self.passes_begun + 1)
             self._wake.set()
 
     async def step(self) -> None:
@@ -127,7 +129,9 @@ class RegionAntiEntropy:
         self._wake.clear()
         if not self._ctx.link.is_open(self._origin, self._region):
             await asyncio.sleep(RETRY_S)
-        elif await self._compare(is_pass=self._wanted > self.done and not self._ending):
+        elif await self._compare(
+            is_pass=self._passes_wanted > self.passes_done and not self._ending_pass
+        ):
             await woken(self._wake, INTERVAL_S)
         else:
             await asyncio.sleep(RETRY_S * self._rng.uniform(1, 3))
@@ -138,7 +142,7 @@ class RegionAntiEntropy:
         Returns whether each differing key was delivered or queued as a large key.
         """
         ctx, view, began_s = self._ctx, self._ctx.view, self._ctx.clock_s()
-        self.begun, losses = self.begun + is_pass, self._outbox.large.losses
+        self.passes_begun, losses = self.passes_begun + is_pass, self._outbox.large_keys.losses
         held = sorted(view.ring.served(view.me, N_MAX))
         owned = [partition for partition in held if owner_of(view, partition) == view.me]
         is_refilled = ctx.stores.refill.is_over
@@ -155,32 +159,34 @@ class RegionAntiEntropy:
             return False
         if is_whole := is_whole and is_refilled:
             self.compared_s, self.problem = began_s, ""
-            self._ending = _FinishedPass(ctx.clock_s(), losses) if is_pass else self._ending
+            self._ending_pass = (
+                _FinishedPass(ctx.clock_s(), losses) if is_pass else self._ending_pass
+            )
         return is_whole
 
     async def _compare_all(self, partitions: list[int], request: RegionOwners) -> bool:
-        partners = await self._by_partner(partitions, request) if partitions else {}
+        partners = await self._group_by_partner(partitions, request) if partitions else {}
         return all([await self._compare_with(*one) for one in partners.items()])
 
-    async def _by_partner(
+    async def _group_by_partner(
         self, partitions: Iterable[int], request: RegionOwners
-    ) -> dict[Partner, list[int]]:
+    ) -> dict[ComparisonPartner, list[int]]:
         """Partitions by their partners in the other region. Those without one have the name ""."""
         owners = await self._ctx.link.call(self._region, request)
         names = dict(enumerate(owners.nodes))
         if len(owners.places) != self._ctx.view.ring.partitions:
             raise ProtocolError("not an owner for each partition")
-        found = defaultdict[Partner, list[int]](list)
+        found = defaultdict[ComparisonPartner, list[int]](list)
         for partition in partitions:
             name = names.get(owners.places[partition], "")
-            found[Partner(name, owners.are_quorums, owners.epoch)].append(partition)
+            found[ComparisonPartner(name, owners.are_quorums, owners.epoch)].append(partition)
         return found
 
-    async def _compare_with(self, partner: Partner, partitions: list[int]) -> bool:
+    async def _compare_with(self, partner: ComparisonPartner, partitions: list[int]) -> bool:
         is_whole, node = True, "" if partner.is_quorum else partner.name
         try:
-            differing = await self._differing(partner, partitions)
-            async for listed in self._listed(partitions, differing):
+            differing = await self._differing_tree_nodes(partner, partitions)
+            async for listed in self._list_keys(partitions, differing):
                 keys = [*filterfalse(self._ctx.stores.objects.is_flushed, listed)]
                 theirs = await self._digests(RegionDigests(self._origin, node, keys), keys, keys)
                 lacking = [key for key, one in zip(keys, theirs, strict=True) if one != listed[key]]
@@ -195,7 +201,9 @@ class RegionAntiEntropy:
         ctx = self._ctx
         return tree_of(ctx.stores.trees, partitions, self._prefix, ctx.view.ring.partitions)
 
-    async def _differing(self, partner: Partner, partitions: list[int]) -> list[int]:
+    async def _differing_tree_nodes(
+        self, partner: ComparisonPartner, partitions: list[int]
+    ) -> list[int]:
         """Tree nodes that together cover every key that differs."""
         if not partner.name:
             name = self._ctx.region.config.name_of(self._region)
@@ -222,16 +230,18 @@ class RegionAntiEntropy:
         asked: Sequence[object],
         keys: Sequence[bytes] = (),
     ) -> list[int]:
-        await self._window.admit(Lane.COMPARISON)
+        await self._window.admit(TrafficLane.COMPARISON)
         if not self._ctx.link.is_open(self._origin, self._region, keys):
             raise NotReady("the link is closed")
         link, size_bytes = self._ctx.link, _DIGEST_BYTES * len(asked) + sum(map(len, keys))
-        digests = (await link.carry(self._region, request, Lane.COMPARISON, size_bytes)).digests
+        digests = (
+            await link.call_in_window(self._region, request, TrafficLane.COMPARISON, size_bytes)
+        ).digests
         if len(digests) != len(asked):
             raise ProtocolError(f"{len(digests)} digests are no answer to {len(asked)}")
         return digests
 
-    async def _listed(
+    async def _list_keys(
         self, partitions: list[int], nodes: list[int]
     ) -> AsyncIterator[dict[bytes, int]]:
         """Pages of this node's shared keys below some tree nodes, with their digests."""
@@ -264,7 +274,7 @@ class RegionAntiEntropy:
     async def _send(self, keys: list[bytes]) -> bool:
         pages = (keys[start : start + KEYS_MAX] for start in range(0, len(keys), KEYS_MAX))
 
-        send = partial(self._outbox.send, lane=Lane.COMPARISON, since_s=self._ctx.clock_s())
+        send = partial(self._outbox.send, lane=TrafficLane.COMPARISON, since_s=self._ctx.clock_s())
 
         async def send_pages() -> bool:
             return all([await send(page) for page in pages])

@@ -16,7 +16,7 @@ from dynamo.rpc.messages.regions import Delivered, Passes, ReadDelivered, ReadPa
 _TASKS_MAX = 100
 
 
-class Channel:
+class ReplicationChannel:
     """The outbox, anti-entropy and sync barriers that send one share to one region.
 
     Attributes:
@@ -27,21 +27,21 @@ class Channel:
         self.number = ctx.rng.getrandbits(63)
         self.tasks = Tasks(tasks_max=_TASKS_MAX)
         self.outbox = Outbox(ctx, share.origin, region, self.tasks)
-        self.comparing = RegionAntiEntropy(ctx, share, region, self.outbox)
+        self.anti_entropy = RegionAntiEntropy(ctx, share, region, self.outbox)
         self.barriers = SyncBarriers(ctx, share.origin, region, self.outbox)
         self.tasks.repeat(self.outbox.step, "outbox for a region")
-        self.tasks.repeat(self.comparing.step, "comparing with a region")
+        self.tasks.repeat(self.anti_entropy.step, "comparing with a region")
         self.tasks.repeat(self.barriers.step, "flushing to a region")
 
 
-class Channels(Part):
+class ReplicationChannels(Part):
     """The channels of this node, which follow the region config."""
 
     def __init__(self, ctx: NodeContext) -> None:
         self._ctx = ctx
         self._rng = ctx.rng
         self._keys_max = ctx.config.link_queue_keys_max
-        self._channels: dict[tuple[bytes, RegionId], Channel] = {}
+        self._channels: dict[tuple[bytes, RegionId], ReplicationChannel] = {}
         self._outboxes: list[tuple[bytes, Outbox]] = []
 
     def handlers(self) -> Handlers:
@@ -50,7 +50,7 @@ class Channels(Part):
             ReadDelivered: answered_by(lambda asked: Delivered(self._delivered_ms(asked.region))),
         }
 
-    def __iter__(self) -> Iterator[Channel]:
+    def __iter__(self) -> Iterator[ReplicationChannel]:
         return iter(self._channels.values())
 
     def follow_config(self) -> list[Tasks]:
@@ -59,17 +59,17 @@ class Channels(Part):
         self._channels = {
             (origin, region): before.pop((origin, region))
             if (origin, region) in before
-            else Channel(self._ctx, share, region)
+            else ReplicationChannel(self._ctx, share, region)
             for origin, share in region_config.shares.items()
             for region in region_config.others(share)
         }
         self._outboxes = []
         for (origin, region), channel in self._channels.items():
-            channel.outbox.keys_max = max(self._keys_max // len(self.to(region)), 1)
+            channel.outbox.keys_max = max(self._keys_max // len(self.to_region(region)), 1)
             self._outboxes.append((region_config.shares[origin].prefix, channel.outbox))
         return [channel.tasks for channel in before.values()]
 
-    def of(self, origin: bytes, region: str) -> Channel:
+    def of(self, origin: bytes, region: str) -> ReplicationChannel:
         """The channel of a share to a region.
 
         Raises:
@@ -80,18 +80,18 @@ class Channels(Part):
             raise NotReady(f"{self._ctx.view.me} has not heard of that share")
         return channel
 
-    def to(self, region: str) -> list[Channel]:
+    def to_region(self, region: str) -> list[ReplicationChannel]:
         """The channels of all shares to a region."""
         return [channel for (_, other), channel in self._channels.items() if other == region]
 
-    def note(self, keys: Collection[bytes]) -> None:
+    def enqueue(self, keys: Collection[bytes]) -> None:
         """Queue the encoded keys of writes that this node has coordinated and holds itself."""
         for prefix, outbox in self._outboxes:
             for key in keys:
                 if key.startswith(prefix):
-                    outbox.note(key)
+                    outbox.enqueue(key)
 
-    def note_detached(self, key: bytes) -> None:
+    def enqueue_detached(self, key: bytes) -> None:
         """Require a resync for a key that this node writes or restores without a copy to send."""
         now_s = self._ctx.clock_s()
         for prefix, outbox in self._outboxes:
@@ -100,19 +100,23 @@ class Channels(Part):
 
     def lag_s(self, region: str) -> float:
         """See `Outbox.lag_s`."""
-        return max((channel.outbox.lag_s for channel in self.to(region)), default=0.0)
+        return max((channel.outbox.lag_s for channel in self.to_region(region)), default=0.0)
 
     def _delivered_ms(self, region: str) -> int:
         lag_s = self.lag_s(region)
-        if lag_s == math.inf or not self.to(region):
+        if lag_s == math.inf or not self.to_region(region):
             return 0
         return self._ctx.time.now_ms() - math.ceil(1000 * lag_s)
 
     def _passes(self, request: ReadPasses) -> Passes:
         channel = self.of(request.origin, request.region)
-        comparing = channel.comparing
-        comparing.want(request.wanted)
+        comparing = channel.anti_entropy
+        comparing.request_passes(request.wanted)
         has_hints = not self._ctx.stores.hints.is_empty
         return Passes(
-            channel.number, comparing.begun, comparing.done, has_hints, comparing.obstacle
+            channel.number,
+            comparing.passes_begun,
+            comparing.passes_done,
+            has_hints,
+            comparing.obstacle,
         )

@@ -20,7 +20,7 @@ from dynamo.errors import DynamoError, PeerLost
 from dynamo.node.context import NodeContext
 from dynamo.node.regions.chunks import CollectionTransfer
 from dynamo.node.regions.sending import pieces
-from dynamo.node.regions.sending.window import Lane
+from dynamo.node.regions.sending.window import TrafficLane
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.regions import RegionDigests, RegionPut
 from dynamo.rpc.messages.replicas import KEYS_MAX
@@ -116,13 +116,13 @@ class LargeKeySender:
         self._keys[key] = _UnsentKey(size_bytes, since_s, is_paced)
         self._by_size.setdefault(size_class, {})[key] = self._keys[key]
 
-    def again(self, key: bytes, since_s: float) -> None:
+    def on_rewrite(self, key: bytes, since_s: float) -> None:
         """Note that a queued key may have been written again at `since_s`."""
         waiting = self._keys[key]
         waiting.since_s = min(waiting.since_s, since_s)
         waiting.again_s = min(waiting.again_s, since_s)
 
-    def shrunk(self, key: bytes) -> None:
+    def on_shrink(self, key: bytes) -> None:
         """Cancel the transfer of a key's large state, because a small state has replaced it."""
         if waiting := self._keys.get(key):
             waiting.size_bytes = waiting.failures = waiting.due_s = 0
@@ -135,15 +135,15 @@ class LargeKeySender:
             while keys:
                 # All shares take turns, which bounds the states in memory.
                 async with self._contact.turns[size_class]:
-                    due = [*self._due(keys)]
-                    pauses_s = await asyncio.gather(*(self._try(key, keys) for key in due))
+                    due = [*self._due_keys(keys)]
+                    pauses_s = await asyncio.gather(*(self._try_send(key, keys) for key in due))
                 await asyncio.sleep(max(pauses_s, default=RETRY_S / 2))
         finally:
             # Keys are left only after a bug or at shutdown.
             for key in self._by_size.pop(size_class):
-                self._lose(key)
+                self._give_up(key)
 
-    def _due(self, keys: dict[bytes, _UnsentKey]) -> Iterator[bytes]:
+    def _due_keys(self, keys: dict[bytes, _UnsentKey]) -> Iterator[bytes]:
         """The next key, and as many more as fit the window, which may have grown."""
         now_s, free_bytes, count = self._ctx.clock_s(), self._contact.window.size_bytes, 0
         for key, one in keys.items() if self._ctx.link.is_open(self._origin, self._region) else ():
@@ -153,14 +153,14 @@ class LargeKeySender:
                     return
                 yield key
 
-    async def _try(self, key: bytes, keys: dict[bytes, _UnsentKey]) -> float:
+    async def _try_send(self, key: bytes, keys: dict[bytes, _UnsentKey]) -> float:
         """Make one attempt, and put the key last. Returns how long its sender should pause."""
         waiting, began_s = keys[key], self._ctx.clock_s()
         try:
             await self._send(key, waiting)
             pause_s = 0.0
         except DynamoError as error:
-            pause_s = self._failed(waiting, error, self._ctx.clock_s() - began_s)
+            pause_s = self._record_failure(waiting, error, self._ctx.clock_s() - began_s)
         waiting.transfer = None
         del keys[key]
         if waiting.since_s == math.inf:
@@ -169,7 +169,7 @@ class LargeKeySender:
             keys[key] = waiting
         return pause_s
 
-    def _failed(self, waiting: _UnsentKey, error: DynamoError, took_s: float) -> float:
+    def _record_failure(self, waiting: _UnsentKey, error: DynamoError, took_s: float) -> float:
         ctx, transfer = self._ctx, waiting.transfer
         if transfer and (transfer.arrived_bytes > waiting.arrived_bytes or not transfer.is_wanted):
             waiting.arrived_bytes, waiting.failures, waiting.problem = transfer.arrived_bytes, 0, ""
@@ -188,11 +188,11 @@ class LargeKeySender:
     async def _send(self, key: bytes, waiting: _UnsentKey) -> None:
         ctx, window = self._ctx, self._contact.window
         await ctx.region.prefetch([key])
-        has_it = waiting.size_bytes > window.size_bytes and await self._has_it(key, waiting)
+        has_it = waiting.size_bytes > window.size_bytes and await self._region_has_key(key, waiting)
         if not has_it:
-            await window.admit(Lane.LARGE)
+            await window.admit(TrafficLane.LARGE)
             if not (state := self._read(key, waiting)):
-                self._lose(key)
+                self._give_up(key)
                 return
             page = RegionPut(self._origin, [key], [state])
             if roots_of(state):
@@ -200,7 +200,9 @@ class LargeKeySender:
                 waiting.transfer = sent
                 await sent.run(is_paced=waiting.is_paced)
             elif len(state) <= window.size_bytes or ctx.view.level < pieces.LEVEL:
-                await ctx.region.put(self._region, page, Lane.LARGE, is_paced=waiting.is_paced)
+                await ctx.region.put(
+                    self._region, page, TrafficLane.LARGE, is_paced=waiting.is_paced
+                )
             else:
                 first = pieces.first_piece(self._origin, key, state, self._sender)
                 waiting.transfer = pieces.PieceTransfer(ctx, self._region, first, state)
@@ -219,7 +221,7 @@ class LargeKeySender:
         waiting.size_bytes, waiting.again_s = whole_bytes(state), math.inf
         return state
 
-    async def _has_it(self, key: bytes, waiting: _UnsentKey) -> bool:
+    async def _region_has_key(self, key: bytes, waiting: _UnsentKey) -> bool:
         """Whether a remote quorum has the current state, which another node may have sent."""
         digest = state_digest(key, self._read(key, waiting))
         if not (digest and self._ctx.link.is_open(self._origin, self._region, [key])):
@@ -230,6 +232,6 @@ class LargeKeySender:
             return False
         return held.digests == [digest]
 
-    def _lose(self, key: bytes) -> None:
+    def _give_up(self, key: bytes) -> None:
         self.losses += 1
         self.on_loss(self._keys.pop(key).since_s)

@@ -27,7 +27,7 @@ UNCONFIRMED_S_MAX: Final = 1.5
 _BATCH_BYTES: Final = 512  # the overhead charged for each batch, which bounds the number of tasks
 
 
-class _Unconfirmed:
+class _UnconfirmedBatches:
     """The batches on their way to one region, by sequence."""
 
     def __init__(self) -> None:
@@ -46,9 +46,9 @@ class RegionBridge(Part):
         self._ctx = ctx
         self._broker = broker
         self.tasks = Tasks(tasks_max=REGIONS_MAX * UNCONFIRMED_BYTES_MAX // _BATCH_BYTES)
-        self._shared = ctx.view.regions.channels
-        self._unconfirmed = defaultdict[RegionId, _Unconfirmed](_Unconfirmed)
-        self._sent = self._dropped = 0
+        self._shared_channels = ctx.view.regions.channels
+        self._unconfirmed = defaultdict[RegionId, _UnconfirmedBatches](_UnconfirmedBatches)
+        self._sent_count = self._dropped_count = 0
         broker.on_batch.append(self._on_batch)
 
     def for_regions(self) -> Handlers:
@@ -56,53 +56,55 @@ class RegionBridge(Part):
         return {
             RegionDeliver: self._receive,
             RegionChannels: lambda _, asked: asked.respond(
-                ChannelPrefixes([*self._shared.prefixes(asked.node)])
+                ChannelPrefixes([*self._shared_channels.prefixes(asked.node)])
             ),
         }
 
     def metrics(self) -> Sequence[Metric]:
         return [
-            Count("region_messages_sent", "messages that reached a region", lambda: self._sent),
+            Count(
+                "region_messages_sent", "messages that reached a region", lambda: self._sent_count
+            ),
             Count(
                 "region_messages_dropped",
                 "messages that a region has not confirmed, or that came on a channel not shared",
-                lambda: self._dropped,
+                lambda: self._dropped_count,
             ),
         ]
 
-    def _shared_among(self, batch: MessageBatch | Deliver, region: str) -> Deliver:
-        prefixes = self._shared.prefixes(region)
+    def _shared_messages(self, batch: MessageBatch | Deliver, region: str) -> Deliver:
+        prefixes = self._shared_channels.prefixes(region)
         messages = [one for one in batch.messages if one[0].startswith(prefixes)]
         return Deliver(batch.source, batch.sequence, messages)
 
     def _on_batch(self, batch: MessageBatch) -> None:
         for region, known in self._ctx.region.config.regions.items():
-            if not known.is_removed and (shared := self._shared_among(batch, region)).messages:
+            if not known.is_removed and (shared := self._shared_messages(batch, region)).messages:
                 try:
                     self.tasks.spawn(self._send(region, shared), "messages for a region")
                 except Overloaded:
-                    self._dropped += len(shared.messages)
+                    self._dropped_count += len(shared.messages)
 
     async def _send(self, region: RegionId, batch: Deliver) -> None:
         unconfirmed, now_s = self._unconfirmed[region], self._ctx.clock_s()
         if unconfirmed.is_full(now_s) or not self._ctx.link.is_up(region):
-            self._dropped += len(batch.messages)
+            self._dropped_count += len(batch.messages)
             return
         size_bytes = _BATCH_BYTES + sum(len(name) + len(text) for name, text in batch.messages)
         unconfirmed.sent_s[batch.sequence] = now_s
         unconfirmed.size_bytes += size_bytes
         try:
             await self._ctx.link.call(region, RegionDeliver(batch), AGE_S_MAX)
-            self._sent += len(batch.messages)
+            self._sent_count += len(batch.messages)
         except DynamoError:
-            self._dropped += len(batch.messages)
+            self._dropped_count += len(batch.messages)
         finally:
             del unconfirmed.sent_s[batch.sequence]
             unconfirmed.size_bytes -= size_bytes
 
     def _receive(self, request: RegionDeliver, asked: Asked) -> None:
-        shared = self._shared_among(request.batch, asked.node)
-        self._dropped += len(request.batch.messages) - len(shared.messages)
+        shared = self._shared_messages(request.batch, asked.node)
+        self._dropped_count += len(request.batch.messages) - len(shared.messages)
         if shared.messages:
             self._broker.relay(shared)
         asked.respond(DONE)

@@ -18,7 +18,7 @@ from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.regions.sending.large_keys import LargeKeySender
-from dynamo.node.regions.sending.window import Lane
+from dynamo.node.regions.sending.window import TrafficLane
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.regions import RegionPut
 from dynamo.rpc.messages.replicas import KEYS_MAX
@@ -45,15 +45,15 @@ class Outbox:
         keys_max: the size of the queue.
         needs_resync: set while the queue may have missed writes.
         problem: why a page has last failed.
-        large: the keys that do not go in pages.
+        large_keys: the keys that do not go in pages.
     """
 
     def __init__(self, ctx: NodeContext, origin: bytes, region: RegionId, tasks: Tasks) -> None:
         self.keys_max = 0
         self.needs_resync = asyncio.Event()
         self.problem = ""
-        self.large = LargeKeySender(ctx, origin, region, tasks)
-        self.large.on_loss = lambda since_s: self.require_resync(since_s, self._clock_s())
+        self.large_keys = LargeKeySender(ctx, origin, region, tasks)
+        self.large_keys.on_loss = lambda since_s: self.require_resync(since_s, self._clock_s())
         self._window = ctx.link.contact(region).window
         self._ctx = ctx
         self._origin = origin
@@ -62,13 +62,13 @@ class Outbox:
         self._clock_s = ctx.clock_s
         self._queue: OrderedDict[bytes, float] = OrderedDict()  # with the time of the oldest write
         self._load = 0
-        self._flying: dict[object, float] = {}  # pages in flight, likewise
+        self._pages_in_flight: dict[object, float] = {}  # pages in flight, likewise
         self._wake = asyncio.Event()
         self._resync_since_s = self._resync_until_s = math.inf
         self.require_resync(-math.inf, self._clock_s())  # a restart loses the queue
 
     def __len__(self) -> int:
-        return len(self._queue) + len(self.large)
+        return len(self._queue) + len(self.large_keys)
 
     @property
     def lag_s(self) -> float:
@@ -76,10 +76,10 @@ class Outbox:
         now_s = self._clock_s()
         queued_s = next(iter(self._queue.values()), now_s)
         return now_s - min(
-            queued_s, self._resync_since_s, self.large.since_s, *self._flying.values()
+            queued_s, self._resync_since_s, self.large_keys.since_s, *self._pages_in_flight.values()
         )
 
-    def note(self, key: bytes) -> None:
+    def enqueue(self, key: bytes) -> None:
         """Queue an encoded key that was written on this node."""
         if key in self._queue:
             return
@@ -97,7 +97,7 @@ class Outbox:
         self._resync_until_s = max(self._resync_until_s, until_s) if is_more else until_s
         self.needs_resync.set()
 
-    def synced(self, at_s: float) -> None:
+    def record_synced(self, at_s: float) -> None:
         """Note that the region has every write that was acknowledged before this time."""
         if at_s > self._resync_until_s:
             self._resync_since_s = math.inf
@@ -114,33 +114,35 @@ class Outbox:
             await asyncio.sleep(RETRY_S)
             self._wake.set()
             return
-        while self._queue and len(self._flying) < PAGES_MAX:
+        while self._queue and len(self._pages_in_flight) < PAGES_MAX:
             page = [self._queue.popitem(last=False) for _ in range(min(len(self._queue), KEYS_MAX))]
             self._load -= sum(1 + len(key) // _KEY_BYTES for key, _ in page)
-            self._flying[name := object()] = page[0][1]
+            self._pages_in_flight[name := object()] = page[0][1]
             self._tasks.spawn(self._send_queued(name, [key for key, _ in page]), "a page of keys")
 
     async def _send_queued(self, name: object, keys: list[bytes]) -> None:
         is_sent = False
         try:
-            is_sent = await self.send(keys, lane=Lane.QUEUE, since_s=self._flying[name])
+            is_sent = await self.send(
+                keys, lane=TrafficLane.QUEUE, since_s=self._pages_in_flight[name]
+            )
         finally:
-            since_s = self._flying.pop(name)
+            since_s = self._pages_in_flight.pop(name)
             if not is_sent:
                 self.require_resync(since_s, self._clock_s())
             if self._queue:
                 self._wake.set()
 
-    async def send(self, keys: Sequence[bytes], *, lane: Lane, since_s: float) -> bool:
+    async def send(self, keys: Sequence[bytes], *, lane: TrafficLane, since_s: float) -> bool:
         """Send what this node holds of up to `KEYS_MAX` keys, which were written since a time.
 
         Returns whether each has arrived, or waits among the large keys.
         """
-        ctx, is_whole, is_paced = self._ctx, True, lane is Lane.COMPARISON
+        ctx, is_whole, is_paced = self._ctx, True, lane is TrafficLane.COMPARISON
         if is_paced:  # every comparison finds the queued large keys again; do not read them
-            for key in filter(self.large.__contains__, keys):
-                self.large.again(key, since_s)
-            keys = [key for key in keys if key not in self.large]
+            for key in filter(self.large_keys.__contains__, keys):
+                self.large_keys.on_rewrite(key, since_s)
+            keys = [key for key in keys if key not in self.large_keys]
         while keys:
             await ctx.region.prefetch(keys)
             await self._window.admit(lane)
@@ -152,8 +154,8 @@ class Outbox:
                 if len(state) > self._window.size_bytes:
                     is_whole &= self._hand_over(key, len(state), since_s, is_paced)
                 elif state:
-                    if key in self.large and not roots_of(state):
-                        self.large.shrunk(key)
+                    if key in self.large_keys and not roots_of(state):
+                        self.large_keys.on_shrink(key)
                     page.keys.append(key)
                     page.states.append(state)
             is_whole &= all(states.values())
@@ -174,19 +176,19 @@ class Outbox:
         return states
 
     def _hand_over(self, key: bytes, size_bytes: int, since_s: float, is_paced: bool) -> bool:
-        if key in self.large:
-            self.large.again(key, since_s)
-        elif len(self.large) < LARGE_KEYS_MAX:
-            self.large.add(key, size_bytes, since_s, is_paced=is_paced)
+        if key in self.large_keys:
+            self.large_keys.on_rewrite(key, since_s)
+        elif len(self.large_keys) < LARGE_KEYS_MAX:
+            self.large_keys.add(key, size_bytes, since_s, is_paced=is_paced)
         else:
             self.problem = "many large keys are still on their way"
-        return key in self.large
+        return key in self.large_keys
 
-    async def _put(self, page: RegionPut, lane: Lane, since_s: float) -> bool:
+    async def _put(self, page: RegionPut, lane: TrafficLane, since_s: float) -> bool:
         if not page.keys:
             await asyncio.sleep(0)  # yield after reading a large state
             return True
-        is_paced, is_whole = lane is Lane.COMPARISON, True
+        is_paced, is_whole = lane is TrafficLane.COMPARISON, True
         try:
             refused = await self._ctx.region.put(self._region, page, lane, is_paced=is_paced)
         except DynamoError as error:

@@ -30,7 +30,7 @@ from dynamo.node.peers.large_states import INCOMING_BYTES_MAX, STATE_BYTES_MAX
 from dynamo.node.regions.proof import settle_s
 from dynamo.node.regions.quorums import quorum_of, too_few
 from dynamo.node.regions.receiving import receive
-from dynamo.node.regions.sending.window import Lane
+from dynamo.node.regions.sending.window import TrafficLane
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.regions import Assembled, RegionPiece, RegionPut
 
@@ -106,7 +106,7 @@ class PieceTransfer:
     async def _send_pieces(self, is_paced: bool) -> None:
         ctx = self._ctx
         while True:
-            await ctx.link.contact(self._region).window.admit(Lane.LARGE)
+            await ctx.link.contact(self._region).window.admit(TrafficLane.LARGE)
             if self._problems or self._offset == len(self._state):
                 return
             offset, size_bytes = (
@@ -135,7 +135,7 @@ class PieceTransfer:
         self._recorded_s = now_s
         ctx.stores.watch.removed_key(piece.key)
         size_bytes = len(piece.key) + len(piece.data)
-        return await ctx.link.carry(self._region, piece, Lane.LARGE, size_bytes)
+        return await ctx.link.call_in_window(self._region, piece, TrafficLane.LARGE, size_bytes)
 
 
 def first_piece(origin: bytes, key: bytes, state: bytes, sender: int) -> RegionPiece:
@@ -159,14 +159,14 @@ class PieceAssembler(Part):
 
     def __init__(self, ctx: NodeContext) -> None:
         self._ctx = ctx
-        self._incoming: dict[bytes, _PartialState] = {}
+        self._incoming_states: dict[bytes, _PartialState] = {}
         # When recent states were stored, by checksum and key.
         self._stored_s: dict[bytes, float] = {}
 
     def handlers(self) -> Handlers:
-        return {RegionPiece: self._take}
+        return {RegionPiece: self._receive_piece}
 
-    def pass_on(self, piece: RegionPiece, asked: Asked) -> None:
+    def forward(self, piece: RegionPiece, asked: Asked) -> None:
         """As the contact, hand a piece to the node that assembles its key."""
         ctx, began_s = self._ctx, self._ctx.clock_s()
         primaries = quorum_of(ctx.view, piece.key).primaries
@@ -185,12 +185,14 @@ class PieceAssembler(Part):
     def drop_idle(self, idle_s: float = KEPT_S) -> None:
         """Free the incomplete states that have received no piece for `idle_s`."""
         since_s = self._ctx.clock_s() - idle_s
-        self._incoming = {k: one for k, one in self._incoming.items() if one.heard_s > since_s}
+        self._incoming_states = {
+            k: one for k, one in self._incoming_states.items() if one.heard_s > since_s
+        }
         lately_s = self._ctx.clock_s() - self._ctx.cluster.stragglers_s_max
         self._stored_s = {name: at_s for name, at_s in self._stored_s.items() if at_s > lately_s}
 
-    def _take(self, piece: RegionPiece, asked: Asked) -> None:
-        ctx, state = self._ctx, self._incoming.get(piece.key)
+    def _receive_piece(self, piece: RegionPiece, asked: Asked) -> None:
+        ctx, state = self._ctx, self._incoming_states.get(piece.key)
         lately_s, name = ctx.clock_s() - ctx.cluster.stragglers_s_max, piece.checksum + piece.key
         is_sent_by_other = state and state.heard_s > lately_s and state.sender != piece.sender
         # A node that has compared just before this state was stored must compare again.
@@ -212,15 +214,15 @@ class PieceAssembler(Part):
             return
         whole = bytes(state.data)
         if checksum_of(whole) != piece.checksum:
-            del self._incoming[piece.key]
+            del self._incoming_states[piece.key]
             raise BadRequest("the pieces of a state do not match its checksum")
 
         def stored(reply: Reply | DynamoError) -> None:
             if isinstance(reply, DynamoError):  # the last piece can be sent again
                 asked.respond(reply)
                 return
-            if self._incoming.get(piece.key) is state:
-                del self._incoming[piece.key]
+            if self._incoming_states.get(piece.key) is state:
+                del self._incoming_states[piece.key]
             self._stored_s[name] = ctx.clock_s()
             asked.respond(Assembled(end))
 
@@ -230,14 +232,16 @@ class PieceAssembler(Part):
     def _begin(self, piece: RegionPiece) -> _PartialState:
         if not 0 < piece.size_bytes <= STATE_BYTES_MAX:
             raise BadRequest(f"a state has 1 to {STATE_BYTES_MAX} bytes")
-        self._incoming.pop(piece.key, None)
+        self._incoming_states.pop(piece.key, None)
         if not self._has_space(piece.size_bytes):
             self.drop_idle(self._ctx.cluster.stragglers_s_max)
         if not self._has_space(piece.size_bytes):
             raise Overloaded("too many large keys are arriving at once")
-        return self._incoming.setdefault(piece.key, _PartialState(piece.checksum, piece.size_bytes))
+        return self._incoming_states.setdefault(
+            piece.key, _PartialState(piece.checksum, piece.size_bytes)
+        )
 
     def _has_space(self, size_bytes: int) -> bool:
-        taken_bytes = sum(one.size_bytes for one in self._incoming.values())
+        taken_bytes = sum(one.size_bytes for one in self._incoming_states.values())
         fits = not taken_bytes or taken_bytes + size_bytes <= INCOMING_BYTES_MAX
-        return fits and len(self._incoming) < STATES_MAX
+        return fits and len(self._incoming_states) < STATES_MAX

@@ -64,7 +64,7 @@ class SyncBarriers:
             self.obstacle = str(error)
         else:
             self.synced_s, self.obstacle = began_s, ""
-            self._outbox.synced(began_s)
+            self._outbox.record_synced(began_s)
         await asyncio.sleep(RETRY_S)
 
     async def _sync_barrier(self) -> None:

@@ -21,7 +21,7 @@ BYTES_MAX: Final = 8 * 2**20
 DELAY_S_MAX: Final = 0.5
 
 
-class Lane(enum.Enum):
+class TrafficLane(enum.Enum):
     """The class of traffic that a message belongs to."""
 
     QUEUE = enum.auto()
@@ -29,7 +29,7 @@ class Lane(enum.Enum):
     LARGE = enum.auto()
 
 
-class Flight(NamedTuple):
+class MessageInFlight(NamedTuple):
     """A message in flight.
 
     Attributes:
@@ -39,13 +39,13 @@ class Flight(NamedTuple):
         is_limited: its lane used so much of the window that a larger one would help.
     """
 
-    lane: Lane
+    lane: TrafficLane
     size_bytes: int
     window_bytes: int
     is_limited: bool
 
 
-class Window:
+class CongestionWindow:
     """The congestion window of this node towards one region.
 
     Attributes:
@@ -56,43 +56,43 @@ class Window:
         self.size_bytes = BYTES_AT_FIRST
         self._target_s = min(DELAY_S_MAX, stragglers_s_max / 4)
         self._round_trip_s = math.inf
-        self._flying_bytes = dict.fromkeys(Lane, 0)
-        self._turns = {lane: asyncio.Lock() for lane in Lane}
-        self._freed = {lane: asyncio.Event() for lane in Lane}
+        self._in_flight_bytes = dict.fromkeys(TrafficLane, 0)
+        self._turns = {lane: asyncio.Lock() for lane in TrafficLane}
+        self._freed = {lane: asyncio.Event() for lane in TrafficLane}
 
     @property
-    def flying_bytes(self) -> int:
+    def in_flight_bytes(self) -> int:
         """The bytes in flight in all lanes."""
-        return sum(self._flying_bytes.values())
+        return sum(self._in_flight_bytes.values())
 
-    async def admit(self, lane: Lane) -> None:
+    async def admit(self, lane: TrafficLane) -> None:
         """Wait in line until a message may be sent in this turn of the loop.
 
         The wait is bounded, because the earlier messages have timeouts.
         """
         async with self._turns[lane]:
-            while self._flying_bytes[lane] >= self.size_bytes:
+            while self._in_flight_bytes[lane] >= self.size_bytes:
                 self._freed[lane].clear()
                 await self._freed[lane].wait()
 
-    def sent(self, lane: Lane, size_bytes: int) -> Flight:
-        """Count a message as in flight. `ended` must follow."""
-        self._flying_bytes[lane] += size_bytes
-        is_limited = 3 * self._flying_bytes[lane] >= self.size_bytes
-        return Flight(lane, size_bytes, max(self.size_bytes, size_bytes), is_limited)
+    def on_sent(self, lane: TrafficLane, size_bytes: int) -> MessageInFlight:
+        """Count a message as in flight. `on_ended` must follow."""
+        self._in_flight_bytes[lane] += size_bytes
+        is_limited = 3 * self._in_flight_bytes[lane] >= self.size_bytes
+        return MessageInFlight(lane, size_bytes, max(self.size_bytes, size_bytes), is_limited)
 
-    def ended(self, flight: Flight) -> None:
+    def on_ended(self, flight: MessageInFlight) -> None:
         """A message was answered, or has failed."""
-        self._flying_bytes[flight.lane] -= flight.size_bytes
+        self._in_flight_bytes[flight.lane] -= flight.size_bytes
         self._freed[flight.lane].set()
 
-    def pinged(self, round_trip_s: float) -> None:
+    def on_ping(self, round_trip_s: float) -> None:
         """Record a ping's round trip. The shortest is taken as the idle link's round trip."""
         # If the smallest window does not end the delay, the route has become longer.
         before_s = math.inf if self.size_bytes == BYTES_MIN else self._round_trip_s
         self._round_trip_s = min(before_s, round_trip_s)
 
-    def arrived(self, flight: Flight, round_trip_s: float) -> None:
+    def on_arrived(self, flight: MessageInFlight, round_trip_s: float) -> None:
         """Adjust the window to the round trip of an answered message."""
         delay_s = round_trip_s - self._round_trip_s
         if delay_s > self._target_s:
@@ -104,7 +104,7 @@ class Window:
                 self.size_bytes + math.ceil(fraction * flight.size_bytes), BYTES_MAX
             )
 
-    def lost(self, flight: Flight) -> None:
+    def on_lost(self, flight: MessageInFlight) -> None:
         """A message was not answered in time."""
         self._shrink_to(flight.window_bytes / 4)
 
