@@ -57,7 +57,7 @@ class Admin:
         self._node = node
         self._view = node.view
         self._buckets = buckets
-        reports, ask = node.reports, node.reports.inquiry.ask
+        reports, ask = node.reports, node.reports.report_requests.ask
         self.statistics = node.statistics
         self.resident_bytes = resident_bytes
         self.hints = reports.own.hints
@@ -172,7 +172,7 @@ class Admin:
         """The highest term that a node holds for a key, and that node."""
         if not self._node.modes.claims_need_terms(key):
             return 0, None
-        terms = await self._node.reports.inquiry.ask("term", int, encode_key(key))
+        terms = await self._node.reports.report_requests.ask("term", int, encode_key(key))
         return max(((term, node) for node, term in terms.items() if term), default=(0, None))
 
     def _describe_holder(self, node: NodeId) -> Holder:

@@ -96,7 +96,7 @@ class Api:
         self.keys = keys = Keys(self.admission)
         self.objects = Objects(node, self.buckets, keys)
         self.datatypes = Datatypes(node, self.buckets, self.objects)
-        self.run_with_request_id = node.request_log.identified
+        self.run_with_request_id = node.request_log.run_with_request_id
         self.cluster = Cluster(node)
         self.regions = node.regions.commands
         self.admin = Admin(node, self.buckets, certificates)
@@ -163,4 +163,4 @@ class Api:
         now_s = asyncio.get_running_loop().time()
         self.start()
         self.admission.update_limit(now_s - since_s)
-        self._node.statistics.last_minute.look(now_s)
+        self._node.statistics.last_minute.take_sample(now_s)

@@ -304,7 +304,7 @@ class Assembly(ABC):
             ctx,
             replicas,
             DumpedChunks(ctx.view, ctx.chunks),
-            lambda: self.reports.inquiry.ask("hints", Hints),
+            lambda: self.reports.report_requests.ask("hints", Hints),
         )
         self.restoring = DumpRestorer(ctx, replicas)
         self.bucket_properties = BucketProperties(ctx)
@@ -393,8 +393,8 @@ class Assembly(ABC):
             programs=self.upgrade.programs,
             move_status=self.plans.status,
         )
-        self.reports.inquiry.offers |= {
+        self.reports.report_requests.offers |= {
             "stats": lambda _: self.statistics.read(),
-            "term": ctx.terms.number_held,
+            "term": ctx.terms.current_term_number,
         }
         self._parts.append(self.reports)

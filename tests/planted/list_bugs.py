@@ -14,7 +14,7 @@ def pushes_run_beside_earlier_commands():
 
 def waiters_are_not_woken():
     """A job that comes after a blocking pop waits for the next one."""
-    return replaced(WaitQueues, "_to_wake", lambda _: lambda *_arguments: [])
+    return replaced(WaitQueues, "_tickets_to_wake", lambda _: lambda *_arguments: [])
 
 
 def pops_go_on_for_clients_that_have_gone():

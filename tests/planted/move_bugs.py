@@ -102,6 +102,6 @@ def a_leaver_ends_with_hints():
 
     with (
         replaced(HintStore, "is_empty", lambda _: True),
-        replaced(Decommissioner, "_pass_hints_on", lambda _: nothing),
+        replaced(Decommissioner, "_forward_hints", lambda _: nothing),
     ):
         yield

@@ -22,7 +22,7 @@ def asks_one_replica() -> Iterator[None]:
     def wrong(right):
         return lambda it, preference: right(it, preference)[:1]
 
-    with replaced(queries.Search, "_quorum_of", wrong):
+    with replaced(queries.IndexSearch, "_quorum_of", wrong):
         yield
 
 

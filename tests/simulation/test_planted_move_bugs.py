@@ -54,7 +54,7 @@ def goes_wrong(story):
 
     with (
         replaced(elasticity, "founded", lambda _: founded),
-        replaced(MoveDriver, "_steer", lambda _: nothing),
+        replaced(MoveDriver, "_propose_due_placement", lambda _: nothing),
     ):
         return in_world(1, EIGHT, scenario)
 

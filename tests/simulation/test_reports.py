@@ -147,7 +147,7 @@ def test_a_malformed_report_counts_as_none():
     async def scenario(world):
         await world.start_all()
         for report in ([], {"held_bytes": -1, "room_bytes": 1}, float("nan")):
-            world.node("n2").reports.inquiry.offers["vitals"] = lambda _, said=report: said
+            world.node("n2").reports.report_requests.offers["vitals"] = lambda _, said=report: said
             assert "n2" in (await verdict(world)).unknown
 
     in_world(1, Options(), scenario)

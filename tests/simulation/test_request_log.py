@@ -33,7 +33,7 @@ def lines(caplog):
 async def put_with_id(world, at, request_id, quorum=TWO):
     def write(node):
         value = Value(body=b"v", modified_at_ms=node.wall_ms())
-        return node.request_log.identified(
+        return node.request_log.run_with_request_id(
             request_id,
             "PUT",
             KEY,

@@ -26,7 +26,7 @@ _NodesOf = Callable[[bytes], Iterable[NodeId]]
 
 
 @dataclass(slots=True)
-class Gathered:
+class GatheredKey:
     """What the nodes hold of one key.
 
     Attributes:
@@ -74,27 +74,29 @@ class BulkReplicaClient:
                 raise reply
         return [replies[at] for at in range(len(requests))]
 
-    async def read(self, keys: Sequence[bytes], nodes_of: _NodesOf, epoch: int) -> list[Gathered]:
+    async def read(
+        self, keys: Sequence[bytes], nodes_of: _NodesOf, epoch: int
+    ) -> list[GatheredKey]:
         """Read the copies of the leading keys, until a page is full.
 
         Raises:
             NotReady: a node has named a version, and then failed to send it.
             PlacementPassed: the replicas of a key have changed.
         """
-        page = {key: Gathered(key, {}) for key in keys}
-        answers = await self._batched(keys, nodes_of, epoch, version_only=True)
+        page = {key: GatheredKey(key, {}) for key in keys}
+        answers = await self._read_batched(keys, nodes_of, epoch, version_only=True)
         held: set[bytes] = set()
         for node, clocks in answers.items():
             for key, clock in clocks.items():
                 page[key].clocks[node] = clock
             held.update(filter(clocks.__getitem__, clocks))
         sources = {key: self._sources(page[key]) for key in keys if key in held}
-        small = await self._batched(sources, sources.__getitem__, epoch, version_only=False)
+        small = await self._read_batched(sources, sources.__getitem__, epoch, version_only=False)
         found, size_bytes = [], 0
         for key, copies in page.items():
             if key in sources:
                 states = [
-                    small[node].get(key) or await self._large(node, key, epoch)
+                    small[node].get(key) or await self._read_large(node, key, epoch)
                     for node in sources[key]
                 ]
                 if len(states) > 1:
@@ -106,14 +108,14 @@ class BulkReplicaClient:
                 break
         return found
 
-    def _sources(self, copies: Gathered) -> list[NodeId]:
+    def _sources(self, copies: GatheredKey) -> list[NodeId]:
         """One node to fetch each version of a key from, preferring this node."""
         by_clock = {clock: node for node, clock in copies.clocks.items() if clock}
         if own := copies.clocks.get(self._me):
             by_clock[own] = self._me
         return list(by_clock.values())
 
-    async def _batched(
+    async def _read_batched(
         self, keys: Iterable[bytes], nodes_of: _NodesOf, epoch: int, *, version_only: bool
     ) -> dict[NodeId, dict[bytes, bytes]]:
         """The answers of each node by key, without those that it failed at or skipped."""
@@ -133,7 +135,7 @@ class BulkReplicaClient:
                 answers[node].update([row for at, row in rows if at not in reply.skipped])
         return answers
 
-    async def _large(self, node: NodeId, key: bytes, epoch: int) -> bytes:
+    async def _read_large(self, node: NodeId, key: bytes, epoch: int) -> bytes:
         [held] = await self.ask_all([(node, ReplicaGet(key, "", False, epoch))])
         if isinstance(held, DynamoError) or not held.data:
             why = held if isinstance(held, DynamoError) else "it has just dropped its copy"

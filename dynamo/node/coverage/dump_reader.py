@@ -36,7 +36,7 @@ from dynamo.node.chunks.dumps import DumpedChunks, fill_a_page
 from dynamo.node.context import NodeContext
 from dynamo.node.coverage import scans
 from dynamo.node.coverage.bulk_replica_client import PAGE_BYTES, BulkReplicaClient
-from dynamo.node.coverage.replica_scans import ReplicaScan, order
+from dynamo.node.coverage.replica_scans import ReplicaScan, merge_order
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
 from dynamo.storage.records import CUT_BYTES, PARTITION_BYTES
 
@@ -131,14 +131,14 @@ class DumpReader:
         if prefix != generations.tagged(wanted.selection.encoded()):
             return DumpPage([], [], cursor)
         ends = [listing.last for listing in listings.values() if listing.last]
-        until = min(ends, key=order, default=None)
-        taken = {node: listing.taken(until) for node, listing in listings.items()}
+        until = min(ends, key=merge_order, default=None)
+        taken = {node: listing.pop_until(until) for node, listing in listings.items()}
         holders = [node for node, (live, dead) in taken.items() if live or dead]
         types = set(wanted.bucket_types)
         listed = {key for live, _ in taken.values() for key in live if generations.is_current(key)}
         keys = sorted(
             (key for key in listed if key.startswith(prefix) and prefixes_of(key)[1][1:] in types),
-            key=order,
+            key=merge_order,
         )
         found = await self._gathering.read(keys[: scans.PAGE_KEYS], lambda _: holders, ring.epoch)
         if len(found) < len(keys):
@@ -180,7 +180,7 @@ class DumpReader:
         replies = await self._gathering.ask_all([(node, request) for node in nodes])
         listings = {node: ReplicaScan(Slot(node), cursor.after) for node in nodes}
         for node, reply in zip(nodes, replies, strict=True):
-            listings[node].take(reply, _is_valid)
+            listings[node].add_reply(reply, _is_valid)
         return {node: listing for node, listing in listings.items() if not listing.has_failed}
 
 

@@ -39,13 +39,13 @@ class IndexBuilder(Part):
         self._objects = ctx.stores.objects
         self._terms = ctx.stores.terms
         self._pacer = ctx.pacer
-        self._repaired = 0
+        self._repaired_count = 0
         self._due = asyncio.Event()
-        ctx.view.on_change.append(lambda _fact: self._notice())
-        self._notice()
+        ctx.view.on_change.append(lambda _fact: self._wake_if_due())
+        self._wake_if_due()
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"indexing": self._complete}
+        return {"indexing": self._complete_index}
 
     def metrics(self) -> Sequence[Metric]:
         return [
@@ -57,15 +57,15 @@ class IndexBuilder(Part):
             Count(
                 "index_entries_mended",
                 "keys whose wrong index entries were repaired",
-                lambda: self._repaired,
+                lambda: self._repaired_count,
             ),
         ]
 
-    def _notice(self) -> None:
+    def _wake_if_due(self) -> None:
         if self._view.level >= FindRows.level and not self._terms.is_complete:
             self._due.set()
 
-    async def _complete(self) -> None:
+    async def _complete_index(self) -> None:
         await self._due.wait()
         try:
             if self._lock.level < FindRows.level:
@@ -112,7 +112,7 @@ class IndexBuilder(Part):
             and state
             and not terms.is_right(self._objects.storage_key(key), key, state)
         ):
-            self._repaired += 1
+            self._repaired_count += 1
             await self._index([(key, state)])
 
     async def _index(self, durable: Sequence[tuple[bytes, bytes]]) -> None:

@@ -39,7 +39,7 @@ class KeyCounter(Part):
         self._view = ctx.view
         self._objects = ctx.stores.objects
         self._refill = ctx.stores.refill
-        self._listing = listing
+        self._key_lister = listing
         self._ctx = ctx
         self._call_timeout_s = ctx.config.replica_timeout_s
 
@@ -53,19 +53,19 @@ class KeyCounter(Part):
         async def count_some(prefix: bytes, partitions: Iterator[int]) -> int:
             keys = 0
             for partition in partitions:
-                agreed = await self._agreed(prefix, partition, properties, failed)
+                agreed = await self._agreed_count(prefix, partition, properties, failed)
                 keys += await listed(partition) if agreed is None else agreed
             return keys
 
         async def listed(partition: int) -> int:
             one, quorum = range(partition, partition + 1), properties.read_quorum()
-            pages = self._listing.keys(
+            pages = self._key_lister.keys(
                 bucket, quorum, properties.conflicts, timeout_s=timeout_s, partitions=one
             )
             async with aclosing(pages):
                 return sum([len(page) async for page in pages])
 
-        with self._listing.one_at_work():
+        with self._key_lister.limit_concurrency():
             partitions = iter(range(self._view.ring.partitions))
             work = partial(count_some, encode_bucket(bucket), partitions)
             tasks = [asyncio.create_task(work()) for _ in range(PARTITIONS_AT_ONCE)]
@@ -75,7 +75,7 @@ class KeyCounter(Part):
                 for task in tasks:
                     task.cancel()
 
-    async def _agreed(
+    async def _agreed_count(
         self, bucket: bytes, partition: int, properties: Properties, failed: set[NodeId]
     ) -> int | None:
         """A partition's key count if its replicas agree; None if it has to be listed."""
@@ -132,7 +132,7 @@ class KeyCounter(Part):
 
         def answer() -> None:
             try:
-                page = self._counted(request, *objects.read_range(*bounds))
+                page = self._count_page(request, *objects.read_range(*bounds))
             except DynamoError as error:
                 asked.respond(error)
             else:
@@ -143,7 +143,7 @@ class KeyCounter(Part):
         else:
             answer()
 
-    def _counted(
+    def _count_page(
         self, request: CountKeys, keys: list[bytes], states: list[bytes], rest: bytes
     ) -> KeysCounted:
         policy, now_ms = Conflicts(request.policy), self._ctx.time.now_ms()

@@ -39,7 +39,7 @@ from dynamo.core.quorum import Conflicts, ReadQuorum
 from dynamo.core.siblings import Siblings
 from dynamo.errors import BadRequest, DeadlineExceeded, Overloaded, QuorumError
 from dynamo.node.context import NodeContext
-from dynamo.node.coverage.queries import Search
+from dynamo.node.coverage.queries import IndexSearch
 from dynamo.node.coverage.scans import Coverage, Scan
 from dynamo.node.part import Part
 from dynamo.rpc.messages.coverage import FindRows
@@ -74,7 +74,7 @@ class KeyRead(Protocol):
     def __await__(self) -> Generator[Any, None, Siblings]: ...
 
 
-class Get(Protocol):
+class QuorumRead(Protocol):
     """Reads a key through a quorum."""
 
     def __call__(self, key: Key, quorum: ReadQuorum, *, timeout_s: float) -> KeyRead:
@@ -85,17 +85,17 @@ class Get(Protocol):
 class KeyLister(Part):
     """Lists the keys and buckets of a cluster."""
 
-    def __init__(self, ctx: NodeContext, get: Get) -> None:
+    def __init__(self, ctx: NodeContext, get: QuorumRead) -> None:
         self._view = ctx.view
         self._send = ctx.send
         self._get = get
         self._clock_s = ctx.clock_s
         self._cluster_ms = ctx.time.sure_ms
         self._replica_timeout_s = ctx.config.replica_timeout_s
-        self._at_work = 0
+        self._running_count = 0
 
     def metrics(self) -> Sequence[Metric]:
-        return [Gauge("list_fsm_active", "key listings in progress", lambda: self._at_work)]
+        return [Gauge("list_fsm_active", "key listings in progress", lambda: self._running_count)]
 
     async def keys(
         self,
@@ -131,13 +131,13 @@ class KeyLister(Part):
                             query = query._replace(start=page[-1] + b"\0")
                             yield page
                     return
-            async with aclosing(self._scanned(coverage, partitions)) as pages:
+            async with aclosing(self._scanned_keys(coverage, partitions)) as pages:
                 async for page in pages:
                     yield [*filter(query.has, page)] if prefix is not None else page
 
         coverage = self._coverage(whole.bucket, quorum, conflicts, timeout_s)
-        with self.one_at_work():
-            async with aclosing(self._current(whole, coverage, find)) as pages:
+        with self.limit_concurrency():
+            async with aclosing(self._in_current_generation(whole, coverage, find)) as pages:
                 async for page in pages:
                     yield page
 
@@ -159,13 +159,13 @@ class KeyLister(Part):
             Overloaded: too many listings are under way.
         """
         coverage = self._coverage(query.bucket, replace(quorum, sloppy=False), conflicts, timeout_s)
-        with self.one_at_work(logs=False):
+        with self.limit_concurrency(logs=False):
             find = partial(self._search, partitions=None, wanted=wanted)
-            async with aclosing(self._current(query, coverage, find)) as pages:
+            async with aclosing(self._in_current_generation(query, coverage, find)) as pages:
                 async for page in pages:
                     yield page
 
-    async def _current(
+    async def _in_current_generation(
         self, query: RangeQuery, coverage: Coverage, find: Callable[[RangeQuery, Coverage], _Pages]
     ) -> _Pages:
         """Run `find` on the current generation of the query's bucket.
@@ -176,7 +176,7 @@ class KeyLister(Part):
         generations, has_begun = self._view.generations, False
         while not has_begun:
             prefix = generations.tagged(query.bucket)
-            pages = find(query._replace(bucket=prefix), coverage.of_keys(prefix))
+            pages = find(query._replace(bucket=prefix), coverage.with_prefix(prefix))
             async with aclosing(pages):
                 async for page in pages:
                     if not generations.is_current(prefix):
@@ -198,9 +198,9 @@ class KeyLister(Part):
     ) -> AsyncGenerator[list[bytes], None]:
         asked = range(self._view.ring.partitions) if partitions is None else partitions
         read = partial(self._read_starts, coverage, query.field, query.bucket)
-        return Search(query, coverage, asked, read).pages(wanted)
+        return IndexSearch(query, coverage, asked, read).pages(wanted)
 
-    async def _scanned(
+    async def _scanned_keys(
         self, coverage: Coverage, partitions: range | None
     ) -> AsyncGenerator[list[bytes], None]:
         prefix = coverage.prefix
@@ -235,7 +235,7 @@ class KeyLister(Part):
         prefix, generations = type_prefix(bucket_type), self._view.generations
         coverage = self._coverage(prefix, quorum, conflicts, timeout_s, buckets_only=True)
         listed: set[bytes] = set()
-        with self.one_at_work():
+        with self.limit_concurrency():
             for scan in self._scans(coverage):
                 # Each replica skips to the next bucket after its first live key. If the replicas
                 # disagree on that key, their pages do not show whether the bucket has a live key.
@@ -250,25 +250,25 @@ class KeyLister(Part):
                         yield sorted(names)
                 for name in sorted(in_doubt - listed):
                     bucket = encode_bucket(Bucket(bucket_type, name))
-                    whole = coverage.of_keys(generations.tagged(bucket))
+                    whole = coverage.with_prefix(generations.tagged(bucket))
                     if await self._holds_keys(Scan(scan.partition, whole)):
                         listed.add(name)
                         yield [name]
 
     @property
-    def at_work(self) -> int:
+    def running_count(self) -> int:
         """How many listings are under way."""
-        return self._at_work
+        return self._running_count
 
     @contextmanager
-    def one_at_work(self, *, logs: bool = True) -> Iterator[None]:
+    def limit_concurrency(self, *, logs: bool = True) -> Iterator[None]:
         """Count a running listing.
 
         With `logs`, log a quorum failure, which its client may not see.
         """
-        if self._at_work >= LISTINGS_MAX:
-            raise Overloaded(f"{self._at_work} listings are under way, which is the most")
-        self._at_work += 1
+        if self._running_count >= LISTINGS_MAX:
+            raise Overloaded(f"{self._running_count} listings are under way, which is the most")
+        self._running_count += 1
         try:
             yield
         except QuorumError as error:
@@ -276,7 +276,7 @@ class KeyLister(Part):
                 log.error("a list could not be made", extra={"reason": error.reason})
             raise
         finally:
-            self._at_work -= 1
+            self._running_count -= 1
 
     def _coverage(
         self,

@@ -40,7 +40,7 @@ def is_agreed(digests: Sequence[int], replicas: int) -> bool:
     return digests[0] != UNSURE and digests.count(digests[0]) == replicas
 
 
-class Search:
+class IndexSearch:
     """One query, from its first page to its last."""
 
     def __init__(
@@ -78,7 +78,7 @@ class Search:
             timeout_s = min(coverage.remaining_s, coverage.replica_timeout_s)
             if timeout_s <= 0:
                 raise DeadlineExceeded(definite=True)
-            chosen = self._choose()
+            chosen = self._choose_nodes()
             requests = [*self._requests(chosen, limit)]
             gathering = BulkReplicaClient(
                 coverage.view.me, coverage.send, replica_timeout_s=timeout_s
@@ -101,7 +101,7 @@ class Search:
             if len(pages) == len(requests):
                 return {partition: len(nodes) for partition, nodes in chosen.items()}, pages
 
-    def _choose(self) -> dict[int, list[NodeId]]:
+    def _choose_nodes(self) -> dict[int, list[NodeId]]:
         """The nodes to ask about each partition."""
         chosen, known = {}, {}
         for partition in self._partitions:
@@ -131,7 +131,7 @@ class Search:
         for nodes, count in [*set_quorums, (set(primaries), needed)]:
             some = [node for node in usable if node in nodes][:count]
             if len(some) < count:
-                raise coverage.unmet("R", count, len(some))
+                raise coverage.quorum_error("R", count, len(some))
             chosen.update(dict.fromkeys(some))
         return [*chosen]
 

@@ -110,7 +110,7 @@ class QueryAnswers(Part):
         return page.reply(until)
 
 
-class _Said(NamedTuple):
+class _LocalRows(NamedTuple):
     """The index rows and the digest of this node's copy of a key."""
 
     rows: ValueRows
@@ -143,7 +143,7 @@ class _QueryPage:
         self._candidates = self._read_bytes = 0
         self._prefix = field_prefix(request.bucket, request.field)
         # A value may have thousands of terms, and is read once.
-        self._said: dict[bytes, _Said | None] = {}
+        self._rows_by_key: dict[bytes, _LocalRows | None] = {}
         self._starts: dict[tuple[bytes, bytes], dict[bytes, bytes]] = {}
 
     @property
@@ -177,9 +177,9 @@ class _QueryPage:
         return key if key and key.startswith(self._query.bucket) else None
 
     def _take(self, candidate: Candidate, key: bytes) -> None:
-        if key not in self._said:
-            self._said[key] = self._read(key)
-        query, said = self._query, self._said[key]
+        if key not in self._rows_by_key:
+            self._rows_by_key[key] = self._read(key)
+        query, said = self._query, self._rows_by_key[key]
         name = key[len(query.bucket) :]
         start: bytes | None = b""
         if query.field != KEYS and candidate.key:
@@ -195,7 +195,7 @@ class _QueryPage:
 
     def _start_of_cut(self, candidate: Candidate, key: bytes) -> bytes | None:
         """Recover the row start of a truncated entry; None if the object has no such row."""
-        if (said := self._said[key]) is None:
+        if (said := self._rows_by_key[key]) is None:
             raise Corrupted("a record is damaged, and its long term is lost with it")
         head, name = start_in(candidate.stem), key[len(self._query.bucket) :]
         if (key, head) not in self._starts:
@@ -206,13 +206,13 @@ class _QueryPage:
             self._read_bytes += len(starts) * KEY_BYTES_MAX
         return self._starts[key, head].get(candidate.storage_key)
 
-    def _read(self, key: bytes) -> _Said | None:
+    def _read(self, key: bytes) -> _LocalRows | None:
         """Returns None if the record is lost."""
         if (state := self._objects.get(key)) is None:
-            return None if self._objects.is_lost(key) else _Said(NO_ROWS, UNSURE)
+            return None if self._objects.is_lost(key) else _LocalRows(NO_ROWS, UNSURE)
         self._read_bytes += len(state)
         rows = self._cache.rows(key, state, self._query.field, self._conflicts)
-        return _Said(rows, state_digest(key, state))
+        return _LocalRows(rows, state_digest(key, state))
 
     def reply(self, until: bytes) -> RowsPage:
         """The first rows that were found before `until`."""

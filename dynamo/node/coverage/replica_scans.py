@@ -37,9 +37,9 @@ class ReplicaScan:
 
     __slots__ = (
         "_begin",
-        "_dead",
+        "_dead_keys",
         "_hinted_bytes",
-        "_live",
+        "_live_keys",
         "after",
         "has_failed",
         "has_page",
@@ -58,10 +58,12 @@ class ReplicaScan:
         self.last = b""
         self._begin = begin
         self._hinted_bytes = 0
-        self._live: list[bytes] = []
-        self._dead: list[bytes] = []
+        self._live_keys: list[bytes] = []
+        self._dead_keys: list[bytes] = []
 
-    def take(self, reply: KeysPage | DynamoError, is_valid: Callable[[KeysPage], bool]) -> None:
+    def add_reply(
+        self, reply: KeysPage | DynamoError, is_valid: Callable[[KeysPage], bool]
+    ) -> None:
         """Process a reply.
 
         A page that does not advance past the previous one counts as a failure.
@@ -70,10 +72,10 @@ class ReplicaScan:
         if isinstance(reply, DynamoError) or not is_valid(reply) or not self._goes_on(reply):
             self.has_failed = True
         elif self.slot.stands_in_for is None:
-            self._live, self._dead, self.last = reply.keys, reply.dead, reply.last
+            self._live_keys, self._dead_keys, self.last = reply.keys, reply.dead, reply.last
             self.has_page = True
         else:
-            self._gather(reply)
+            self._gather_hints(reply)
 
     def _goes_on(self, page: KeysPage) -> bool:
         return not page.last or self._storage_key(page.last) > self._storage_key(self.after)
@@ -81,45 +83,48 @@ class ReplicaScan:
     def _storage_key(self, key: bytes) -> bytes:
         """What this replica's listing is ordered by."""
         target = self.slot.stands_in_for
-        return order(key) if target is None else hint_storage_key(target, 0, key)
+        return merge_order(key) if target is None else hint_storage_key(target, 0, key)
 
-    def _gather(self, page: KeysPage) -> None:
+    def _gather_hints(self, page: KeysPage) -> None:
         """Add a page of hints to those before it."""
-        self._live += page.keys
-        self._dead += page.dead
+        self._live_keys += page.keys
+        self._dead_keys += page.dead
         self._hinted_bytes += sum(map(len, page.keys)) + sum(map(len, page.dead))
         if self._hinted_bytes > HINTED_BYTES_MAX:
             self.has_failed = True
         elif page.last:
             self.after = page.last
         else:
-            self._live, self._dead = self._wanted(self._live), self._wanted(self._dead)
+            self._live_keys, self._dead_keys = (
+                self._wanted_keys(self._live_keys),
+                self._wanted_keys(self._dead_keys),
+            )
             self.has_page = True
 
-    def _wanted(self, keys: Iterable[bytes]) -> list[bytes]:
+    def _wanted_keys(self, keys: Iterable[bytes]) -> list[bytes]:
         """The keys after `begin`, sorted."""
-        keys = sorted(keys, key=order)
+        keys = sorted(keys, key=merge_order)
         return keys[_count_up_to(self._begin, keys) :] if self._begin else keys
 
-    def taken(self, until: bytes | None) -> tuple[list[bytes], list[bytes]]:
+    def pop_until(self, until: bytes | None) -> tuple[list[bytes], list[bytes]]:
         """Remove and return the live and the dead keys up to and including `until` (None: all)."""
-        live, dead = self._live, self._dead
+        live, dead = self._live_keys, self._dead_keys
         if until is None:
-            self._live, self._dead = [], []
+            self._live_keys, self._dead_keys = [], []
             return live, dead
         live_end, dead_end = _count_up_to(until, live), _count_up_to(until, dead)
-        self._live, self._dead = live[live_end:], dead[dead_end:]
-        if self.last and order(self.last) <= order(until):
+        self._live_keys, self._dead_keys = live[live_end:], dead[dead_end:]
+        if self.last and merge_order(self.last) <= merge_order(until):
             self.after = self.last
             self.has_page = False
         return live[:live_end], dead[:dead_end]
 
 
-def order(key: bytes) -> bytes:
+def merge_order(key: bytes) -> bytes:
     """The sort key for merging: the storage key that the key has in the table of objects."""
     return storage_key_of(_ANY_PARTITION, key)
 
 
 def _count_up_to(key: bytes, keys: list[bytes]) -> int:
     """How many of these sorted keys come before `key` or equal it."""
-    return bisect_right(keys, order(key), key=order)
+    return bisect_right(keys, merge_order(key), key=merge_order)

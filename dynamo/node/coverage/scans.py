@@ -32,7 +32,7 @@ from dynamo.errors import (
     StorageError,
 )
 from dynamo.node.calls import Send
-from dynamo.node.coverage.replica_scans import ReplicaScan, order
+from dynamo.node.coverage.replica_scans import ReplicaScan, merge_order
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
@@ -43,7 +43,7 @@ CATCH_UP_S: Final = 0.02
 """The pause before a refused scan asks again with the same placement."""
 
 
-class Merged(NamedTuple):
+class MergedKeys(NamedTuple):
     """Encoded keys that all scanning replicas have listed.
 
     Attributes:
@@ -97,7 +97,7 @@ class Coverage:
         count = entry_of(self._counts(), self.prefix)
         return None if count == entry_of(self._first_counts, self.prefix) else count
 
-    def of_keys(self, prefix: bytes) -> "Coverage":
+    def with_prefix(self, prefix: bytes) -> "Coverage":
         """A copy of this coverage that lists all keys with another prefix."""
         coverage = replace(self, prefix=prefix, buckets_only=False)
         coverage._first_counts = self._first_counts
@@ -149,7 +149,7 @@ class Coverage:
         """How many replicas have to scan a partition."""
         return max(self.quorum.needed, self.quorum.pr)
 
-    def unmet(self, what: str, needed: int, got: int) -> QuorumError:
+    def quorum_error(self, what: str, needed: int, got: int) -> QuorumError:
         """The error for too few replicas, with what is known of their failures."""
         error = QuorumError(what, needed=needed, got=got, definite=True)
         error.reason = "; ".join(f"{node}: {why}" for node, why in self.reasons.items())
@@ -201,12 +201,12 @@ class Scan:
         self.coverage = coverage
         self.ended = False
         self._replicas: list[ReplicaScan] = []
-        self._tried: set[NodeId] = set()
+        self._tried_nodes: set[NodeId] = set()
         self._epoch = coverage.view.ring.epoch
         self._preference = coverage.preference_list(partition)
         self._refused_epoch: int | None = None
         self._merged_until = b""
-        self._woken = asyncio.Event()
+        self._wakeup = asyncio.Event()
 
     def begin(self) -> None:
         """Request the next page from each replica that has no page buffered or requested.
@@ -230,7 +230,7 @@ class Scan:
     def _is_ready(self) -> bool:
         return bool(self._replicas) and all(replica.has_page for replica in self._replicas)
 
-    async def advance(self) -> Merged:
+    async def advance(self) -> MergedKeys:
         """The next keys, none of which was returned before.
 
         Raises:
@@ -240,13 +240,13 @@ class Scan:
         while not self._is_ready:
             if not self._replicas and self._refused_epoch == self.coverage.view.ring.epoch:
                 await asyncio.sleep(CATCH_UP_S)
-            self._woken.clear()
+            self._wakeup.clear()
             self.begin()
-            if self._woken.is_set():
+            if self._wakeup.is_set():
                 # This node answers itself at once, so nothing else would run until the scan ends.
                 await asyncio.sleep(0)
             elif not self._is_ready:  # dropping a failed replica may have made it ready
-                await self._woken.wait()
+                await self._wakeup.wait()
         await asyncio.sleep(0)  # yield even if all pages had already arrived
         return self._merge()
 
@@ -263,10 +263,10 @@ class Scan:
             self._preference = coverage.preference_list(self.partition)
         slots = coverage.slots(self._preference)
         filled = {slot.stands_in_for or slot.node for slot in slots}
-        slots = [slot for slot in slots if slot.node not in self._tried]
-        while missing := self._missing(filled):
+        slots = [slot for slot in slots if slot.node not in self._tried_nodes]
+        while missing := self._missing_quorum(filled):
             if not slots:
-                raise self.coverage.unmet("R", *missing)
+                raise self.coverage.quorum_error("R", *missing)
             self._add(slots.pop(0))
         self._check_primaries()
 
@@ -274,13 +274,13 @@ class Scan:
         quorum = self.coverage.quorum
         primaries = {one.slot.node for one in self._replicas if one.slot.stands_in_for is None}
         if len(primaries) < quorum.pr:
-            raise self.coverage.unmet("PR", quorum.pr, len(primaries))
+            raise self.coverage.quorum_error("PR", quorum.pr, len(primaries))
         for nodes in self._preference.sets:
             needed, got = scaled_quorum(quorum.pr, len(nodes), quorum.n), len(nodes & primaries)
             if got < needed:
-                raise self.coverage.unmet("PR", needed, got)
+                raise self.coverage.quorum_error("PR", needed, got)
 
-    def _missing(self, filled: set[NodeId]) -> tuple[int, int] | None:
+    def _missing_quorum(self, filled: set[NodeId]) -> tuple[int, int] | None:
         """The (needed, scanning) counts of a replica set that lacks its quorum; None if none does.
 
         A sloppy quorum needs at most the `filled` slots of a set (`core/needs.py`).
@@ -299,7 +299,7 @@ class Scan:
         return None
 
     def _add(self, slot: Slot) -> None:
-        self._tried.add(slot.node)
+        self._tried_nodes.add(slot.node)
         self._replicas.append(ReplicaScan(slot, self._merged_until))
 
     def _on_reply(self, replica: ReplicaScan, reply: KeysPage | DynamoError) -> None:
@@ -307,30 +307,30 @@ class Scan:
         if replica not in self._replicas:
             return  # it was asked with an older placement
         if isinstance(reply, PlacementPassed):
-            self._begin_anew()
+            self._restart()
             return
         if isinstance(reply, StorageError):
             coverage.reasons[node] = str(reply)
-        replica.take(reply, coverage.is_valid)
+        replica.add_reply(reply, coverage.is_valid)
         if replica.has_failed:
             coverage.failed.add(node)
-        self._woken.set()
+        self._wakeup.set()
 
-    def _begin_anew(self) -> None:
+    def _restart(self) -> None:
         """The replicas have changed: ask the new ones for what was not merged yet."""
         self._replicas = []
         self._refused_epoch = self._epoch
-        self._tried.clear()
-        self._woken.set()
+        self._tried_nodes.clear()
+        self._wakeup.set()
 
-    def _merge(self) -> Merged:
+    def _merge(self) -> MergedKeys:
         """Merge the keys that all replicas have listed."""
         ends = [replica.last for replica in self._replicas if replica.last]
-        until = min(ends, key=order) if ends else None
+        until = min(ends, key=merge_order) if ends else None
         live: dict[bytes, None] = {}
         dead: set[bytes] = set()
         for replica in self._replicas:
-            some_live, some_dead = replica.taken(until)
+            some_live, some_dead = replica.pop_until(until)
             live.update(dict.fromkeys(some_live))
             dead.update(some_dead)
         if until is None:
@@ -338,7 +338,7 @@ class Scan:
         else:
             self._merged_until = until
         if dead.isdisjoint(live):
-            return Merged(list(live), [])
-        return Merged(
+            return MergedKeys(list(live), [])
+        return MergedKeys(
             [key for key in live if key not in dead], [key for key in live if key in dead]
         )

@@ -28,25 +28,25 @@ _BETWEEN: Final = b"\0\2"
 """A separator that no row start contains: there, 00 precedes 01 or ends the term (`rows.py`)."""
 
 
-class Starts:
+class RowStarts:
     """A set of the starts of rows, in little more memory than their bytes."""
 
-    __slots__ = ("_joined",)
+    __slots__ = ("_joined_starts",)
 
     def __init__(self, starts: Iterable[bytes]) -> None:
-        self._joined = _BETWEEN.join([b"", *starts, b""])
+        self._joined_starts = _BETWEEN.join([b"", *starts, b""])
 
     def __contains__(self, start: bytes) -> bool:
-        return _BETWEEN + start + _BETWEEN in self._joined
+        return _BETWEEN + start + _BETWEEN in self._joined_starts
 
     @property
     def size_bytes(self) -> int:
         """The total size of the starts."""
-        return len(self._joined)
+        return len(self._joined_starts)
 
     def beginning_with(self, head: bytes) -> Iterator[bytes]:
         """The starts that begin with `head`, which must not be empty."""
-        joined, end = self._joined, 0
+        joined, end = self._joined_starts, 0
         while (at := joined.find(_BETWEEN + head, end)) >= 0:
             end = joined.index(_BETWEEN, at + len(_BETWEEN))
             yield joined[at + len(_BETWEEN) : end]
@@ -60,14 +60,14 @@ class ValueRows(NamedTuple):
         shown: the rows that a read certainly shows; None if the state is dead.
     """
 
-    held: Starts
-    shown: Starts | None
+    held: RowStarts
+    shown: RowStarts | None
 
 
-NO_ROWS: Final = ValueRows(Starts(()), None)
+NO_ROWS: Final = ValueRows(RowStarts(()), None)
 
 
-class _Cached(NamedTuple):
+class _CachedRows(NamedTuple):
     """`expired` says which of `expiries_ms` had passed, since time changes what is shown."""
 
     rows: ValueRows
@@ -89,7 +89,7 @@ class RowsCache:
         """`now_ms` is the cluster's time, and may raise `NotReady`; `clock_s` is monotonic."""
         self._now_ms = now_ms
         self._clock_s = clock_s
-        self._entries = OrderedDict[tuple[bytes, bytes, Conflicts], _Cached]()
+        self._entries = OrderedDict[tuple[bytes, bytes, Conflicts], _CachedRows]()
         self._size_bytes = 0
 
     def rows(self, key: bytes, state: bytes, field: bytes, conflicts: Conflicts) -> ValueRows:
@@ -103,18 +103,18 @@ class RowsCache:
                     self._keep(name, cached._replace(used_at_s=self._clock_s()))
                     return cached.rows
         starts = stored_row_starts(field, state)
-        held = Starts(starts)
+        held = RowStarts(starts)
         try:
             dies_at_ms = death_ms(state)
             expiries_ms = [dies_at_ms] if dies_at_ms else []
             expired = self._expired(expiries_ms)
-            shown: Starts | None = held
+            shown: RowStarts | None = held
             if dies_at_ms == 0 or any(expired):
                 shown = None
             elif len(siblings := decode_siblings(state)) > 1:
                 expiries_ms += filter(None, (one.expires_at_ms for one in values_of(siblings)))
                 expired += self._expired(expiries_ms[len(expired) :])
-                shown = Starts(visible_row_starts(field, siblings, conflicts, self._now_ms))
+                shown = RowStarts(visible_row_starts(field, siblings, conflicts, self._now_ms))
                 if field == KEYS and roots_in(siblings):  # only its chunks show if it is empty
                     shown = NO_ROWS.held
         except (NotReady, CodecError):  # the coordinator reads the key, and tells the client why
@@ -122,7 +122,9 @@ class RowsCache:
         rows = ValueRows(held, shown)
         if len(starts) >= _CACHED_TERMS_MIN:
             size_bytes = _ENTRY_BYTES + len(key) + sum(one.size_bytes for one in {*rows} if one)
-            cached = _Cached(rows, hash(state), expiries_ms, expired, size_bytes, self._clock_s())
+            cached = _CachedRows(
+                rows, hash(state), expiries_ms, expired, size_bytes, self._clock_s()
+            )
             self._keep(name, cached)
         return rows
 
@@ -135,7 +137,7 @@ class RowsCache:
     def _expired(self, instants_ms: list[int]) -> list[bool]:
         return [at_ms <= self._now_ms() for at_ms in instants_ms]
 
-    def _keep(self, name: tuple[bytes, bytes, Conflicts], cached: _Cached) -> None:
+    def _keep(self, name: tuple[bytes, bytes, Conflicts], cached: _CachedRows) -> None:
         if self._size_bytes + cached.size_bytes <= CACHE_BYTES_MAX:
             self._entries[name] = cached
             self._size_bytes += cached.size_bytes

@@ -34,7 +34,9 @@ class Acceptor(Part):
         self._refill = ctx.stores.refill
         self._lock = ctx.level_lock
         self._send = ctx.send
-        self._fetched: set[tuple[int, NodeId]] = set()  # whose promises were fetched in a refill
+        self._fetched_promises: set[tuple[int, NodeId]] = (
+            set()
+        )  # whose promises were fetched in a refill
 
     def handlers(self) -> Handlers:
         return {ReadPromises: answered_by(lambda request: self.promised(request.partitions))}
@@ -61,7 +63,7 @@ class Acceptor(Part):
         self.coordinators[partition] = asked.node
         if promises.has_promised(partition, term, floor_us):
             return False
-        promises.promise({partition: term}, floor_us, partial(_go_on, request, asked, handle))
+        promises.promise({partition: term}, floor_us, partial(_resume, request, asked, handle))
         return True
 
     def check_write(self, key: bytes, stamp: bytes) -> None:
@@ -85,7 +87,7 @@ class Acceptor(Part):
             return True
         view, partition = self._view, self._partition_of(key)
         others = view.peers().intersection(view.primaries(key))
-        return bool(others) and all((partition, node) in self._fetched for node in others)
+        return bool(others) and all((partition, node) in self._fetched_promises for node in others)
 
     # -- the promises of others ------------------------------------------------------------------
 
@@ -116,7 +118,7 @@ class Acceptor(Part):
             terms = dict(zip(partitions, theirs.terms, strict=True))
             await committed(partial(self.promises.promise, terms, theirs.floor_us))
         if not self._refill.is_over:
-            self._fetched.update((partition, source) for partition in partitions)
+            self._fetched_promises.update((partition, source) for partition in partitions)
 
     async def _fetch_lost(self) -> None:
         """Fetch the promises that were lost with the disk.
@@ -125,15 +127,15 @@ class Acceptor(Part):
         """
         for source in await self._refill.sources():
             shared = self._refill.partitions_of(source)
-            if left := [one for one in shared if (one, source) not in self._fetched]:
+            if left := [one for one in shared if (one, source) not in self._fetched_promises]:
                 with suppress(DynamoError):
                     await self.fetch(source, left)
         if self._refill.is_over:
-            self._fetched.clear()
+            self._fetched_promises.clear()
         await asyncio.sleep(RETRY_S)
 
 
-def _go_on(request: ReplicaGet, asked: Asked, handle: Handler, error: StorageError | None) -> None:
+def _resume(request: ReplicaGet, asked: Asked, handle: Handler, error: StorageError | None) -> None:
     try:
         handle(request, asked) if error is None else asked.respond(error)
     except DynamoError as refusal:

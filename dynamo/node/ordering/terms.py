@@ -47,20 +47,20 @@ class Term:
         self.name = name
         self.last_stamps: dict[bytes, bytes] = {}
         self.is_over = False
-        self._at_work: dict[bytes, int] = {}
+        self._running_updates: dict[bytes, int] = {}
         self._on_idle: dict[NodeId, Callable[[], None]] = {}
 
     def enter(self, key: bytes) -> None:
         """An update begins its read."""
-        self._at_work[key] = self._at_work.get(key, 0) + 1
+        self._running_updates[key] = self._running_updates.get(key, 0) + 1
 
     def leave(self, key: bytes) -> None:
         """An update has ended."""
-        if others := self._at_work.pop(key) - 1:
-            self._at_work[key] = others
+        if others := self._running_updates.pop(key) - 1:
+            self._running_updates[key] = others
             return
         self.last_stamps.pop(key, None)
-        while self._on_idle and not self._at_work:
+        while self._on_idle and not self._running_updates:
             self._on_idle.popitem()[1]()
 
     def end(self, successor: NodeId, on_idle: Callable[[], None]) -> None:
@@ -68,7 +68,7 @@ class Term:
         self.is_over = True
         if given_up := self._on_idle.pop(successor, None):
             given_up()
-        if self._at_work:
+        if self._running_updates:
             self._on_idle[successor] = on_idle
         else:
             on_idle()
@@ -91,7 +91,7 @@ class Terms(Part):
         self._offset_us = 0
         self._terms: dict[int, Term] = {}
         self._locks: dict[int, asyncio.Lock] = {}
-        self._begun = 0
+        self._terms_begun = 0
         self._has_disk_failed = False
         ctx.view.on_placement.append(self._on_placement)
 
@@ -108,7 +108,7 @@ class Terms(Part):
             Count(
                 "coordinator_changes",
                 "times that this node became the coordinator of a partition",
-                lambda: self._begun,
+                lambda: self._terms_begun,
             ),
         ]
 
@@ -119,14 +119,14 @@ class Terms(Part):
 
     # -- ballots and stamps ----------------------------------------------------------------------
 
-    def held(self, key: bytes) -> Term | None:
+    def current_term(self, key: bytes) -> Term | None:
         """The term in which this node coordinates a key, as far as it knows."""
         term = self._terms.get(self._partition_of(key))
         return term if term is not None and self.is_current(term) else None
 
-    def number_held(self, key: bytes) -> int:
+    def current_term_number(self, key: bytes) -> int:
         """The number of the term in which this node coordinates a key; 0 if there is none."""
-        return stamps.term_number(term.name) if (term := self.held(key)) else 0
+        return stamps.term_number(term.name) if (term := self.current_term(key)) else 0
 
     def is_current(self, term: Term) -> bool:
         """Whether this node has neither ended a term nor heard of a higher one."""
@@ -173,13 +173,13 @@ class Terms(Part):
         partition = self._partition_of(key)
         async with self._locks.setdefault(partition, asyncio.Lock()):
             floor_us = 0
-            if (term := self.held(key)) is None:
+            if (term := self.current_term(key)) is None:
                 if self._has_disk_failed:  # try the disk before another node's term is ended
                     await self._promise({}, 0)
                 highest, floor_us = await self._end_others(key, partition)
                 term = Term(partition, stamps.term_after(highest, self._process))
                 self._terms[partition] = term
-                self._begun += 1
+                self._terms_begun += 1
             if not self.ballot_in(term):
                 floor_us = max(floor_us, self._floor_us())
                 await self._promise({partition: term.name}, floor_us)
@@ -211,7 +211,7 @@ class Terms(Part):
         else:
             term.end(asked.node, answer)
 
-    def refused(self, key: bytes, stamp: bytes) -> None:
+    def on_write_refused(self, key: bytes, stamp: bytes) -> None:
         """A replica has refused a write. End the current term if the write belongs to it."""
-        if (term := self.held(key)) is not None and term.name == stamps.term_of(stamp):
+        if (term := self.current_term(key)) is not None and term.name == stamps.term_of(stamp):
             term.is_over = True

@@ -55,7 +55,7 @@ def holds_back(
         elif size_bytes > LARGE_BYTES and not request.version_only:
             asked.respond(HeldLarge(size_bytes))
             return True
-    fetcher.fetch(awaited, asked.deadline_s, partial(_go_on, request, asked, handle))
+    fetcher.fetch(awaited, asked.deadline_s, partial(_resume, request, asked, handle))
     return True
 
 
@@ -64,7 +64,7 @@ def waits_for_space(space: FreeSpace, request: Request[Any], asked: Asked, handl
     size_bytes = _stored_bytes(request)
     if not (size_bytes and space.would_wait(size_bytes)):
         return False
-    space.wait(size_bytes, asked.deadline_s, partial(_go_on, request, asked, handle, True))
+    space.wait(size_bytes, asked.deadline_s, partial(_resume, request, asked, handle, True))
     return True
 
 
@@ -79,7 +79,7 @@ def _stored_bytes(request: Request[Any]) -> int:
     return sum(len(state) for state in states if written_death_ms(state) != 0)
 
 
-def _go_on(request: Request[Any], asked: Asked, handle: Handler, is_in_time: bool) -> None:
+def _resume(request: Request[Any], asked: Asked, handle: Handler, is_in_time: bool) -> None:
     loop = asyncio.get_running_loop()
     try:
         if not is_in_time or loop.time() >= asked.deadline_s:

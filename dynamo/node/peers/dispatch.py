@@ -49,13 +49,13 @@ class Dispatch:
         self._view = ctx.view
         self._epochs = ctx.epochs
         self._transfer = transfer
-        self._own = own
+        self._own_record = own
         self._restore = restore
         self._witnesses = ctx.witnesses
         self._fetcher = ctx.stores.objects.fetcher
         self._space = ctx.stores.objects.space
         self._acceptor = ctx.terms.acceptor
-        self._guarded = generations.guarded
+        self._guard_generation = generations.guarded
         self._loop = asyncio.get_running_loop()
         self._handlers: Handlers = {}
         self._handlers_for_peers: Handlers = {}
@@ -85,14 +85,14 @@ class Dispatch:
         peer = asked.node
         if self._view.is_removed(peer) and type(request) not in _FOR_REMOVED:
             raise NotReady(f"{peer} was removed from the cluster")
-        if request.is_write and self._own.removed:
+        if request.is_write and self._own_record.removed:
             raise NotReady(f"{self._view.me} was removed from the cluster")
         if not self._restore.is_accepted and request.fence is not EpochCheck.NONE:
             raise NotReady(f"the backup of {self._view.me} may not belong to those of the others")
         if not self._witnesses.are_enough and self._witnesses.holds_back(request, is_taken=True):
             raise self._witnesses.refusal()
         self._epochs.check(request)
-        self._handlers_for_peers[type(request)](request, self._guarded(request, asked))
+        self._handlers_for_peers[type(request)](request, self._guard_generation(request, asked))
 
     def send(
         self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]

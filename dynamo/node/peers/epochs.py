@@ -62,7 +62,7 @@ READINGS_MAX = 3
 """Nodes whose placement is read at the same time, so that a silent one delays nothing."""
 
 
-def _settle(future: asyncio.Future[_T], result: _T) -> None:
+def _resolve_future(future: asyncio.Future[_T], result: _T) -> None:
     if not future.done():  # otherwise nobody waits any more
         future.set_result(result)
 
@@ -83,16 +83,16 @@ class Epochs(Part):
         self._view = view
         self._peers = peers
         self._clock_s = asyncio.get_running_loop().time
-        self._reading: set[NodeId] = set()
-        self._behind: dict[NodeId, list[Callable[[DynamoError | None], object]]] = {}
+        self._reading_from: set[NodeId] = set()
+        self._peers_behind: dict[NodeId, list[Callable[[DynamoError | None], object]]] = {}
         # The waiters for an epoch to reach the disk: peers that sent it, and requests of this node.
         self._waiting_senders: dict[NodeId, tuple[int, Respond]] = {}
-        self._waiting: dict[asyncio.Future[None], int] = {}
+        self._epoch_waiters: dict[asyncio.Future[None], int] = {}
         memory.on_stored.append(self.stored)
         view.on_placement.append(self._on_placement)
 
     def handlers(self) -> Handlers:
-        return {LearnPlacement: self._learn, ReadPlacement: answered_by(self._read)}
+        return {LearnPlacement: self._learn_placement, ReadPlacement: answered_by(self._read)}
 
     # -- requests of others ----------------------------------------------------------------------
 
@@ -124,7 +124,7 @@ class Epochs(Part):
         if has_changed:
             raise PlacementPassed(f"epoch {epoch} has passed, now is {ring.epoch}")
 
-    def _learn(self, request: LearnPlacement, asked: Asked) -> None:
+    def _learn_placement(self, request: LearnPlacement, asked: Asked) -> None:
         fact = decode_fact(request.fact)
         if fact.name[:1] != PLACEMENT:
             raise CodecError("not a placement")
@@ -152,9 +152,9 @@ class Epochs(Part):
             if epoch <= in_use:
                 del self._waiting_senders[node]
                 respond(DONE)
-        for changed, epoch in self._waiting.items():
+        for changed, epoch in self._epoch_waiters.items():
             if epoch <= in_use:
-                _settle(changed, None)
+                _resolve_future(changed, None)
 
     async def after(self, epoch: int, until_s: float) -> bool:
         """Wait until this node uses a later epoch. Returns whether it does in time.
@@ -163,13 +163,13 @@ class Epochs(Part):
         """
         if self._view.ring.epoch <= epoch:
             changed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._waiting[changed] = epoch + 1
+            self._epoch_waiters[changed] = epoch + 1
             try:
                 with suppress(TimeoutError):
                     async with asyncio.timeout_at(until_s):
                         await changed
             finally:
-                del self._waiting[changed]
+                del self._epoch_waiters[changed]
         return self._view.ring.epoch > epoch
 
     async def catch_up(self, refused: Route, until_s: float) -> None:
@@ -195,10 +195,10 @@ class Epochs(Part):
         """
         if getattr(request, "epoch", ANY_EPOCH) != ANY_EPOCH:
             until_s = self._clock_s() + timeout_s
-            on_reply = partial(self._received, request, until_s, PLACEMENT_SENDS_MAX, on_reply)
+            on_reply = partial(self._on_reply, request, until_s, PLACEMENT_SENDS_MAX, on_reply)
         self._peers.send(node, request, timeout_s, on_reply)
 
-    def _received(
+    def _on_reply(
         self,
         request: Request[Any],
         until_s: float,
@@ -208,7 +208,7 @@ class Epochs(Part):
         reply: Reply | DynamoError,
     ) -> None:
         if type(reply) is PlacementAhead and sends_left:
-            again = partial(self._received, request, until_s, sends_left - 1, on_reply)
+            again = partial(self._on_reply, request, until_s, sends_left - 1, on_reply)
             waiting = [partial(self._send_again, node, request, until_s, again)]
 
             def told(error: DynamoError | None) -> None:
@@ -255,7 +255,7 @@ class Epochs(Part):
             except PlacementAhead:
                 pass
             sent: asyncio.Future[DynamoError | None] = asyncio.get_running_loop().create_future()
-            self._send_placement(node, partial(_settle, sent))
+            self._send_placement(node, partial(_resolve_future, sent))
             await asyncio.wait([sent], timeout=until_s - self._clock_s())
             if not sent.done() or sent.result() is not None:
                 break
@@ -265,17 +265,17 @@ class Epochs(Part):
         """Send a peer this node's placement, once for all requests that wait for it."""
         placement = self._view.ring.placement
         assert placement is not None, "requests name the epoch of a placement"
-        if len(self._behind.get(node, ())) >= BEHIND_REQUESTS_MAX:
+        if len(self._peers_behind.get(node, ())) >= BEHIND_REQUESTS_MAX:
             told(PlacementAhead(f"{BEHIND_REQUESTS_MAX} requests wait for {node} to learn"))
             return
-        if node in self._behind:
-            self._behind[node].append(told)
+        if node in self._peers_behind:
+            self._peers_behind[node].append(told)
             return
-        self._behind[node] = [told]
+        self._peers_behind[node] = [told]
 
         def learnt(node: NodeId, reply: Reply | DynamoError) -> None:
             error = None if reply == DONE else PlacementAhead(f"{node} cannot learn: {reply}"[:500])
-            for told in self._behind.pop(node):
+            for told in self._peers_behind.pop(node):
                 told(error)
 
         request = LearnPlacement(encode_fact(placement.to_fact()))
@@ -286,12 +286,12 @@ class Epochs(Part):
         known = self._view.facts.get(NAME)
         if known and decode_placement(known).epoch > getattr(refused, "epoch", ANY_EPOCH):
             return
-        if node in self._reading or len(self._reading) >= READINGS_MAX:
+        if node in self._reading_from or len(self._reading_from) >= READINGS_MAX:
             return
-        self._reading.add(node)
+        self._reading_from.add(node)
 
         def read(node: NodeId, reply: PlacementHeld | DynamoError) -> None:
-            self._reading.discard(node)
+            self._reading_from.discard(node)
             if isinstance(reply, DynamoError) or not reply.fact:
                 return
             try:

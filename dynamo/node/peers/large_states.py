@@ -79,13 +79,13 @@ class LargeStateTransfer(Part):
             timeout_s_max: time limit for any message.
         """
         self._send = send
-        self._held = held
+        self._read_state = held
         self._store = store
         self._part_bytes_max = part_bytes_max
         self._plain_bytes_max = min(part_bytes_max, LARGE_BYTES)
         self._timeout_s_max = timeout_s_max
         self._numbers: Iterator[int] = count(1)
-        self._incoming = _PartialStates()
+        self._incoming_states = _PartialStates()
 
     def handlers(self) -> Handlers:
         """The handlers for peers that send or request a state, which may be large."""
@@ -104,7 +104,7 @@ class LargeStateTransfer(Part):
                 self._put(node, request, timeout_s, on_reply)
                 return
         elif type(request) is ReplicaGet:
-            on_reply = self._or_fetch_parts(request, timeout_s, on_reply)
+            on_reply = self._fetch_parts_if_large(request, timeout_s, on_reply)
         self._send(node, request, timeout_s, on_reply)
 
     def fits(self, state: bytes) -> bool:
@@ -155,7 +155,7 @@ class LargeStateTransfer(Part):
         send_part(0)
 
     def _put_part(self, part: ReplicaPutPart, asked: Asked) -> None:
-        state = self._incoming.add(part, asked)
+        state = self._incoming_states.add(part, asked)
         if state is None:
             asked.respond(DONE)
         else:
@@ -164,7 +164,7 @@ class LargeStateTransfer(Part):
 
     # -- reading ---------------------------------------------------------------------------------
 
-    def _or_fetch_parts(
+    def _fetch_parts_if_large(
         self, request: ReplicaGet, timeout_s: float, on_reply: OnReply[Any]
     ) -> OnReply[Any]:
         """The callback for a read. If the state is large, it fetches the parts first."""
@@ -210,14 +210,14 @@ class LargeStateTransfer(Part):
         ask()
 
     def _get(self, request: ReplicaGet) -> CopyHeld | HeldLarge:
-        held = self._held(request)
+        held = self._read_state(request)
         if request.version_only or len(held.data) <= self._plain_bytes_max:
             return held
         return HeldLarge(len(held.data))
 
     def part(self, request: ReplicaGetPart) -> HeldPart:
         """The answer to a peer that requests a part of a state."""
-        held = self._held(
+        held = self._read_state(
             ReplicaGet(request.key, request.stands_in_for, False, ballot=request.ballot)
         )
         state, offset = held.data, max(request.offset, 0)
@@ -226,7 +226,7 @@ class LargeStateTransfer(Part):
         return HeldPart(data, len(state), digest.digest(), held.may_lack)
 
 
-class _State:
+class _IncomingState:
     """A state of which some parts have arrived."""
 
     def __init__(self, size_bytes: int, timer: asyncio.TimerHandle) -> None:
@@ -239,7 +239,7 @@ class _PartialStates:
     """States that arrive in parts. What is not complete in time is dropped."""
 
     def __init__(self) -> None:
-        self._states: dict[tuple[NodeId, int], _State] = {}
+        self._states: dict[tuple[NodeId, int], _IncomingState] = {}
 
     def add(self, part: ReplicaPutPart, asked: Asked) -> bytes | None:
         """Add a part. Returns the state when it is complete.
@@ -271,7 +271,7 @@ class _PartialStates:
                 f" above {INCOMING_BYTES_MAX}"
             )
         timer = asyncio.get_running_loop().call_at(deadline_s, self._drop, name)
-        self._states[name] = _State(size_bytes, timer)
+        self._states[name] = _IncomingState(size_bytes, timer)
 
     def _drop(self, name: tuple[NodeId, int]) -> None:
         state = self._states.pop(name, None)

@@ -101,7 +101,7 @@ class Links(Part):
             pause_s=PAUSE_S,
         )
         self.heartbeats = Heartbeats(ctx, self.detector)
-        self.gossip = ctx.gossip = Gossip(ctx, candidates=self._wanted)
+        self.gossip = ctx.gossip = Gossip(ctx, candidates=self._wanted_peers)
 
     def handlers(self) -> Handlers:
         return {
@@ -163,7 +163,7 @@ class Links(Part):
 
     def keep(self) -> None:
         """Connect to all wanted nodes, and close the connections to others."""
-        self.peers.keep(self._wanted())
+        self.peers.keep(self._wanted_peers())
         self.instances.silence_s = self._silence_s(self.heartbeats.turn_intervals)
 
     def _silence_s(self, turn_intervals: int) -> float:
@@ -176,7 +176,7 @@ class Links(Part):
         await self.peers.close()
         await self.server.close()
 
-    def _wanted(self) -> list[NodeId]:
+    def _wanted_peers(self) -> list[NodeId]:
         """The nodes to be connected to: members, and seeds that are not known to be removed."""
         membership = self._view.membership
         strangers = {seed for seed in self.seeds if membership.get(seed) is None}

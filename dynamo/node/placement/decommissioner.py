@@ -79,7 +79,7 @@ class Decommissioner(Part):
         await self._dismissed.wait()
         await asyncio.sleep(CHECK_S)
         try:
-            await self._pass_hints_on()
+            await self._forward_hints()
             self.obstacle = "holds hints that too few nodes take" if self._is_hint_refused else ""
             ring, was_empty = self._view.ring, self._holds_nothing()
             await committed(self._trees.barrier)
@@ -99,19 +99,19 @@ class Decommissioner(Part):
         partitions = range(self._view.ring.partitions)
         return self._hints.is_empty and not any(root_of(self._trees, p) for p in partitions)
 
-    async def _pass_hints_on(self) -> None:
+    async def _forward_hints(self) -> None:
         self._is_hint_refused = False
         for target in sorted(self._hints.targets()):
             after = 0
             while self.is_dismissed and (rows := self._hints.rows(target, after, HINTS_AT_ONCE)):
                 await self._pacer.admit(len(rows))
-                await asyncio.gather(*map(self._pass_on, rows))
+                await asyncio.gather(*map(self._forward_hint, rows))
                 after = rows[-1].sequence
 
-    async def _pass_on(self, row: HintRow) -> None:
+    async def _forward_hint(self, row: HintRow) -> None:
         """Let other nodes keep a hint, and drop it."""
         target, key = row.target, row.key
-        state, keepers = self._hints.get(target, key), self._keepers(target, key)
+        state, keepers = self._hints.get(target, key), self._hint_recipients(target, key)
         missing = min(KEEPERS, len(self._view.placement.staying - {target})) or 1
         for node in keepers:
             # Read again: if the hint is gone, its key may have been collected everywhere.
@@ -126,7 +126,7 @@ class Decommissioner(Part):
                 return
         self._is_hint_refused = True
 
-    def _keepers(self, target: NodeId, key: bytes) -> list[NodeId]:
+    def _hint_recipients(self, target: NodeId, key: bytes) -> list[NodeId]:
         """Who may take a hint: its target if that is a primary, stand-ins, the other primaries."""
         primaries = self._view.primaries(key)
         stand_ins = self._view.preference_list(key, len(primaries) or 1).stand_ins

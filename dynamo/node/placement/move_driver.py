@@ -62,15 +62,15 @@ class MoveDriver(Part):
         self._planner = planner
         self._clock_s = ctx.clock_s
         self._wave_bytes_max = ctx.config.wave_bytes_max
-        self._strangers: Set[NodeId] = frozenset()
-        self._stranger_came_s = -math.inf
+        self._non_members: Set[NodeId] = frozenset()
+        self._non_member_seen_s = -math.inf
         self._joiners_seen_s: dict[NodeId, float] = {}
         self._changed_s = self._surveyed_s = ctx.clock_s()
-        self._is_steering = False
-        self._news = asyncio.Event()
+        self._is_driving = False
+        self._wakeup = asyncio.Event()
         ctx.view.on_placement.append(self._on_placement)
-        ctx.view.on_change.append(lambda _fact: self._news.set())
-        ctx.view.on_return.append(self._news.set)
+        ctx.view.on_change.append(lambda _fact: self._wakeup.set())
+        ctx.view.on_return.append(self._wakeup.set)
 
     def jobs(self) -> Mapping[str, Job]:
         return {"steering": self.step}
@@ -78,43 +78,45 @@ class MoveDriver(Part):
     def _on_placement(self) -> None:
         self.obstacle = ""
         self._changed_s = self._clock_s()
-        self._news.set()
+        self._wakeup.set()
 
     async def step(self) -> None:
         """Propose the placement that is due, if any, and wait until another may be."""
         await asyncio.sleep(max(BUSY_S, BUSY_S_PER_NODE * len(self._view.reachable)))
-        self._news.clear()
+        self._wakeup.clear()
         placement = self._view.ring.placement
         is_busy = placement is not None and bool(placement.targets)
         if placement is not None and self._has_turn(placement):
             self._surveyed_s = self._clock_s()
-            is_busy = self._is_steering = await self._steer(await self._surveys.take())
+            is_busy = self._is_driving = await self._propose_due_placement(
+                await self._surveys.take()
+            )
         if not is_busy:
-            await woken(self._news, IDLE_S)
+            await woken(self._wakeup, IDLE_S)
 
     def _has_turn(self, placement: Placement) -> bool:
         first = sorted(placement.voters & self._view.reachable)[: 1 + DEPUTIES]
         idle_s = self._clock_s() - max(self._changed_s, self._surveyed_s)
         if self._view.me not in first:
             return False
-        return self._is_steering or idle_s >= first.index(self._view.me) * 2 * IDLE_S
+        return self._is_driving or idle_s >= first.index(self._view.me) * 2 * IDLE_S
 
-    async def _steer(self, survey: Survey) -> bool:
+    async def _propose_due_placement(self, survey: Survey) -> bool:
         """Propose what is due by this survey. Returns whether more will be due soon."""
         if not survey.can_decide:
             return False
         now_s = self._clock_s()
-        if not survey.non_members.keys() <= self._strangers:
-            self._stranger_came_s = now_s
-        self._strangers = survey.non_members.keys()
-        may_admit = now_s - self._stranger_came_s >= QUIET_S
+        if not survey.non_members.keys() <= self._non_members:
+            self._non_member_seen_s = now_s
+        self._non_members = survey.non_members.keys()
+        may_admit = now_s - self._non_member_seen_s >= QUIET_S
         compute = partial(
             due_placement,
             survey,
             self._view.n_vals,
             may_admit=may_admit,
             may_switch_some=now_s - self._changed_s >= SWITCH_S,
-            overdue=self._overdue(survey, now_s),
+            overdue=self._overdue_joiners(survey, now_s),
             wave_bytes_max=self._wave_bytes_max,
         )
         wanted = await self._planner.run(compute)
@@ -129,7 +131,7 @@ class MoveDriver(Part):
                 self.obstacle = f"cannot get the next placement decided: {error}"
         return True
 
-    def _overdue(self, survey: Survey, now_s: float) -> list[NodeId]:
+    def _overdue_joiners(self, survey: Survey, now_s: float) -> list[NodeId]:
         self._joiners_seen_s = {
             node: now_s
             if node in survey.progress_by_node

@@ -50,7 +50,7 @@ class Plans(Part):
         self._surveys = surveys
         self._proposer = proposer
         self._planner = planner
-        self._planning = 0
+        self._planning_count = 0
         self._wave_bytes_max = ctx.config.wave_bytes_max
         self._plans: dict[str, bytes] = {}
 
@@ -71,7 +71,7 @@ class Plans(Part):
             Overloaded: too many plans are being made.
         """
         survey = await self._surveys.take()
-        _, preview = await self._planned(changes, survey)
+        _, preview = await self._compute_plan(changes, survey)
         self._plans[preview.plan] = msgspec.json.encode(changes)
         if len(self._plans) > PLANS_MAX:
             del self._plans[next(iter(self._plans))]
@@ -86,7 +86,7 @@ class Plans(Part):
         """
         changes = await self._changes_of(plan)
         survey = await self._surveys.take()
-        after, preview = await self._planned(changes, survey)
+        after, preview = await self._compute_plan(changes, survey)
         if preview.plan != plan:
             raise BadRequest(f"the cluster has changed since plan {plan} was made: plan again")
         await self._decide(survey.placement, after)
@@ -106,7 +106,7 @@ class Plans(Part):
         await self._decide(survey.placement, transitions.abort_moves(survey.placement))
         return await self.status()
 
-    async def _planned(self, changes: Changes, survey: Survey) -> tuple[Placement, Preview]:
+    async def _compute_plan(self, changes: Changes, survey: Survey) -> tuple[Placement, Preview]:
         """The placement in which the changes begin, and what they will do."""
 
         def compute() -> tuple[Placement, Preview]:
@@ -118,13 +118,13 @@ class Plans(Part):
 
         if 0 in changes.weight.values():
             self._view.require(Feature.MACHINES)
-        if self._planning >= PLANNING_MAX:
+        if self._planning_count >= PLANNING_MAX:
             raise Overloaded(f"{self._view.me} is making {PLANNING_MAX} plans: try again later")
-        self._planning += 1
+        self._planning_count += 1
         try:
             return await self._planner.run(compute)
         finally:
-            self._planning -= 1
+            self._planning_count -= 1
 
     async def _changes_of(self, plan: str) -> Changes:
         for reply in (await self._surveys.call_all(ReadPlan(plan[:40]))).values():

@@ -51,7 +51,7 @@ class Proposer:
         if self._view.placement is not now:
             raise PlacementPassed(f"epoch {wanted.epoch} is decided already")
         try:
-            decided = await self._decided(now, wanted)
+            decided = await self._run_ballots(now, wanted)
         except DynamoError as error:
             raise OutcomeUnknown(f"{error}; the change may still take effect") from error
         log.info("a placement was decided", extra={"epoch": decided.epoch})
@@ -59,7 +59,7 @@ class Proposer:
         if decided.to_fact() != wanted.to_fact():
             raise PlacementPassed("another change was decided at the same time")
 
-    async def _decided(self, now: Placement, wanted: Placement) -> Placement:
+    async def _run_ballots(self, now: Placement, wanted: Placement) -> Placement:
         view, value = self._view, encode_fact(wanted.to_fact())
         outbid: Ballot | None = None
         for _ in range(TRIES):

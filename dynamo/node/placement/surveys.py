@@ -29,10 +29,12 @@ class Surveys(Part):
         self._other_seeds = seeds - {ctx.view.me}
         self._view = ctx.view
         self._send = ctx.send
-        self._own = own
+        self._own_progress = own
 
     def handlers(self) -> Handlers:
-        return {ReadProgress: answered_by(lambda _: ProgressMade(encode_progress(self._own())))}
+        return {
+            ReadProgress: answered_by(lambda _: ProgressMade(encode_progress(self._own_progress())))
+        }
 
     async def take(self) -> Survey:
         """The current placement, with the progress of each node that answers.

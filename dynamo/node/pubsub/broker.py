@@ -61,7 +61,7 @@ Subscriber: TypeAlias = Callable[[Delivery], None]
 """Takes a message. It must not wait, raise, or change a subscription."""
 
 
-class Published(NamedTuple):
+class PublishResult(NamedTuple):
     """How many subscriptions a message goes to, and the `ended` event of its `MessageBatch`."""
 
     receivers: int
@@ -91,7 +91,7 @@ class Broker(Part):
         self._batch = MessageBatch(source, 1)
         self._subscribers: dict[Topic, dict[Subscriber, None]] = {}
         self._sequences: dict[bytes, int] = {}
-        self._subscriptions = self._published = self._delivered = 0
+        self._subscriptions = self._published_count = self._delivered_count = 0
 
     def handlers(self) -> Handlers:
         return {Deliver: answered_by(self._on_deliver)}
@@ -103,8 +103,10 @@ class Broker(Part):
                 "subscriptions to channels and patterns",
                 lambda: self._subscriptions,
             ),
-            Count("messages_published", "messages published here", lambda: self._published),
-            Count("messages_delivered", "messages to subscribers here", lambda: self._delivered),
+            Count("messages_published", "messages published here", lambda: self._published_count),
+            Count(
+                "messages_delivered", "messages to subscribers here", lambda: self._delivered_count
+            ),
             Count(
                 "messages_forwarded",
                 "messages that a peer has taken for its subscribers",
@@ -149,12 +151,12 @@ class Broker(Part):
         if self._sender.unconfirmed_bytes >= UNCONFIRMED_BYTES_MAX:
             raise Overloaded("too many messages are on their way to other nodes")
 
-    def publish(self, channel: bytes, message: bytes) -> Published:
+    def publish(self, channel: bytes, message: bytes) -> PublishResult:
         """Hand a message to the subscribers here, and send it on at the end of this turn."""
         batch = self._batch
         if not batch.messages:
             self._loop.call_soon(self._flush)
-        self._published += 1
+        self._published_count += 1
         receivers = self._route(batch, channel, message)
         if (
             len(batch.messages) >= BATCH_MESSAGES_MAX
@@ -162,7 +164,7 @@ class Broker(Part):
             or batch.steps >= BATCH_STEPS_MAX
         ):
             self._flush()
-        return Published(receivers, batch.ended)
+        return PublishResult(receivers, batch.ended)
 
     def relay(self, request: Deliver) -> None:
         """Bring the messages of another region to the subscribers of this one.
@@ -180,7 +182,7 @@ class Broker(Part):
 
     def _route(self, batch: MessageBatch, channel: bytes, message: bytes) -> int:
         table, steps_before = self.table, self.table.work.steps
-        topics, nodes = table.matching(channel), {*self.polls.unknown()}
+        topics, nodes = table.matching(channel), {*self.polls.unknown_peers()}
         receivers = sum(map(table.subscribers, topics))
         nodes.update(*map(table.counts, topics))
         for node in sorted(nodes):
@@ -219,7 +221,7 @@ class Broker(Part):
     def _deliver(self, topics: Iterable[Topic], channel: bytes, message: bytes) -> None:
         for topic in topics:
             if subscribers := self._subscribers.get(topic):
-                self._delivered += len(subscribers)
+                self._delivered_count += len(subscribers)
                 delivery = Delivery(topic, channel, message)
                 for subscriber in subscribers:
                     subscriber(delivery)

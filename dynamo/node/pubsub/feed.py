@@ -68,7 +68,7 @@ class SubscriptionFeed(Part):
         """`connected` gives the nodes with a connection to or from this one."""
         self._me = me
         self._table = table
-        self._connected = connected
+        self._connected_peers = connected
         self._loop = asyncio.get_running_loop()
         self._followers: dict[NodeId, _Follower] = {}
         self._is_closed = False
@@ -81,7 +81,7 @@ class SubscriptionFeed(Part):
         self._table.put(self._me, topic, count)
         for follower in self._followers.values():
             if follower.respond is not None and not follower.changed:
-                follower.set_timer(self._loop.call_soon(self._answer, follower))
+                follower.set_timer(self._loop.call_soon(self._answer_poll, follower))
             follower.changed[topic] = None
 
     async def confirmed(self) -> None:
@@ -89,7 +89,7 @@ class SubscriptionFeed(Part):
         until_s = self._loop.time() + CONFIRM_S_MAX
         needed = [(one, one.sent + len(one.changed)) for one in self._followers.values()]
         for follower, count in needed:
-            while follower.confirmed < count and follower.node in self._connected():
+            while follower.confirmed < count and follower.node in self._connected_peers():
                 if (left_s := until_s - self._loop.time()) <= 0:
                     return
                 await woken(follower.progress, left_s)
@@ -112,11 +112,11 @@ class SubscriptionFeed(Part):
         follower.confirm(follower.sent)
         follower.respond = asked.respond
         if follower.changed or follower.is_new:
-            self._answer(follower)
+            self._answer_poll(follower)
         else:
-            follower.set_timer(self._loop.call_later(IDLE_S, self._answer, follower))
+            follower.set_timer(self._loop.call_later(IDLE_S, self._answer_poll, follower))
 
-    def _answer(self, follower: _Follower) -> None:
+    def _answer_poll(self, follower: _Follower) -> None:
         changed, respond = follower.changed, follower.respond
         assert respond is not None, "its poll is open"
         topics = [changed.popitem(last=False)[0] for _ in range(min(len(changed), CHANGES_MAX))]

@@ -28,8 +28,8 @@ class SubscriptionPolls(Part):
         self._send = send
         self._is_started = False
         self._has_failed = asyncio.Event()
-        self._polled = {view.me}
-        self._current = {view.me}
+        self._polled_nodes = {view.me}
+        self._up_to_date_nodes = {view.me}
         self._entered: set[NodeId] = set()
         view.on_return.append(self._poll_all)
         view.on_change.append(lambda _fact: self._poll_all())
@@ -43,9 +43,9 @@ class SubscriptionPolls(Part):
             self._is_started = True
             self._poll_all()
 
-    def unknown(self) -> Set[NodeId]:
+    def unknown_peers(self) -> Set[NodeId]:
         """The reachable peers that may have subscribers which the table lacks."""
-        return self._view.reachable - self._current
+        return self._view.reachable - self._up_to_date_nodes
 
     async def _retry(self) -> None:
         await self._has_failed.wait()
@@ -59,18 +59,18 @@ class SubscriptionPolls(Part):
         for node in sorted(self._entered - self._view.peers()):
             self._entered.remove(node)
             self._table.clear(node)
-        for node in sorted(self._view.reachable - self._polled):
-            self._polled.add(node)
+        for node in sorted(self._view.reachable - self._polled_nodes):
+            self._polled_nodes.add(node)
             self._poll(node, is_first=True)
 
     def _poll(self, node: NodeId, *, is_first: bool) -> None:
         self._send(node, PollSubscriptions(is_first), 2 * IDLE_S, self._on_reply)
 
     def _on_reply(self, node: NodeId, changes: SubscriptionChanges | DynamoError) -> None:
-        self._current.discard(node)
+        self._up_to_date_nodes.discard(node)
         if isinstance(changes, DynamoError):
             # Its subscriptions stay in the table, so that the messages which it misses are counted.
-            self._polled.remove(node)
+            self._polled_nodes.remove(node)
             self._has_failed.set()
             return
         if changes.is_first:
@@ -79,5 +79,5 @@ class SubscriptionPolls(Part):
         for name, is_pattern, count in changes.counts:
             self._table.put(node, Topic(name, is_pattern), count)
         if not changes.has_more:
-            self._current.add(node)
+            self._up_to_date_nodes.add(node)
         self._poll(node, is_first=False)

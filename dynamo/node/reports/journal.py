@@ -28,27 +28,27 @@ class Journal:
         self.away_since_ms: dict[NodeId, int] = {}
         self._view = view
         self._wall_ms = wall_ms
-        self._met: set[NodeId] = set()
+        self._seen_nodes: set[NodeId] = set()
         self._moves = False
         heartbeats.on_opinion.append(self._on_opinion)
         view.on_placement.append(self._on_placement)
 
     def _on_opinion(self, node: NodeId, opinion: Opinion) -> None:
         if opinion is Opinion.UP:
-            if self.away_since_ms.pop(node, None) is not None and node in self._met:
-                self._note(f"{node} back")
-            self._met.add(node)
+            if self.away_since_ms.pop(node, None) is not None and node in self._seen_nodes:
+                self._record_event(f"{node} back")
+            self._seen_nodes.add(node)
         elif node not in self.away_since_ms:
             self.away_since_ms[node] = self._wall_ms()
-            if node in self._met:  # every node is suspected until its first answer
-                self._note(f"{node} down")
+            if node in self._seen_nodes:  # every node is suspected until its first answer
+                self._record_event(f"{node} down")
 
     def _on_placement(self) -> None:
         placement = self._view.ring.placement
         moves = placement is not None and bool(placement.targets)
         if moves != self._moves:
             self._moves = moves
-            self._note("move began" if moves else "move ended")
+            self._record_event("move began" if moves else "move ended")
 
-    def _note(self, text: str) -> None:
+    def _record_event(self, text: str) -> None:
         self.events.append(Event(self._wall_ms(), text))

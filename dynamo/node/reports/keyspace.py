@@ -42,7 +42,7 @@ class KeySampler:
         self._stores = ctx.stores
         self._clock_s = ctx.clock_s
         self._cluster_ms = ctx.time.now_ms
-        self._made: tuple[float, object, list[KeySample]] = -math.inf, None, []
+        self._cached_samples: tuple[float, object, list[KeySample]] = -math.inf, None, []
 
     def samples(self) -> list[KeySample]:
         """One sample for each of `DATABASES`.
@@ -51,11 +51,11 @@ class KeySampler:
             StorageError: the disk cannot be read.
         """
         stamp = self._view.ring.epoch, frozenset(self._view.reachable)
-        if self._clock_s() >= self._made[0] + FRESH_S or stamp != self._made[1]:
-            self._made = self._clock_s(), stamp, self._samples()
-        return self._made[2]
+        if self._clock_s() >= self._cached_samples[0] + FRESH_S or stamp != self._cached_samples[1]:
+            self._cached_samples = self._clock_s(), stamp, self._take_samples()
+        return self._cached_samples[2]
 
-    def _samples(self) -> list[KeySample]:
+    def _take_samples(self) -> list[KeySample]:
         counted, hashed = cache(self._counted_here), cache(self._first_by_hash)
         view, found = self._view, []
         has_data = view.ring.placement is not None and not self._stores.refill.nodes_left
@@ -97,15 +97,19 @@ class KeySampler:
             if len(more) <= left:
                 storage_keys += more
             elif storage_keys:
-                return self._live(storage_keys, done)
+                return self._sample_live_keys(storage_keys, done)
             else:
                 keys, share = hashed(partitions[done])
                 own = [
                     self._stores.objects.storage_key(key) for key in keys if key.startswith(prefix)
                 ]
                 # Among far larger buckets the sample may miss this one, which is not empty.
-                return self._live(own, done + share) if own else self._live(more, done + 1)
-        return self._live(storage_keys, len(ranges))
+                return (
+                    self._sample_live_keys(own, done + share)
+                    if own
+                    else self._sample_live_keys(more, done + 1)
+                )
+        return self._sample_live_keys(storage_keys, len(ranges))
 
     def _first_by_hash(self, partition: int) -> tuple[list[bytes], float]:
         """A partition's first keys in hash order, and the fraction of it that they cover."""
@@ -113,7 +117,7 @@ class KeySampler:
         share = (entries[-1].position + 1) / _POSITIONS if entries and has_more else 1
         return [entry.key for entry in entries if entry.key is not None], share
 
-    def _live(self, storage_keys: Sequence[bytes], partitions: float) -> KeySample:
+    def _sample_live_keys(self, storage_keys: Sequence[bytes], partitions: float) -> KeySample:
         deleted, now_ms = self._stores.deleted, self._cluster_ms()
         if deleted.held:
             storage_keys = [

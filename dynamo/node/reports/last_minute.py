@@ -24,22 +24,24 @@ class LastMinute:
         self._counts = [
             metric for metric in metrics if isinstance(metric, Count) and metric.name in names
         ]
-        self._looks: deque[tuple[float, list[float]]] = deque()
-        self._minute_ago = self._now()
+        self._samples: deque[tuple[float, list[float]]] = deque()
+        self._minute_ago = self._current_counts()
 
-    def look(self, now_s: float) -> None:
+    def take_sample(self, now_s: float) -> None:
         """Take a sample, if the last one is at least a second old."""
-        if not self._looks or now_s - self._looks[-1][0] >= 1:
-            self._looks.append((now_s, self._now()))
-        while self._looks[0][0] <= now_s - MINUTE_S:
-            self._minute_ago = self._looks.popleft()[1]
+        if not self._samples or now_s - self._samples[-1][0] >= 1:
+            self._samples.append((now_s, self._current_counts()))
+        while self._samples[0][0] <= now_s - MINUTE_S:
+            self._minute_ago = self._samples.popleft()[1]
 
-    def counted(self) -> dict[str, int]:
+    def increases(self) -> dict[str, int]:
         """The growth of each count in the last minute, by name."""
         return {
             count.name: int(now - then)
-            for count, now, then in zip(self._counts, self._now(), self._minute_ago, strict=True)
+            for count, now, then in zip(
+                self._counts, self._current_counts(), self._minute_ago, strict=True
+            )
         }
 
-    def _now(self) -> list[float]:
+    def _current_counts(self) -> list[float]:
         return [count.read() for count in self._counts]

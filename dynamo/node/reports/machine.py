@@ -27,8 +27,8 @@ def machine_metrics(data_dir: Path) -> MachineStats:
         data_dir: a directory on the disk.
     """
     own_bytes = resident_bytes()
-    load = _load()
-    memory_bytes, free_bytes = _pages("SC_PHYS_PAGES"), _pages("SC_AVPHYS_PAGES")
+    load = _load_averages()
+    memory_bytes, free_bytes = _pages_bytes("SC_PHYS_PAGES"), _pages_bytes("SC_AVPHYS_PAGES")
     return {
         "cpu_avg1": load[0],
         "cpu_avg5": load[1],
@@ -40,7 +40,7 @@ def machine_metrics(data_dir: Path) -> MachineStats:
         "memory_total": own_bytes,
         "mem_total": memory_bytes,
         "mem_allocated": max(memory_bytes - free_bytes, 0),
-        "disk": _disk(data_dir),
+        "disk": _disk_usage(data_dir),
         "sys_process_count": threading.active_count(),
     }
 
@@ -69,21 +69,21 @@ def _statm_bytes(column: int) -> int:
     return 0
 
 
-def _pages(name: str) -> int:
+def _pages_bytes(name: str) -> int:
     """The size in bytes of the memory pages that `os.sysconf(name)` counts."""
     with suppress(OSError, ValueError):
         return max(os.sysconf(name), 0) * os.sysconf("SC_PAGE_SIZE")
     return 0
 
 
-def _load() -> list[int]:
+def _load_averages() -> list[int]:
     """The load of 1, 5 and 15 minutes; 256 is one processor that is always busy."""
     with suppress(OSError):
         return [round(load * _LOAD_UNIT) for load in os.getloadavg()]
     return [0, 0, 0]
 
 
-def _disk(data_dir: Path) -> list[dict[str, int | str]]:
+def _disk_usage(data_dir: Path) -> list[dict[str, int | str]]:
     """The disk's size in KiB, and its use in percent."""
     with suppress(OSError):
         found = os.statvfs(data_dir)

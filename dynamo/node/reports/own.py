@@ -45,14 +45,14 @@ class OwnReports:
     def vitals(self) -> Vitals:
         """This node's input to the cluster's health verdict."""
         recorder, trees = self.recorder, self._stores.trees
-        minute, minute_s = recorder.counted(60)
+        minute, minute_s = recorder.counts_within(60)
         repairs = ("read_repairs", "exchange_keys_pulled", "exchange_keys_pushed")
         expiry, refused = "certificate_expires_seconds", "certificate_files_refused"
         keys = trees.keys()
         return Vitals(
             uptime_s=int(self._clock_s() - self._started_s),
             unreached=sorted(self._view.peers() - self._view.reachable),
-            recent=recorder.counted(60 * RECENT_MIN)[0],
+            recent=recorder.counts_within(60 * RECENT_MIN)[0],
             requests_s=round(minute.requests / minute_s, 2),
             latencies=recorder.latencies(),
             cpu_cores=recorder.cpu_cores(60),

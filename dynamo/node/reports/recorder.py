@@ -83,14 +83,14 @@ class Recorder(Part):
             self._latencies = self._clock_s() + _LATENCIES_FRESH_S, now
         return self._latencies[1]
 
-    def counted(self, period_s: float) -> tuple[Counts, float]:
+    def counts_within(self, period_s: float) -> tuple[Counts, float]:
         """The counts since the first sample within a period, and the seconds since then."""
         now = self._sample()
         first = self._first_since(now.at_s - period_s)
         return now.since(first), max(now.at_s - first.at_s, _STEP_S_MIN)
 
     def cpu_cores(self, period_s: float) -> float | None:
-        """The CPU seconds per second over a period, as in `counted`; None without that metric."""
+        """The CPU seconds per second over a period, as in `counts_within`; None without that metric."""
         if not self.has("cpu_seconds"):
             return None
         first = self._first_since(self._clock_s() - period_s)

@@ -32,7 +32,7 @@ _TIMES_KEPT: Final = 3
 _TIMES_S: Final = 10.0
 
 
-class Inquiry(Part):
+class ReportRequests(Part):
     """Asks for reports and gives them.
 
     Attributes:
@@ -80,7 +80,7 @@ class Inquiry(Part):
             replies = await call_all(send, requests, timeout_s)
         finally:
             self._under_way -= 1
-        return {node: _decoded(replies.get(node), shape) for node in members}
+        return {node: _decode_report(replies.get(node), shape) for node in members}
 
     def _send_timed(
         self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
@@ -101,7 +101,7 @@ class Inquiry(Part):
         return round(1000 * min(took_s), 1) if took_s else None
 
 
-def _decoded(reply: Reply | DynamoError | None, shape: type[_T]) -> _T | None:
+def _decode_report(reply: Reply | DynamoError | None, shape: type[_T]) -> _T | None:
     if not isinstance(reply, ReportMade) or len(reply.body) > REPORT_BYTES_MAX:
         return None
     try:

@@ -37,7 +37,7 @@ from dynamo.node.part import Handlers, Job, Part
 from dynamo.node.reports.journal import Journal
 from dynamo.node.reports.keyspace import KeySampler
 from dynamo.node.reports.own import OwnReports
-from dynamo.node.reports.report_requests import ANSWER_S_MAX, Inquiry
+from dynamo.node.reports.report_requests import ANSWER_S_MAX, ReportRequests
 from dynamo.node.reports.shared import SingleFlight
 from dynamo.node.reports.traffic_log import TrafficLog
 from dynamo.node.requests.coordinator import Coordinator
@@ -53,7 +53,7 @@ class Reports(Part):
 
     Attributes:
         own: the reports about this node alone.
-        inquiry: asks all members.
+        report_requests: asks all members.
         recorder: the recent past of this node's metrics.
         moves: how far the current move is.
     """
@@ -80,8 +80,8 @@ class Reports(Part):
         traffic = TrafficLog(ctx.clock_s)
         coordinator.on_sample.append(traffic.on_sample)
         coordinator.on_notable.append(traffic.on_notable)
-        self.inquiry = Inquiry(ctx.view, ctx.send, ctx.clock_s)
-        self.inquiry.offers |= {
+        self.report_requests = ReportRequests(ctx.view, ctx.send, ctx.clock_s)
+        self.report_requests.offers |= {
             "vitals": lambda _: own.vitals(),
             "hints": lambda _: own.hints(),
             "tombstones": lambda _: own.tombstones(),
@@ -92,7 +92,7 @@ class Reports(Part):
         }
 
     def handlers(self) -> Handlers:
-        return self.inquiry.handlers()
+        return self.report_requests.handlers()
 
     def jobs(self) -> Mapping[str, Job]:
         return self.recorder.jobs()
@@ -111,13 +111,15 @@ class Reports(Part):
 
     async def health(self) -> Health:
         """The verdict, and the state of each node."""
-        vitals, moving = await asyncio.gather(self.inquiry.ask("vitals", Vitals), self._moving())
+        vitals, moving = await asyncio.gather(
+            self.report_requests.ask("vitals", Vitals), self._current_move()
+        )
         view = self._view
         counts = fewest_placed(view.ring, view.n_vals, view.overrides)
         programs = self._programs()
         situation = Situation(
             me=view.me,
-            nodes=self._nodes(vitals, programs),
+            nodes=self._node_healths(vitals, programs),
             n_val=self._n_val(),
             replica_sets={n: replica_sets(view.ring, n, count) for n, count in counts.items()},
             quorums=quorums_in_use(view.properties.in_use()),
@@ -135,7 +137,7 @@ class Reports(Part):
             moving=moving,
         )
 
-    def _nodes(
+    def _node_healths(
         self, vitals: Mapping[NodeId, Vitals | None], programs: Mapping[NodeId, Program | None]
     ) -> list[NodeHealth]:
         ring = self._view.ring
@@ -151,7 +153,7 @@ class Reports(Part):
                 http=str(record.http),
                 partitions=sum(count for nodes, count in sets.items() if node in nodes),
                 away_since_ms=self._journal.away_since_ms.get(node),
-                answer_ms=self.inquiry.answer_ms(node),
+                answer_ms=self.report_requests.answer_ms(node),
                 duplicate=duplicates.get(node),
                 version=program.version if (program := programs.get(node)) else None,
                 vitals=vitals.get(node),
@@ -161,7 +163,7 @@ class Reports(Part):
             for seat in [ring.placement.members.get(node) if ring.placement else None]
         ]
 
-    async def _moving(self) -> Moving:
+    async def _current_move(self) -> Moving:
         ring, nodes = self._view.ring, (self._view.me, *self._view.peers())
         placement = ring.placement
         if placement is None:
@@ -186,17 +188,19 @@ class Reports(Part):
     async def history(self) -> History:
         """The last half hour."""
         now_ms = self._wall_ms()
-        steps = await self.inquiry.ask("history", list[NodeStep])
+        steps = await self.report_requests.ask("history", list[NodeStep])
         return history_of(steps, self._journal.events, now_ms)
 
     async def traffic(self) -> Traffic:
         """Hot keys, and slow and failed requests."""
         now_ms = self._wall_ms()
-        return traffic_of(await self.inquiry.ask("traffic", NodeTraffic), now_ms)
+        return traffic_of(await self.report_requests.ask("traffic", NodeTraffic), now_ms)
 
     async def keyspace(self) -> dict[Bucket, KeyCount | None]:
         """The keys of each Redis database; None if no node has counted any part of it."""
-        reports = await self.inquiry.ask("keyspace", list[KeySample], timeout_s=KEYSPACE_S_MAX)
+        reports = await self.report_requests.ask(
+            "keyspace", list[KeySample], timeout_s=KEYSPACE_S_MAX
+        )
         whole = [one for one in reports.values() if one and len(one) == len(DATABASES)]
         return {
             database: extrapolate_count([one[at] for one in whole], self._view.ring.partitions)
@@ -206,7 +210,7 @@ class Reports(Part):
     async def copies(self, key: bytes, properties: Properties) -> KeyCopies:
         """All copies of an encoded key. Unlike a read, this repairs nothing."""
         return copies_of(
-            await self.inquiry.ask("copies", list[Excerpt], key),
+            await self.report_requests.ask("copies", list[Excerpt], key),
             self._view.route(key, properties.n_val, sloppy=properties.read_quorum().sloppy),
             properties.conflicts,
             key_hash=hash_of(key),

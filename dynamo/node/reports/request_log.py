@@ -61,16 +61,16 @@ class RequestLog(Part):
         self._running: dict[object, _RunningRequest] = {}
         self._second = 0
         self._lines: dict[str, int] = {}
-        self._skipped = 0
+        self._skipped_count = 0
 
     def handlers(self) -> Handlers:
         return {LogRequest: self._log_replica}
 
     def metrics(self) -> Sequence[Metric]:
         meaning = "slow, failed or identified requests beyond the log's limit for a second"
-        return (Count("request_logs_skipped", meaning, lambda: self._skipped),)
+        return (Count("request_logs_skipped", meaning, lambda: self._skipped_count),)
 
-    async def identified(
+    async def run_with_request_id(
         self, request_id: str, method: str, key: Key, request: Callable[[], Awaitable[_T]]
     ) -> _T:
         """Make a request that has an id, and log it here and on the nodes of its key."""
@@ -80,13 +80,13 @@ class RequestLog(Part):
         try:
             return await request()
         except DynamoError as error:
-            outcome = _failure(error)
+            outcome = _failure_fields(error)
             raise
         finally:
             del self._running[task]
-            if running.is_notable or self._allows("request with an id", IDS_PER_S_MAX):
+            if running.is_notable or self._is_within_rate("request with an id", IDS_PER_S_MAX):
                 took_ms = round(1000 * (self._stopwatch_s() - began_s), 3)
-                fields = {"request_id": request_id, "method": method, **_named(key)}
+                fields = {"request_id": request_id, "method": method, **_key_fields(key)}
                 log.info("request", extra={**fields, "took_ms": took_ms, **outcome})
                 self._tell_replicas(request_id, key)
 
@@ -97,19 +97,19 @@ class RequestLog(Part):
         if running := self._running.get(request.owner):
             running.is_notable = True
             fields["request_id"] = running.request_id
-        elif not self._allows(message, ANONYMOUS_PER_S_MAX):
+        elif not self._is_within_rate(message, ANONYMOUS_PER_S_MAX):
             return
-        fields |= {"kind": request.kind, **_named(request.key)}
+        fields |= {"kind": request.kind, **_key_fields(request.key)}
         fields["took_ms"] = round(1000 * request.duration_s, 3)
         if request.error is not None:
-            fields |= _failure(request.error)
+            fields |= _failure_fields(request.error)
         log.info(message, extra={**fields, "receipt": encode_receipt(request.receipt)})
 
-    def _allows(self, message: str, per_s_max: int) -> bool:
+    def _is_within_rate(self, message: str, per_s_max: int) -> bool:
         if (second := int(self._clock_s())) != self._second:
             self._second, self._lines = second, {}
         lines = self._lines[message] = self._lines.get(message, 0) + 1
-        self._skipped += lines > per_s_max
+        self._skipped_count += lines > per_s_max
         return lines <= per_s_max
 
     def _tell_replicas(self, request_id: str, key: Key) -> None:
@@ -121,14 +121,14 @@ class RequestLog(Part):
 
     def _slots(self, key: Key) -> Sequence[Slot]:
         properties = self._view.properties.of((key.bucket_type, key.bucket))
-        if properties is None or not (encoded := _encoded(key)):
+        if properties is None or not (encoded := _encoded_key(key)):
             return ()
         sloppy = properties.read_quorum().sloppy
         return self._view.route(encoded, properties.n_val, sloppy=sloppy).slots
 
     def _log_replica(self, request: LogRequest, asked: Asked) -> None:
         fields = {"request_id": request.request_id, "via": asked.node}
-        fields |= _named(decode_key(request.key))
+        fields |= _key_fields(decode_key(request.key))
         if request.stands_in_for:
             fields["stands_in_for"] = request.stands_in_for
         get = ReplicaGet(request.key, request.stands_in_for, version_only=True)
@@ -140,7 +140,7 @@ class RequestLog(Part):
         asked.respond(DONE)
 
 
-def _encoded(key: Key) -> bytes:
+def _encoded_key(key: Key) -> bytes:
     """The encoded key; empty if the key is invalid or has yet to be generated."""
     try:
         return encode_key(key)
@@ -148,12 +148,12 @@ def _encoded(key: Key) -> bytes:
         return b""
 
 
-def _named(key: Key) -> dict[str, str]:
-    if not (encoded := _encoded(key)):
+def _key_fields(key: Key) -> dict[str, str]:
+    if not (encoded := _encoded_key(key)):
         return {}
     bucket = b"/".join(key[:2]).decode(errors="replace")
     return {"bucket": bucket, "key_hash": f"{hash_of(encoded):016x}"}
 
 
-def _failure(error: DynamoError) -> dict[str, object]:
+def _failure_fields(error: DynamoError) -> dict[str, object]:
     return {"error": str(error), "definite": error.definite}

@@ -29,11 +29,11 @@ class SingleFlight(Generic[_T]):
             fresh_s: how long an answer is used.
             stamp: an answer is also outdated once this returns something else.
         """
-        self._make = make
+        self._compute = make
         self._fresh_s = fresh_s
-        self._stamp = stamp
+        self._cache_key = stamp
         self._lock = asyncio.Lock()
-        self._made: tuple[object, _T | DynamoError] | None = None
+        self._cached_result: tuple[object, _T | DynamoError] | None = None
         self._until_s = -math.inf
 
     async def get(self) -> _T:
@@ -44,15 +44,19 @@ class SingleFlight(Generic[_T]):
         """
         clock_s = asyncio.get_running_loop().time
         async with self._lock:
-            stamp = self._stamp()
-            if self._made is None or self._made[0] != stamp or clock_s() >= self._until_s:
+            stamp = self._cache_key()
+            if (
+                self._cached_result is None
+                or self._cached_result[0] != stamp
+                or clock_s() >= self._until_s
+            ):
                 try:
-                    self._made = stamp, await self._make()
+                    self._cached_result = stamp, await self._compute()
                     self._until_s = clock_s() + self._fresh_s
                 except DynamoError as error:
-                    self._made = stamp, error
+                    self._cached_result = stamp, error
                     self._until_s = clock_s() + _FAILURE_S
-            answer = self._made[1]
+            answer = self._cached_result[1]
         if isinstance(answer, DynamoError):
             raise answer.with_traceback(None)
         return answer

@@ -76,7 +76,7 @@ class Statistics:
         self._stats = ctx.stats
         self._recorder = recorder
         self._data_dir = ctx.config.data_dir
-        self._owned: tuple[Ring, str] | None = None
+        self._cached_ownership: tuple[Ring, str] | None = None
 
     def add(self, metrics: Sequence[Metric]) -> None:
         """Add metrics, before the node serves."""
@@ -91,7 +91,7 @@ class Statistics:
             **_NOTHING_HERE,
             **values_by_name(self.metrics),
             **self._stats.recent_counts(),
-            **self.last_minute.counted(),
+            **self.last_minute.increases(),
             **machine_metrics(self._data_dir),
             **_VERSIONS,
             "os_pid": os.getpid(),
@@ -106,8 +106,8 @@ class Statistics:
     def _ownership(self) -> str:
         """The number of partitions of each owner, as an Erlang term; computed once per ring."""
         ring = self._view.ring
-        if self._owned is None or self._owned[0] is not ring:
+        if self._cached_ownership is None or self._cached_ownership[0] is not ring:
             owned = sorted(Counter(ring.owners()).items())
             terms = ",".join(f"{{'{node}',{partitions}}}" for node, partitions in owned)
-            self._owned = (ring, f"[{terms}]")
-        return self._owned[1]
+            self._cached_ownership = (ring, f"[{terms}]")
+        return self._cached_ownership[1]

@@ -31,7 +31,7 @@ class _Window:
         self.gets, self.puts = FrequentKeys(), FrequentKeys()
 
 
-class _Kept(NamedTuple):
+class _LoggedRequest(NamedTuple):
     """A slow or failed request.
 
     Only the error's text is kept, because its traceback would keep the request's value in memory.
@@ -51,12 +51,12 @@ class TrafficLog:
     def __init__(self, clock_s: Callable[[], float]) -> None:
         self._clock_s = clock_s
         self._previous, self._current = _Window(clock_s()), _Window(clock_s())
-        self._slow = deque[_Kept](maxlen=REQUESTS_MAX)
-        self._failed = deque[_Kept](maxlen=REQUESTS_MAX)
+        self._slow_requests = deque[_LoggedRequest](maxlen=REQUESTS_MAX)
+        self._failed_requests = deque[_LoggedRequest](maxlen=REQUESTS_MAX)
 
     def on_sample(self, key: Key, kind: Kind) -> None:
         """Count a sampled request."""
-        self._advance()
+        self._advance_window()
         window = self._current
         window.samples += 1
         (window.gets if kind == "get" else window.puts).add(key)
@@ -67,10 +67,12 @@ class TrafficLog:
         if request.error is not None and request.kind != "get" and not request.error.definite:
             error = f"{error}; the write may have taken effect"
         took_ms = round(1000 * request.duration_s, 3)
-        kept = _Kept(self._clock_s(), request.key, request.kind, took_ms, error, request.receipt)
-        (self._slow if error is None else self._failed).append(kept)
+        kept = _LoggedRequest(
+            self._clock_s(), request.key, request.kind, took_ms, error, request.receipt
+        )
+        (self._slow_requests if error is None else self._failed_requests).append(kept)
 
-    def _advance(self) -> None:
+    def _advance_window(self) -> None:
         if passed := (self._clock_s() - self._current.began_s) // _WINDOW_S:
             began_s = self._current.began_s + passed * _WINDOW_S
             self._previous = self._current if passed == 1 else _Window(began_s - _WINDOW_S)
@@ -78,7 +80,7 @@ class TrafficLog:
 
     def report(self) -> NodeTraffic:
         """This node's part of the traffic."""
-        self._advance()
+        self._advance_window()
         now_s, old, new = self._clock_s(), self._previous, self._current
         per_s = SAMPLE_EVERY / max(now_s - old.began_s, 1)
         gets = Counter(old.gets.counts) + Counter(new.gets.counts)
@@ -100,7 +102,7 @@ class TrafficLog:
                     error=kept.error,
                     receipt=encode_receipt(kept.receipt),
                 )
-                for kept in (*self._slow, *self._failed)
+                for kept in (*self._slow_requests, *self._failed_requests)
                 if now_s - kept.at_s < KEPT_S
             ],
         )

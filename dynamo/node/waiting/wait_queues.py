@@ -48,7 +48,7 @@ def ticket_bytes(key: bytes) -> int:
     return _TICKET_BYTES + len(key)
 
 
-class _Turn(NamedTuple):
+class _QueuedTicket(NamedTuple):
     """A ticket in the order of its queue."""
 
     since_ms: int
@@ -61,8 +61,8 @@ class _Turn(NamedTuple):
 class _WaitQueue:
     """The tickets for one key, and those that were woken since its copy has had this clock."""
 
-    turns: list[_Turn] = field(default_factory=list)
-    woken: set[_Turn] = field(default_factory=set)
+    turns: list[_QueuedTicket] = field(default_factory=list)
+    woken: set[_QueuedTicket] = field(default_factory=set)
     clock: bytes = b""
 
 
@@ -85,15 +85,15 @@ class WaitQueues(Part):
         self._queues = defaultdict[bytes, _WaitQueue](_WaitQueue)
         self._leases: dict[NodeId, _TicketLease] = {}
         self._has_leases = asyncio.Event()
-        self._due: dict[bytes, None] = {}
+        self._due_keys: dict[bytes, None] = {}
         self._wake_ups = 0
         ctx.stores.objects.add_companion(self)
 
     def handlers(self) -> Handlers:
-        return {ChangeTickets: self._change}
+        return {ChangeTickets: self._change_tickets}
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"expire tickets": self._expire}
+        return {"expire tickets": self._expire_leases}
 
     def metrics(self) -> Sequence[Metric]:
         return [Count("wake_ups_sent", "wake-ups sent to blocking pops", lambda: self._wake_ups)]
@@ -107,7 +107,7 @@ class WaitQueues(Part):
         """
         for change in changes if self._queues else ():
             if change.key in self._queues:
-                self._look_soon(change.key)
+                self._schedule_check(change.key)
         return lambda: None
 
     def remembers(self, key: bytes) -> bool:
@@ -116,12 +116,12 @@ class WaitQueues(Part):
 
     def in_doubt(self, storage_key: bytes) -> None:
         """Recheck all queues: after a failed commit, elements that a pop had taken may be back."""
-        for key in () if self._due else self._queues:
-            self._look_soon(key)
+        for key in () if self._due_keys else self._queues:
+            self._schedule_check(key)
 
     # -- tickets ---------------------------------------------------------------------------------
 
-    def _change(self, request: ChangeTickets, asked: Asked) -> None:
+    def _change_tickets(self, request: ChangeTickets, asked: Asked) -> None:
         node = asked.node
         if request.is_first:
             self._end_lease(node)
@@ -144,7 +144,7 @@ class WaitQueues(Part):
         lease.tickets[ticket.number] = ticket
         lease.size_bytes += ticket_bytes(ticket.key)
         insort(self._queues[ticket.key].turns, _turn_of(node, ticket))
-        self._look_soon(ticket.key)
+        self._schedule_check(ticket.key)
 
     def _remove(self, node: NodeId, lease: _TicketLease, number: int) -> None:
         if (ticket := lease.tickets.pop(number, None)) is None:
@@ -153,7 +153,7 @@ class WaitQueues(Part):
         queue = self._queues[ticket.key]
         queue.woken.discard(queue.turns.pop(bisect_left(queue.turns, _turn_of(node, ticket))))
         if queue.turns:
-            self._look_soon(ticket.key)
+            self._schedule_check(ticket.key)
         else:
             del self._queues[ticket.key]
 
@@ -162,7 +162,7 @@ class WaitQueues(Part):
             for number in [*lease.tickets]:
                 self._remove(node, lease, number)
 
-    async def _expire(self) -> None:
+    async def _expire_leases(self) -> None:
         await self._has_leases.wait()
         await asyncio.sleep(RENEWAL_S)
         for node, lease in [*self._leases.items()]:
@@ -173,24 +173,26 @@ class WaitQueues(Part):
 
     # -- waking ----------------------------------------------------------------------------------
 
-    def _look_soon(self, key: bytes) -> None:
-        if not self._due:
-            self._loop.call_soon(self._look)
-        self._due[key] = None
+    def _schedule_check(self, key: bytes) -> None:
+        if not self._due_keys:
+            self._loop.call_soon(self._check_due_keys)
+        self._due_keys[key] = None
 
-    def _look(self) -> None:
+    def _check_due_keys(self) -> None:
         numbers = defaultdict[NodeId, list[int]](list)
-        for key in [*islice(self._due, _KEYS_AT_ONCE)]:
-            del self._due[key]
-            for turn in self._to_wake(key, self._queues[key]) if key in self._queues else ():
+        for key in [*islice(self._due_keys, _KEYS_AT_ONCE)]:
+            del self._due_keys[key]
+            for turn in (
+                self._tickets_to_wake(key, self._queues[key]) if key in self._queues else ()
+            ):
                 numbers[turn.node].append(turn.number)
-        if self._due:
-            self._loop.call_soon(self._look)
+        if self._due_keys:
+            self._loop.call_soon(self._check_due_keys)
         for node, some in numbers.items():
             self._wake_ups += len(some)
             self._ctx.send(node, WakeTickets(some), RENEWAL_S, self._on_reply)
 
-    def _to_wake(self, key: bytes, queue: _WaitQueue) -> list[_Turn]:
+    def _tickets_to_wake(self, key: bytes, queue: _WaitQueue) -> list[_QueuedTicket]:
         try:
             state = self._objects.newest(key) or b""
             if (clock := state and clock_of(state)) != queue.clock:
@@ -216,5 +218,5 @@ class WaitQueues(Part):
             self._end_lease(node)
 
 
-def _turn_of(node: NodeId, ticket: Ticket) -> _Turn:
-    return _Turn(ticket.since_ms, node, ticket.number, ticket.kind)
+def _turn_of(node: NodeId, ticket: Ticket) -> _QueuedTicket:
+    return _QueuedTicket(ticket.since_ms, node, ticket.number, ticket.kind)

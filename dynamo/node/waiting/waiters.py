@@ -57,7 +57,7 @@ class Waiter:
         self.event.set()
 
 
-class _Issued(NamedTuple):
+class _IssuedTicket(NamedTuple):
     waiter: Waiter
     key: Key
     ticket: Ticket
@@ -100,10 +100,10 @@ class Waiters(Part):
         self._ctx = ctx
         self._loop = asyncio.get_running_loop()
         self._numbers = count()
-        self._issued: dict[int, _Issued] = {}
+        self._issued_tickets: dict[int, _IssuedTicket] = {}
         self._feeds: dict[NodeId, _TicketFeed] = {}
         self._size_bytes = 0
-        self._waiting = 0
+        self._waiting_count = 0
         self._reachable: set[NodeId] = set()
         self._view_changed = asyncio.Event()
         self._has_tickets = asyncio.Event()
@@ -112,7 +112,7 @@ class Waiters(Part):
         ctx.view.on_placement.append(self._on_view_change)
 
     def __len__(self) -> int:
-        return self._waiting
+        return self._waiting_count
 
     def handlers(self) -> Handlers:
         return {WakeTickets: answered_by(self._wake)}
@@ -136,37 +136,39 @@ class Waiters(Part):
         if self._size_bytes + size_bytes > TICKETS_BYTES_MAX // 2:
             raise Overloaded("clients wait for too many keys at this node; use another node")
         for key, ticket in zip(keys, tickets, strict=True):
-            self._route(_Issued(waiter, key, ticket))
+            self._route(_IssuedTicket(waiter, key, ticket))
         self._size_bytes += size_bytes
-        self._waiting += 1
+        self._waiting_count += 1
         self._has_tickets.set()
         try:
             yield
         finally:
             self._size_bytes -= size_bytes
-            self._waiting -= 1
+            self._waiting_count -= 1
             for ticket in tickets:
-                self._withdraw(self._issued.pop(ticket.number))
+                self._withdraw(self._issued_tickets.pop(ticket.number))
 
     def _wake(self, request: WakeTickets) -> Done:
-        for issued in filter(None, map(self._issued.get, request.numbers)):
+        for issued in filter(None, map(self._issued_tickets.get, request.numbers)):
             issued.waiter.ready.add(issued.key)
             issued.waiter.event.set()
         return DONE
 
     # -- where the tickets are -------------------------------------------------------------------
 
-    def _route(self, issued: _Issued) -> None:
+    def _route(self, issued: _IssuedTicket) -> None:
         """Give a ticket to the primaries that should have it now. A flush changes its key."""
         ticket = replace(issued.ticket, key=self._view.generations.encode(issued.key))
-        routed = issued._replace(ticket=ticket, holders=self._holders(issued.key, ticket.key))
-        self._issued[ticket.number] = routed
+        routed = issued._replace(
+            ticket=ticket, holders=self._ticket_holders(issued.key, ticket.key)
+        )
+        self._issued_tickets[ticket.number] = routed
         if routed != issued:
             self._withdraw(issued)
             for node in routed.holders:
-                self._changing(node, ticket.number).tickets[ticket.number] = ticket
+                self._feed_to_change(node, ticket.number).tickets[ticket.number] = ticket
 
-    def _holders(self, key: Key, encoded: bytes) -> list[NodeId]:
+    def _ticket_holders(self, key: Key, encoded: bytes) -> list[NodeId]:
         """The first majority of the primaries that can be reached; all while the key moves."""
         properties = self._view.properties.of(Bucket(key.bucket_type, key.bucket))
         if properties is None:
@@ -175,9 +177,9 @@ class Waiters(Part):
         nodes = [node for node, _ in route.slots]
         return nodes if route.preference.sets else nodes[: len(route.preference.primaries) // 2 + 1]
 
-    def _withdraw(self, issued: _Issued) -> None:
+    def _withdraw(self, issued: _IssuedTicket) -> None:
         for node in issued.holders:
-            del self._changing(node, issued.ticket.number).tickets[issued.ticket.number]
+            del self._feed_to_change(node, issued.ticket.number).tickets[issued.ticket.number]
 
     def _on_view_change(self, *_: object) -> None:
         self._view_changed.set()
@@ -191,20 +193,20 @@ class Waiters(Part):
                 self._send_soon(node, feed)
             elif not feed.is_sending:
                 del self._feeds[node]
-        if not (self._feeds or self._issued):
+        if not (self._feeds or self._issued_tickets):
             self._has_tickets.clear()
         if self._view_changed.is_set() or self._reachable != self._view.reachable:
             self._view_changed.clear()
             self._reachable = set(self._view.reachable)
-            for done, number in enumerate([*self._issued], 1):
-                if number in self._issued:
-                    self._route(self._issued[number])
+            for done, number in enumerate([*self._issued_tickets], 1):
+                if number in self._issued_tickets:
+                    self._route(self._issued_tickets[number])
                 if done % _ROUTED_AT_ONCE == 0:
                     await asyncio.sleep(0)
 
     # -- sending ---------------------------------------------------------------------------------
 
-    def _changing(self, node: NodeId, number: int) -> _TicketFeed:
+    def _feed_to_change(self, node: NodeId, number: int) -> _TicketFeed:
         """The feed in which the caller adds or removes a ticket."""
         feed = self._feeds.get(node) or self._feeds.setdefault(node, _TicketFeed())
         feed.unsent.add(number)

@@ -32,7 +32,7 @@ class Unreplicated(Outranked):
 def take_ballot(ctx: NodeContext, request: AnyKeyRequest) -> bool:
     """Give a key request its ballot, if it needs one. False if `await_ballot` is needed."""
     if request.mode.needs_term:
-        if (term := ctx.terms.held(request.encoded)) is None:
+        if (term := ctx.terms.current_term(request.encoded)) is None:
             return False
         request.ballot = ctx.terms.ballot_in(term)
         if not request.ballot:

@@ -224,7 +224,7 @@ class Write:
                 self._bad_request = copy(reply)  # a batch's writes may share one error
             else:
                 if type(reply) is Outranked:
-                    self._ctx.terms.refused(self._key, self._stamp)
+                    self._ctx.terms.on_write_refused(self._key, self._stamp)
                 self._cover_failure(place, node, reply)
             tally.failed(node)
         if not self.done.done():

@@ -114,7 +114,9 @@ class Writer:
         elif request.answer is None:  # a batch has begun to coordinate it
             return False
         if not await self._forwarding.forward(request, route):
-            would_outbid = request.mode.needs_term and ctx.terms.held(request.encoded) is None
+            would_outbid = (
+                request.mode.needs_term and ctx.terms.current_term(request.encoded) is None
+            )
             return would_outbid and await self._forwarding.detour(
                 request, self._batches.route_of(request)
             )

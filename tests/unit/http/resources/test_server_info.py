@@ -62,7 +62,7 @@ async def test_stats_tell_the_last_minute_of_what_is_counted_from_the_start(node
 
 async def test_a_server_that_runs_looks_at_what_is_counted(node, monkeypatch):
     looked = asyncio.Event()
-    monkeypatch.setattr(LastMinute, "look", lambda self, now_s: looked.set())
+    monkeypatch.setattr(LastMinute, "take_sample", lambda self, now_s: looked.set())
     monkeypatch.setattr(api, "BEAT_S", 0.001)
     async with talking(node), asyncio.timeout(10):
         await looked.wait()

@@ -80,7 +80,7 @@ class Others:
 def _page(copy, request):
     """A page as a replica answers it: long hints stand in another order than long objects."""
     target = NodeId(request.stands_in_for)
-    order = functools.partial(hint_storage_key, target, 0) if target else replica_scans.order
+    order = functools.partial(hint_storage_key, target, 0) if target else replica_scans.merge_order
     behind = order(request.after) if request.after else b""
     mine = (name for name in copy if RING.partition_of(name) == request.partition)
     rest = sorted((name for name in mine if order(name) > behind), key=order)
@@ -291,7 +291,7 @@ async def test_a_page_may_be_full_of_keys_that_are_live_and_dead(
     monkeypatch.setattr(scans, "PAGE_KEYS", len(NAMES))
 
     def send(node, request, timeout_s, on_reply):
-        in_order = sorted(NAMES, key=replica_scans.order)
+        in_order = sorted(NAMES, key=replica_scans.merge_order)
         asyncio.get_running_loop().call_soon(on_reply, node, KeysPage(in_order, in_order, b""))
 
     of_all = coverage(Others({}))

@@ -9,7 +9,7 @@ from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Siblings
 from dynamo.core.values import Value
 from dynamo.node.coverage import value_rows
-from dynamo.node.coverage.value_rows import UNUSED_S_MAX, RowsCache, Starts
+from dynamo.node.coverage.value_rows import UNUSED_S_MAX, RowsCache, RowStarts
 
 FIELD = b"t_bin"
 STARTS = st.lists(st.sampled_from([b"\0", b"\1", b"\2", b"a"]), max_size=3).map(
@@ -41,7 +41,7 @@ class Node:
 
 @given(st.sets(STARTS), STARTS, st.integers(1, 4))
 def test_joined_starts_are_a_set(starts, sought, head_bytes):
-    joined, head = Starts(starts), sought[:head_bytes]
+    joined, head = RowStarts(starts), sought[:head_bytes]
     assert (sought in joined) == (sought in starts)
     assert set(joined.beginning_with(head)) == {one for one in starts if one.startswith(head)}
 

@@ -18,25 +18,25 @@ class Counted:
     def pass_by(self, seconds):
         for _ in range(seconds * 20):
             self.now_s += 0.05
-            self.minute.look(self.now_s)
+            self.minute.take_sample(self.now_s)
 
 
 def test_what_was_counted_before_the_first_look_is_not_of_the_last_minute():
-    assert Counted().minute.counted() == {"reads": 0}
+    assert Counted().minute.increases() == {"reads": 0}
 
 
 def test_a_count_is_of_the_last_minute_for_a_minute():
     counted = Counted()
     counted.pass_by(10)
     counted.count += 5
-    assert counted.minute.counted() == {"reads": 5}
+    assert counted.minute.increases() == {"reads": 5}
     counted.pass_by(30)
     counted.count += 2
-    assert counted.minute.counted() == {"reads": 7}
+    assert counted.minute.increases() == {"reads": 7}
     counted.pass_by(32)
-    assert counted.minute.counted() == {"reads": 2}
+    assert counted.minute.increases() == {"reads": 2}
     counted.pass_by(30)
-    assert counted.minute.counted() == {"reads": 0}
+    assert counted.minute.increases() == {"reads": 0}
 
 
 def test_what_is_counted_while_nobody_looks_is_taken_to_be_new():
@@ -45,6 +45,6 @@ def test_what_is_counted_while_nobody_looks_is_taken_to_be_new():
     counted.count += 9
     counted.now_s += 3600
     counted.pass_by(1)
-    assert counted.minute.counted() == {"reads": 9}
+    assert counted.minute.increases() == {"reads": 9}
     counted.pass_by(60)
-    assert counted.minute.counted() == {"reads": 0}
+    assert counted.minute.increases() == {"reads": 0}
