@@ -51,7 +51,7 @@ from dynamo.storage.disk.backup_file import read_backup
 from dynamo.storage.disk.directory import DataDirectory
 from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_unreadable, require_intact
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
-from dynamo.storage.disk.lmdb_faults import last_words
+from dynamo.storage.disk.lmdb_faults import exit_on_unreadable_page
 from dynamo.storage.disk.local_admin import write_local_admin
 from dynamo.storage.disk.mounts import MOUNTS, network_file_system
 from dynamo.tls.certificates import Certificates, certificates_of
@@ -119,7 +119,7 @@ def serve(path: Path, *, stop_on_eof: bool, process: MachineProcess | None = Non
         _warn_of_exposure(settings.node, directory.engine_path)
         require_intact(directory.engine_path)  # may take minutes; a signal ends it at once
         with (
-            last_words(lambda: _report_unreadable(directory.engine_path, drain_log)),
+            exit_on_unreadable_page(lambda: _report_unreadable(directory.engine_path, drain_log)),
             asyncio.Runner(loop_factory=_loop_factory()) as runner,
         ):
             directory.migrate(map_bytes_max=settings.node.map_bytes_max)

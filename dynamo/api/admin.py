@@ -18,7 +18,7 @@ from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key, NodeId, encode_key
 from dynamo.core.reports.divergence import Comparison, comparison_of
 from dynamo.core.reports.holdings import Held, Hints, held_of
 from dynamo.core.reports.key_copies import KeyCopies
-from dynamo.core.reports.members import Holder, Member, Members, Place, RingTable, ring_table_of
+from dynamo.core.reports.members import Holder, Member, MemberList, Place, RingTable, ring_table_of
 from dynamo.core.reports.tombstones import Tombstones
 from dynamo.core.reports.verdict import Health
 from dynamo.errors import DynamoError
@@ -98,7 +98,7 @@ class Admin:
                 return cast("Health", await self.cluster_reports["health"]())
         return None
 
-    def members(self) -> Members:
+    def members(self) -> MemberList:
         """All members that this node knows, and whether it considers each up or down."""
         view, links = self._view, self._node.links
         owned = Counter(view.ring.owners())
@@ -122,7 +122,7 @@ class Admin:
             for record in view.membership.all()
         ]
         name = self._node.cluster.name
-        return Members(node=view.me, cluster=name, level=view.level, members=members)
+        return MemberList(node=view.me, cluster=name, level=view.level, members=members)
 
     def _liveness_of(self, node: NodeId) -> str:
         return str(self._node.links.heartbeats.opinion(node))

@@ -9,7 +9,7 @@ import msgspec
 from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
 from dynamo.client.errors import BadAnswer
-from dynamo.core.reports.members import Holder, Member, Members
+from dynamo.core.reports.members import Holder, Member, MemberList
 from dynamo.core.reports.members import Place as Located
 
 __all__ = [
@@ -55,13 +55,13 @@ class HintUsage:
     hints_refused_total: int
 
 
-async def members_of(client: Client) -> Members:
+async def members_of(client: Client) -> MemberList:
     """The members of the cluster, as seen by the node that answers.
 
     Raises:
         ClientError: no node answers, or the answer is malformed.
     """
-    return parse_report(await client.members(), Members)
+    return parse_report(await client.members(), MemberList)
 
 
 def parse_report(report: JsonObject, cls: type[_T]) -> _T:
@@ -76,7 +76,7 @@ def parse_report(report: JsonObject, cls: type[_T]) -> _T:
         raise BadAnswer(f"malformed report: {error}", definite=True) from error
 
 
-def seen_up(node: str, reports: Sequence[Members]) -> tuple[int, int]:
+def seen_up(node: str, reports: Sequence[MemberList]) -> tuple[int, int]:
     """The number of other nodes that can reach `node`, and the number of those that reported."""
     opinions = [
         member.opinion

@@ -44,7 +44,7 @@ from dynamo.storage.disk.files import flush, sync_directory
 from dynamo.storage.disk.lineage import LINEAGE_FILE, LineageFile, detached_lineage, encode_lineage
 from dynamo.storage.disk.lmdb_check import DATA_FILE, damage_of, require_intact, why_suspect
 from dynamo.storage.disk.lmdb_copy import Snapshot
-from dynamo.storage.disk.lmdb_faults import last_words
+from dynamo.storage.disk.lmdb_faults import exit_on_unreadable_page
 from dynamo.storage.disk.lmdb_files import is_own_pid_in_use
 from dynamo.storage.disk.local_admin import LOCAL_ADMIN_FILE
 
@@ -82,7 +82,7 @@ def back_up(source: Path, copy: Path, console: Console, *, compact: bool) -> Non
         sys.stderr.flush()
 
     try:
-        with last_words(say_unreadable):
+        with exit_on_unreadable_page(say_unreadable):
             _copy(source, copy, console, is_cluster=is_cluster, compact=compact)
     except BaseException as error:
         _empty_directory(copy)

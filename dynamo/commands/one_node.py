@@ -13,7 +13,7 @@ import click
 from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
 from dynamo.client.reports import members_of
-from dynamo.core.reports.members import Members
+from dynamo.core.reports.members import MemberList
 from dynamo.errors import DynamoError
 from dynamo.terminal.options import credentials
 
@@ -26,7 +26,7 @@ class OneNode(NamedTuple):
     """The node that is asked, and the members that it knows."""
 
     client: Client
-    members: Members
+    members: MemberList
 
     @property
     def is_old(self) -> bool:

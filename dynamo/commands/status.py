@@ -14,7 +14,7 @@ from dynamo.commands.one_node import POLL_S, one_node
 from dynamo.commands.printing import Exit, print_json, printable, table_of
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.evidence import Tone
-from dynamo.core.reports.members import Member, Members
+from dynamo.core.reports.members import Member, MemberList
 from dynamo.core.reports.verdict import Health
 from dynamo.core.reports.vitals import NodeHealth, Vitals
 from dynamo.core.reports.wording import group_by_machine, list_nodes, pluralize
@@ -30,7 +30,7 @@ _UNKNOWN: Final = "?"
 class _StatusReports(NamedTuple):
     """The reports of the node that was asked. `health` is None while it starts or stops."""
 
-    members: Members
+    members: MemberList
     health: Health | None
     hint_usages: Mapping[NodeId, HintUsage | None]
 

@@ -165,7 +165,7 @@ class Elasticity:
         # Nodes that await the level report their machine and weight only after it is raised.
         if awaiting and not is_late:
             return
-        if view.me in awaiting or not any(seat.has_share for seat in members.values()):
+        if view.me in awaiting or not any(seat.takes_partitions for seat in members.values()):
             if self._founding_tries == FOUNDING_TRIES + 1:
                 log.warning(
                     "a cluster with machines or gateways is not founded before all its nodes know"

@@ -106,7 +106,7 @@ class Seat(NamedTuple):
     machine: Annotated[str, msgspec.Meta(max_length=64)] = ""
 
     @property
-    def has_share(self) -> bool:
+    def takes_partitions(self) -> bool:
         """Whether partitions are assigned to this member."""
         return self.state is SeatState.STAYS and self.weight > 0
 
@@ -174,7 +174,7 @@ class Placement:
     @cached_property
     def staying(self) -> frozenset[NodeId]:
         """The members among which the partitions are shared."""
-        return frozenset(n for n, seat in self.members.items() if seat.has_share)
+        return frozenset(n for n, seat in self.members.items() if seat.takes_partitions)
 
     @cached_property
     def sites(self) -> Mapping[NodeId, FailureDomains]:

@@ -146,7 +146,7 @@ def _members_after(changes: Changes, survey: Survey, dead: set[NodeId]) -> dict[
             members[mate] = members[mate]._replace(zone=zone)
     if dead and not changes.leave:
         members = with_enough_staying(members, survey.placement)
-    left = sum(seat.has_share for seat in members.values())
+    left = sum(seat.takes_partitions for seat in members.values())
     if left < min(n, len(survey.placement.staying)):
         or_else = ". A node that lost its disk needs no plan: start it empty" if dead else ""
         raise BadRequest(

@@ -105,7 +105,7 @@ def with_enough_staying(members: dict[NodeId, Seat], placement: Placement) -> di
 
 def crowds_a_machine(replicas: Iterable[Replicas], members: Mapping[NodeId, Seat]) -> bool:
     """Whether a machine gets a second replica of a partition before each machine has one."""
-    sites = sites_of({node: seat for node, seat in members.items() if seat.has_share})
+    sites = sites_of({node: seat for node, seat in members.items() if seat.takes_partitions})
     machines = len({*sites.values()})
     return machines < len(sites) and any(
         len({*map(sites.get, nodes[:machines])}) < len(nodes[:machines]) for nodes in replicas
@@ -122,4 +122,4 @@ def _is_misassigned(placement: Placement, members: dict[NodeId, Seat]) -> bool:
 
 
 def _staying_nodes(members: dict[NodeId, Seat]) -> set[NodeId]:
-    return {node for node, seat in members.items() if seat.has_share}
+    return {node for node, seat in members.items() if seat.takes_partitions}

@@ -153,8 +153,10 @@ class Survey:
     def too_small(self) -> dict[NodeId, int]:
         """The new nodes that lack the free space to be admitted, with the bytes that each needs."""
         placement, found = self.placement, dict[NodeId, int]()
-        applicants = {node: seat for node, seat in self._applicants.items() if seat.has_share}
-        staying = {n: seat for n, seat in self.members.items() if seat.has_share}
+        applicants = {
+            node: seat for node, seat in self._applicants.items() if seat.takes_partitions
+        }
+        staying = {n: seat for n, seat in self.members.items() if seat.takes_partitions}
         while applicants:  # rejecting one applicant enlarges the loads of the others
             each_bytes = copy_bytes(placement, self.progress_by_node)
             loads = _fair_copies(placement, staying | applicants)

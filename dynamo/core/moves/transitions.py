@@ -155,5 +155,5 @@ def _member_loads(members: Members) -> dict[NodeId, MemberLoad]:
     return {
         node: MemberLoad(seat.weight, seat.zone, seat.machine)
         for node, seat in members.items()
-        if seat.has_share
+        if seat.takes_partitions
     }

@@ -43,7 +43,7 @@ class Member(Struct, frozen=True, kw_only=True):
     duplicate: str | None = None
 
 
-class Members(Struct, frozen=True, kw_only=True):
+class MemberList(Struct, frozen=True, kw_only=True):
     """The members of the cluster, also those that were removed.
 
     Attributes:

@@ -28,7 +28,7 @@ from dynamo.storage.disk.lmdb_check import (
     require_intact,
 )
 from dynamo.storage.disk.lmdb_copy import compact_bytes
-from dynamo.storage.disk.lmdb_faults import last_words
+from dynamo.storage.disk.lmdb_faults import exit_on_unreadable_page
 from dynamo.storage.disk.lmdb_files import COMPACTED_FILE, LOCK_FILE
 
 _TRANSACTION_BYTES: Final = 2**23
@@ -54,7 +54,7 @@ def compact_store(store: Path) -> None:
     require_intact(store)
     new.unlink(missing_ok=True)
     try:
-        with last_words(say_unreadable):
+        with exit_on_unreadable_page(say_unreadable):
             _copy(store, new)
         if (damage := damage_of(new)) is not None:
             raise StorageError(f"{data} is left as it is, because its copy is damaged: {damage}")

@@ -18,7 +18,7 @@ _Handler = ctypes.CFUNCTYPE(None, ctypes.c_int)
 
 
 @contextmanager
-def last_words(say: Callable[[], None]) -> Iterator[None]:
+def exit_on_unreadable_page(say: Callable[[], None]) -> Iterator[None]:
     """On an unreadable page within the block, print a traceback, call `say` and exit with 1."""
 
     def end(_: int) -> None:

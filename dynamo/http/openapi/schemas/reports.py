@@ -19,7 +19,7 @@ from dynamo.core.reports.divergence import Comparison, Divergence
 from dynamo.core.reports.history import History
 from dynamo.core.reports.holdings import Held, Hints, HintsWaited
 from dynamo.core.reports.key_copies import KeyCopies
-from dynamo.core.reports.members import Members, Place, Rights, RingTable
+from dynamo.core.reports.members import MemberList, Place, Rights, RingTable
 from dynamo.core.reports.partitions import Partitions
 from dynamo.core.reports.regions import Regions
 from dynamo.core.reports.tombstones import Tombstones
@@ -40,7 +40,7 @@ _REQUESTS: Final = (
     Awaited,
 )
 _REPORTS: Final = (
-    *(Members, RingTable, RoutingTable, Place, Partitions, Rights),
+    *(MemberList, RingTable, RoutingTable, Place, Partitions, Rights),
     *(Held, Hints, HintsWaited, Tombstones, KeyCopies, Divergence, Comparison),
     *(TypeList, TypeStatus, TypeActivated, UserInfo, UserList, UserChanged),
     *(Health, History, Traffic, MoveStatus, Preview, UpgradeStatus, Regions),
