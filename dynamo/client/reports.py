@@ -18,7 +18,7 @@ __all__ = [
     "Load",
     "Located",
     "Member",
-    "Members",
+    "MemberList",
     "members_of",
     "parse_report",
     "seen_up",

@@ -157,7 +157,8 @@ def _verify_dump(reader: FrameReader, selection: Selection) -> str:
         ProgressLine.print_message("warning: the dump has no keys")
     began_at = datetime.fromtimestamp(header.began_at_ms // 1000, UTC)
     return (
-        f"the dump is whole: {pluralize(keys, 'key')} of the cluster {printable(header.origin.name)},"
+        f"the dump is whole: {pluralize(keys, 'key')} of the cluster"
+        f" {printable(header.origin.name)},"
         f" {began_at:%Y-%m-%d %H:%M} UTC" + (f"\n{_MAY_LACK}" if may_lack else "")
     )
 

@@ -47,8 +47,8 @@ class ReplicaAnswer:
     """The answer of one node.
 
     Attributes:
-        stands_in_for: the primary that this node replaces; in `QuorumTrace.hints`, the node that the
-            hint is for.
+        stands_in_for: the primary that this node replaces; in `QuorumTrace.hints`, the node that
+            the hint is for.
         version: tag of the version it holds; reads only.
         reason: why it failed.
         took_ms: time until its answer; None if there is none yet.

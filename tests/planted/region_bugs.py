@@ -252,7 +252,7 @@ def pieces_of_any_age():
     """Each piece of a large state is in time, so the state is."""
 
     async def send(transfer, piece):
-        return await transfer._ctx.link.carry(
+        return await transfer._ctx.link.call_in_window(
             transfer._region, piece, TrafficLane.LARGE, len(piece.data)
         )
 

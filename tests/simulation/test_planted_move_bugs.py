@@ -53,7 +53,7 @@ def goes_wrong(story):
         return first_placement(members, [OLD] * partitions)
 
     with (
-        replaced(elasticity, "founded", lambda _: founded),
+        replaced(elasticity, "found_cluster", lambda _: founded),
         replaced(MoveDriver, "_propose_due_placement", lambda _: nothing),
     ):
         return in_world(1, EIGHT, scenario)

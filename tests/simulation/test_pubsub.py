@@ -96,7 +96,7 @@ def test_a_node_that_still_loads_the_subscriptions_loses_no_message(monkeypatch)
         await world.start("n1")
         await world.call("n1", lambda node: node.joined())
         await publish(world, "n1", "m", 299)
-        assert world.node("n1").broker.polls.unknown()
+        assert world.node("n1").broker.polls.unknown_peers()
         assert texts(socket) == ["m"]
 
     in_cluster(story)

@@ -66,7 +66,8 @@ class TransferSummary:
             where = self._where(ImportOutcome.RESOLVED)
             yield f"{pluralize(resolved, 'key')} of these had siblings: {where}"
         if self._with_siblings:
-            yield f"{pluralize(self._with_siblings, 'key has', 'keys have')} siblings, as in the file"
+            keys_have = pluralize(self._with_siblings, "key has", "keys have")
+            yield f"{keys_have} siblings, as in the file"
         if self._given_ttl:
             yield (
                 f"{pluralize(self._given_ttl, 'key')} had no expiry, and got the bucket's ttl_s of"

@@ -78,6 +78,6 @@ def describe_nodes(reasons: Mapping[_Name, str]) -> str:
 def obstacles_in_words(obstacles: Mapping[_Name, str]) -> str:
     """Why the level cannot be raised, and the remedy."""
     return (
-        f"{describe_nodes(obstacles)}. Start every node with version {VERSION}, or remove those that are"
-        " gone for good"
+        f"{describe_nodes(obstacles)}. Start every node with version {VERSION}, or remove those"
+        " that are gone for good"
     )

@@ -68,7 +68,7 @@ def stored_row_starts(field: bytes, state: bytes) -> set[bytes]:
 def visible_row_starts(
     field: bytes, state: Siblings, conflicts: Conflicts, now_ms: Callable[[], int]
 ) -> set[bytes]:
-    """`stored_row_starts` for only the values that a read shows. Reads the clock only if one expires.
+    """`stored_row_starts` for the values that a read shows. Reads the clock only if one expires.
 
     Raises:
         CodecError: a stored value is malformed.

@@ -1,7 +1,7 @@
-"""The facts about regions: the region config, the marks, the fences, and each node's inner actors.
+"""The facts about regions: the region config, rollback counters, fences and inner actors.
 
-A *mark* is a number that a region raises while dead keys are collected, and that the others
-remember. A region whose disks show a lower one has been rolled back
+A region raises its *rollback counter* while dead keys are collected, and the others
+remember it. A region whose disks show a lower one has been rolled back
 (`node/regions/rollback_guard.py`).
 
 An *inner* actor was drawn after all nodes had stopped talking to a paused region, so that region
@@ -30,7 +30,7 @@ from dynamo.core.regions.region_config import (
 )
 from dynamo.errors import BadRequest, NotReady
 
-MARKS: Final = REGIONS + b"marks"
+ROLLBACK_COUNTERS: Final = REGIONS + b"marks"
 INNER: Final = REGIONS + b"inner/"
 
 INNER_MAX: Final = 256
@@ -44,19 +44,19 @@ _TOUCH_ACTORS: Final = 2**36
 
 
 class RollbackCounters(msgspec.Struct, frozen=True):
-    """The marks that a region knows.
+    """The rollback counters that a region knows.
 
     Attributes:
-        own: the highest mark that this region has begun to store.
-        stored: for each region, the highest mark that all of its nodes have stored.
+        own: the highest counter that this region has begun to store.
+        stored: for each region, the highest counter that all of its nodes have stored.
     """
 
     own: int = 0
     stored: dict[RegionId, int] = {}
 
     def to_fact(self) -> Fact:
-        """The marks for gossip."""
-        return Fact(MARKS, b"", msgspec.msgpack.encode(self, order="deterministic"))
+        """The rollback counters for gossip."""
+        return Fact(ROLLBACK_COUNTERS, b"", msgspec.msgpack.encode(self, order="deterministic"))
 
 
 class NodeInnerActors(msgspec.Struct, frozen=True):
@@ -100,7 +100,7 @@ def join_region_facts(one: Fact, other: Fact) -> Fact:
         return join_configs(
             decode_as(one.body, RegionConfig), decode_as(other.body, RegionConfig)
         ).to_fact()
-    if one.name == MARKS:
+    if one.name == ROLLBACK_COUNTERS:
         ours, theirs = (
             decode_as(one.body, RollbackCounters),
             decode_as(other.body, RollbackCounters),
@@ -145,7 +145,7 @@ class RegionFacts:
         """
         if fact.name == NAME:
             self.region_config = decode_as(fact.body, RegionConfig)
-        elif fact.name == MARKS:
+        elif fact.name == ROLLBACK_COUNTERS:
             self.rollback_counters = decode_as(fact.body, RollbackCounters)
         elif fact.name.startswith(INNER):
             node = fact.name.removeprefix(INNER).decode(errors="replace")

@@ -90,7 +90,8 @@ def expired_keys(seen: Evidence) -> Iterator[Finding]:
         yield Finding(
             Tone.WARN,
             "Expired keys fill a disk",
-            f"{min(stuck)} cannot collect {pluralize(expired.keys, 'expired key')}: {expired.obstacle}.",
+            f"{min(stuck)} cannot collect {pluralize(expired.keys, 'expired key')}:"
+            f" {expired.obstacle}.",
             f"No. On {list_nodes(stuck)} they take over a quarter as much space as is free.",
             "Start the nodes that are away, or remove those that will not return.",
         )
@@ -131,7 +132,8 @@ def identity_findings(seen: Evidence) -> Iterator[Finding]:
         yield Finding(
             Tone.WARN,
             "A node with a new disk waits",
-            f"{subject_and_verb(waiting, 'is', 'are')} not refilled and cannot vote without {awaited}.",
+            f"{subject_and_verb(waiting, 'is', 'are')} not refilled and cannot vote without"
+            f" {awaited}.",
             "At a cost. Replicas are missing meanwhile.",
             f"Start {awaited} or check the network. Declare dead what will not return.",
         )

@@ -208,5 +208,6 @@ def _is_valid(page: KeysPage) -> bool:
 def _too_few(nodes: Set[NodeId], needed: int) -> NotReady:
     return NotReady(
         f"{subject_and_verb(nodes, 'is', 'are')} down, damaged or behind, and a write needs only"
-        f" {pluralize(needed, 'node')}, so acknowledged writes could be missing (see `dynamo status`)"
+        f" {pluralize(needed, 'node')}, so acknowledged writes could be missing (see `dynamo"
+        " status`)"
     )

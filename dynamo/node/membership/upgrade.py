@@ -121,8 +121,8 @@ class Upgrade(Part):
             )
         if failures := await self._prepare_all():
             raise OutcomeUnknown(
-                f"the upgrade has begun and is not complete: {describe_nodes(failures)}. The cluster"
-                f" serves at level {self._view.level}; run the upgrade again"
+                f"the upgrade has begun and is not complete: {describe_nodes(failures)}. The"
+                f" cluster serves at level {self._view.level}; run the upgrade again"
             )
         await self._publisher.publish(level_fact(self.level_max), peers_max=FACTS_MAX)
 

@@ -191,9 +191,9 @@ class RegionAnswers(Part):
     # -- keys ------------------------------------------------------------------------------------
 
     async def _answer_search(self, request: messages.RegionSearch, asked: Asked) -> CopyHeld:
-        mark = SessionEntry(decode_context(request.context), request.primaries)
+        entry = SessionEntry(decode_context(request.context), request.primaries)
         return CopyHeld(
-            encode_siblings(await self._session_search.here(request.key, mark, asked.deadline_s))
+            encode_siblings(await self._session_search.here(request.key, entry, asked.deadline_s))
         )
 
     async def _trees_of_nodes(self, request: messages.RegionTrees, _asked: Asked) -> DigestsHeld:

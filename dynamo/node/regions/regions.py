@@ -130,7 +130,7 @@ class RegionReplication:
         ctx.link.keep_connected()
         if region_config.me and not self._is_region:
             self._is_region = True
-            self._tasks.repeat(self._rollback_guard.step, "marks of the region")
+            self._tasks.repeat(self._rollback_guard.step, "rollback counter")
             self._tasks.repeat(self._maintain_shares, "shares")
         for region in sorted(region_config.linked.keys() - self._pinger.remote_statuses.keys()):
             self._pinger.remote_statuses[region] = RemoteRegionStatus()
@@ -182,14 +182,14 @@ class RegionReplication:
     # -- session tokens --------------------------------------------------------------------------
 
     def _searches(
-        self, key: bytes, mark: SessionEntry
+        self, key: bytes, entry: SessionEntry
     ) -> Mapping[str, Callable[[], Awaitable[Siblings]]]:
         """A search for each other region that may hold a session entry's dots, by region name."""
         region_config = self._ctx.region.config
         if (share := region_config.share_of(key)) is None:
             return {}
-        is_inner = are_inner(mark.context, self._rounds[share.origin].inner)
-        request = RegionSearch(share.origin, key, encode_context(mark.context), mark.primaries)
+        is_inner = are_inner(entry.context, self._rounds[share.origin].inner)
+        request = RegionSearch(share.origin, key, encode_context(entry.context), entry.primaries)
         return {
             region_config.name_of(region): partial(self._search, region, request)
             for region in region_config.others(share)

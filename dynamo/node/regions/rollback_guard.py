@@ -1,19 +1,19 @@
 """Lets other regions detect that this one was rolled back, as to a backup or snapshot.
 
-Old disks may hold values that were deleted and collected since. So each region has a counter, its
-*mark*. A collection takes two waits (`proof.py`), and while its rounds run, the region raises its
-mark twice in each wait. It stores the mark on all its nodes first, and then reports it to the other
-regions. Both ends of a handshake refuse a region whose disks have a lower mark than it has
+Old disks may hold values that were deleted and collected since. So each region has a *rollback
+counter*. A collection takes two waits (`proof.py`), and while its rounds run, the region raises its
+counter twice in each wait. It stores the counter on all its nodes first, and then reports it to the
+other regions. Both ends of a handshake refuse a region whose disks have a lower counter than it has
 reported.
 
-For example, region A is backed up at mark 5 and later reports mark 9. Restored, it presents 5 and
-is refused. A refused region takes part in no round, so its mark never catches up.
+For example, region A is backed up at 5 and later reports 9. Restored, it presents 5 and
+is refused. A refused region takes part in no round, so its counter never catches up.
 """
 
 import asyncio
 
 from dynamo.core.cluster.facts import Fact
-from dynamo.core.regions.facts import MARKS, RollbackCounters
+from dynamo.core.regions.facts import ROLLBACK_COUNTERS, RollbackCounters
 from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import DynamoError
 from dynamo.node.calls import DONE
@@ -22,11 +22,11 @@ from dynamo.node.part import Asked, Handlers, Part
 from dynamo.node.regions.proof import settle_s
 from dynamo.node.regions.relay import TombstoneRelay
 from dynamo.node.tasks import Tasks
-from dynamo.rpc.messages.regions import StoreMarks
+from dynamo.rpc.messages.regions import StoreRollbackCounters
 
 
 class RollbackGuard(Part):
-    """Raises the mark of this region, and remembers those of the others."""
+    """Raises the rollback counter of this region, and remembers those of the others."""
 
     def __init__(self, ctx: NodeContext, relay: TombstoneRelay, tasks: Tasks) -> None:
         self._ctx = ctx
@@ -36,32 +36,38 @@ class RollbackGuard(Part):
         self._tasks = tasks
 
     def handlers(self) -> Handlers:
-        return {StoreMarks: lambda *request: self._tasks.spawn(self._store(*request), "marks")}
+        return {
+            StoreRollbackCounters: lambda *request: self._tasks.spawn(
+                self._store(*request), "rollback"
+            )
+        }
 
-    async def _store(self, request: StoreMarks, asked: Asked) -> None:
+    async def _store(self, request: StoreRollbackCounters, asked: Asked) -> None:
         try:
-            self._view.learn(Fact(MARKS, b"", request.marks))
-            await self._memory.save_durably(MARKS)
+            self._view.learn(Fact(ROLLBACK_COUNTERS, b"", request.marks))
+            await self._memory.save_durably(ROLLBACK_COUNTERS)
         except DynamoError as error:
             asked.respond(error)
         else:
             asked.respond(DONE)
 
-    def remember(self, region: RegionId, mark: int) -> None:
-        """Record that all nodes of a region have stored this mark."""
-        if mark > self._view.regions.rollback_counters.stored.get(region, 0):
-            self._view.learn(RollbackCounters(stored={region: mark}).to_fact())
+    def remember(self, region: RegionId, counter: int) -> None:
+        """Record that all nodes of a region have stored this counter."""
+        if counter > self._view.regions.rollback_counters.stored.get(region, 0):
+            self._view.learn(RollbackCounters(stored={region: counter}).to_fact())
 
     async def step(self) -> None:
-        """Pause, and raise the mark if there was a round and no other node has raised it."""
+        """Pause, and raise the counter if there was a round and no other node has raised it."""
         ctx, facts = self._ctx, self._view.regions
         before = facts.rollback_counters.stored.get(ctx.region.config.me, 0)
         await asyncio.sleep(settle_s(ctx.cluster.stragglers_s_max) / 4)
         is_asked, self._relay.is_asked = self._relay.is_asked, False
         if is_asked and facts.rollback_counters.stored.get(ctx.region.config.me, 0) == before:
-            mark = before + 1
+            counter = before + 1
             try:
-                await ctx.region.ask_all(StoreMarks(RollbackCounters(own=mark).to_fact().body))
+                await ctx.region.ask_all(
+                    StoreRollbackCounters(RollbackCounters(own=counter).to_fact().body)
+                )
             except DynamoError:  # nothing is collected without that node
                 return
-            self.remember(ctx.region.config.me, mark)
+            self.remember(ctx.region.config.me, counter)

@@ -90,7 +90,7 @@ class Recorder(Part):
         return now.since(first), max(now.at_s - first.at_s, _STEP_S_MIN)
 
     def cpu_cores(self, period_s: float) -> float | None:
-        """The CPU seconds per second over a period, as in `counts_within`; None without that metric."""
+        """The CPU seconds per second over a period (`counts_within`); None without that metric."""
         if not self.has("cpu_seconds"):
             return None
         first = self._first_since(self._clock_s() - period_s)

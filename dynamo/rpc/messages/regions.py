@@ -32,7 +32,7 @@ class Pong(Reply):
         origins: the shares.
         terms: the terms of each share.
         delivered_ms: the asker has all that was acknowledged there before this instant; 0 if none.
-        mark: the highest rollback mark that all nodes there have stored.
+        mark: the highest rollback counter that all nodes there have stored.
         is_apart: the contact reaches fewer than half of its region's nodes.
         now_ms: the time by which values expire there.
         offer: a hash of the contact's `SharesHeld`.
@@ -350,7 +350,7 @@ class ReadProspect(Request[Prospect]):
 
 
 @request(175, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
-class StoreMarks(Request[Done]):
-    """Asks a peer to store the regions' rollback marks. Answered once they are durable."""
+class StoreRollbackCounters(Request[Done]):
+    """Asks a peer to store the regions' rollback counters. Answered once they are durable."""
 
     marks: bytes

@@ -40,8 +40,8 @@ class Greeting(msgspec.Struct, frozen=True):
         slot: tells its connections to one region apart.
         can: as in `Program`.
         at: as in `Program`.
-        own_mark: the highest rollback mark that its region has begun to store.
-        your_mark: the highest mark that all nodes of the other region are known to have stored.
+        own_mark: the highest rollback counter that its region has begun to store.
+        your_mark: the highest counter that all nodes of the other region are known to have stored.
     """
 
     region: RegionId
@@ -116,7 +116,7 @@ class RegionGreeter:
         return self._unfit()
 
     def _check_greeting(self, theirs: Greeting, proven: str | None) -> str:
-        region_config, marks, mine = (
+        region_config, counters, mine = (
             self._facts.region_config,
             self._facts.rollback_counters,
             self._program(),
@@ -137,20 +137,20 @@ class RegionGreeter:
                 f"{behind} is at level {low} and {ahead} at level {high}: upgrade the nodes of"
                 f" {behind}, and run `dynamo cluster upgrade` there"
             )
-        if theirs.your_mark > marks.own:
+        if theirs.your_mark > counters.own:
             return _RESTORED.format(region_config.name)
-        if marks.stored.get(theirs.region, 0) > theirs.own_mark:
+        if counters.stored.get(theirs.region, 0) > theirs.own_mark:
             return _RESTORED.format(theirs.name)
         return ""
 
     def _frame(self, kind: str | bool, region: RegionId, slot: int) -> bytes:
-        region_config, marks, program = (
+        region_config, counters, program = (
             self._facts.region_config,
             self._facts.rollback_counters,
             self._program(),
         )
         who = region_config.me, region_config.name, self.node_id, region, slot
-        mine = Greeting(*who, program.can, program.at, marks.own, marks.stored.get(region, 0))
+        mine = Greeting(*who, program.can, program.at, counters.own, counters.stored.get(region, 0))
         return frame(msgspec.msgpack.encode((PROTOCOL_VERSION, kind, mine)))
 
     # -- the dialler --
@@ -199,7 +199,8 @@ class RegionGreeter:
             _REMOVED.format(name, region_config.name),
             _RESTORED.format(region_config.name),
         )
-        # A starting node may not have heard the marks yet, and a newer mark may overtake a hello.
+        # A starting node may not have heard the counters yet, and a newer counter may overtake a
+        # hello.
         is_current = (
             not self._unfit()
             and self._rollback_counters_sent.get(wanted) == self._facts.rollback_counters.own

@@ -56,18 +56,18 @@ _UNUSED: Final = re.compile(r"(\d+) page\(s\) are neither reachable nor in the f
 
 def mark_in_use(store: Path) -> None:
     """Record that this process is opening the store."""
-    mark = store / _IN_USE
+    marker = store / _IN_USE
     try:
-        mark.write_text(f"{time.time()}\n", "ascii")
+        marker.write_text(f"{time.time()}\n", "ascii")
     except OSError:  # the disk is full
         mark_unused(store)
 
 
 def mark_unreadable(store: Path) -> None:
     """Record that this process is exiting because it cannot read the store."""
-    mark = store / _IN_USE
+    marker = store / _IN_USE
     # In place, as there may be no free space for another block.
-    with suppress(OSError), mark.open("r+b" if mark.exists() else "wb") as file:
+    with suppress(OSError), marker.open("r+b" if marker.exists() else "wb") as file:
         file.write(_UNREADABLE)
         file.truncate()
 
@@ -104,15 +104,15 @@ def why_suspect(store: Path) -> str | None:
     """Why the store may be damaged; None if there is no reason."""
     if not (store / DATA_FILE).exists():
         return None
-    mark = store / _IN_USE
+    marker = store / _IN_USE
     try:
-        said = mark.read_bytes()
+        said = marker.read_bytes()
         if said == _UNREADABLE:
             return "a node ended as it could not read it"
         marked_s = float(said)
     except (FileNotFoundError, ValueError):
         return "it is shorter than it should be" if _is_short(store) else None
-    is_original = abs(mark.stat().st_ctime - marked_s) < _MARKED_S_MAX
+    is_original = abs(marker.stat().st_ctime - marked_s) < _MARKED_S_MAX
     return None if is_original else "it was copied while a node used it"
 
 

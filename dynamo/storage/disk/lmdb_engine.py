@@ -185,7 +185,7 @@ class LmdbEngine:
     def _end_group(self, group: list[QueuedCommit], stored: list[Batch], errors: Errors) -> None:
         self._overlay.make_visible(stored)
         if removed := self._overlay.take_removed():
-            self._removed_memtables.clear()  # frees earlier memtables that `_free_memtables` has not finished
+            self._removed_memtables.clear()  # frees what `_free_memtables` has not reached
             self._removed_memtables = removed
             self._free_memtables(removed)
         # Start the next group first, so that the disk works while this group's callbacks run.

@@ -124,7 +124,7 @@ def test_a_hello_that_a_newer_mark_overtakes_fences_nothing():
         eu1, us1 = globe.worlds["eu"].node("eu1"), globe.worlds["us"].node("us1")
         for number in range(40):  # their collection raises the marks
             await globe.put("eu2", cart(f"k{number}"), "v", ttl_s=1 + number)
-        await until(lambda: us1.view.regions.marks.own > 1, within_s=30)
+        await until(lambda: us1.view.regions.rollback_counters.own > 1, within_s=30)
         for _ in range(6):
             globe.cut("eu", "us", Cut.REFUSE)
             globe.held["eu1"] = []

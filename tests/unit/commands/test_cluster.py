@@ -19,7 +19,7 @@ from tests.unit.http.nodes import until
 
 FOUR = born(4)
 LEAVING = planned_placement(Changes(leave=["n4"]), surveyed(FOUR))
-PREVIEW = preview_of("8f3a02c1", LEAVING, surveyed(FOUR).told)
+PREVIEW = preview_of("8f3a02c1", LEAVING, surveyed(FOUR).progress_by_node)
 ASKS = {"seat": SEAT._replace(state=SeatState.WAITS)}
 
 STATUS = "GET /admin/cluster"

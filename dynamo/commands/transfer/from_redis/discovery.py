@@ -151,8 +151,8 @@ class Discovery:
                 break
             if behind_bytes:
                 found.gaps.append(
-                    f"{said} that is {pluralize(behind_bytes, 'byte')} behind its master. Import from"
-                    f" the master, {master.address}"
+                    f"{said} that is {pluralize(behind_bytes, 'byte')} behind its master. Import"
+                    f" from the master, {master.address}"
                 )
                 return
             server, info = master, theirs

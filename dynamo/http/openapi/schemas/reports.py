@@ -59,6 +59,8 @@ def schemas() -> Mapping[str, Json]:
         for name, schema in _schemas_of_structs(_REPORTS).items()
     }
     reports["TypeStatus"]["properties"]["props"] = schema_ref("Properties")
+    # The schema keeps its published name, which a class of the Python client also has.
+    reports["Members"] = {**reports.pop("MemberList"), "title": "Members"}
     each = {
         f"Each{name}": map_of(
             or_null(schema_ref(name)), "Node to its answer; null if it gave none."

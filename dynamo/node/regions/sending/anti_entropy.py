@@ -83,7 +83,8 @@ class RegionAntiEntropy:
 
     Attributes:
         passes_begun: the number of passes that were begun.
-        passes_done: the number of the last pass that left nothing out, and whose large keys have arrived.
+        passes_done: the number of the last pass that left nothing out, and whose large keys have
+            arrived.
         compared_s: when the last complete comparison began.
         problem: the last error since then.
     """

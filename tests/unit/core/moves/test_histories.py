@@ -83,7 +83,7 @@ class History:
         self.follow(self.survey(silent=silent, copied=copied, **strangers))
 
     def follow(self, survey):
-        overdue = self.now.joiners - survey.told.keys()
+        overdue = self.now.joiners - survey.progress_by_node.keys()
         after = due_placement(
             survey,
             self.n_vals[-1],
@@ -133,7 +133,10 @@ class History:
         assert after.epoch == before.epoch + 1
         assert astuple(decode_placement(after.to_fact())) == astuple(after)
         assert before.gone.isdisjoint(after.members.keys() - after.gone), "the dead stay dead"
-        assert status_of(survey).copies_moving <= preview_of("", before, survey.told).copies_moving
+        assert (
+            status_of(survey).copies_moving
+            <= preview_of("", before, survey.progress_by_node).copies_moving
+        )
 
         earlier, later = sets_of(before, self.n_vals[-1]), sets_of(after, self.n_vals[-1])
         behind = sets_of(after, self.rng.choice(self.n_vals))
@@ -145,7 +148,9 @@ class History:
                 assert after.changed[partition] == after.epoch, "other sets are another stage"
             if sets[0] != old:
                 assert sets == (new, new), "neighbours share a set"
-                assert all(partition in survey.told[node].copied for node in new), "compared first"
+                assert all(partition in survey.progress_by_node[node].copied for node in new), (
+                    "compared first"
+                )
 
 
 @pytest.mark.slow

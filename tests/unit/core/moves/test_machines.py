@@ -99,7 +99,9 @@ def test_a_node_that_becomes_a_gateway_keeps_a_share_if_that_is_given_up_or_othe
 
 def notes_of(placement, **new):
     survey = surveyed(placement, **new)
-    return preview_of("", planned_placement(Changes(join=[*new]), survey), survey.told).notes
+    return preview_of(
+        "", planned_placement(Changes(join=[*new]), survey), survey.progress_by_node
+    ).notes
 
 
 @pytest.mark.parametrize(("size", "zones"), [(3, "abc"), (6, "abc")])

@@ -20,7 +20,7 @@ def states(report):
 
 
 def test_a_preview_counts_copies_bytes_and_time():
-    preview = preview_of("p", REPLACING, surveyed(FOUR, n5={}).told)
+    preview = preview_of("p", REPLACING, surveyed(FOUR, n5={}).progress_by_node)
     assert (preview.copies, preview.copies_moving, preview.risks) == (96, 24, [])
     assert preview.moving_bytes == preview.nodes[4].bytes_then == 24 * COPY_BYTES
     assert preview.duration_s == 24 * COPY_BYTES / ASSUMED_BYTES_PER_S
@@ -35,7 +35,7 @@ def test_a_preview_counts_copies_bytes_and_time():
 def test_a_preview_names_dead_and_silent_nodes_and_too_few_zones_as_risks():
     survey = surveyed(born(6, "ab"), silent=["n5", "n6"])
     after = planned_placement(Changes(dead=["n6"]), survey)
-    risks = preview_of("p", after, survey.told).risks
+    risks = preview_of("p", after, survey.progress_by_node).risks
     for risk, fact in zip(risks, ["16 partitions", "n6", "n5", "2 zones"], strict=True):
         assert fact in risk
 
@@ -56,7 +56,7 @@ def test_there_is_no_estimate_before_the_first_copy():
 def test_a_pace_that_nodes_have_measured_replaces_the_assumed_one():
     paces = {f"n{number}": {"copy_bytes_per_s": number * COPY_BYTES} for number in (1, 2, 3)}
     survey = surveyed(REPLACING, **paces)
-    preview = preview_of("p", REPLACING, survey.told)
+    preview = preview_of("p", REPLACING, survey.progress_by_node)
     assert (preview.duration_s, preview.is_pace_measured) == (24 / 2, True)
     assert status_of(survey).left_s == 24 / 2
     assert status_of(surveyed(REPLACING, **paces, n5={"copy_s": 2.0})).left_s == 24 * 2

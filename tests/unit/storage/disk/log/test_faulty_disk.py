@@ -135,7 +135,7 @@ def live(path, rng, state):
             assert store.failure is None
             assert error is None or disk.is_full
             if error is None:
-                store.overlay.show([batch])
+                store.overlay.make_visible([batch])
                 state = after
             disk.allowed = [state]
             if rng.random() < 0.1:
