@@ -50,7 +50,7 @@ def test_a_node_of_another_cluster_at_a_members_address_changes_nothing(same_ins
     def founded(right):
         return lambda *given: right(*given[:-1], 1 if same_instant else given[-1])
 
-    with replaced(elasticity, "founded", founded):
+    with replaced(elasticity, "found_cluster", founded):
         in_world(1, SMALL, scenario)
 
 
