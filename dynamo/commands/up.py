@@ -18,7 +18,7 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-from dynamo.client.reports import Load, Members, members_of, parse_report, seen_up
+from dynamo.client.reports import Load, MemberList, members_of, parse_report, seen_up
 from dynamo.commands.up_first_steps import print_first_steps
 from dynamo.commands.up_moves import MoveLines
 from dynamo.core.ids import NodeId
@@ -233,7 +233,7 @@ async def _observe(cluster: LocalCluster, nodes: Sequence[NodeProcess]) -> dict[
 class _NodeSelfReport(NamedTuple):
     """A node's report about itself; `pid` is 0 if it reports none."""
 
-    members: Members
+    members: MemberList
     load: Load
     pid: int
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Set
 from contextlib import suppress
 from typing import Final
 
-from dynamo.client.reports import Members, members_of
+from dynamo.client.reports import MemberList, members_of
 from dynamo.core.cluster.routing_table import decode_table
 from dynamo.errors import DynamoError
 from dynamo.local.node_process import NodeProcess
@@ -18,7 +18,7 @@ POLL_S: Final = 0.05
 _ASK_S_MAX: Final = 3.0
 
 
-def removed_in(reports: Iterable[Members]) -> set[str]:
+def removed_in(reports: Iterable[MemberList]) -> set[str]:
     """The nodes that have left or were removed, by any of these reports."""
     return {one.node for report in reports for one in report.members if one.state == "removed"}
 
