@@ -62,7 +62,7 @@ class MeasuredKey:
                 times_s.append(thread_time())
                 for _ in unfinished.slices:
                     times_s.append(thread_time())
-                    if len(forest.made) > MADE_MAX:
+                    if len(forest.made) > MADE_MAX and not forest.is_editing:
                         self.chunks |= forest.made_under(forest.roots_in_progress())
                         forest.made.clear()
             times_s.append(thread_time())
@@ -81,7 +81,10 @@ def main():
     key = MeasuredKey(options.members)
     gc.freeze()
     written = key.after(key.state, ONE, raising([1]), "ZINCRBY")
-    key.after(key.state, ONE, raising(range(100)), "ZADD of 100 members")
+    for count in 24, 100, 10_000:
+        adding = AddScores(tuple((name, 1 + score) for name, score in scores(range(count)).items()))
+        key.after(key.state, ONE, adding, f"ZADD of {count} members")
+    key.after(EMPTY, ONE, adding, "the same to a new key")
     key.after(key.state, ONE, Trim(Ranks(0, options.apart - 1)), f"removing {options.apart} ranks")
     deleted, far = key.after(key.state, OTHER, Delete(), "DEL"), key.state
     key.after(written.merge(deleted), ONE, raising([2]), "join with a concurrent DEL")

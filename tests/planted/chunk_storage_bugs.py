@@ -1,5 +1,6 @@
 """Wrong rules for storing and freeing chunks. They are planted as the bugs of `bugs.py` are."""
 
+from dynamo.core.chunks import heads
 from dynamo.core.chunks.heads import roots_in
 from dynamo.core.codec import decode_siblings
 from dynamo.core.siblings import Siblings
@@ -42,6 +43,22 @@ def frees_by_newest_sibling():
         return roots_in(Siblings(dict(live[-1:])))
 
     return replaced(store, "roots_of", lambda right: lambda state: right(state) and roots_of(state))
+
+
+def frees_expired_incarnations():
+    """Only the last incarnation of each sibling keeps its chunks."""
+
+    def last_only(right):
+        return lambda body: (right(body)[0][-1:], b"")
+
+    def wrong(right):
+        def roots_of(encoded):
+            with replaced(heads, "split_head", last_only):
+                return right(encoded)
+
+        return roots_of
+
+    return replaced(store, "roots_of", wrong)
 
 
 def _without_pins(right):

@@ -32,7 +32,7 @@ def keeps_old_score():
 
         return edited
 
-    return replaced(chunked, "edited", wrong)
+    return replaced(chunked, "edit_steps", wrong)
 
 
 def undo_shares_members():
@@ -47,7 +47,7 @@ def resumes_another_join():
 
 def large_keys_record_no_resets():
     """A removal from a large collection drops a run whole."""
-    return replaced(resets, "_changed_names", lambda _: lambda *_: [])
+    return replaced(resets, "_removed_runs", lambda _: lambda *_: [])
 
 
 def claims_are_not_indexed():

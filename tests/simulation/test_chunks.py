@@ -28,6 +28,7 @@ from tests.simulation.support.reshaping import changed
 from tests.simulation.support.restoring import dumped, restored
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.world import Options, until
+from tests.simulation.test_promises import cut_off
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
@@ -171,6 +172,24 @@ def test_all_chunks_of_a_key_that_has_ended_are_freed(command):
     async def _(world):
         await redis(world, "n1", command)
         await until(lambda: not any(chunks_at(world, n) for n in world.names), within_s=120)
+
+
+def test_an_expired_incarnation_keeps_its_chunks_for_a_late_extension():
+    @story()
+    async def _(world):
+        await change(world, r=1, w=1, dw=1)
+        await redis(world, "n1", "PEXPIRE h 12000")
+        await settled(world)
+        cut_off(world, ["n1"])
+        await asyncio.sleep(8)
+        assert await redis(world, "n2", "PERSIST h") == [1]
+        await asyncio.sleep(5)
+        assert await redis(world, "n1", "HSET h new 0", "HLEN h") == [1, 1]
+        await asyncio.sleep(2)
+        assert chunks_at(world, "n1") > FIELDS
+        await world.calm()
+        await settled(world)
+        assert await redis(world, "n1", "HLEN h") == [FIELDS + 1]
 
 
 def test_eviction_counts_the_chunks_and_takes_no_more_keys_than_needed():
@@ -438,6 +457,10 @@ def test_a_head_whose_chunks_cross_slowly_does_not_outlast_its_tombstone():
 @pytest.mark.parametrize(
     ("bug", "test"),
     [
+        (
+            bugs.frees_expired_incarnations,
+            test_an_expired_incarnation_keeps_its_chunks_for_a_late_extension,
+        ),
         (bugs.sends_only_what_is_asked, test_a_write_takes_its_chunks_along),
         (
             bugs.source_pins_nothing,

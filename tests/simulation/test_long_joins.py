@@ -74,3 +74,38 @@ def test_a_write_waits_for_chunks_that_take_longer_than_one_message_may(monkeypa
         began_s = loop.time()
         assert await say(world, first, adding(range(400))) == 399
         assert loop.time() - began_s > world.node(first).config.replica_timeout_s
+
+
+@pytest.mark.parametrize("properties", [{}, {"r": 1, "w": 1, "dw": 1}], ids=["strict", "merging"])
+def test_a_command_with_many_members_runs_in_slices_beside_other_writes(monkeypatch, properties):
+    monkeypatch.setattr(forest, "LEAF_BYTES", 256)
+    monkeypatch.setattr(forests, "MADE_MAX", 20)
+    made_in_a_turn, make = [0], forest.Forest.make
+
+    def counted(*arguments):
+        if not made_in_a_turn[-1]:
+            asyncio.get_running_loop().call_soon(made_in_a_turn.append, 0)
+        made_in_a_turn[-1] += 1
+        return make(*arguments)
+
+    monkeypatch.setattr(forest.Forest, "make", counted)
+
+    @story(Options(nodes=3), level=4)
+    async def _(world, first, second, third):
+        async def increments():
+            for _ in range(30):
+                await say(world, second, "ZINCRBY k 1 m0")
+
+        await world.call(
+            first, lambda node: node.bucket_properties.change(DATABASES[0], properties)
+        )
+        assert await say(world, first, adding(range(1000))) == 1000
+        await asyncio.sleep(1)
+        removing = "ZREM k " + " ".join(f"m{number}" for number in range(1, 500))
+        long = say(world, first, adding(range(900, 2000))), say(world, third, removing)
+        assert await asyncio.gather(increments(), *long) == [None, 1000, 499]
+        await asyncio.sleep(2)
+        assert await redis(world, first, "ZCARD k", "ZSCORE k m0") == [1501, "30"]
+        await until(lambda: not wrong_chunks(world), within_s=90, every_s=1)
+
+    assert max(made_in_a_turn) < 250

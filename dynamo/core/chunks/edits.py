@@ -5,8 +5,8 @@ others branch at the first digit in which they differ. So replicas with equal me
 chunks, in whichever order they were written.
 """
 
-from collections.abc import Mapping
-from typing import Final, TypeAlias
+from collections.abc import Generator, Mapping
+from typing import Final, TypeAlias, cast
 
 from dynamo.core.chunks.chunk import InnerChunk, LeafChunk, Ref, path_of
 from dynamo.core.chunks.forest import Forest
@@ -20,12 +20,25 @@ _Slots: TypeAlias = dict[str, Trie]
 
 def edited(forest: Forest, trie: Trie, changes: Mapping[bytes, bytes | None]) -> Trie:
     """The trie with these keys and values; None removes a key. Raises as `Forest.load`."""
+    steps = edit_steps(forest, trie, changes)
+    try:
+        while True:
+            next(steps)
+    except StopIteration as end:
+        return cast(Trie, end.value)
+
+
+def edit_steps(
+    forest: Forest, trie: Trie, changes: Mapping[bytes, bytes | None]
+) -> Generator[None, None, Trie]:
+    """As `edited`, but yields before each chunk."""
     if not changes:
         return trie
     top: _Slots = {"": trie}
     waiting = [(top, "", _in_order(changes))]
     branches: list[tuple[_Slots, str, str, _Slots]] = []
     while waiting:
+        yield
         parent, digit, edits = waiting.pop()
         chunk = forest.load(ref.id) if (ref := parent.get(digit)) else LeafChunk({})
         slots: _Slots = {}
@@ -41,12 +54,14 @@ def edited(forest: Forest, trie: Trie, changes: Mapping[bytes, bytes | None]) ->
         else:
             path = _common(_common(chunk.path, edits[0][0]), edits[-1][0])
             slots = {chunk.path[len(path)]: ref}
+        forest.steps += len(edits)
         branches.append((parent, digit, path, slots))
         groups: dict[str, list[_Edit]] = {}
         for edit in edits:
             groups.setdefault(edit[0][len(path) : len(path) + 1], []).append(edit)
         waiting += [(slots, below, group) for below, group in groups.items()]
     for parent, digit, path, slots in reversed(branches):  # children before their parents
+        yield
         parent[digit] = _branch(forest, path, slots)
     return top[""]
 

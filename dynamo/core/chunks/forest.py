@@ -5,10 +5,11 @@ does, raises `Unfinished` before it has had any effect. Its caller runs the rest
 repeats the request with the same `progress`, which has the result.
 """
 
+import math
 from collections import Counter
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar, cast
 
 from dynamo.core.chunks.chunk import (
     ChunkId,
@@ -28,6 +29,8 @@ LEAF_BYTES: Final = 2048
 SLICE_STEPS: Final = 4000
 """The work between two pauses (`core/steps.py`)."""
 
+_T = TypeVar("_T")
+_UNUSED_MAX: Final = 4
 _LOAD_STEPS: Final = 10
 _MAKE_STEPS: Final = 30
 _BYTES_PER_STEP: Final = 256
@@ -58,7 +61,7 @@ class Unfinished(NotReady):
         slices: each `next` does a slice, and may raise `ChunksMissing` or `CodecError`.
     """
 
-    REASON: Final = "this large collection is being merged or trimmed; try again"
+    REASON: Final = "this large collection is busy with a merge or a long command; try again"
 
     def __init__(self, forest: "Forest", slices: Iterator[None]) -> None:
         super().__init__(self.REASON)
@@ -75,6 +78,7 @@ class RewriteProgress:
         result: the result so far.
         earlier: the previous attempt's inputs, if this attempt continues from its result.
         pauses: how many attempts have raised `Unfinished`.
+        notes: what the work has found besides its result.
     """
 
     inputs: Sequence[Tries]
@@ -82,6 +86,7 @@ class RewriteProgress:
     earlier: Sequence[Tries] = ()
     pauses: int = 0
     is_done: bool = False
+    notes: object = None
 
 
 class Forest:
@@ -98,7 +103,12 @@ class Forest:
         searched: for each text searched for, whether each visited subtree contains it.
         has_paused: whether any work has raised `Unfinished`.
         has_resumed: whether this attempt has reused earlier progress.
+        is_editing: paused work needs chunks in `made` that no root reaches yet.
+        pauses_commands: whether work may pause that is of use only to this update, under its dot.
     """
+
+    is_editing = False
+    pauses_commands = True
 
     def __init__(
         self, source: ChunkSource, leaf_bytes: int | None = None, refusal: str = ""
@@ -159,17 +169,46 @@ class Forest:
         """Whether it is time for a pause."""
         return self.steps > SLICE_STEPS
 
-    def run(self, work: Iterator[None], progress: RewriteProgress) -> None:
+    def run(
+        self, work: Iterator[None], progress: RewriteProgress, *, may_pause: bool = True
+    ) -> None:
         """Exhaust `work`, which yields wherever it can pause, or else raise `Unfinished`."""
         # The budget doubles every second pause, so the work ends even if its inputs keep changing.
         start = self.steps - self._long_steps
-        steps_max = start + (SLICE_STEPS << progress.pauses // 2)
+        steps_max = start + (SLICE_STEPS << progress.pauses // 2) if may_pause else math.inf
         for _ in work:
             if self.steps > steps_max:
                 progress.pauses += 1
                 self.has_paused = True
+                self._drop_unused_progress()
                 raise Unfinished(self, self._slices(work))
         self._long_steps = self.steps - start
+
+    def collected(self, name: Hashable, inputs: Sequence[Tries], items: Iterator[_T]) -> list[_T]:
+        """All `items`, which must follow from `name` and `inputs`. Raises `Unfinished`."""
+        earlier = self.progress.get(key := self.progress_key(name))
+        if earlier is not None and earlier.is_done and earlier.inputs == inputs:
+            return cast(list[_T], earlier.notes)
+        found: list[_T] = []
+        progress = RewriteProgress(
+            inputs, Tries(), (), earlier.pauses if earlier else 0, notes=found
+        )
+
+        def work() -> Iterator[None]:
+            yield from map(found.append, items)
+            progress.is_done = True
+
+        self.progress[key] = progress
+        self.run(work(), progress, may_pause=self.pauses_commands)
+        return found
+
+    def _drop_unused_progress(self) -> None:
+        """Of the results that this attempt has not used, keep a few that no request has used."""
+        calls = (self._calls or Counter()).items()
+        used = {(work, at + 1) for work, count in calls for at in range(count)}
+        awaited = [key for key, one in self.progress.items() if one.pauses and key not in used]
+        kept = {*used, *awaited[-_UNUSED_MAX:]}
+        self.progress = {key: one for key, one in self.progress.items() if key in kept}
 
     def _slices(self, work: Iterator[None]) -> Iterator[None]:
         for _ in work:

@@ -84,6 +84,17 @@ class Editor:
         self._context = context
         self._ending = ending or _nothing_ends
 
+    @property
+    def has_one_incarnation(self) -> bool:
+        """Whether `content` is all that the key holds, and expires as a whole."""
+        return not self.expired and self._ending is _nothing_ends
+
+    def replace_members(self, kind: Kind, members: ChunkedMembers) -> None:
+        """Give the key these members. It is created if it is missing, and ends if it is empty."""
+        (root := self._make(kind)).children = members
+        if not root.exists:
+            self.content = None
+
     # -- entries ---------------------------------------------------------------------------------
 
     def _increment(self, kind: Kind, by: int, path: Path) -> int:

@@ -69,13 +69,18 @@ class ListEditor(Editor):
         return Result()
 
     def _push(self, texts: Sequence[bytes], *, at_end: bool) -> int:
+        length, named = self.positioned(texts, at_end=at_end)
+        return length + self._store(named)
+
+    def positioned(self, texts: Sequence[bytes], *, at_end: bool) -> tuple[int, dict[bytes, bytes]]:
+        """The length of the list, and the texts by the names that a push gives them."""
         order, step, first = self._list_order(), 1 if at_end else -1, FIRST_POSITION
         if order:
             first = int.from_bytes(_name_at(order, -1 if at_end else 0)[:POSITION_BYTES]) + step
         if first + step * len(texts) not in _POSITIONS:
             raise BadRequest(_CROWDED)
         names = ((first + step * at).to_bytes(POSITION_BYTES) for at in range(len(texts)))
-        return len(order) + self._store(dict(zip(names, texts, strict=True)))
+        return len(order), dict(zip(names, texts, strict=True))
 
     def _rotate(self, rotate: Rotate) -> Result:
         """It pushes first, so that a list of one element keeps its expiry."""

@@ -20,6 +20,7 @@ from typing import Final, NamedTuple, TypeAlias
 from mmh3 import hash64
 
 from dynamo.core.codec import encode_value
+from dynamo.core.datatypes.bulk import in_bulk, may_be_bulk
 from dynamo.core.datatypes.content import Content, Ending, Kind
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.join import (
@@ -301,8 +302,11 @@ def _results(
 ) -> list[Result]:
     """Apply the operations; those of an atomic update only until one is refused."""
     results, told_bytes, copied_bytes, work = [], 0, 0, Steps()
+    bulk = in_bulk(draft, update) if may_be_bulk(draft, update) else None
     for operation in update.operations:
-        if type(operation) is not Script:
+        if bulk is not None and (applied := next(bulk)) is not None:
+            result = applied
+        elif type(operation) is not Script:
             result = draft.apply(operation)
         elif run_script is not None and draft.moment.level >= 3:
             result = run_script(operation, draft, work)

@@ -9,7 +9,7 @@ up with it. Instead a long copy pauses for half of the time.
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -26,6 +26,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.part import Part
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.chunks import ChunksWanted, FillTries, ReadChunks
+from dynamo.storage.chunks import key_chunks
 from dynamo.storage.chunks.key_chunks import Roots
 
 _T = TypeVar("_T")
@@ -97,6 +98,21 @@ class ChunkCopier(Part):
             request = FillTries(request.key, request.roots, [], request.pin_s)
             wanted = await call(self._send, node, request, self._call_timeout_s)
         return wanted
+
+    async def give(
+        self, node: NodeId | None, key: bytes, roots: Roots, chunks: Iterable[bytes], pin_s: int
+    ) -> None:
+        """Store and pin encoded chunks, parents first, at a node; None is this node."""
+        node, page, size_bytes = node or self._view.me, list[bytes](), 0
+        for data in chunks:
+            size_bytes += len(data)
+            if page and (
+                size_bytes > self.page_bytes_max or len(page) >= 2 * key_chunks.SLICE_CHUNKS
+            ):
+                await self.fill_at(node, FillTries(key, [*roots], page, pin_s))
+                page, size_bytes = [], len(data)
+            page.append(data)
+        await self.fill_at(node, FillTries(key, [*roots], page, pin_s))
 
     async def copy(
         self,

@@ -19,7 +19,7 @@ from dynamo.errors import BadRequest, ChunksMissing, CodecError, DynamoError, No
 from dynamo.node.chunks.answers import PIN_S_MAX
 from dynamo.node.chunks.copier import ChunkCopier
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.rpc.messages.chunks import FillTries, ReadChunks
+from dynamo.rpc.messages.chunks import ReadChunks
 
 PAGE_BYTES: Final = 2 * 2**20
 PIECES_MAX: Final = 128
@@ -120,9 +120,7 @@ class DumpedChunks:
     async def _give(self, node: NodeId, pieces: Sequence[TriePiece]) -> DynamoError | None:
         try:
             for piece in pieces:
-                for chunks in _pages(piece.chunks, self._copier.page_bytes_max):
-                    request = FillTries(piece.key, piece.roots, chunks, PIN_S_MAX)
-                    await self._copier.fill_at(node, request)
+                await self._copier.give(node, piece.key, piece.roots, piece.chunks, PIN_S_MAX)
         except DynamoError as error:
             return error.with_traceback(None)
         return None
@@ -131,15 +129,3 @@ class DumpedChunks:
 def fill_a_page(pieces: Sequence[TriePiece]) -> bool:
     """Whether a page with these pieces should end."""
     return len(pieces) >= PIECES_MAX or sum(piece.size_bytes for piece in pieces) >= PAGE_BYTES
-
-
-def _pages(chunks: Sequence[bytes], bytes_max: int) -> Iterator[list[bytes]]:
-    """Split chunks into messages, whose limit may be lower here than in the dumped cluster."""
-    page: list[bytes] = []
-    size_bytes = 0
-    for data in chunks:
-        if (size_bytes := size_bytes + len(data)) > bytes_max and page:
-            yield page
-            page, size_bytes = [], len(data)
-        page.append(data)
-    yield page

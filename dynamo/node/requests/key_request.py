@@ -84,6 +84,7 @@ class KeyRequest(Struct, Generic[_T], eq=False):
         has_read: `state` is what R replicas hold.
         sends_until_s: loop time after which its state must not be sent any more.
         settled_ms: see `Moment`.
+        pauses_left: how often its own work on a large collection may still pause.
         term: the term in which an update reads with its `ballot`, and writes with its `stamp`.
         replicated: a stamp under which a majority has stored the state with this clock.
         is_final: the update has changed nothing, and a majority holds what it has found.
@@ -133,6 +134,7 @@ class KeyRequest(Struct, Generic[_T], eq=False):
     has_read: bool = False
     sends_until_s: float = 0.0
     settled_ms: int = 0
+    pauses_left: int = 4
     term: Term | None = None
     ballot: bytes = b""
     stamp: bytes = b""

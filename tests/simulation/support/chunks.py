@@ -7,6 +7,7 @@ from unittest.mock import patch
 from dynamo.core.chunks import forest
 from dynamo.core.chunks.chunk import children_of
 from dynamo.core.chunks.heads import roots_of
+from dynamo.core.datatypes import bulk
 from dynamo.core.datatypes.members import rewrite
 from dynamo.errors import Corrupted
 from dynamo.node.chunks.answers import PIN_S_MAX
@@ -84,5 +85,6 @@ def chunks_of_seed(seed):
         small_chunks(leaf_bytes, rng.choice((16, 128)), rng.choice((2**18, 2**24))),
         patch.object(forest, "SLICE_STEPS", 100 if pauses_often else forest.SLICE_STEPS),
         patch.object(rewrite, "BATCH_MEMBERS", 2 if pauses_often else rewrite.BATCH_MEMBERS),
+        patch.object(bulk, "AT_ONCE_MAX", 4 if pauses_often else bulk.AT_ONCE_MAX),
     ):
         yield

@@ -10,7 +10,7 @@ from dynamo import Client, Increment
 from dynamo.api.databases import DATABASES
 from dynamo.client.paths import admin_path
 from dynamo.core.chunks import forest
-from dynamo.core.datatypes import updates
+from dynamo.core.datatypes import bulk, updates
 from dynamo.core.datatypes.members import selector
 from dynamo.core.ids import Key
 from dynamo.core.reports import key_copies
@@ -94,6 +94,16 @@ async def test_draws_are_distinct_or_even_and_pops_take_each_member_once():
         await at.talk.ask("SADD", "k", *NAMES)
         popped = await at.talk.pipeline(*[("SPOP", "k", count) for count in (1, 40, 3, 99)])
         assert sorted(name.decode() for some in popped for name in some) == sorted(NAMES)
+
+
+async def test_commands_that_are_split_by_member_keep_their_replies(monkeypatch):
+    monkeypatch.setattr(bulk, "PLAIN_AT_ONCE_MAX", 10)
+    async with door() as at:
+        pushes = ("RPUSH", "l", *NAMES[:30]), ("LPUSH", "l", *NAMES[:30]), ("LRANGE", "l", 28, 31)
+        assert await at.talk.pipeline(*pushes) == [30, 60, [b"m1", b"m0", b"m0", b"m1"]]
+        assert await at.talk.ask("SADD", "k", *NAMES, "m1") == 100
+        anew = ("EXPIRE", "k", 99), ("SREM", "k", *NAMES, "m1"), ("SADD", "k", *NAMES), ("TTL", "k")
+        assert await at.talk.pipeline(*anew) == [1, 100, 100, -1]
 
 
 async def test_a_long_trim_in_a_script_takes_effect_once():

@@ -21,7 +21,7 @@ from typing import Final
 import msgspec
 
 from dynamo.core.chunks import trie
-from dynamo.core.chunks.edits import edited
+from dynamo.core.chunks.edits import edit_steps
 from dynamo.core.chunks.forest import Forest
 from dynamo.core.chunks.heads import Tries
 from dynamo.core.datatypes.content import Children, Claim, ContentNode, Kind
@@ -36,6 +36,7 @@ HASH_BYTES: Final = 6
 SCORE_BYTES: Final = 8
 NAMED_MAX: Final = 30_000
 
+_CHANGE_STEPS: Final = 10
 _CLAIMED, _CONTESTED = b"\0", b"\1"
 _DOUBLE: Final = struct.Struct(">d")
 _SIGN, _ALL_BITS = 2**63, 2**64 - 1
@@ -81,7 +82,8 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
     def tries(self) -> Tries:
         """The roots, with all changes so far."""
         if self._open:
-            self._flush()
+            for _ in self.flush_steps():
+                pass
         return self._tries
 
     def copy(self) -> "ChunkedMembers":
@@ -91,7 +93,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
     def fill(self, children: Children) -> None:
         """Give an empty collection its members."""
         self._open, self._count = dict(children), len(children)
-        self._flush()
+        self._tries = self.tries
 
     def __len__(self) -> int:
         return self._count
@@ -155,9 +157,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
     def _open_all(self) -> None:
         """Decode all members, so that further lookups are cheap. Refused if there are too many."""
         if self._is_all_open or trie.count_of(self._tries.members) > SELECTED_MAX:
-            raise BadRequest(
-                f"one request names at most {NAMED_MAX} members of a large key; send several"
-            )
+            raise _too_many_names()
         opened: dict[bytes, ContentNode | None] = {
             name: one for name, one in self._open.items() if one
         }
@@ -167,12 +167,16 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
             self._stored[name] = key, value
         self._open, self._is_all_open = opened, True
 
-    def _flush(self) -> None:
+    def flush_steps(self) -> Iterator[None]:
+        """Make the chunks for all changes so far. Yields wherever it can pause."""
+        forest, tries = self.forest, self._tries
         members: dict[bytes, bytes | None] = {}
         index: dict[bytes, bytes | None] = {}
         for name, node in self._open.items():
             key, old = self._stored.get(name) or (self.key_of(name), None)
             if (new := None if node is None else _encode(node)) != old:
+                forest.steps += _CHANGE_STEPS
+                yield
                 members[key] = new
                 if new and len(new) > max(len(old or b""), len(self.grown)):
                     self.grown = new
@@ -180,10 +184,9 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
                 after = self._index_keys(name, node) if node else []
                 if before != after:
                     index |= dict.fromkeys(before) | dict.fromkeys(after, b"")
-        forest, tries = self.forest, self._tries
-        self._tries = Tries(
-            edited(forest, tries.members, members), edited(forest, tries.index, index), tries.origin
-        )
+        new_members = yield from edit_steps(forest, tries.members, members)
+        new_index = yield from edit_steps(forest, tries.index, index)
+        self._tries = Tries(new_members, new_index, tries.origin)
         self._open, self._stored, self._is_all_open = {}, {}, False
 
     def _index_keys(self, name: bytes, node: ContentNode) -> list[bytes]:
@@ -192,6 +195,17 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         pending = [one for one in node.entries if type(one) is Claim and not one.is_confirmed]
         keys = [_claim_prefix(one.actor, one.counter) + name for one in pending]
         return [*keys, _CONTESTED + name] if len(keys) > 1 else keys
+
+
+def can_name(count: int, size: int) -> bool:
+    """Whether `count` names are within the limit. If not, a key of a large `size` refuses them."""
+    if count > NAMED_MAX and size > SELECTED_MAX:
+        raise _too_many_names()
+    return count <= NAMED_MAX
+
+
+def _too_many_names() -> BadRequest:
+    return BadRequest(f"one request names at most {NAMED_MAX} members of a large key; send several")
 
 
 def in_chunks(children: Children, kind: Kind, forest: Forest) -> ChunkedMembers:

@@ -20,8 +20,9 @@ from dynamo.core.datatypes.content import ContentNode
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, decode_member, in_chunks
 
 BATCH_MEMBERS: Final = 16
-"""Members changed per batch. A batch rewrites each chunk once, and takes about one slice."""
+"""So many members are changed in about one slice."""
 
+_BATCHES_PER_FLUSH: Final = 16  # a flush makes each chunk on its members' paths once
 _SAMPLES: Final = 8
 _MEMBER_STEPS: Final = 15
 
@@ -37,24 +38,32 @@ class Rewrite(NamedTuple):
         rule: computes each member of the result.
         inputs: the source collections, which must not change.
         base: the input from which the result starts.
-        changed: at least the keys in which the result differs from `base`.
-        kept: at least the keys of the result.
+        changed: at least the keys in which the result differs from `base`. A None among them
+            allows a pause.
+        kept: at least the keys of the result; None if it must begin as `base`.
     """
 
     name: Hashable
     rule: MemberRule
     inputs: Sequence[ChunkedMembers]
     base: ChunkedMembers
-    changed: Iterable[bytes]
-    kept: Iterable[bytes]
+    changed: Iterable[bytes | None]
+    kept: Iterable[bytes] | None
 
 
 def rewritten(rewrite: Rewrite) -> ChunkedMembers:
     """Run a rewrite, or resume it. Raises `Unfinished`, and what `Forest.load` raises."""
+    return run_rewrite(rewrite, rewrite.base.forest.progress_key((rewrite.name, rewrite.base.kind)))
+
+
+def run_rewrite(
+    rewrite: Rewrite, key: Hashable, *, notes: object = None, may_pause: bool = True
+) -> ChunkedMembers:
+    """As `rewritten`, for a caller that keeps `notes` in the progress with this key."""
     forest, kind = rewrite.base.forest, rewrite.base.kind
-    inputs, key = [one.tries for one in rewrite.inputs], forest.progress_key((rewrite.name, kind))
+    inputs = [one.tries for one in rewrite.inputs]
     earlier, member_at = forest.progress.get(key), _member_finder(rewrite)
-    keys: Iterable[bytes]
+    keys: Iterable[bytes | None]
     if earlier is not None and earlier.is_done:
         pairs = zip(earlier.inputs, inputs, strict=True)
         keys = chain(*(trie.differing_keys(forest, old.members, new.members) for old, new in pairs))
@@ -62,9 +71,9 @@ def rewritten(rewrite: Rewrite) -> ChunkedMembers:
     else:
         start, keys = _start(rewrite, member_at)
         progress = RewriteProgress(inputs, start)
-    forest.progress[key] = progress
+    forest.progress[key], progress.notes = progress, notes
     result = ChunkedMembers(kind, progress.result, forest)
-    forest.run(_visit(keys, member_at, result, progress), progress)
+    forest.run(_visit(keys, member_at, result, progress), progress, may_pause=may_pause)
     return result
 
 
@@ -107,9 +116,11 @@ def _member_finder(rewrite: Rewrite) -> Callable[[bytes], ContentNode | None]:
 
 def _start(
     rewrite: Rewrite, member_at: Callable[[bytes], ContentNode | None]
-) -> tuple[Tries, Iterable[bytes]]:
+) -> tuple[Tries, Iterable[bytes | None]]:
     """What the result begins as, and the keys to visit."""
     base, changed = rewrite.base, iter(rewrite.changed)
+    if rewrite.kept is None:
+        return base.tries, changed
     if len(first := list(islice(changed, BATCH_MEMBERS))) == BATCH_MEMBERS:
         ranks = (len(base) * at // _SAMPLES for at in range(_SAMPLES))
         sample = [member_at(key) for rank in ranks for key in islice(base.trie_keys(rank), 1)]
@@ -119,17 +130,26 @@ def _start(
 
 
 def _visit(
-    keys: Iterable[bytes],
+    keys: Iterable[bytes | None],
     member_at: Callable[[bytes], ContentNode | None],
     result: ChunkedMembers,
     progress: RewriteProgress,
 ) -> Iterator[None]:
-    for count, key in enumerate(keys, 1):
+    def flush() -> Iterator[None]:
+        result.forest.is_editing = True
+        yield from result.flush_steps()
+        progress.result, result.forest.is_editing = result.tries, False
+
+    count = 0
+    for key in keys:
+        yield
+        if key is None:
+            continue
         if (node := member_at(key)) is not None:
             result[result.name_in(key)] = node
         elif result:
             result.pop(result.name_in(key), None)
-        if count % BATCH_MEMBERS == 0:
-            progress.result = result.tries
-            yield
-    progress.result, progress.is_done = result.tries, True
+        if (count := count + 1) % (BATCH_MEMBERS * _BATCHES_PER_FLUSH) == 0:
+            yield from flush()
+    yield from flush()
+    progress.is_done = True

@@ -125,7 +125,8 @@ class ResetFinder:
             moment: the update's time and rules.
         """
         for incarnation in self._large:
-            self._runs |= runs_in([incarnation], _changed_names(incarnation, left))
+            for runs in _removed_runs(incarnation, left):
+                self._runs |= runs
         if not (self._runs or self._resets):
             return [], []
         resets, complete = dict(self._resets), set(self._complete)
@@ -168,8 +169,11 @@ def _part(root: ContentNode, names: Iterable[bytes]) -> ContentNode:
     return ContentNode(root.entries, {name: children[name] for name in names if name in children})
 
 
-def _changed_names(before: Content, left: Sequence[Content]) -> list[bytes]:
-    """The first members of a large collection that an update may have changed or removed."""
+def _removed_runs(before: Content, left: Sequence[Content]) -> list[dict[RunId, AnyRun]]:
+    """The runs that an update may have removed from each of the first members that it has changed.
+
+    Raises `Unfinished`.
+    """
     old = before.root.children
     assert type(old) is ChunkedMembers
     same = (
@@ -177,7 +181,15 @@ def _changed_names(before: Content, left: Sequence[Content]) -> list[bytes]:
     )
     new = [one.root.children for one in same if type(one.root.children) is ChunkedMembers]
     keys = keys_that_differ(old, new) if new else old.trie_keys()
-    return [old.name_in(key) for key in islice(keys, LARGE_SPENT_MAX)]
+    after = [replace(before, root=ContentNode((), one.copy())) for one in new]
+
+    def removed(key: bytes) -> dict[RunId, AnyRun]:
+        runs = runs_in([before], names := [old.name_in(key)])
+        kept = runs_in(after, names) if runs else {}
+        return {name: run for name, run in runs.items() if name not in kept}
+
+    inputs = [one.tries for one in (old, *new)]
+    return old.forest.collected(_removed_runs, inputs, map(removed, islice(keys, LARGE_SPENT_MAX)))
 
 
 def _is_complete(

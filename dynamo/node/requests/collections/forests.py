@@ -19,6 +19,7 @@ from dynamo.node.chunks.answers import PIN_S_MAX, PIN_S_MIN
 from dynamo.node.chunks.copier import ChunkCopier
 from dynamo.node.part import Part
 from dynamo.node.tasks import Tasks, woken
+from dynamo.storage.chunks.key_chunks import RECEIVED_MAX
 
 MADE_MAX: Final = 1000
 """How many new chunks long work may keep in memory before they are written to disk."""
@@ -32,12 +33,14 @@ class _LongWork:
     """Work on one key that takes many turns of the loop, and its result.
 
     `roots` are pinned for `kept_s` after each use. `timer` drops the result a second sooner.
+    While it `is_reserved` for the request that began it, no other update may outdate the result.
     """
 
     forest: Forest
     kept_s: float = PIN_S_MIN
     roots: Sequence[ChunkId] = ()
     ended: asyncio.Event = field(default_factory=asyncio.Event)
+    is_reserved: bool = False
     error: DynamoError | None = None
     timer: asyncio.TimerHandle | None = None
 
@@ -76,10 +79,9 @@ class KeyForests(Part):
 
     def for_update(self, key: bytes, refusal: str) -> Forest:
         """As `for_read`. Raises `Unfinished` during long work on the key."""
-        forest = self.for_read(key, refusal)
-        if (work := self._work.get(key)) and not work.ended.is_set():
-            raise Unfinished(forest, iter(()))
-        return forest
+        if (work := self._work.get(key)) and (work.is_reserved or not work.ended.is_set()):
+            raise Unfinished(Forest(self._store.of(key)), iter(()))
+        return self.for_read(key, refusal)
 
     def succeeded(self, key: bytes, forest: Forest, roots: Sequence[ChunkId] = ()) -> None:
         """End an attempt. `roots` are the roots of the head that the attempt is about to store."""
@@ -111,7 +113,14 @@ class KeyForests(Part):
         self.begin(key, unfinished)
         if (work := self._work.get(key)) is None:
             return
-        await woken(work.ended, until_s - self._loop.time())
+        is_own = work.forest is unfinished.forest
+        work.is_reserved |= is_own
+        try:
+            await woken(work.ended, until_s - self._loop.time())
+        finally:
+            work.is_reserved &= not is_own
+        if not is_own:  # the requests that have waited go on in separate turns
+            await self.next_slice()
         if not work.ended.is_set() or self._loop.time() >= until_s:
             raise NotReady(Unfinished.REASON)
         checked(work.error)
@@ -160,7 +169,7 @@ class KeyForests(Part):
                 work.kept_s = min(max(work.kept_s, _KEPT_FACTOR * took_s), PIN_S_MAX)
                 self._store.of(key).pin(work.roots, work.kept_s, awaits_head=False)
                 await self.next_slice()
-                if len(forest.made) > MADE_MAX:
+                if len(forest.made) > MADE_MAX and not forest.is_editing:
                     await self._spill(key, work, forest)
             await self._spill(key, work, forest)
             self._keep(key, work)
@@ -174,9 +183,14 @@ class KeyForests(Part):
     async def _spill(self, key: bytes, work: _LongWork, forest: Forest) -> None:
         """Store on this node's disk all chunks that the work needs or has made."""
         chunks, before, roots = self._store.of(key), work.roots, forest.roots_in_progress()
-        self._hand_over(key, forest, roots)
-        forest.made.clear()
         chunks.pin(roots, work.kept_s, awaits_head=False)
+        await self.next_slice()
+        if made := forest.made_under(roots):
+            if len(made) <= RECEIVED_MAX:  # few enough to go ahead of their head
+                self._hand_over(key, forest, roots)
+            await self._copier.give(None, key, roots, made.values(), PIN_S_MIN)
+        if not forest.is_editing:
+            forest.made.clear()
         await self._copier.fetch(key, roots)
         work.roots = roots
         if before != roots and tuple(before) in chunks.pins:

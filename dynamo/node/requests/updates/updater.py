@@ -173,7 +173,7 @@ def apply(
     share = (
         regions.region_config.share_of(request.encoded) if regions.region_config.prefixes else None
     )
-    forest = _forest_for(ctx, request, update, before)
+    forest = _forest_for(ctx, request, update, held, before)
     stamping = ordered.stamping(ctx, request, before) if request.ballot else None
     if stamping is not None or not keeps_resets(ctx, request.encoded, request.read, request.write):
         level = min(level, 3)
@@ -203,7 +203,7 @@ def apply(
 
 
 def _forest_for(
-    ctx: NodeContext, request: AnyKeyRequest, update: Update, before: Siblings
+    ctx: NodeContext, request: AnyKeyRequest, update: Update, held: Siblings, before: Siblings
 ) -> Forest | None:
     """The forest for an update's chunks; None for the usual updates of strings, which need none."""
     if all(map(makes_no_members, update.operations)) and not roots_in(before):
@@ -215,7 +215,11 @@ def _forest_for(
         refusal = "a stand-in cannot hold a larger key (set the bucket's sloppy_quorum to false)"
     elif request.key[:2] == SCRIPTS_BUCKET:
         refusal = "stored scripts keep the order in which they were added"
-    return ctx.forests.for_update(request.encoded, refusal)
+    forest = ctx.forests.for_update(request.encoded, refusal)
+    # Paused work needs free space and the whole key on this node's disk.
+    has_key = not held.is_empty or before.is_empty
+    forest.pauses_commands = request.pauses_left > 0 and has_key and ctx.replica.has_free_space
+    return forest
 
 
 async def confirm(

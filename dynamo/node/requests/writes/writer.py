@@ -191,6 +191,8 @@ class Writer:
             except (ChunksMissing, Unfinished) as obstacle:
                 request.updated = request.minted_by = None
                 is_detached = await self._overcome(request, obstacle, until_s)
+                if is_detached:
+                    request.pauses_left = 0
         await self._batches.until_met(request)
 
     async def _overcome(
@@ -199,6 +201,7 @@ class Writer:
         """Prepare the next attempt on a large collection. Returns whether it must be detached."""
         forests, key, roots = self._ctx.forests, request.encoded, roots_in(request.state)
         if isinstance(obstacle, Unfinished):
+            request.pauses_left -= obstacle.forest.has_paused
             await forests.finish(key, obstacle, until_s)
             return False
         can_spare = self._batches.can_spare_own_copy(request)

@@ -12,7 +12,7 @@ from dynamo.core.chunks import forest as forests
 from dynamo.core.chunks.forest import ChunksInMemory, Forest, Unfinished
 from dynamo.core.chunks.heads import roots_in
 from dynamo.core.codec import encode_siblings
-from dynamo.core.datatypes import editor, join, updates
+from dynamo.core.datatypes import bulk, editor, join, updates
 from dynamo.core.datatypes import operations as op
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.members import rewrite
@@ -152,6 +152,8 @@ def run(rng):
         patches.enter_context(patch.object(forests, "SLICE_STEPS", rng.choice((100, 4000))))
         for module in rewrite, editor:
             patches.enter_context(patch.object(module, "BATCH_MEMBERS", 2))
+        for name in "AT_ONCE_MAX", "PLAIN_AT_ONCE_MAX":
+            patches.enter_context(patch.object(bulk, name, rng.choice((1, 1, 24))))
         world = Twins(rng)
         for _ in range(40):
             world.step()

@@ -1,0 +1,206 @@
+"""Applies operations that name many members of a large collection, in work that can pause.
+
+What such an operation does to a member depends only on that member. So it is split into one
+operation for each, and these are the rule of a `Rewrite`. Consecutive operations of a pipeline or
+MULTI share one rewrite.
+"""
+
+from collections.abc import Iterator, Sequence
+from copy import copy
+from itertools import groupby
+from typing import Final
+
+from msgspec.structs import replace
+
+from dynamo.core.chunks.chunk import id_of
+from dynamo.core.chunks.forest import Forest
+from dynamo.core.datatypes import operations as op
+from dynamo.core.datatypes.content import Content, ContentNode, Kind
+from dynamo.core.datatypes.draft import Draft
+from dynamo.core.datatypes.members.chunked import ChunkedMembers, can_name, in_chunks, is_chunked
+from dynamo.core.datatypes.members.forms import CHUNKED_KINDS
+from dynamo.core.datatypes.members.rewrite import Rewrite, run_rewrite
+from dynamo.core.datatypes.operations import Operation, Result
+from dynamo.core.datatypes.versions import pack
+
+AT_ONCE_MAX: Final = 24
+"""The most members that are changed without a rewrite. Each costs a path of new chunks."""
+
+PLAIN_AT_ONCE_MAX: Final = 400
+"""The same for the members that one operation adds to a key without chunks."""
+
+_SPLIT_STEPS: Final = 4
+_APPLY_STEPS: Final = 10
+_BYTES_PER_STEP: Final = 256
+
+
+def in_bulk(draft: Draft, update: op.Update) -> Iterator[Result | None]:
+    """For each operation its result, or None if the caller must apply it before the next.
+
+    Raises `Unfinished`, and what `Draft.apply` raises.
+    """
+    for (kind, removes), group in groupby(update.operations, lambda one: _group_of(one, update)):
+        operations, results = [*group], None
+        if kind is not None and _is_bulk(draft, kind, operations, removes=removes):
+            results = _applied(draft, kind, operations, update)
+        yield from results or [None] * len(operations)
+
+
+def may_be_bulk(draft: Draft, update: op.Update) -> bool:
+    """A quick test that spares most updates the cost of `in_bulk`."""
+    return draft.moment.forest is not None and sum(map(_count, update.operations)) > AT_ONCE_MAX
+
+
+def _group_of(operation: Operation, update: op.Update) -> tuple[Kind | None, bool]:
+    """The kind of key for an operation that can be split, and whether the operation removes.
+
+    Removals are kept apart, since a key that becomes empty loses its expiry.
+    """
+    match operation:
+        case op.Add() | op.Assign(only_if_missing=False):
+            return operation.kind, False
+        case op.Increment() | op.Keep() if operation.path:
+            return operation.kind, False
+        case op.AddScores() if len(operation.scores) == 1 or not operation.increments:
+            return Kind.ZSET, False
+        case op.Remove() if update.is_atomic or not operation.must_exist:
+            return operation.kind, True
+        case op.PushElements(only_if=None):
+            return Kind.LIST, False
+    return None, False
+
+
+def _count(operation: Operation) -> int:
+    """How many children of the key's root an operation names."""
+    if type(operation) is op.AddScores:
+        return len(operation.scores)
+    if type(operation) is op.Add and not operation.path:
+        return len(operation.members)
+    if type(operation) is op.Remove and not operation.path:
+        return len(operation.names)
+    if type(operation) is op.Assign and not operation.path:
+        return len(operation.texts)
+    return len(operation.texts) if type(operation) is op.PushElements else 1
+
+
+def _split(operation: Operation) -> Iterator[tuple[bytes, Operation]]:
+    """The name of each member, with the part of the operation that concerns it."""
+    if path := getattr(operation, "path", ()):
+        return iter([(path[0], operation)])
+    match operation:
+        case op.AddScores(scores):
+            return ((pair[0], replace(operation, scores=(pair,))) for pair in scores)
+        case op.Add(kind, members):
+            return ((name, op.Add(kind, (name,))) for name in members)
+        case op.Remove(_, names):
+            return ((name, replace(operation, names=(name,))) for name in dict.fromkeys(names))
+    assert type(operation) is op.Assign
+    return ((name, replace(operation, texts={name: t})) for name, t in operation.texts.items())
+
+
+def _is_bulk(draft: Draft, kind: Kind, operations: Sequence[Operation], *, removes: bool) -> bool:
+    content, forest, counts = draft.content, draft.moment.forest, [*map(_count, operations)]
+    if forest is None or kind not in CHUNKED_KINDS or not draft.has_one_incarnation:
+        return False
+    if content is not None and content.kind is not kind:
+        return False
+    if not can_name(sum(counts), len(content.root.children) if content else 0):
+        return False
+    if kind is Kind.LIST:  # pushed elements share their chunks
+        return draft.moment.is_ordered and not forest.refusal and max(counts) > PLAIN_AT_ONCE_MAX
+    if content is not None and is_chunked(content.root):
+        return sum(counts) > AT_ONCE_MAX
+    return not (removes or forest.refusal) and max(counts) > PLAIN_AT_ONCE_MAX
+
+
+def _applied(
+    draft: Draft, kind: Kind, operations: Sequence[Operation], update: op.Update
+) -> list[Result]:
+    forest, results = draft.moment.forest, []
+    assert forest is not None
+    if kind is not Kind.LIST:
+        return _rewrite(draft, kind, operations, update, forest)
+    for push in operations:
+        assert type(push) is op.PushElements
+        length, texts = draft.positioned(push.texts, at_end=push.at_end)
+        _rewrite(draft, kind, [op.Assign(kind, texts)], update, forest)
+        results.append(Result(length + len(texts)))
+    return results
+
+
+def _rewrite(
+    draft: Draft, kind: Kind, operations: Sequence[Operation], update: op.Update, forest: Forest
+) -> list[Result]:
+    children = draft.content.root.children if draft.content else {}
+    base = in_chunks(children, kind, forest)
+    if not base:
+        base = ChunkedMembers(kind, replace(base.tries, origin=draft.dot), forest)
+    key = forest.progress_key(id_of(pack((operations, update.context, draft.dot))))
+    rule = _SplitOperations(draft, base)
+    earlier = forest.progress.get(key)
+    if earlier and earlier.is_done and isinstance(earlier.notes, _SplitOperations):
+        rule.resume(earlier.notes)
+    rewrite = Rewrite(key, rule, [base], base, rule.split(operations), None)
+    members = run_rewrite(rewrite, key, notes=rule, may_pause=forest.pauses_commands)
+    if rule.changed:
+        members.grown = max(rule.grown, getattr(children, "grown", b""), key=len)
+        draft.replace_members(kind, members)
+    return rule.results(len(operations))
+
+
+class _SplitOperations:
+    """A `MemberRule` that applies the operations on each member, and keeps their results.
+
+    Attributes:
+        changed: the names of the members that it has changed.
+        grown: see `ChunkedMembers`.
+    """
+
+    def __init__(self, draft: Draft, base: ChunkedMembers) -> None:
+        self.changed: set[bytes] = set()
+        self.grown = b""
+        self._draft, self._base = copy(draft), base
+        self._parts: dict[bytes, list[tuple[int, Operation]]] = {}
+        self._results: dict[tuple[int, bytes, int], Result] = {}  # by operation, name and part
+
+    def resume(self, earlier: "_SplitOperations") -> None:
+        """Continue from a finished attempt, which stays unchanged."""
+        self._parts, self._results = earlier._parts, earlier._results.copy()
+        self.changed, self.grown = earlier.changed.copy(), earlier.grown
+
+    def split(self, operations: Sequence[Operation]) -> Iterator[bytes | None]:
+        """Sort the operations by member. Yields None meanwhile, and then the keys to visit."""
+        by_first_byte: dict[bytes, list[bytes]] = {}
+        for at, operation in enumerate(operations):
+            for name, part in _split(operation):
+                if name not in self._parts:
+                    key = self._base.key_of(name)
+                    by_first_byte.setdefault(key[:1], []).append(key)
+                self._parts.setdefault(name, []).append((at, part))
+                self._base.forest.steps += _SPLIT_STEPS
+                yield None
+        for _, keys in sorted(by_first_byte.items()):
+            yield from sorted(keys)
+
+    def __call__(self, name: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
+        draft, (node,), parts = self._draft, nodes, self._parts.get(name, ())
+        old_bytes = len(pack(node))
+        draft.content = node and Content(self._base.kind, ContentNode((), {name: node}))
+        draft.is_changed = False
+        for number, (at, part) in enumerate(parts):
+            self._results[at, name, number] = draft.apply(part)
+        (self.changed.add if draft.is_changed else self.changed.discard)(name)
+        node = draft.content.root.children.get(name) if draft.content else None
+        if len(new := pack(node)) > max(old_bytes, len(self.grown)):
+            self.grown = new
+        self._base.forest.steps += _APPLY_STEPS * len(parts) + len(new) // _BYTES_PER_STEP
+        return node
+
+    def results(self, count: int) -> list[Result]:
+        """The result of each operation: the sum of its parts, unless one has more to tell."""
+        numbers, others = [0] * count, {}
+        for (at, _, _), result in self._results.items():
+            numbers[at] += result.number
+            if result.packed or result.refusal:
+                others[at] = result
+        return [others.get(at) or Result(number) for at, number in enumerate(numbers)]
