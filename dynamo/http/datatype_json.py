@@ -13,8 +13,8 @@ from dynamo.core.datatypes.as_objects import to_json
 from dynamo.core.datatypes.content import ENABLED, NUMBERS, Kind, field_kind
 from dynamo.core.datatypes.operations import (
     Add,
+    AddInteger,
     Assign,
-    Increment,
     Keep,
     Observe,
     Operation,
@@ -85,7 +85,7 @@ class _UpdateParser:
         try:
             match kind:
                 case Kind.COUNTER:
-                    return [Increment(self._kind, _parse_amount(said), path)]
+                    return [AddInteger(self._kind, _parse_amount(said), path)]
                 case Kind.REGISTER:
                     text = _only_field(said, "assign") if isinstance(said, dict) else said
                     return [Assign(self._kind, {path[-1]: _string_bytes(text)}, path[:-1])]

@@ -9,7 +9,7 @@ from dynamo.api import objects
 from dynamo.api.objects import ObjectPut
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.operations import Increment, Update
+from dynamo.core.datatypes.operations import AddInteger, Update
 from dynamo.core.ids import Bucket, encode_key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
@@ -80,7 +80,7 @@ def single_put(coordinator, key, timeout_s=10):
 
 
 def increment(coordinator, key):
-    return coordinator.update(key, Update((Increment(Kind.COUNTER, 1),)), R2, W3, timeout_s=10)
+    return coordinator.update(key, Update((AddInteger(Kind.COUNTER, 1),)), R2, W3, timeout_s=10)
 
 
 @pytest.mark.parametrize(("write", "commits_max"), [(single_put, 1), (increment, 2)])

@@ -10,7 +10,7 @@ from dynamo.api.api import Api
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.codec import decode_siblings, is_of_level_2
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.operations import Add, Delete, Increment, Remove, SetText, Take, Update
+from dynamo.core.datatypes.operations import Add, AddInteger, Delete, Remove, SetText, Take, Update
 from dynamo.core.ids import Bucket
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DeadlineExceeded, DynamoError, LevelTooLow, QuorumError, RequestError
@@ -31,7 +31,7 @@ ONE = ReadQuorum(n=3, r=1), WriteQuorum(n=3, w=1)
 TWO = ReadQuorum(n=3, r=2, sloppy=False), WriteQuorum(n=3, w=2, sloppy=False)
 ALL = ReadQuorum(n=3, r=3, sloppy=False), WriteQuorum(n=3, w=3, sloppy=False)
 
-PLUS_ONE = Increment(Kind.COUNTER, 1)
+PLUS_ONE = AddInteger(Kind.COUNTER, 1)
 THREE = Options(nodes=3, partitions=8)
 NO_REPAIR = replace(THREE, settings=replace(THREE.settings, anti_entropy=False, read_repair=False))
 

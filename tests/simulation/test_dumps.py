@@ -11,7 +11,7 @@ from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.codec import decode_siblings
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.operations import Add, Increment, Update
+from dynamo.core.datatypes.operations import Add, AddInteger, Update
 from dynamo.core.dumps.contents import PageGiven, Selection
 from dynamo.core.ids import Bucket, Key, decode_key, encode_key
 from dynamo.core.moves.changes import Changes
@@ -360,13 +360,13 @@ def test_data_types_come_back_whole_and_count_nothing_twice():
     async def scenario(world):
         await world.start_all()
         for at in world.names:
-            await update(world, at, counter, Increment(Kind.COUNTER, 5))
+            await update(world, at, counter, AddInteger(Kind.COUNTER, 5))
             await update(world, at, members, Add(Kind.SET, (at.encode(),)))
         dump = await dumped(world)
         for key in (counter, members):
             await delete(world, "n2", key, R2, W3)
         assert await restored(world, dump, undelete=True) == {"restored": 2}
-        await update(world, "n1", counter, Increment(Kind.COUNTER, 1))
+        await update(world, "n1", counter, AddInteger(Kind.COUNTER, 1))
         assert await restored(world, dump, undelete=True) == {"kept": 2}
         assert await shown(world) == [16, [b"n1", b"n2", b"n3"]]
         return dump
@@ -374,7 +374,7 @@ def test_data_types_come_back_whole_and_count_nothing_twice():
     async def target(world):
         await world.start_all()
         await restored(world, dump)
-        await update(world, "n1", counter, Increment(Kind.COUNTER, 1))
+        await update(world, "n1", counter, AddInteger(Kind.COUNTER, 1))
         await restored(world, dump)
         assert await shown(world) == [16, [b"n1", b"n2", b"n3"]]
 

@@ -7,7 +7,7 @@ import pytest
 from dynamo.api.api import Api
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.operations import Increment, SetText, Update
+from dynamo.core.datatypes.operations import AddInteger, SetText, Update
 from dynamo.core.ids import Key
 from tests.simulation.support.asking import content
 from tests.simulation.support.scenario import in_world
@@ -31,7 +31,7 @@ def test_an_update_through_any_node_follows_the_set_before_it(asked):
         apis = [Api(world.node(name)) for name in world.names]
         for number in range(0, 90, 10):
             await apply(apis[number % 3], SetText(b"%d" % number), asked)
-            assert await apply(apis[number // 30], Increment(Kind.STRING, 1), asked) == number + 1
+            assert await apply(apis[number // 30], AddInteger(Kind.STRING, 1), asked) == number + 1
 
     in_world(1, THREE, scenario)
 

@@ -9,7 +9,7 @@ from dynamo.api.databases import DATABASES
 from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.operations import Add, Increment, Update
+from dynamo.core.datatypes.operations import Add, AddInteger, Update
 from dynamo.core.dumps.contents import DumpCursor, PageWanted, Selection
 from dynamo.core.ids import Key
 from dynamo.core.values import Value
@@ -80,7 +80,7 @@ def size_bytes(world, key=KEY):
 
 @pytest.mark.parametrize(
     ("operation", "count"),
-    [(lambda _: Increment(Kind.COUNTER, 1), int), (lambda n: Add(Kind.SET, (b"%d" % n,)), len)],
+    [(lambda _: AddInteger(Kind.COUNTER, 1), int), (lambda n: Add(Kind.SET, (b"%d" % n,)), len)],
     ids=["counter", "set"],
 )
 def test_a_replica_that_has_missed_an_extension_removes_nothing(operation, count):

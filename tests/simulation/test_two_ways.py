@@ -9,7 +9,7 @@ import pytest
 
 from dynamo.core.codec import encode_siblings, encode_value
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.operations import Add, Delete, Increment, SetText, Take, Touch, Update
+from dynamo.core.datatypes.operations import Add, AddInteger, Delete, SetText, Take, Touch, Update
 from dynamo.core.ids import encode_key
 from dynamo.core.metrics import values_by_name
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
@@ -30,7 +30,7 @@ pytestmark = pytest.mark.simulation
 KEYS = [key_of(f"k{number}") for number in range(8)]
 NEVER_MS = 2**45
 OPERATIONS = [
-    Increment(Kind.STRING, 1),
+    AddInteger(Kind.STRING, 1),
     SetText(b"7"),
     SetText(b"x", only_if="missing"),
     Add(Kind.SET, (b"member",)),

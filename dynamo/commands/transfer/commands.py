@@ -276,14 +276,14 @@ def export(
     FILE (`-` for standard output) gets a record for each value in BUCKET, in no order, and one for
     each sibling. `dynamo import` reads it back. For a backup use `dynamo dump`.
     """
-    suffix, head = path.suffix.lower(), b""
+    suffix, preamble = path.suffix.lower(), b""
     if suffix in (".xlsx", ".xls", ".ods", ".gz", ".zip") and form is None:
         raise click.UsageError(f"cannot write {suffix} files: name a .csv or .jsonl file, or `-`")
     render: Callable[[Record], bytes] = line_of
     if (form or _FORMATS.get(suffix)) == "csv":
         between = (separator or ("tab" if suffix == ".tsv" else ",")).replace("tab", "\t")
         # Excel needs a byte order mark to read UTF-8, but programs in a pipe do not expect one.
-        head = (b"" if is_stream(path) else codecs.BOM_UTF8) + header_row(between)
+        preamble = (b"" if is_stream(path) else codecs.BOM_UTF8) + header_row(between)
         render = partial(row_of, separator=between)
     elif separator is not None:
         raise click.UsageError("--separator needs a .csv file, or --format csv")
@@ -297,7 +297,7 @@ def export(
         progress = ProgressLine("exporting", list_into(spool, bucket, prefix))
         database = _database(urls, named := Bucket(name_bytes(bucket_type), name_bytes(name)))
         records = partial(records_of, says_never=may_have_ttl(bucket), is_redis=bool(database))
-        file.write(head)
+        file.write(preamble)
         for key, found in read_listed(spool, bucket, database, retry_s):
             its = records(key, found, time.time())
             if is_large(found):

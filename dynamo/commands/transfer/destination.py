@@ -67,9 +67,9 @@ class Destination:
             try:
                 if len(entry.siblings) > 1:
                     self._check_siblings(entry.siblings)
-                for place, sibling in enumerate(entry.siblings):
+                for position, sibling in enumerate(entry.siblings):
                     if not sibling.value.deleted:
-                        entry.siblings[place] = self._checked(sibling, len(entry.siblings) == 1)
+                        entry.siblings[position] = self._checked(sibling, len(entry.siblings) == 1)
             except BadRequest as error:
                 raise BadLine(entry.line, error) from None
             yield entry
@@ -87,7 +87,7 @@ class Destination:
                 f"its siblings take {size_bytes} bytes, and the nodes' siblings_bytes_max is {most}"
             )
 
-    def _checked(self, sibling: ImportedValue, is_alone: bool) -> ImportedValue:
+    def _checked(self, sibling: ImportedValue, is_only_sibling: bool) -> ImportedValue:
         value, at_s, limits = sibling.value, sibling.expires_at_s, self._limits
         is_redis = self.is_redis and not sibling.is_object
         is_collection = value.content_type in redis_values.COLLECTIONS
@@ -97,7 +97,7 @@ class Destination:
                 " other data types: use `dynamo dump` and `dynamo restore`"
             )
         if is_redis:
-            if not is_alone:
+            if not is_only_sibling:
                 raise BadRequest("a Redis key has no siblings: keep one, or give --objects")
             held = redis_values.as_redis_value(value)
             if limits and limits.level < Feature.SORTED_SETS.level and is_sorted_set(held):

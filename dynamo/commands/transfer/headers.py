@@ -43,8 +43,8 @@ def labels(names: Sequence[str]) -> list[str]:
 
     Unnamed columns at the end are dropped.
     """
-    last = max((place for place, name in enumerate(names) if name), default=0)
-    return [name or f"column_{place + 1}" for place, name in enumerate(names[: last + 1])]
+    last = max((position for position, name in enumerate(names) if name), default=0)
+    return [name or f"column_{position + 1}" for position, name in enumerate(names[: last + 1])]
 
 
 def find_header(
@@ -56,9 +56,11 @@ def find_header(
         BadLine: there is none.
     """
     ahead, titles = _Ahead(lines), list[Line]()
-    for place, (number, line) in enumerate(itertools.islice(ahead.lines(0), TITLE_LINES_MAX + 1)):
+    for position, (number, line) in enumerate(
+        itertools.islice(ahead.lines(0), TITLE_LINES_MAX + 1)
+    ):
         fitting = []
-        for row, dialect, count in ahead.rows(place):
+        for row, dialect, count in ahead.rows(position):
             names = [cell.strip() for cell in row.cells]
             if any(names) and {*map(plain, wanted)} <= {*map(plain, labels(names))}:
                 fitting.append((HeaderRow(number, names, dialect), count))
@@ -66,7 +68,7 @@ def find_header(
             if titles:
                 note(f"the header is in line {number}; the text above it is skipped")
             header, count = max(fitting, key=lambda one: len(one[0].names))
-            return header, ahead.rest(place + count)
+            return header, ahead.rest(position + count)
         if line.strip(f"{SEPARATORS} \r\n") and not line.startswith("sep="):
             titles.append((number, line.strip()[:80]))
     number, first = titles[0] if titles else (1, "")
@@ -101,13 +103,13 @@ class _Ahead:
         self._chars = 0
 
     def lines(self, start: int) -> Iterator[Line]:
-        for place in range(start, _AHEAD_LINES_MAX):
-            if place == len(self._kept):
+        for position in range(start, _AHEAD_LINES_MAX):
+            if position == len(self._kept):
                 if self._chars > _AHEAD_CHARS_MAX or (line := next(self._lines, None)) is None:
                     return
                 self._kept.append(line)
                 self._chars += len(line[1])
-            yield self._kept[place]
+            yield self._kept[position]
 
     def rows(self, start: int) -> Iterator[tuple[TableRow, Dialect, int]]:
         """Parse the row at `start` with each separator. Yields row, dialect and line count."""

@@ -148,7 +148,7 @@ def _fields(
         if len(text) <= SHORT_CHARS_MAX:
             return _FIELDS.decode(text)
         fields: dict[str, Raw] = msgspec.structs.asdict(_only(names, forbids_others).decode(text))
-        return {names[int(place[1:])]: field for place, field in fields.items() if len(field)}
+        return {names[int(position[1:])]: field for position, field in fields.items() if len(field)}
     except RecursionError:
         raise ValueError("it is nested too deeply") from None
     except msgspec.DecodeError as error:
@@ -167,7 +167,7 @@ def _fields(
 def _only(names: tuple[str, ...], forbids_others: bool) -> Decoder[Any]:
     """A decoder of these fields, which it calls f0, f1 and so on."""
     named = {f"f{names.index(name)}": name for name in names}
-    fields = [(place, Raw, Raw()) for place in named]
+    fields = [(position, Raw, Raw()) for position in named]
     return Decoder(
         msgspec.defstruct("Fields", fields, rename=named, forbid_unknown_fields=forbids_others)
     )

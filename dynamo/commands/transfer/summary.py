@@ -39,11 +39,11 @@ class TransferSummary:
             if isinstance(outcome, DynamoError):
                 self.failed += 1
                 if self.failed <= _NAMED_MAX:
-                    doubt = "" if outcome.definite else "; it may be stored anyway"
+                    caveat = "" if outcome.definite else "; it may be stored anyway"
                     if len(entry.siblings) > 1:
-                        doubt = "; if only some of its siblings are stored, it needs --replace"
+                        caveat = "; if only some of its siblings are stored, it needs --replace"
                     line = f"line {entry.line}, " if entry.line else ""
-                    self._errors.append(f"{line}key {key_text(entry.key)}: {outcome}{doubt}")
+                    self._errors.append(f"{line}key {key_text(entry.key)}: {outcome}{caveat}")
                 continue
             self._counts[outcome] += 1
             self._with_siblings += len(entry.siblings) > 1 and outcome in _WRITTEN
@@ -94,10 +94,10 @@ class TransferSummary:
 
     def _where(self, outcome: ImportOutcome) -> str:
         first, count = self._first[outcome], self._counts[outcome]
-        places = ", ".join(map(str, first)) + (", ..." if count > len(first) else "")
+        listed = ", ".join(map(str, first)) + (", ..." if count > len(first) else "")
         if isinstance(first[0], str):
-            return places
-        return f"{'line' if count == 1 else 'lines'} {places}"
+            return listed
+        return f"{'line' if count == 1 else 'lines'} {listed}"
 
 
 def key_text(key: bytes) -> str:

@@ -205,12 +205,12 @@ def _without_totals(rows: Iterable[TableRow]) -> Iterator[TableRow]:
 def _by_column(cells: list[str], names: Sequence[str], separator: str) -> dict[str, str]:
     """A row's cells by column name. Missing or extra empty cells at the end are tolerated."""
     row = {}
-    for place, (name, cell) in enumerate(itertools.zip_longest(names, cells, fillvalue="")):
+    for position, (name, cell) in enumerate(itertools.zip_longest(names, cells, fillvalue="")):
         if name:
             row[name] = cell
         elif cell.strip():
             raise ValueError(
-                f"{cell!r:.80} is in column {place + 1}, which has no name in the header. A cell"
+                f"{cell!r:.80} is in column {position + 1}, which has no name in the header. A cell"
                 f" that contains {separator!r} needs quotes"
             )
     if len(cells) == 1 < len(row):

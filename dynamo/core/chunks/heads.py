@@ -20,8 +20,8 @@ from dynamo.errors import CodecError
 
 CHUNKED: Final = "chunked"
 
-_MARK: Final = b"\x99" + msgspec.msgpack.encode(CHUNKED)  # follows a value's first length
-_MARK_AT: Final = slice(4, 4 + len(_MARK))
+_TYPE_TAG: Final = b"\x99" + msgspec.msgpack.encode(CHUNKED)  # follows a value's first length
+_TYPE_TAG_AT: Final = slice(4, 4 + len(_TYPE_TAG))
 _length_at = struct.Struct(">I").unpack_from
 
 
@@ -68,7 +68,7 @@ def roots_of(encoded: bytes) -> list[ChunkId]:
     try:
         at, end = 4 + _length_at(encoded)[0], len(encoded)
         while at < end:
-            if encoded.startswith(_MARK, at + 8):
+            if encoded.startswith(_TYPE_TAG, at + 8):
                 return roots_in(decode_siblings(encoded))
             at += 4 + _length_at(encoded, at)[0]
     except (struct.error, CodecError):
@@ -81,7 +81,7 @@ def roots_in(state: Siblings) -> list[ChunkId]:
     roots: list[ChunkId] = []
     for _, live in state.entries.values():
         for value in live:
-            if value[_MARK_AT] == _MARK:
+            if value[_TYPE_TAG_AT] == _TYPE_TAG:
                 roots += [ref.id for ref in _refs_of(value)]
     return roots and sorted(set(roots))
 
@@ -89,7 +89,7 @@ def roots_in(state: Siblings) -> list[ChunkId]:
 def chunked_bytes(state: Siblings) -> int:
     """Estimates the size of a state's chunks by its largest sibling, since siblings share most."""
     values = (value for _, live in state.entries.values() for value in live)
-    heads = (value for value in values if value[_MARK_AT] == _MARK)
+    heads = (value for value in values if value[_TYPE_TAG_AT] == _TYPE_TAG)
     return max((sum(ref.size_bytes for ref in _refs_of(head)) for head in heads), default=0)
 
 

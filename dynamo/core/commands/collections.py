@@ -26,8 +26,8 @@ from dynamo.core.datatypes.content import ContentNode, Kind
 from dynamo.core.datatypes.members.queries import AtRandom, ByName, FromCursor, InRange, Selected
 from dynamo.core.datatypes.operations import (
     Add,
+    AddInteger,
     Assign,
-    Increment,
     Look,
     Outcome,
     Pop,
@@ -101,7 +101,9 @@ def hsetnx(caller: Caller, words: Words) -> CommandPlan:
 
 def hincrby(caller: Caller, words: Words) -> CommandPlan:
     """HINCRBY key field amount."""
-    plan = on_key(caller, words[1], Increment(Kind.HASH, integer(words[3]), (words[2],)), number_of)
+    plan = on_key(
+        caller, words[1], AddInteger(Kind.HASH, integer(words[3]), (words[2],)), number_of
+    )
 
     def render(outcomes: Sequence[Outcome]) -> Reply:
         if outcomes[0].refusal is Refusal.NOT_A_NUMBER:

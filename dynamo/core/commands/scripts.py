@@ -28,8 +28,8 @@ from dynamo.core.commands.table import ON_KEYS
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.members.chunked import maybe_claimed
 from dynamo.core.datatypes.operations import (
+    AddInteger,
     AddScores,
-    Increment,
     Look,
     Operation,
     Outcome,
@@ -216,7 +216,7 @@ class _Caller:
 def _commutes(operation: Operation) -> bool:
     if type(operation) is AddScores:
         return operation.increments and not (operation.only_if or operation.only_to)
-    return type(operation) in (Increment, Touch)
+    return type(operation) in (AddInteger, Touch)
 
 
 class _Fatal(Failure):

@@ -21,8 +21,8 @@ from dynamo.core.commands.replies import OK, Failure, Reply, unsupported
 from dynamo.core.datatypes.content import NUMBERS, ContentNode, Kind
 from dynamo.core.datatypes.operations import (
     LOOK,
+    AddInteger,
     Append,
-    Increment,
     Outcome,
     SetIfEqual,
     SetText,
@@ -145,7 +145,7 @@ def increment(sign: int) -> Planner:
         by = sign * (integer(words[2]) if len(words) > 2 else 1)
         if by not in NUMBERS:
             raise Failure("ERR decrement would overflow")
-        return on_key(caller, words[1], Increment(Kind.STRING, by), number_of)
+        return on_key(caller, words[1], AddInteger(Kind.STRING, by), number_of)
 
     return plan
 

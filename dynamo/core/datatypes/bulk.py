@@ -59,7 +59,7 @@ def _group_of(operation: Operation, update: op.Update) -> tuple[Kind | None, boo
     match operation:
         case op.Add() | op.Assign(only_if_missing=False):
             return operation.kind, False
-        case op.Increment() | op.Keep() if operation.path:
+        case op.AddInteger() | op.Keep() if operation.path:
             return operation.kind, False
         case op.AddScores() if len(operation.scores) == 1 or not operation.increments:
             return Kind.ZSET, False

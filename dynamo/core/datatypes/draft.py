@@ -29,13 +29,13 @@ from dynamo.core.datatypes.operations import (
     NEEDS_ORDER,
     Add,
     AddFloat,
+    AddInteger,
     AddScores,
     Append,
     Assign,
     CheckVersion,
     Confirm,
     Delete,
-    Increment,
     Keep,
     ListOperation,
     Look,
@@ -105,7 +105,7 @@ class Draft(ListEditor):
 
     def _apply(self, operation: Operation) -> Result:
         match operation:
-            case Increment(kind, by, path):
+            case AddInteger(kind, by, path):
                 return Result(self._increment(kind, by, path))
             case Look(query):
                 return Result(self.moment.now_ms, self._packed(query))

@@ -30,7 +30,7 @@ _unpack_selected = unpacker(tuple[tuple[bytes, Selected]], "members of a collect
 
 
 class _Operation(Struct, frozen=True, array_like=True, tag=True):
-    """The base of all operations. On the wire, each is tagged with its class name."""
+    """The base of all operations. On the wire, each is tagged, by default with its class name."""
 
 
 class Look(_Operation, frozen=True):
@@ -126,7 +126,7 @@ class Restore(_Operation, frozen=True):
     content: Content
 
 
-class Increment(_Operation, frozen=True):
+class AddInteger(_Operation, frozen=True, tag="Increment"):
     """Adds to a counter, or to a string that is a number. Result: the sum."""
 
     kind: Kind
@@ -308,7 +308,7 @@ Operation: TypeAlias = (
     | Delete
     | Touch
     | Restore
-    | Increment
+    | AddInteger
     | Assign
     | Add
     | Remove
@@ -432,7 +432,7 @@ def only_overwrites(operation: Operation) -> bool:
 
 def makes_no_members(operation: Operation) -> bool:
     """Whether this is one of the usual operations on strings and counters."""
-    return type(operation) is SetText or (type(operation) is Increment and not operation.path)
+    return type(operation) is SetText or (type(operation) is AddInteger and not operation.path)
 
 
 def has_one_winner(operation: Operation) -> bool:

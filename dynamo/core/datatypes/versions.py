@@ -84,7 +84,7 @@ _unpack_state_of_level_4 = unpacker(
 )
 _unpack_incarnations: Callable[[bytes], list[Content]] = unpacker(
     Annotated[list[Content], msgspec.Meta(min_length=1, max_length=INCARNATIONS_MAX)],  # type: ignore[arg-type]
-    "the lives of a data type",
+    "the incarnations of a data type",
 )
 
 
@@ -243,7 +243,7 @@ def _unpack_head(body: bytes, forest: Forest | None) -> list[Content]:
     tries, rest = split_head(body)
     if len(incarnations := _unpack_incarnations(rest)) != len(tries):
         raise CodecError(
-            f"a head has the roots of {len(tries)} lives, and {len(incarnations)} lives"
+            f"a head has the roots of {len(tries)} of its {len(incarnations)} incarnations"
         )
     for incarnation, its in zip(incarnations, tries, strict=True):
         if its is not None:

@@ -15,7 +15,7 @@ from dynamo.core.codec import encode_context
 from dynamo.core.datatypes.as_objects import as_texts, to_json
 from dynamo.core.datatypes.content import NUMBERS, ContentNode, Kind, Shown
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery
-from dynamo.core.datatypes.operations import Increment, Update
+from dynamo.core.datatypes.operations import AddInteger, Update
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key
 from dynamo.http.datatype_json import parse_update
 from dynamo.http.flow.bodies import BodyReader
@@ -138,7 +138,7 @@ class DatatypeHandlers:
         amount = body.strip().decode("latin-1")
         if not WHOLE_NUMBER.fullmatch(amount) or int(amount) not in NUMBERS:
             return _NO_AMOUNT
-        update = Update((Increment(Kind.COUNTER, int(amount)),))
+        update = Update((AddInteger(Kind.COUNTER, int(amount)),))
         found = await self._change(target, update, wanted, trace, returns=wanted.return_value)
         if wanted.return_value:
             return _number_reply(found)

@@ -147,7 +147,9 @@ class ChunkUpkeep(Part):
             if one not in self._missing and len(self._missing) < MISSING_MAX and one.is_needed:
                 self._missing[one] = None
                 self._has_missing.set()
-                log.error("a chunk is damaged", extra={"place": f"{one.chunks.storage_key!r:.100}"})
+                log.error(
+                    "a chunk is damaged", extra={"storage_key": f"{one.chunks.storage_key!r:.100}"}
+                )
 
     async def _repair(self) -> None:
         await self._has_missing.wait()

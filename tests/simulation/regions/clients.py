@@ -5,7 +5,7 @@ from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.operations import Add, Increment, Remove, SetText
+from dynamo.core.datatypes.operations import Add, AddInteger, Remove, SetText
 from dynamo.core.ids import Key
 from dynamo.core.session_tokens import SessionState
 from dynamo.errors import BadRequest, DynamoError
@@ -140,7 +140,7 @@ class Clients:
 
     async def _increment(self, at, deeds):
         self._increments_tried += 1
-        await self._globe.update(at, COUNTER, Increment(Kind.COUNTER, 1))
+        await self._globe.update(at, COUNTER, AddInteger(Kind.COUNTER, 1))
         deeds.increments.append(self._now_s())
 
     async def _members(self, at):

@@ -6,7 +6,7 @@ import pytest
 
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.operations import AddScores, Increment
+from dynamo.core.datatypes.operations import AddInteger, AddScores
 from dynamo.core.ids import encode_key
 from dynamo.core.regions.changes import Sharing
 from dynamo.errors import BadRequest
@@ -117,7 +117,7 @@ def test_a_key_does_not_grow_with_the_number_of_outages():
             globe.cut("eu", "us", Cut.REFUSE)
             await asyncio.sleep(15)
             for node in ("eu1", "us1"):
-                await globe.update(node, redis("hot"), Increment(Kind.STRING, 1))
+                await globe.update(node, redis("hot"), AddInteger(Kind.STRING, 1))
             await everywhere(globe, "GET hot")
             sizes.append(len(stored.get(encode_key(redis("hot")))))
             await asyncio.sleep(300 if len(sizes) == 2 else 0)

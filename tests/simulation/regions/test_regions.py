@@ -7,7 +7,7 @@ import pytest
 
 from dynamo.api.api import Api
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.operations import Delete, Increment, Script, SetText, Touch
+from dynamo.core.datatypes.operations import AddInteger, Delete, Script, SetText, Touch
 from dynamo.core.dumps.contents import Selection
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.regions.changes import Sharing
@@ -28,7 +28,7 @@ from tests.simulation.support.world import until
 
 pytestmark = pytest.mark.simulation
 
-KEY, PLUS_ONE = cart("k"), Increment(Kind.COUNTER, 1)
+KEY, PLUS_ONE = cart("k"), AddInteger(Kind.COUNTER, 1)
 
 CALM = options_of(10.0)
 """With the default time limit there are few rounds, which is cheap."""

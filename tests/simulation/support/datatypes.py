@@ -16,7 +16,7 @@ from dynamo.core.chunks.chunk import decode_chunk
 from dynamo.core.chunks.forest import Forest
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import content_of, values_of
-from dynamo.core.datatypes.operations import Add, Increment, Remove, SetText, Update
+from dynamo.core.datatypes.operations import Add, AddInteger, Remove, SetText, Update
 from dynamo.core.ids import encode_key
 from dynamo.core.quorum import Conflicts
 from dynamo.errors import ChunksMissing, DynamoError
@@ -95,7 +95,7 @@ class DatatypeClients:
 
     async def _count(self, _left_s):
         member, adds = self._new_member(self._tally)
-        operations = Add(Kind.MAP, (member,), (MEMBERS,)), Increment(Kind.MAP, 1, (COUNT,))
+        operations = Add(Kind.MAP, (member,), (MEMBERS,)), AddInteger(Kind.MAP, 1, (COUNT,))
         adds[member], _ = await self._update(self._tally, *operations)
         _, tally = await self._read(self._tally)
         self._check_tally(tally)

@@ -16,7 +16,7 @@ from dynamo.api.databases import DATABASES
 from dynamo.api.logins import ConnectionOrigin
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.operations import Increment, Update
+from dynamo.core.datatypes.operations import AddInteger, Update
 from dynamo.core.ids import Key
 from dynamo.errors import DynamoError
 from dynamo.resp.commands.command import RedisClient
@@ -512,7 +512,7 @@ class RedisClients:
             # A node that has heard no other clock goes by its own.
             w = 1 + commands.has_wrong_clock
             asked = RequestOptions(w=w, dw=1, pw=1, ttl_s=0 if is_last else ttl_s)
-            update = Update((Increment(Kind.COUNTER, 4**n),))
+            update = Update((AddInteger(Kind.COUNTER, 4**n),))
             try:
                 await asyncio.wait_for(world.ask(at, partial(_change, key, update, asked)), 0.6)
                 change.outcome, change.ended_s = Outcome.ACKNOWLEDGED, world.true_s()

@@ -208,8 +208,8 @@ def _parts(scheme: str, front: str) -> tuple[str, Address | str, list[tuple[str,
         if not (at or path.startswith("/")) or _OPTION_IN_PATH.search(path):
             raise ValueError
         return login, unquote(f"/{path}" if at else path), []
-    login, _, place = front.rpartition("@")
-    parts = urlsplit(f"//{place}")
+    login, _, address = front.rpartition("@")
+    parts = urlsplit(f"//{address}")
     if not (parts.hostname and _HOST.fullmatch(unquote(parts.hostname))):
         raise ValueError
     address = Address(unquote(parts.hostname), parts.port or _PORTS[scheme])
@@ -222,7 +222,7 @@ def _parsed(pairs: list[tuple[str, str]], warnings: list[str]) -> Iterator[tuple
     """The options that are used, with their values."""
     seen: dict[str, str] = {}
     follows_password = False
-    for place, (name, text) in enumerate(pairs):
+    for position, (name, text) in enumerate(pairs):
         if _OF_APPLICATIONS.fullmatch(name):
             warnings.append(f"the option {name} is for applications, and has no effect here")
         elif name not in _OPTIONS:
@@ -241,7 +241,7 @@ def _parsed(pairs: list[tuple[str, str]], warnings: list[str]) -> Iterator[tuple
                 yield name, _OPTIONS[name].parse(text)
             except (ValueError, KeyError):
                 raise click.UsageError(f"--from: {name} must be {_OPTIONS[name].wanted}") from None
-        follows_password |= place > 1 and name.endswith("password")
+        follows_password |= position > 1 and name.endswith("password")
 
 
 def _take_tls(scheme: str, options: dict[str, Any]) -> bool:

@@ -116,16 +116,16 @@ class Incarnations:
         texts = cache(lambda at: shown_texts(found[at][0].root))
         for at, (one, updated_ms) in enumerate(found):
             hiding = [
-                place
-                for place, (other, _) in enumerate(found)
-                if place != at and _overlap(one, other) and updated_ms < other.end_ms
+                position
+                for position, (other, _) in enumerate(found)
+                if position != at and _overlap(one, other) and updated_ms < other.end_ms
             ]
-            for place in hiding:
-                _hide(incarnations[at], one, found[place][0])
-            alike = [place for place in hiding if found[place][0].kind is one.kind]
+            for position in hiding:
+                _hide(incarnations[at], one, found[position][0])
+            alike = [position for position in hiding if found[position][0].kind is one.kind]
             if not (alike and one.kind in (Kind.STRING, Kind.HASH, Kind.MAP)):
                 continue
-            roots = [found[place][0].root for place in alike]
+            roots = [found[position][0].root for position in alike]
             if any(map(is_chunked, (one.root, *roots))):
                 incarnations[at].root = reduce(without_hidden_by, roots, incarnations[at].root)
             else:

@@ -55,11 +55,11 @@ def draw(rng, kind, now_ms, expires):
         Kind.HASH: [
             op.Assign(kind, texts),
             op.Assign(kind, texts, only_if_missing=rng.random() < 0.5),
-            op.Increment(kind, number, names[:1]),
+            op.AddInteger(kind, number, names[:1]),
         ],
         Kind.MAP: [
             op.Add(kind, names, names[:1]),
-            op.Increment(kind, number, (names[0], b"n")),
+            op.AddInteger(kind, number, (names[0], b"n")),
             rng.choice((op.Keep(kind), op.Remove(kind, names, names[:1]))),
         ],
         Kind.ZSET: [

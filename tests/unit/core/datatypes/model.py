@@ -18,11 +18,11 @@ from dynamo.core.datatypes import join, updates
 from dynamo.core.datatypes.content import FloatRun, Kind, Presence, Run, Score, Text
 from dynamo.core.datatypes.operations import (
     Add,
+    AddInteger,
     AddScores,
     Assign,
     Confirm,
     Delete,
-    Increment,
     Remove,
     Scores,
     SetText,
@@ -77,7 +77,7 @@ def draw(rng, names, number, now_ms):
         "assign": (SetText(text), (), True),
         "delete": (Delete(), (), True),
         "touch": (Touch(at_ms), (), False),
-        "increment": (Increment(Kind.STRING, amount), (), False),
+        "increment": (AddInteger(Kind.STRING, amount), (), False),
         "add": (Add(Kind.SET, (member,)), (member,), True),
         "remove": (Remove(Kind.SET, (member,)), (member,), True),
         "add scored": (AddScores(((member, float(amount)),)), (member,), True),
@@ -90,7 +90,7 @@ def draw(rng, names, number, now_ms):
         "remove all scores": (Trim(Scores(0, math.inf)), (), True),
         "add in": (Add(Kind.MAP, (member,), members), (*members, member), True),
         "remove in": (Remove(Kind.MAP, (member,), members), (*members, member), True),
-        "increment in": (Increment(Kind.MAP, amount, counter), counter, False),
+        "increment in": (AddInteger(Kind.MAP, amount, counter), counter, False),
         "assign in": (
             Assign(Kind.MAP, {b"r_register": text}, inner),
             (*inner, b"r_register"),
@@ -327,7 +327,7 @@ def sliding(rng):
                 at.take(other.state)
             settled_ms = now_ms if read_at is replicas else 0
         touch, own = [Touch(now_ms + TTL_MS)], b"%d" % number
-        operation = Add(Kind.SET, (own,)) if len(names) > 1 else Increment(Kind.STRING, 4**number)
+        operation = Add(Kind.SET, (own,)) if len(names) > 1 else AddInteger(Kind.STRING, 4**number)
         by_dot[at.run(operation, now_ms, settled_ms=settled_ms, touch=touch)] = number
         until_ms |= dict.fromkeys(commands_in(read(at.state, now_ms), by_dot), now_ms + TTL_MS)
         if name == "remove" and (others := sorted({*read(at.state, now_ms).value} - {own})):
@@ -358,7 +358,7 @@ def racing(rng):
     for number, at in enumerate(replicas):
         at_ms = rng.choice((None, 1100 + number, 1900 + number))
         naming = SetText(b"%d" % 4**number, expires_at_ms=at_ms), Touch(at_ms)
-        silent = Increment(Kind.STRING, 1), SetText(b"0", keeps_expiry=True)
+        silent = AddInteger(Kind.STRING, 1), SetText(b"0", keeps_expiry=True)
         operation = rng.choice((*naming, *silent))
         if at.run(operation, now_ms + rng.randrange(3)) and operation in naming:
             named.add(at_ms)
@@ -396,7 +396,7 @@ def claims(rng):
             yield
             one, other = rng.sample(replicas, 2)
             one.take(other.state)
-            one.run(Increment(Kind.STRING, 0), clock[0]) if read(one.state, clock[0]) else None
+            one.run(AddInteger(Kind.STRING, 0), clock[0]) if read(one.state, clock[0]) else None
 
     running = [claim(at, b"%d" % 4**number) for number, at in enumerate(replicas)]
     running += [meddle()] * (rng.random() < 0.3)

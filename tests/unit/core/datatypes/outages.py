@@ -9,7 +9,7 @@ import itertools
 
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.merging.overlay import SKEW_MS
-from dynamo.core.datatypes.operations import Add, Confirm, Delete, Increment, SetText, Touch
+from dynamo.core.datatypes.operations import Add, AddInteger, Confirm, Delete, SetText, Touch
 from tests.unit.core.datatypes.model import STEPS, Broken, Replica, commands_in, merged, read
 
 WINDOW_MS = 4000
@@ -37,7 +37,7 @@ def windows(rng):
         hit = (
             Add(Kind.SET, (b"%d" % number,))
             if style == "add"
-            else Increment(Kind.STRING, 4**number)
+            else AddInteger(Kind.STRING, 4**number)
         )
         operations = [hit]
         if read(at.state, at_ms) is None:
@@ -72,13 +72,13 @@ def logouts(rng):
         found = {
             made for one in commands_in(read(at.state, at_ms), by_dot) for made in sessions[one]
         }
-        saves = SetText(b"%d" % 4**number), Increment(Kind.STRING, 4**number)
+        saves = SetText(b"%d" % 4**number), AddInteger(Kind.STRING, 4**number)
         operation = rng.choice((*saves, *saves, Delete()))
         by_dot[at.run(operation, at_ms)] = number
         at.past |= {number}
         if operation in saves:
             sessions[number] = found or {number}
-            is_safe = not found and deletes <= at.past and type(operation) is Increment
+            is_safe = not found and deletes <= at.past and type(operation) is AddInteger
             if is_safe and number not in commands_in(read(merged(replicas), at_ms), by_dot):
                 raise Broken("a key that is made anew is lost")
         else:
@@ -103,7 +103,7 @@ def leases(rng):
             at.run(Confirm(*dot, until_ms), clock[0])
             winners.append(text)
         yield
-        at.run(Increment(Kind.STRING, 0), clock[0])
+        at.run(AddInteger(Kind.STRING, 0), clock[0])
 
     running = [claim(at, b"%d" % 4**number) for number, at in enumerate(replicas)]
     while running:

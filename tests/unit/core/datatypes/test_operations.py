@@ -11,10 +11,10 @@ from dynamo.core.datatypes.content import Kind, parse_number
 from dynamo.core.datatypes.join import content_of, values_of
 from dynamo.core.datatypes.operations import (
     Add,
+    AddInteger,
     Append,
     Assign,
     Delete,
-    Increment,
     Keep,
     Look,
     Observe,
@@ -69,17 +69,17 @@ class Copy:
             b"b",
         ),
         (
-            [SetText(b"10"), Increment(STRING, 5), Append(b"0"), Increment(STRING, 1)],
+            [SetText(b"10"), AddInteger(STRING, 5), Append(b"0"), AddInteger(STRING, 1)],
             [1, 15, 3, 151],
             b"151",
         ),
-        ([SetText(b"007"), Increment(STRING, 1)], [1, Refusal.NOT_A_NUMBER], b"007"),
+        ([SetText(b"007"), AddInteger(STRING, 1)], [1, Refusal.NOT_A_NUMBER], b"007"),
         (
-            [Increment(STRING, -(2**63)), Increment(STRING, -1)],
+            [AddInteger(STRING, -(2**63)), AddInteger(STRING, -1)],
             [-(2**63), Refusal.OVERFLOW],
             b"%d" % -(2**63),
         ),
-        ([Increment(STRING, 3), Delete(), Delete(), Increment(STRING, 1)], [3, 1, 0, 1], b"1"),
+        ([AddInteger(STRING, 3), Delete(), Delete(), AddInteger(STRING, 1)], [3, 1, 0, 1], b"1"),
         (
             [Add(SET, (b"a",)), Take(), SetText(b"", returns_old=True)],
             [1, *[Refusal.WRONG_KIND] * 2],
@@ -93,7 +93,7 @@ class Copy:
             [1, Refusal.NOT_PRESENT],
             [b"a"],
         ),
-        ([Assign(HASH, {b"n": b"1"}), Increment(HASH, 2, (b"n",))], [1, 3], {b"n": b"3"}),
+        ([Assign(HASH, {b"n": b"1"}), AddInteger(HASH, 2, (b"n",))], [1, 3], {b"n": b"3"}),
         (
             [Assign(HASH, {b"f_set": b"1"}), Assign(HASH, {b"f_set": b"2"}, (), True)],
             [1, 0],
@@ -129,7 +129,7 @@ def test_a_claim_that_is_never_confirmed_is_shown_and_yields_to_any_concurrent_a
 def test_an_expiry_stays_until_the_key_is_touched_or_replaced():
     copy = Copy()
     copy.run(SetText(b"1", expires_at_ms=5000))
-    copy.run(Increment(STRING, 1), SetText(b"2", keeps_expiry=True))
+    copy.run(AddInteger(STRING, 1), SetText(b"2", keeps_expiry=True))
     touches = Touch(9000, ("lasting",)), Touch(9000, ("sooner",)), Touch(4000, ("later",))
     assert (copy.run(*touches), copy.content.expires_at_ms) == ([0, 0, 0], 5000)
     assert copy.run(Touch(2**63 - 1, ("expiring", "later"))) == [1]
@@ -149,7 +149,7 @@ def test_a_look_shows_the_key_between_two_operations():
 
 def test_an_atomic_update_with_a_refused_operation_changes_nothing():
     copy = Copy()
-    copy.run(Add(SET, (b"a",)), Increment(STRING, 1), is_atomic=True)
+    copy.run(Add(SET, (b"a",)), AddInteger(STRING, 1), is_atomic=True)
     assert copy.state is EMPTY
 
 
@@ -170,7 +170,7 @@ def test_a_removal_with_a_context_spares_what_was_added_since():
 
 def test_a_restored_copy_survives_a_delete_that_has_seen_the_dots_of_its_original():
     original, target = Copy(), Copy()
-    original.run(Assign(HASH, {b"n": b"1"}), Increment(HASH, 1, (b"n",)), Touch(5000))
+    original.run(Assign(HASH, {b"n": b"1"}), AddInteger(HASH, 1, (b"n",)), Touch(5000))
     target.run(SetText(b"old"))
     deleter = Copy(b"b", target.state)
     deleter.run(Delete())
@@ -182,9 +182,9 @@ def test_a_restored_copy_survives_a_delete_that_has_seen_the_dots_of_its_origina
 def test_a_plain_object_is_replaced_only_by_operations_that_replace_any_kind():
     copy = Copy(state=EMPTY.write(b"p" * 8, encode_value(Value(body=b"plain")), {}, 0))
     counter = Copy(b"c")
-    counter.run(Increment(Kind.COUNTER, 1))
+    counter.run(AddInteger(Kind.COUNTER, 1))
     both = copy.merged(counter)
-    assert both.run(Increment(Kind.COUNTER, 1), Touch(5000)) == [Refusal.WRONG_KIND] * 2
+    assert both.run(AddInteger(Kind.COUNTER, 1), Touch(5000)) == [Refusal.WRONG_KIND] * 2
     assert (len(both.state), both.value, copy.content.kind) == (2, 1, Kind.OBJECT)
     assert (both.run(Delete()), both.value) == ([1], None)
 
@@ -200,7 +200,7 @@ def test_metadata_does_not_grow_with_the_number_of_updates():
                 MAP, tuple(b"%d" % old for old in range(max(number - 30, 0), number)), (b"s_set",)
             ),
             Add(MAP, (b"%d" % number, b"always"), (b"s_set",)),
-            Increment(MAP, 1, (b"n_counter",)),
+            AddInteger(MAP, 1, (b"n_counter",)),
             Assign(MAP, {b"r_register": b"x"}),
         )
         sizes.append(len(encode_siblings(copy.state)))
@@ -251,7 +251,7 @@ def test_only_the_shortest_form_of_a_number_is_one(text):
 
 def test_damaged_content_is_a_codec_error_or_other_content():
     copy, rng = Copy(), Random(2)
-    copy.run(Add(MAP, (b"x",), (b"s_set",)), Increment(MAP, 1, (b"n_counter",)), level=2)
+    copy.run(Add(MAP, (b"x",), (b"s_set",)), AddInteger(MAP, 1, (b"n_counter",)), level=2)
     [value] = values_of(copy.state)
     refused = 0
     for _ in range(500):
@@ -306,7 +306,7 @@ def test_a_text_from_a_slow_clock_is_later_than_the_one_it_replaces(level):
 def test_at_level_2_nothing_is_stored_that_its_nodes_cannot_read():
     copy = Copy()
     copy.run(SetText(b"1", "missing", NOW_MS + 1), level=2)
-    copy.run(Increment(STRING, 1), Touch(9000), now_ms=NOW_MS + 1, level=2)
+    copy.run(AddInteger(STRING, 1), Touch(9000), now_ms=NOW_MS + 1, level=2)
     [value] = values_of(copy.state)
     run = [2, copy.actor, 2, 1, 1]
     assert msgpack.unpackb(value.body) == ["string", [[run], {}], NOW_MS + 1, 9000, None]
@@ -317,7 +317,7 @@ def test_siblings_of_level_2_keep_their_values_and_expiry():
     """There an entry expires with the last sibling that has it."""
     setting, counting = Copy(b"a"), Copy(b"b")
     setting.run(SetText(b"10", expires_at_ms=5000), level=2)
-    counting.run(Increment(STRING, 1), level=2)
+    counting.run(AddInteger(STRING, 1), level=2)
     values = values_of(setting.merged(counting).state)
     shown = [content_of(values, now_ms) for now_ms in (4999, 5000)]
     assert [(one.value, one.expires_at_ms) for one in shown] == [(b"11", None), (b"1", None)]
@@ -353,12 +353,12 @@ def test_an_add_beside_a_ttl_expires_with_the_key_unless_it_comes_after(add_at_m
 
 def test_increments_after_an_expiry_that_they_have_missed_count():
     counting = Copy()
-    counting.run(Increment(STRING, 1))
+    counting.run(AddInteger(STRING, 1))
     expiring = Copy(b"b", counting.state)
     expiring.run(Touch(2000))
-    counting.run(Increment(STRING, 10), now_ms=3000)
+    counting.run(AddInteger(STRING, 10), now_ms=3000)
     both = counting.merged(expiring)
-    assert both.run(Increment(STRING, 100), now_ms=4000) == [111]
+    assert both.run(AddInteger(STRING, 100), now_ms=4000) == [111]
 
 
 @pytest.mark.parametrize(
@@ -393,7 +393,7 @@ def test_the_longest_ttl_counts_although_the_only_field_is_replaced():
 
 def test_a_set_that_loses_has_no_say_although_an_increment_of_it_is_left():
     losing, winning = Copy(), Copy(b"b")
-    losing.run(SetText(b"100"), Increment(STRING, 1))
+    losing.run(SetText(b"100"), AddInteger(STRING, 1))
     winning.run(SetText(b"5", expires_at_ms=9000), now_ms=NOW_MS + 1)
     content = losing.merged(winning).content
     assert (content.value, content.expires_at_ms) == (b"6", 9000)

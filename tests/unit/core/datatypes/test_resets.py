@@ -9,10 +9,10 @@ from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import content_of, values_of
 from dynamo.core.datatypes.merging.resets import KEPT_MS
 from dynamo.core.datatypes.operations import (
+    AddInteger,
     AddScores,
     Assign,
     Delete,
-    Increment,
     Remove,
     SetText,
     Touch,
@@ -40,7 +40,7 @@ def resets(replica):
 def test_an_actor_forgets_the_resets_of_its_runs_once_it_has_seen_them():
     counting, removing = regions()
     for number in range(50):
-        counting.run(Increment(Kind.HASH, 1, (b"%d" % number,)), 1000)
+        counting.run(AddInteger(Kind.HASH, 1, (b"%d" % number,)), 1000)
         removing.take(counting.state)
         removing.run(Remove(Kind.HASH, (b"%d" % number,)), 1000)
         counting.take(removing.state)
@@ -49,25 +49,25 @@ def test_an_actor_forgets_the_resets_of_its_runs_once_it_has_seen_them():
 
 def test_the_reset_of_an_actor_that_has_gone_stays_until_long_after_it_is_settled():
     gone, removing = regions()
-    gone.run(Increment(Kind.STRING, 1), 1000)
+    gone.run(AddInteger(Kind.STRING, 1), 1000)
     removing.take(gone.state)
     removing.run(Delete(), 1000)
     for settled_ms, kept in (0, 1), (KEPT_MS, 1), (KEPT_MS + 1000, 0):
         assert can_shrink(removing.state, settled_ms) == (not kept)
-        removing.run(Increment(Kind.STRING, 1), 2 * KEPT_MS, settled_ms=settled_ms)
+        removing.run(AddInteger(Kind.STRING, 1), 2 * KEPT_MS, settled_ms=settled_ms)
         assert len(resets(removing)) == kept
 
 
 def test_a_run_whose_total_no_longer_fits_is_removed_whole():
     counting, removing = regions()
-    counting.run(Increment(Kind.STRING, 2**62), 1000)
+    counting.run(AddInteger(Kind.STRING, 2**62), 1000)
     for _ in range(5):
         removing.take(counting.state)
         removing.run(Delete(), 1000)
-        counting.run(Increment(Kind.STRING, 1), 1000)
+        counting.run(AddInteger(Kind.STRING, 1), 1000)
         counting.take(removing.state)
         assert (content := read(counting.state, 1000)) is None or content.value == b"1"
-        counting.run(Increment(Kind.STRING, 2**62), 1000)
+        counting.run(AddInteger(Kind.STRING, 2**62), 1000)
 
 
 def test_a_logout_stays_final_when_the_next_session_is_replaced_to_free_space():
@@ -111,12 +111,12 @@ def test_a_reset_of_a_large_key_spares_all_concurrent_increments():
 
 def test_a_reset_that_must_stay_does_not_make_each_update_read_all_primaries():
     counting, removing = regions()
-    counting.run(Increment(Kind.STRING, 1), 1000)
+    counting.run(AddInteger(Kind.STRING, 1), 1000)
     removing.take(counting.state)
     removing.run(Delete(), 1000)
-    counting.run(Increment(Kind.STRING, 1), 1000)
+    counting.run(AddInteger(Kind.STRING, 1), 1000)
     counting.take(removing.state)
-    counting.run(Increment(Kind.STRING, 1), 9 * KEPT_MS, settled_ms=9 * KEPT_MS)
+    counting.run(AddInteger(Kind.STRING, 1), 9 * KEPT_MS, settled_ms=9 * KEPT_MS)
     assert not can_shrink(counting.state, 9 * KEPT_MS)
 
 
@@ -136,7 +136,7 @@ def test_no_order_of_the_siblings_extends_a_life_that_the_extension_has_not_seen
     a, b = regions()
 
     def hit(by):
-        return Increment(Kind.STRING, by)
+        return AddInteger(Kind.STRING, by)
 
     a.run(hit(1), 13_000)
     b.run(hit(4), 13_001, touch=[Touch(15_001)])
