@@ -29,8 +29,15 @@ _BATCH_ITEMS: Final = 4096
 
 _TABLES: Final = """
     PRAGMA journal_mode = OFF;
+    CREATE TABLE unsorted (key BLOB, value BLOB);
     CREATE TABLE members (key BLOB PRIMARY KEY, value BLOB) WITHOUT ROWID;
     CREATE TABLE chunks (id BLOB PRIMARY KEY, data BLOB);
+"""
+
+# One external sort is much quicker than inserting each member at a random position.
+_SORT: Final = """
+    REPLACE INTO members SELECT key, value FROM unsorted ORDER BY key, rowid;
+    DELETE FROM unsorted;
 """
 
 
@@ -77,12 +84,13 @@ class SpooledCollection:
             rows = [(self._key_of(n), v if isinstance(v, bytes) else sortable(v)) for n, v in pairs]
         self._added += len(rows)
         self.member_bytes_max = max([self.member_bytes_max, *(len(k) + len(v) for k, v in rows)])
-        self._database.executemany("REPLACE INTO members VALUES (?, ?)", rows)
+        self._database.executemany("INSERT INTO unsorted VALUES (?, ?)", rows)
 
     @property
     @_on_disk()
     def count(self) -> int:
         """The number of members."""
+        self._database.executescript(_SORT)
         return int(self._database.execute("SELECT count(*) FROM members").fetchone()[0])
 
     @_on_disk()
@@ -129,6 +137,7 @@ class SpooledCollection:
         return bytes(found.fetchone()[0])
 
     def _members(self) -> Iterator[tuple[bytes, bytes]]:
+        self._database.executescript(_SORT)
         return self._database.execute("SELECT key, value FROM members ORDER BY key")
 
     def _trie(self, items: Iterator[tuple[bytes, bytes]]) -> Trie:
