@@ -35,7 +35,7 @@ from dynamo.core.session_tokens import SessionState
 from dynamo.core.siblings import WHOLE_CONTEXT_ACTORS_MAX, Context
 from dynamo.errors import BadRequest, DynamoError, NotPresent, OutcomeUnknown
 from dynamo.node.node import Node
-from dynamo.node.requests.coordinator import Applied
+from dynamo.node.requests.coordinator import AppliedUpdate
 from dynamo.node.requests.key_request import KeyRequest
 
 _RESULTS = attrgetter("results")
@@ -236,7 +236,7 @@ def _only_overwrites(operation: Operation, level: int) -> bool:
     )
 
 
-def _raise_refusal(applied: Applied) -> None:
+def _raise_refusal(applied: AppliedUpdate) -> None:
     for result in applied.results:
         if result.refusal is Refusal.NOT_PRESENT:
             raise NotPresent(f"{result.reason}; with the context of a read, that is no error")

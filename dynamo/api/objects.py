@@ -36,7 +36,7 @@ from dynamo.core.values import Value, value_bytes
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, ObjectTooLarge
 from dynamo.node.node import Node
 from dynamo.node.requests.batcher import BATCH_KEYS_MAX
-from dynamo.node.requests.coordinator import Deleted as Deleted
+from dynamo.node.requests.coordinator import DeleteResult as Deleted
 from dynamo.node.requests.tracing import Trace as Trace
 
 _T = TypeVar("_T")

@@ -74,7 +74,7 @@ def counts_its_own_vote_twice() -> Iterator[None]:
             it, key_request, route, max(needed - 1, 1), size
         )
 
-    with replaced(Write, "on_reply", wrong), replaced(write_batches._Sent, "add", wrong_add):
+    with replaced(Write, "on_reply", wrong), replaced(write_batches._SentBatch, "add", wrong_add):
         yield
 
 

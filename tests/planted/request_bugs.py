@@ -3,7 +3,7 @@
 from dynamo.api.objects import Objects, PutResult
 from dynamo.core.datatypes.merging import trees
 from dynamo.errors import DynamoError, QuorumError
-from dynamo.node.requests.key_request import Reason
+from dynamo.node.requests.key_request import FallbackReason
 from dynamo.node.requests.reads.read_batches import ReadBatches
 from dynamo.node.requests.reads.session_search import SessionSearch
 from dynamo.node.requests.updates import updater
@@ -18,7 +18,7 @@ def pages_ignore_witnesses():
 
     def wrong(right):
         def hand_over(pages, key, why, **options):
-            if why is Reason.DIFFER and key.state is not None:
+            if why is FallbackReason.DIFFER and key.state is not None:
                 return pages.decided([key])
             return right(pages, key, why, **options)
 

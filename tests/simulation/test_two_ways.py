@@ -17,7 +17,7 @@ from dynamo.core.siblings import EMPTY
 from dynamo.core.touches import touch_until
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
-from dynamo.node.requests.key_request import Reason
+from dynamo.node.requests.key_request import FallbackReason
 from dynamo.node.requests.updates import updater
 from tests.planted.replacing import replaced
 from tests.simulation.support.asking import key_of
@@ -88,7 +88,7 @@ def history(seed, *, declines):
             minter.mint = lambda minter=minter: (minter.actor, 0)
             if declines:
                 batcher._serve = lambda batch, to=batcher._fall_back: [
-                    to(j, Reason.LATE) for j in batch
+                    to(j, FallbackReason.LATE) for j in batch
                 ]
         for number in range(12):
             await world.call(rng.choice(world.names), lambda node: wave(node, contexts))

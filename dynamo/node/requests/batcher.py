@@ -34,7 +34,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.part import Part
 from dynamo.node.requests.collections.member_reads import MemberReads
 from dynamo.node.requests.flushed import retry_flushed
-from dynamo.node.requests.key_request import AnyKeyRequest, Reason
+from dynamo.node.requests.key_request import AnyKeyRequest, FallbackReason
 from dynamo.node.requests.observers import Observers
 from dynamo.node.requests.reads.read_batches import ReadBatches
 from dynamo.node.requests.reads.reader import Reader
@@ -84,19 +84,19 @@ class Batcher(Part):
         self._open: list[AnyKeyRequest] = []
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_closed = False
-        self._batched = 0
-        self._fallbacks = Counter[Reason]()
+        self._batched_count = 0
+        self._fallbacks = Counter[FallbackReason]()
 
     def metrics(self) -> Sequence[Metric]:
-        def fallbacks(why: Reason) -> Count:
+        def fallbacks(why: FallbackReason) -> Count:
             meaning = f"keys that took the slow path because {why.value}"
             read: Callable[[], int] = partial(self._fallbacks.__getitem__, why)
             return Count(f"keys_declined_{why.name.lower()}", meaning, read)
 
         batched = Count(
-            "keys_paged", "keys served in a batch, on the fast path", lambda: self._batched
+            "keys_paged", "keys served in a batch, on the fast path", lambda: self._batched_count
         )
-        return [batched, *map(fallbacks, Reason)]
+        return [batched, *map(fallbacks, FallbackReason)]
 
     def begin(self, request: AnyKeyRequest) -> None:
         """Add a key request to the batch of this turn."""
@@ -136,7 +136,7 @@ class Batcher(Part):
         writes: list[AnyKeyRequest] = []
         for request in batch:
             if request.trace is not None:
-                self._fall_back(request, Reason.TRACE)
+                self._fall_back(request, FallbackReason.TRACE)
             elif request.change is None:
                 reads.append(request)
             elif self._is_for_here(request, request.change):
@@ -152,21 +152,21 @@ class Batcher(Part):
         route = ctx.view.route(request.encoded, quorum.n, sloppy=quorum.sloppy)
         is_coordinator, why = route.is_coordinator(ctx.me), None
         if _size_bytes(change) > self._bytes_max:
-            why = Reason.LARGE
+            why = FallbackReason.LARGE
         elif request.forwarded is not None and (
             not is_coordinator or request.forwarded[1].epoch != route.epoch or relayed_for(request)
         ):
-            why = Reason.PLACEMENT
+            why = FallbackReason.PLACEMENT
         elif request.is_ordered or not is_coordinator:
             if before := coordinators_before(ctx.me, route):
                 self._forwarding.begin(request, route, before[0])
                 return False
-            why = None if is_coordinator else Reason.PLACEMENT
-        if why := why or _obstacle(route, quorum, change):
+            why = None if is_coordinator else FallbackReason.PLACEMENT
+        if why := why or _fallback_reason(route, quorum, change):
             self._fall_back(request, why)
             return False
         if not ordered.take_ballot(ctx, request):
-            self._fall_back(request, Reason.TERM)
+            self._fall_back(request, FallbackReason.TERM)
             return False
         request.route = route
         if isinstance(change, Store):
@@ -180,14 +180,14 @@ class Batcher(Part):
         for request in requests:
             change = request.change
             if request.known or (request.session if change is None else change.context):
-                self._fall_back(request, Reason.CONTEXT)
+                self._fall_back(request, FallbackReason.CONTEXT)
             elif change is None:
                 if self.members.answer_now(request):
                     reads.append(request)
                 else:
-                    self._fall_back(request, Reason.CHUNKS)
+                    self._fall_back(request, FallbackReason.CHUNKS)
             elif not request.mode.is_stamped and self._may_settle(request):
-                self._fall_back(request, Reason.EXPIRY)
+                self._fall_back(request, FallbackReason.EXPIRY)
             else:
                 updates.append(request)
         if reads:
@@ -211,12 +211,12 @@ class Batcher(Part):
             return True
 
     def _accept(self, requests: list[AnyKeyRequest]) -> None:
-        self._batched += len(requests)
+        self._batched_count += len(requests)
         self._end(requests)
 
     # -- slow path ---------------------------------------------------------------------------------
 
-    def _fall_back(self, request: AnyKeyRequest, why: Reason) -> None:
+    def _fall_back(self, request: AnyKeyRequest, why: FallbackReason) -> None:
         self._fallbacks[why] += 1
         request.task = task = self._ctx.loop.create_task(self._slow_path(request), name="job")
         self._tasks.add(task)
@@ -274,14 +274,16 @@ class Batcher(Part):
                 log.exception("the end of a request could not be handled")
 
 
-def _obstacle(route: Route, quorum: WriteQuorum, change: Store | Update) -> Reason | None:
+def _fallback_reason(
+    route: Route, quorum: WriteQuorum, change: Store | Update
+) -> FallbackReason | None:
     if isinstance(change, Store):
-        return Reason.CONTEXT if isinstance(change.context, Heads) else None
+        return FallbackReason.CONTEXT if isinstance(change.context, Heads) else None
     if len(route.slots) < quorum.n or route.preference.sets or quorum.node_confirms:
         try:
             tally_of(route, quorum)
         except QuorumError:  # nothing is read for a write that would be refused
-            return Reason.PLACEMENT
+            return FallbackReason.PLACEMENT
     return None
 
 

@@ -62,7 +62,7 @@ class WriteResult(NamedTuple):
     state: Siblings | None
 
 
-class Applied(NamedTuple):
+class AppliedUpdate(NamedTuple):
     """An update that met its quorum, with a result for each operation and the encoded clock."""
 
     acks: int
@@ -74,7 +74,7 @@ class Applied(NamedTuple):
         return {actor: counter for actor, (counter, _) in decode_clock(self.clock).entries.items()}
 
 
-class Deleted(NamedTuple):
+class DeleteResult(NamedTuple):
     """The result of a delete.
 
     Attributes:
@@ -112,7 +112,7 @@ class Coordinator:
         self._begin = self.batcher.begin
         self.forwarded = ForwardedWrites(ctx, self._begin, ctx.is_serving)
 
-    def _encoded(self, key: Key) -> bytes:
+    def _encode_key(self, key: Key) -> bytes:
         """Encode a key. Raises `NotReady` while its bucket is being copied to this region."""
         encoded = self._ctx.view.generations.encode(key)
         if self._regions.region_config.closed:
@@ -136,7 +136,7 @@ class Coordinator:
         """
         until_s = self._clock_s() + timeout_s
         return KeyRequest(
-            self._begin, _STATE, key, self._encoded(key), until_s, trace, session, quorum
+            self._begin, _STATE, key, self._encode_key(key), until_s, trace, session, quorum
         )
 
     def put(
@@ -167,13 +167,13 @@ class Coordinator:
             OutcomeUnknown: the connection to its coordinator was lost, or the answer was invalid.
             Overloaded: this node has too much to do; definite.
         """
-        encoded, context = self._encoded(key), context or {}
+        encoded, context = self._encode_key(key), context or {}
         if self._regions.fenced:
             self._regions.check_takes_writes(encoded)
         if session is not None and conflicts is not Conflicts.SIBLINGS:
             context = session.covering_context(encoded, context)
         request = KeyRequest(
-            self._begin, _written, key, encoded, self._clock_s() + timeout_s, trace, session
+            self._begin, _write_result, key, encoded, self._clock_s() + timeout_s, trace, session
         )
         request.change = Store(encoded, encode_value(value), context, conflicts)
         request.write, request.conflicts = quorum, conflicts
@@ -191,7 +191,7 @@ class Coordinator:
         is_ordered: bool = False,
         trace: Trace | None = None,
         session: SessionState | None = None,
-    ) -> KeyRequest[Applied]:
+    ) -> KeyRequest[AppliedUpdate]:
         """Apply operations to a data type; `updates/updater.py` has the steps.
 
         Raises:
@@ -200,7 +200,7 @@ class Coordinator:
             RequestError: as for `get` and `put`, or no replica has seen the update's context.
         """
         self._ctx.view.require(Feature.DATA_TYPES)
-        encoded, until_s = self._encoded(key), self._clock_s() + timeout_s
+        encoded, until_s = self._encode_key(key), self._clock_s() + timeout_s
         if self._regions.fenced and not all(
             type(one) is Script and one.is_read_only for one in update.operations
         ):
@@ -215,7 +215,7 @@ class Coordinator:
             read, write = strict.read_quorum(), strict.write_quorum()  # majorities of all replicas
         read, write = quorums_for(update, read, write)
         request = KeyRequest(
-            self._begin, _applied, key, encoded, until_s, trace, session, read, write, update
+            self._begin, _applied_update, key, encoded, until_s, trace, session, read, write, update
         )
         request.mode = modes.of(key, update, read, write)
         request.is_ordered = is_ordered or request.mode.needs_term
@@ -280,7 +280,7 @@ class Coordinator:
         trace: Trace | None = None,
         session: SessionState | None = None,
         is_typed: bool = False,
-    ) -> Deleted:
+    ) -> DeleteResult:
         """Store a tombstone that replaces what `context` covers, or without it what a read finds.
 
         Nothing is stored if the read finds no value, unless the value has expired: by another
@@ -296,7 +296,7 @@ class Coordinator:
         """
         ctx, writer, deadline_s = self._ctx, self.batcher.writer, self._clock_s() + timeout_s
         existed = has_primaries = True
-        encoded = self._encoded(key)
+        encoded = self._encode_key(key)
 
         def terms() -> dict[str, Any]:
             left_s = max(deadline_s - self._clock_s(), 0.0)
@@ -320,7 +320,7 @@ class Coordinator:
             reading = self.get(key, read, timeout_s=timeout_s, trace=trace, session=session)
             state, has_primaries = await reading, reading.primaries > 0
             if not (wins or is_live(state)):
-                return Deleted(False, not has_primaries)
+                return DeleteResult(False, not has_primaries)
             context = state.context()
             existed = is_live(state) and not is_dead(encode_siblings(state), ctx.time.now_ms())
             if holds_datatype(state):
@@ -328,7 +328,7 @@ class Coordinator:
                 existed = content_of(values_of(state), ctx.time.now_ms()) is not None
         elif conflicts is Conflicts.SIBLINGS and ctx.view.level >= Feature.DATA_TYPES.level:
             seen = await writer.whole(encoded, context, write, deadline_s)
-        deleted = Deleted(existed, not (existed or has_primaries))
+        deleted = DeleteResult(existed, not (existed or has_primaries))
         update = Update((Delete(),), dict(seen) if seen else None)
         if wins:
             await self.update(key, update, read, write, **terms())
@@ -350,9 +350,9 @@ class Coordinator:
         return deleted
 
 
-def _written(request: AnyKeyRequest) -> WriteResult:
+def _write_result(request: AnyKeyRequest) -> WriteResult:
     return WriteResult(request.acks, request.state if request.return_state else None)
 
 
-def _applied(request: AnyKeyRequest) -> Applied:
-    return Applied(request.acks, request.results, request.clock)
+def _applied_update(request: AnyKeyRequest) -> AppliedUpdate:
+    return AppliedUpdate(request.acks, request.results, request.clock)

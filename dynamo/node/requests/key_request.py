@@ -37,7 +37,7 @@ NO_READ: Final = ReadQuorum(n=1, r=1)
 NO_WRITE: Final = WriteQuorum(n=1, w=1)
 
 
-class Reason(enum.Enum):
+class FallbackReason(enum.Enum):
     """Why a key falls back to the slow path. Each has a counter with this help text."""
 
     TRACE = "a receipt was asked for"
@@ -203,5 +203,5 @@ AnyKeyRequest = KeyRequest[Any]
 Accept = Callable[[list[AnyKeyRequest]], None]
 """The callback for the key requests that a batch has completed."""
 
-FallBack = Callable[[AnyKeyRequest, Reason], None]
+FallBack = Callable[[AnyKeyRequest, FallbackReason], None]
 """The callback for a key request that needs the slow path."""

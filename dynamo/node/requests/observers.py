@@ -75,7 +75,7 @@ class Observers:
         self._clock_s = clock_s
         self._stopwatch_s = stopwatch_s
         self._second = 0
-        self._told = [0, 0]
+        self._reported_counts = [0, 0]
         self._gaps = cycle(_GAPS)
         self._until_sample = next(self._gaps)
         self.on_notable: list[Callable[[Notable], None]] = []
@@ -123,7 +123,7 @@ class Observers:
                 found, stats.answered(map(_STATE, found)), strict=True
             ):
                 key_request.size_bytes = size_bytes
-            self._time(
+            self._record_latencies(
                 stats.get_latency,
                 [now_s - key_request.began_s for key_request in gets if key_request.is_timed],
             )
@@ -135,9 +135,9 @@ class Observers:
                 for key_request in puts
                 if key_request.is_timed and key_request.trace is None
             ]
-            self._time(stats.put_latency, took_s)
+            self._record_latencies(stats.put_latency, took_s)
 
-    def _time(self, latency: Distribution, took_s: list[float]) -> None:
+    def _record_latencies(self, latency: Distribution, took_s: list[float]) -> None:
         if took_s:
             latency.add_all(took_s)
             self._pacer.observe_all(took_s)
@@ -176,9 +176,9 @@ class Observers:
     def allows(self, error: DynamoError | None) -> bool:
         """Count a slow or failed request. Returns whether the rate limit allows reporting it."""
         if (second := int(self._clock_s())) != self._second:
-            self._second, self._told = second, [0, 0]
-        self._told[error is None] += 1
-        return self._told[error is None] <= NOTABLE_PER_S_MAX
+            self._second, self._reported_counts = second, [0, 0]
+        self._reported_counts[error is None] += 1
+        return self._reported_counts[error is None] <= NOTABLE_PER_S_MAX
 
     def report(self, request: Notable) -> None:
         """Report a request that `allows` has let through."""

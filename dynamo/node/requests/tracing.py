@@ -34,21 +34,21 @@ class Trace:
 
     def __init__(self, clock_s: Callable[[], float]) -> None:
         self._clock_s = clock_s
-        self._read: Notes | None = None
-        self._write: Notes | None = None
+        self._read: TraceRecorder | None = None
+        self._write: TraceRecorder | None = None
         self._forwarded_write: QuorumTrace | None = None
-        self._awaited = 0
+        self._awaited_count = 0
         self._changed = asyncio.Event()
 
-    def begin_read(self, me: NodeId) -> "Notes":
+    def begin_read(self, me: NodeId) -> "TraceRecorder":
         """Start the record of a read that this node coordinates."""
-        self._read = Notes(self, me, self._clock_s)
+        self._read = TraceRecorder(self, me, self._clock_s)
         return self._read
 
-    def begin_write(self, me: NodeId) -> "Notes":
+    def begin_write(self, me: NodeId) -> "TraceRecorder":
         """Start the record of a write that this node coordinates."""
         self._forwarded_write = None
-        self._write = Notes(self, me, self._clock_s)
+        self._write = TraceRecorder(self, me, self._clock_s)
         return self._write
 
     def write_is_met(self) -> None:
@@ -88,7 +88,7 @@ class Trace:
         """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout_at(until_s):
-                while self._awaited:
+                while self._awaited_count:
                     self._changed.clear()
                     await self._changed.wait()
 
@@ -109,15 +109,15 @@ class Trace:
 
     def asked(self) -> None:
         """One more answer is awaited."""
-        self._awaited += 1
+        self._awaited_count += 1
 
     def answered(self) -> None:
         """One of the awaited answers came or failed."""
-        self._awaited -= 1
+        self._awaited_count -= 1
         self._changed.set()
 
 
-class _Note:
+class _TracedCall:
     """One request to one node, and its result."""
 
     __slots__ = ("asked_s", "node", "outcome", "reason", "stands_in_for", "took_s", "version")
@@ -143,7 +143,7 @@ class _Note:
         )
 
 
-class Notes:
+class TraceRecorder:
     """The record of one read or write, made by its coordinator."""
 
     def __init__(self, trace: Trace, me: NodeId, clock_s: Callable[[], float]) -> None:
@@ -154,9 +154,9 @@ class Notes:
         self._met_s: float | None = None
         self._version = ""
         self._term: int | None = None
-        self._replicas: dict[NodeId, _Note] = {}
-        self._repairs: dict[NodeId, _Note] = {}
-        self._hints: list[_Note] = []
+        self._replicas: dict[NodeId, _TracedCall] = {}
+        self._repairs: dict[NodeId, _TracedCall] = {}
+        self._hints: list[_TracedCall] = []
 
     def account(self) -> QuorumTrace:
         """The record as far as it is known now, for the receipt."""
@@ -244,21 +244,21 @@ class Notes:
 
     # --------------------------------------------------------------------------------------------
 
-    def _ask(self, node: NodeId, stands_in_for: NodeId | None) -> _Note:
+    def _ask(self, node: NodeId, stands_in_for: NodeId | None) -> _TracedCall:
         self._trace.asked()
-        return _Note(node, stands_in_for, self._clock_s() - self._began_s)
+        return _TracedCall(node, stands_in_for, self._clock_s() - self._began_s)
 
-    def _conclude(self, note: _Note, reply: Reply | DynamoError) -> None:
+    def _conclude(self, note: _TracedCall, reply: Reply | DynamoError) -> None:
         if type(reply) is Done:
             self._end(note, Outcome.STORED)
         else:
             self._fail(note, reply)
 
-    def _fail(self, note: _Note, reply: Reply | DynamoError) -> None:
+    def _fail(self, note: _TracedCall, reply: Reply | DynamoError) -> None:
         outcome, note.reason = _failure(reply)
         self._end(note, outcome)
 
-    def _end(self, note: _Note, outcome: Outcome) -> None:
+    def _end(self, note: _TracedCall, outcome: Outcome) -> None:
         note.outcome = outcome
         note.took_s = self._clock_s() - self._began_s
         self._trace.answered()
@@ -278,7 +278,7 @@ def untraced_account(
     """What is known of a request without a trace. `asked_s` has the nodes that were asked later."""
     answers = []
     for node, stands_in_for in slots:
-        note = _Note(node, stands_in_for, asked_s.get(node, began_s) - began_s)
+        note = _TracedCall(node, stands_in_for, asked_s.get(node, began_s) - began_s)
         if node in replies:
             reply, came_s = replies[node]
             note.took_s = came_s - began_s

@@ -15,7 +15,7 @@ from dynamo.core.ids import Address, NodeId
 from dynamo.core.moves.transitions import with_members
 from dynamo.node.membership import cluster_joiner
 from dynamo.node.node import Node
-from dynamo.node.requests.key_request import Reason
+from dynamo.node.requests.key_request import FallbackReason
 from dynamo.storage.disk.lineage import LineageMemory
 from dynamo.storage.level_lock import MemoryLevelLock
 from dynamo.storage.memory_engine import Disk, MemoryEngine
@@ -148,7 +148,7 @@ class HeldJobs:
 
         def fall_back(batch):
             for key_request in filter(holds, batch):
-                batcher._fall_back(key_request, Reason.LATE)
+                batcher._fall_back(key_request, FallbackReason.LATE)
             serve([key_request for key_request in batch if not holds(key_request)])
 
         batcher._serve = fall_back

@@ -43,7 +43,7 @@ class LateChecks:
         self._latencies = latencies
         self._open: dict[NodeId, _Expected] = {}
         self._timer: asyncio.TimerHandle | None = None
-        self._repairing: set[bytes] = set()
+        self._keys_in_repair: set[bytes] = set()
 
     def expect(self, node: NodeId, key: bytes, clock: bytes, n: int) -> None:
         """Check soon that a primary holds the state of a key with this clock."""
@@ -77,7 +77,9 @@ class LateChecks:
         self._latencies.answered(node, self._ctx.stopwatch_s() - sent_s)
         clocks, skipped = reply.data, reply.skipped
         for position, (key, (clock, n)) in enumerate(expected.items()):
-            if (clocks[position] != clock or position in skipped) and key not in self._repairing:
+            if (
+                clocks[position] != clock or position in skipped
+            ) and key not in self._keys_in_repair:
                 self._repair(key, n)
 
     def _repair(self, key: bytes, n: int) -> None:
@@ -86,10 +88,10 @@ class LateChecks:
             read = Read(self._ctx, key, route, ReadQuorum(n=n, r=min(len(route.slots), n)))
         except QuorumError:  # the primaries have gone or changed since
             return
-        self._repairing.add(key)
-        read.done.add_done_callback(partial(self._ended, key))
+        self._keys_in_repair.add(key)
+        read.done.add_done_callback(partial(self._on_repair_done, key))
         read.start()
 
-    def _ended(self, key: bytes, done: asyncio.Future[Siblings]) -> None:
-        self._repairing.discard(key)
+    def _on_repair_done(self, key: bytes, done: asyncio.Future[Siblings]) -> None:
+        self._keys_in_repair.discard(key)
         done.exception()  # a read that fails still repairs the primaries that answered

@@ -39,7 +39,7 @@ class ReplicaChoice(NamedTuple):
     spares: list[NodeId]
 
 
-class _Peer:
+class _PeerLatency:
     def __init__(self) -> None:
         self.recent_s: deque[float] = deque()
         self.sorted_s: list[float] = []
@@ -53,7 +53,7 @@ class PeerLatencies:
     def __init__(self, me: NodeId, zone_of: Callable[[NodeId], str]) -> None:
         self._me = me
         self._zone_of = zone_of
-        self._peers: defaultdict[NodeId, _Peer] = defaultdict(_Peer)
+        self._peers: defaultdict[NodeId, _PeerLatency] = defaultdict(_PeerLatency)
         self._choices: dict[tuple[tuple[Slot, ...], int], ReplicaChoice | None] = {}
 
     def p95_s(self, node: NodeId) -> float:

@@ -37,7 +37,7 @@ from dynamo.errors import (
 from dynamo.node.context import NodeContext
 from dynamo.node.requests.reads.read_repair import repair_primaries
 from dynamo.node.requests.reads.replies import Copies
-from dynamo.node.requests.tracing import Notes, Replies, untraced_account
+from dynamo.node.requests.tracing import Replies, TraceRecorder, untraced_account
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.replicas import MISSING, CopyHeld, ReplicaGet
@@ -70,7 +70,7 @@ class Read:
         key: bytes,
         route: Route,
         quorum: ReadQuorum,
-        notes: Notes | None = None,
+        notes: TraceRecorder | None = None,
         ballot: bytes = b"",
     ) -> None:
         """Prepare the read; `start` sends it.
@@ -102,7 +102,7 @@ class Read:
         self._replies: Replies = {}
         self._copies = Copies()
         self._incomplete: set[NodeId] = set()
-        self._fetching: set[NodeId] = set()
+        self._fetching_from: set[NodeId] = set()
         self._object_from: set[NodeId] = set()
         self._awaits_object = True
         self._fetch_is_late = False
@@ -213,7 +213,7 @@ class Read:
         if not self.done.done():
             verdict = self._tally.verdict
             if verdict is QuorumVerdict.MET:
-                known = self._merged()
+                known = self._merged_state()
                 if known is not None:
                     if self._notes is not None:
                         self._notes.met()
@@ -229,7 +229,7 @@ class Read:
             self.done.set_result(EMPTY)
             return
         if self._tally.may_be_not_found:
-            known = self._merged()
+            known = self._merged_state()
             if known is None:
                 return
             if not len(known) or is_dead(encode_siblings(known), self._ctx.time.now_ms()):
@@ -239,7 +239,7 @@ class Read:
         what, needed, got = self._tally.shortfall()
         self.done.set_exception(QuorumError(what, needed=needed, got=got, definite=True))
 
-    def _merged(self) -> Siblings | None:
+    def _merged_state(self) -> Siblings | None:
         """The merged state of all nodes that answered; None if an object must come first."""
         merged = self._copies.merged()
         if isinstance(merged, Siblings):
@@ -250,16 +250,16 @@ class Read:
             self._object_timer = self._ctx.loop.call_later(OBJECT_WAIT_S, self._stop_waiting)
         if not self._awaits_object:
             nodes = self._copies.equal_to(merged) if self._fetch_is_late else merged
-            self._fetch([node for node in nodes if node not in self._fetching])
+            self._fetch([node for node in nodes if node not in self._fetching_from])
         return None
 
     def _stop_waiting(self) -> None:
         self._awaits_object = False
-        self._fetch_is_late = bool(self._fetching)
+        self._fetch_is_late = bool(self._fetching_from)
         self._advance()
 
     def _fetch(self, nodes: list[NodeId]) -> None:
-        self._fetching.update(nodes)  # before sending, as this node may answer immediately
+        self._fetching_from.update(nodes)  # before sending, as this node may answer immediately
         for node in nodes:
             self._ctx.counters.objects_fetched += 1
             if self._notes is not None:
@@ -267,7 +267,7 @@ class Read:
             self._send(node, self._on_fetched, whole=True)
 
     def _on_fetched(self, node: NodeId, reply: Reply | DynamoError) -> None:
-        self._fetching.discard(node)
+        self._fetching_from.discard(node)
         clock = self._record(node, reply, whole=True)
         if clock == MISSING and not self.done.done():
             self.done.set_exception(CopyRemoved())
@@ -281,7 +281,7 @@ class Read:
 
     def _repair_primaries(self) -> None:
         """Send the merged state to each primary that is behind."""
-        if self._fetching or (known := self._merged()) is None:
+        if self._fetching_from or (known := self._merged_state()) is None:
             return
         self._repairs = False
         if self._ctx.loop.time() <= self._repair_until_s:

@@ -21,7 +21,7 @@ from dynamo.core.needs import fewest, needs_of
 from dynamo.core.receipts import QuorumTrace
 from dynamo.errors import CodecError, DynamoError, PeerLost
 from dynamo.node.context import NodeContext
-from dynamo.node.requests.key_request import Accept, AnyKeyRequest, FallBack, Reason
+from dynamo.node.requests.key_request import Accept, AnyKeyRequest, FallBack, FallbackReason
 from dynamo.node.requests.reads.late_checks import LateChecks, is_answer
 from dynamo.node.requests.reads.latencies import PeerLatencies, ReplicaChoice
 from dynamo.node.requests.reads.read import Read
@@ -33,7 +33,7 @@ TIMER_S_MIN: Final = 0.001
 """The resolution of uvloop's timers. They can fire early by as much."""
 
 
-class _Key(Struct, eq=False):
+class _BatchedRead(Struct, eq=False):
     """One read in a batch.
 
     Attributes:
@@ -77,7 +77,7 @@ class ReadBatches:
     def begin(self, key_requests: list[AnyKeyRequest]) -> None:
         """Read the own copies, and send one message to each peer."""
         ctx, me, route_of = self.ctx, self.ctx.me, self.ctx.view.route
-        questions, keys, last = _Questions(self), [], None
+        questions, keys, last = _OutgoingReads(self), [], None
         for key_request in key_requests:
             quorum, route = key_request.read, key_request.route  # an update has its write's route
             if (
@@ -98,22 +98,22 @@ class ReadBatches:
                 elif me not in preference.newcomers:
                     choice = self.latencies.choose_among(route.slots, needed, among)
             if choice is None:
-                self._fall_back(key_request, Reason.PLACEMENT)
+                self._fall_back(key_request, FallbackReason.PLACEMENT)
             else:
-                keys.append(_Key(key_request, me, route, choice, (choice.source,), {}))
+                keys.append(_BatchedRead(key_request, me, route, choice, (choice.source,), {}))
         own = [key.key_request.encoded for key in keys if key.choice.source == me]
         states, now_s = iter(ctx.replica.own_copies(own, [False] * len(own))), ctx.stopwatch_s()
-        decided: list[_Key] = []
+        decided: list[_BatchedRead] = []
         for key in keys:
             source, witnesses, _ = key.choice
             if source != me:
                 questions.ask(source, key, False)
             elif (state := next(states)) is None:
                 is_large = ctx.replica.fetcher.size_bytes(key.key_request.encoded)
-                self.leave(key, Reason.LARGE if is_large else Reason.DISK)
+                self.leave(key, FallbackReason.LARGE if is_large else FallbackReason.DISK)
                 continue
             elif not (state or key.key_request.read.notfound_ok):
-                self.leave(key, Reason.DIFFER)
+                self.leave(key, FallbackReason.DIFFER)
                 continue
             else:
                 key.state, key.clock, key.answers[me] = state, _clock_in(state), (state, now_s)
@@ -129,7 +129,7 @@ class ReadBatches:
         seat = None if placement is None else placement.members.get(node)
         return "" if seat is None else seat.zone
 
-    def decided(self, keys: list[_Key]) -> None:
+    def decided(self, keys: list[_BatchedRead]) -> None:
         """Finish the reads of keys on which enough primaries agree."""
         key_requests, expect = [], self._checks.expect
         for key in keys:
@@ -138,7 +138,7 @@ class ReadBatches:
             try:
                 key_request.state = decode_siblings(key.state)
             except CodecError:
-                self.hand_over(key, Reason.FAILED, needs_object=False)
+                self.hand_over(key, FallbackReason.FAILED, needs_object=False)
                 continue
             key.is_open, key_request.has_read, key_request.account = False, True, key.account
             key_request.primaries = key_request.holders = len(answers)
@@ -151,7 +151,7 @@ class ReadBatches:
         if key_requests:
             self._were_read(key_requests)
 
-    def hedge(self, key: _Key, late: NodeId, questions: "_Questions") -> None:
+    def hedge(self, key: _BatchedRead, late: NodeId, questions: "_OutgoingReads") -> None:
         """Ask a spare primary, because the node `late` takes longer than usual.
 
         While the partition moves, a spare's answer may not count, so the slow path takes over.
@@ -161,14 +161,14 @@ class ReadBatches:
         if not spares and (key.state is not None or not key.hedges):
             return  # there is nobody else to ask
         if not spares or key.route.preference.sets:
-            self.hand_over(key, Reason.LATE, needs_object=key.state is None)
+            self.hand_over(key, FallbackReason.LATE, needs_object=key.state is None)
             return
         key.hedges += 1
         if is_source := late in key.sources:
             key.sources += (spares[0],)
         questions.ask(spares[0], key, not is_source)
 
-    def hand_over(self, key: _Key, why: Reason, *, needs_object: bool) -> None:
+    def hand_over(self, key: _BatchedRead, why: FallbackReason, *, needs_object: bool) -> None:
         """Let a read of all primaries continue with the answers so far."""
         key_request, unasked = key.key_request, key.choice.spares[key.hedges :]
         key_request.reading = key.of_all = read = Read(
@@ -179,25 +179,25 @@ class ReadBatches:
         read.take_over(key_request.began_s, sources, key.answers, unasked)
         self.leave(key, why)
 
-    def leave(self, key: _Key, why: Reason) -> None:
+    def leave(self, key: _BatchedRead, why: FallbackReason) -> None:
         """Let a key fall back to the slow path. Unless it was handed over, it is read again."""
         key.is_open = False
         self._fall_back(key.key_request, why)
 
 
-class _Questions:
+class _OutgoingReads:
     """The messages that a batch is about to send."""
 
     def __init__(self, batches: ReadBatches) -> None:
         self._batches = batches
-        self._open: dict[NodeId, _Question] = {}
+        self._open: dict[NodeId, _PeerReads] = {}
 
-    def ask(self, node: NodeId, key: _Key, version_only: bool) -> None:
+    def ask(self, node: NodeId, key: _BatchedRead, version_only: bool) -> None:
         question = self._open.get(node)
         if question is None or len(question.keys) == KEYS_MAX:
             if question is not None:
                 question.send()
-            question = self._open[node] = _Question(self._batches, node)
+            question = self._open[node] = _PeerReads(self._batches, node)
         question.keys.append(key)
         question.version_only.append(version_only)
 
@@ -206,21 +206,23 @@ class _Questions:
             question.send()
 
 
-class _Question:
+class _PeerReads:
     """Reads of one epoch from one peer. They share a timer, and are one sample of its latency."""
 
     def __init__(self, batches: ReadBatches, node: NodeId) -> None:
         self._batches = batches
         self._node = node
         self._is_overdue = False
-        self.keys: list[_Key] = []
+        self.keys: list[_BatchedRead] = []
         self.version_only: list[bool] = []
 
     def send(self) -> None:
         ctx, key_requests = self._batches.ctx, [key.key_request for key in self.keys]
         self._sent_s = ctx.stopwatch_s()
         patience_s = max(self._batches.latencies.p95_s(self._node), TIMER_S_MIN)
-        self._timer = ctx.loop.call_later(patience_s, self._ring, self._sent_s + patience_s)
+        self._timer = ctx.loop.call_later(
+            patience_s, self._on_hedge_timer, self._sent_s + patience_s
+        )
         ctx.deadlines.add(self, min([key_request.deadline_s for key_request in key_requests]))
         epoch = self.keys[0].route.epoch
         ballots = if_any([key_request.ballot for key_request in key_requests])
@@ -229,12 +231,12 @@ class _Question:
         )
         ctx.send(self._node, request, ctx.config.replica_timeout_s, self._on_reply)
 
-    def _ring(self, due_s: float) -> None:
+    def _on_hedge_timer(self, due_s: float) -> None:
         batches = self._batches
         if due_s - batches.ctx.stopwatch_s() > TIMER_S_MIN / 4:
-            self._timer = batches.ctx.loop.call_later(TIMER_S_MIN, self._ring, due_s)
+            self._timer = batches.ctx.loop.call_later(TIMER_S_MIN, self._on_hedge_timer, due_s)
             return
-        self._is_overdue, questions = True, _Questions(batches)
+        self._is_overdue, questions = True, _OutgoingReads(batches)
         batches.latencies.overdue(self._node)
         for key in self.keys:
             if key.is_open:
@@ -245,7 +247,7 @@ class _Question:
         """The earliest deadline has passed. Fall back: the slow path has a deadline per key."""
         for key in self.keys:
             if key.is_open:
-                self._batches.hand_over(key, Reason.LATE, needs_object=False)
+                self._batches.hand_over(key, FallbackReason.LATE, needs_object=False)
 
     def _on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
         batches, ctx = self._batches, self._batches.ctx
@@ -256,7 +258,7 @@ class _Question:
             batches.latencies.answered(
                 node, ctx.config.replica_timeout_s, was_overdue=self._is_overdue
             )
-            self._failed(
+            self._on_failure(
                 reply if isinstance(reply, DynamoError) else PeerLost("a senseless answer")
             )
             return
@@ -268,7 +270,7 @@ class _Question:
             elif not key.is_open:
                 continue
             elif at in skipped:
-                batches.leave(key, Reason.LARGE)
+                batches.leave(key, FallbackReason.LARGE)
             else:
                 clock: bytes | None = data
                 if not self.version_only[at]:
@@ -281,15 +283,17 @@ class _Question:
                     or clock != key.clock
                     or not (data or key.key_request.read.notfound_ok)
                 ):
-                    batches.hand_over(key, Reason.DIFFER, needs_object=False)
+                    batches.hand_over(key, FallbackReason.DIFFER, needs_object=False)
                 elif len(key.answers) > len(key.choice.witnesses) and key.state is not None:
                     decided.append(key)
         batches.decided(decided)
 
-    def _failed(self, error: DynamoError) -> None:
+    def _on_failure(self, error: DynamoError) -> None:
         for key in self.keys:
             if key.is_open:
-                self._batches.hand_over(key, Reason.FAILED, needs_object=self._node in key.sources)
+                self._batches.hand_over(
+                    key, FallbackReason.FAILED, needs_object=self._node in key.sources
+                )
             if key.of_all is not None:
                 key.of_all.on_reply(self._node, error)
 

@@ -8,7 +8,7 @@ from dynamo.core.ids import NodeId
 from dynamo.core.siblings import Siblings
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
-from dynamo.node.requests.tracing import Notes
+from dynamo.node.requests.tracing import TraceRecorder
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.replicas import MISSING, ReplicaPut
 
@@ -19,7 +19,7 @@ def repair_primaries(
     known: Siblings,
     slots: Sequence[Slot],
     clocks: Mapping[NodeId, bytes],
-    notes: Notes | None,
+    notes: TraceRecorder | None,
 ) -> None:
     """Send the merged state of a key to each primary that answered with another one.
 

@@ -14,13 +14,13 @@ class Copies:
         differ: whether two clocks were different at any time.
     """
 
-    __slots__ = ("_decoded", "_states", "clocks", "differ")
+    __slots__ = ("_decoded_clocks", "_states", "clocks", "differ")
 
     def __init__(self) -> None:
         self.clocks: dict[NodeId, bytes] = {}
         self.differ = False
         self._states: dict[NodeId, Siblings] = {}
-        self._decoded: dict[bytes, Clock] = {}
+        self._decoded_clocks: dict[bytes, Clock] = {}
 
     def add(self, node: NodeId, data: bytes, *, whole: bool) -> None:
         """Record the encoded state of a node, or its clock if not `whole`.
@@ -34,7 +34,7 @@ class Copies:
                 self._states[node] = decode_siblings(data)
                 clock = clock_of(data)
             elif clock not in clocks.values():
-                self._decoded[clock] = decode_clock(clock)
+                self._decoded_clocks[clock] = decode_clock(clock)
         if clocks and not self.differ:
             self.differ = next(iter(clocks.values())) != clock
         clocks[node] = clock
@@ -59,7 +59,7 @@ class Copies:
         for node, encoded in self.clocks.items():
             if encoded == MISSING or node in self._states:
                 continue
-            theirs = self._decoded.get(encoded) or decode_clock(encoded)
+            theirs = self._decoded_clocks.get(encoded) or decode_clock(encoded)
             if theirs.missing_from(clock):
                 needed.append(node)
             clock = clock.merge(theirs)

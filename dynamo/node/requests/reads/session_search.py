@@ -61,7 +61,7 @@ class SessionSearch(Part):
         self._hint_targets = ctx.stores.hints.targets
         self._replica_timeout_s = ctx.config.replica_timeout_s
         self._clock_s = asyncio.get_running_loop().time
-        self._searches = self._failed = 0
+        self._searches = self._failed_count = 0
 
     def handlers(self) -> Handlers:
         return {FindCopies: answered_by(self._clocks)}
@@ -76,7 +76,7 @@ class SessionSearch(Part):
             Count(
                 "session_searches_failed",
                 "reads that found no answer as new as their session token",
-                lambda: self._failed,
+                lambda: self._failed_count,
             ),
         ]
 
@@ -128,7 +128,7 @@ class SessionSearch(Part):
                 at_home = search.run(self._view, min(within_s / 2, self._replica_timeout_s))
                 await (search.beside(at_home, abroad) if abroad else at_home)
         except TimeoutError:
-            self._failed += 1
+            self._failed_count += 1
             silent = ", ".join(sorted({*search.silent, *search.regions})) or "some"
             raise DeadlineExceeded(
                 "the nodes that answer lack what this session has read or written (no answer from"

@@ -24,7 +24,7 @@ _ENTRY_BYTES = 200
 """Memory per entry besides its key and its state."""
 
 
-class _Detached(NamedTuple):
+class _DetachedWrites(NamedTuple):
     """The detached writes of one key.
 
     Attributes:
@@ -47,7 +47,7 @@ class DetachedActors:
         self._random_bytes = random_bytes
         self._bytes_max = bytes_max
         self._bytes = 0
-        self._writes: OrderedDict[bytes, _Detached] = OrderedDict()
+        self._writes: OrderedDict[bytes, _DetachedWrites] = OrderedDict()
 
     def __len__(self) -> int:
         return len(self._writes)
@@ -69,13 +69,13 @@ class DetachedActors:
         before = self._writes.get(key)
         if before is None or not (replaces_all or before.has_values):
             # A new actor: a dot of the old one would declare the values gone that were not kept.
-            before = _Detached(Actor(self._random_bytes(ACTOR_BYTES)), b"", True)
+            before = _DetachedWrites(Actor(self._random_bytes(ACTOR_BYTES)), b"", True)
         state, actor = decode_siblings(before.state), before.actor
         after = update(state, actor)
         is_sent_again = after.entries.get(actor) == state.entries.get(actor)
         self.forget(key)
         kept = after.supersede(after.seen()) if replaces_all else after
-        detached = _Detached(actor, encode_siblings(kept), not replaces_all, is_sent_again)
+        detached = _DetachedWrites(actor, encode_siblings(kept), not replaces_all, is_sent_again)
         self._writes[key] = detached
         self._bytes += _size(key, detached)
         while self._bytes > self._bytes_max:
@@ -111,5 +111,5 @@ class DetachedActors:
         self._bytes = 0
 
 
-def _size(key: bytes, detached: _Detached) -> int:
+def _size(key: bytes, detached: _DetachedWrites) -> int:
     return len(key) + len(detached.state) + _ENTRY_BYTES

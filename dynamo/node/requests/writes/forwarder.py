@@ -35,7 +35,7 @@ from dynamo.errors import (
     QuorumError,
 )
 from dynamo.node.context import NodeContext
-from dynamo.node.requests.key_request import Accept, AnyKeyRequest, FallBack, Reason
+from dynamo.node.requests.key_request import Accept, AnyKeyRequest, FallBack, FallbackReason
 from dynamo.node.requests.writes.version_generator import Store
 from dynamo.rpc.messages.base import Request
 from dynamo.rpc.messages.replicas import ForwardPut, ForwardUpdate, PutDone, UpdateDone
@@ -57,12 +57,12 @@ class WriteForwarder:
         if (
             remaining_s := key_request.deadline_s - ctx.loop.time()
         ) <= 0 or key_request.on_done is None:
-            self._fall_back(key_request, Reason.LATE)
+            self._fall_back(key_request, FallbackReason.LATE)
             return
-        message = self._message(key_request, node, route.epoch)
-        ctx.send(node, message, remaining_s, partial(self._answered, key_request, route))
+        message = self._build_message(key_request, node, route.epoch)
+        ctx.send(node, message, remaining_s, partial(self._on_answer, key_request, route))
 
-    def _answered(
+    def _on_answer(
         self,
         key_request: AnyKeyRequest,
         route: Route,
@@ -71,7 +71,7 @@ class WriteForwarder:
     ) -> None:
         if not isinstance(reply, DynamoError):
             with suppress(OutcomeUnknown):
-                _take(key_request, node, reply)
+                _apply_answer(key_request, node, reply)
                 if key_request.written or not key_request.return_state:
                     self._accept([key_request])
                     return
@@ -79,7 +79,7 @@ class WriteForwarder:
         # connection.
         if not (isinstance(reply, PeerError) and reply.definite):
             key_request.route, key_request.answer = route, reply
-        self._fall_back(key_request, Reason.FAILED)
+        self._fall_back(key_request, FallbackReason.FAILED)
 
     async def forward(self, key_request: AnyKeyRequest, route: Route) -> bool:
         """Offer a write to the primaries that come before this node, in their order.
@@ -118,7 +118,7 @@ class WriteForwarder:
             return False
         try:
             for node in primaries[len(earlier) + 1 :]:
-                if node in ctx.view.reachable and await self._to(
+                if node in ctx.view.reachable and await self._forward_to(
                     key_request, node, route.epoch, True
                 ):
                     return True
@@ -171,7 +171,7 @@ class WriteForwarder:
         too_few: QuorumError | None = None
         for node in nodes:
             try:
-                if await self._to(key_request, node, epoch):
+                if await self._forward_to(key_request, node, epoch):
                     return True
             except Overloaded as error:
                 if overloaded is not None or key_request.mode.needs_term:
@@ -185,7 +185,7 @@ class WriteForwarder:
             raise refused
         return False
 
-    async def _to(
+    async def _forward_to(
         self, key_request: AnyKeyRequest, node: NodeId, epoch: int, is_relay: bool = False
     ) -> bool:
         """Forward the write to `node`. False if it cannot be reached or does not serve."""
@@ -196,7 +196,7 @@ class WriteForwarder:
             sent_s, remaining_s = ctx.stopwatch_s(), key_request.deadline_s - ctx.loop.time()
             if remaining_s <= 0:
                 raise DeadlineExceeded(definite=True)
-            message: Request[Any] = self._message(key_request, node, epoch, is_relay)
+            message: Request[Any] = self._build_message(key_request, node, epoch, is_relay)
             try:
                 reply = await ctx.epochs.call(node, message, remaining_s)
             except DynamoError as error:
@@ -206,7 +206,7 @@ class WriteForwarder:
                     node, ctx.me, reply.receipt, ctx.stopwatch_s() - sent_s
                 )
         if not isinstance(reply, DynamoError):
-            _take(key_request, node, reply)
+            _apply_answer(key_request, node, reply)
             return True
         is_lost = isinstance(reply, PeerError)
         if isinstance(reply, PlacementAhead | NotReady) or (is_lost and reply.definite):
@@ -218,7 +218,7 @@ class WriteForwarder:
         reply.receipt = ""  # the client gets only the validated receipt in the trace
         raise reply
 
-    def _message(
+    def _build_message(
         self, key_request: AnyKeyRequest, node: NodeId, epoch: int, is_relay: bool = False
     ) -> ForwardPut | ForwardUpdate:
         """Count an attempt, and make its message, which `forwarded.py` decodes."""
@@ -254,7 +254,7 @@ def coordinators_before(me: NodeId, route: Route) -> list[NodeId]:
     return [*takewhile(me.__ne__, nodes)]
 
 
-def _take(key_request: AnyKeyRequest, node: NodeId, reply: PutDone | UpdateDone) -> None:
+def _apply_answer(key_request: AnyKeyRequest, node: NodeId, reply: PutDone | UpdateDone) -> None:
     """Give a key request the answer of the node that has coordinated it.
 
     Raises:

@@ -78,7 +78,7 @@ class VersionGenerator:
         """
         self._objects = ctx.stores.objects
         self._on_detached = on_detached
-        self._detached = DetachedActors(ctx.rng.randbytes)
+        self._detached_actors = DetachedActors(ctx.rng.randbytes)
         self._clock_s = ctx.clock_s
         self._cluster_ms = ctx.time.sure_ms
         self._known = ctx.stores.known
@@ -146,9 +146,9 @@ class VersionGenerator:
         except StorageError as error:
             log.error("own copy cannot be read", extra={"reason": str(error)})
             return []
-        if self._detached:
+        if self._detached_actors:
             for key, _ in writes[: len(states)]:
-                self._detached.forget(key)
+                self._detached_actors.forget(key)
         return states
 
     def detached(self, put: Store, check: Callable[[bytes], None]) -> bytes:
@@ -198,7 +198,7 @@ class VersionGenerator:
                 check(encoded)
             return after
 
-        self._detached.write(key, checked, replaces_all=replaces_all)
+        self._detached_actors.write(key, checked, replaces_all=replaces_all)
         return encoded
 
     def take_back(self, key: bytes, state: bytes) -> bool:
@@ -208,19 +208,19 @@ class VersionGenerator:
             key: encoded.
             state: the result of `detached`.
         """
-        return self._detached.take_back(key, state)
+        return self._detached_actors.take_back(key, state)
 
     def forget(self, key: bytes) -> None:
         """Drop the detached writes of this key, because they may have been replaced elsewhere."""
-        self._detached.forget(key)
+        self._detached_actors.forget(key)
 
     def has_detached(self) -> bool:
         """Whether there are detached writes that may be sent again."""
-        return len(self._detached) > 0
+        return len(self._detached_actors) > 0
 
     def on_return(self) -> None:
         """A node that could not be reached returned."""
-        self._detached.forget_all()
+        self._detached_actors.forget_all()
 
     def _check_size(self, put: Store, state: Siblings, after: Siblings) -> None:
         siblings = len(after)

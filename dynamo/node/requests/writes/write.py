@@ -52,7 +52,7 @@ from dynamo.errors import (
     out_of_space,
 )
 from dynamo.node.context import NodeContext
-from dynamo.node.requests.tracing import Notes, Replies, untraced_account
+from dynamo.node.requests.tracing import Replies, TraceRecorder, untraced_account
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import ReplicaPut
 
@@ -88,7 +88,7 @@ class Write:
         stand_ins: Callable[[bytes, WriteQuorum], list[NodeId]],
         check_free_space: CheckFreeSpace,
         replaces_until_s: float,
-        notes: Notes | None = None,
+        notes: TraceRecorder | None = None,
     ) -> None:
         """Prepare the write; `start` sends it.
 
@@ -180,7 +180,7 @@ class Write:
             self._replies[node] = stored[node]
             self._tally.succeeded(node)
 
-    def _note_start(self, notes: Notes) -> None:
+    def _note_start(self, notes: TraceRecorder) -> None:
         notes.of_version(clock_of(self._state), self._stamp)
         for node, stands_in_for in self._waiting.items():
             notes.asked(node, stands_in_for)
@@ -234,7 +234,7 @@ class Write:
             # After a `BadRequest`, wait for all answers. The other nodes will probably refuse the
             # write too, and only then is it certain that none has stored it.
             elif verdict is QuorumVerdict.LOST and (tally.settled or self._bad_request is None):
-                self.done.set_exception(self._lost())
+                self.done.set_exception(self._quorum_error())
 
     def _waits_for_chunks(self, node: NodeId, refusal: ChunksMissing) -> bool:
         """Whether to ask a primary again once it has received the chunks that are on their way.
@@ -276,7 +276,7 @@ class Write:
         self._is_passed = True
         self.done.set_exception(PlacementPassed("the placement has changed"))
 
-    def _lost(self) -> RequestError:
+    def _quorum_error(self) -> RequestError:
         tally = self._tally
         definite = self._is_definite and tally.settled and not self.acks
         if definite and self._bad_request is not None:

@@ -21,7 +21,7 @@ from dynamo.core.tally import QuorumVerdict, Tally
 from dynamo.errors import DeadlineExceeded, DynamoError, PlacementPassed
 from dynamo.node.context import NodeContext
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, each_reply
-from dynamo.node.requests.key_request import Accept, AnyKeyRequest, FallBack, Reason
+from dynamo.node.requests.key_request import Accept, AnyKeyRequest, FallBack, FallbackReason
 from dynamo.node.requests.tracing import Replies, untraced_account
 from dynamo.node.requests.updates import ordered, updater
 from dynamo.node.requests.writes.version_generator import Store, VersionGenerator
@@ -80,14 +80,16 @@ class WriteBatches:
                 or now_s >= key_request.sends_until_s
                 or key_request.on_done is None
             ):
-                self.fall_back(key_request, Reason.LATE)
+                self.fall_back(key_request, FallbackReason.LATE)
             elif is_full or (may_wait and fetcher.would_wait(key_request.encoded)):
                 self.fall_back(
                     key_request,
-                    Reason.LARGE if fetcher.size_bytes(key_request.encoded) else Reason.DISK,
+                    FallbackReason.LARGE
+                    if fetcher.size_bytes(key_request.encoded)
+                    else FallbackReason.DISK,
                 )
             elif not (route.is_coordinator(ctx.me) and self._own_copy_counts(key_request)):
-                self.fall_back(key_request, Reason.PLACEMENT)
+                self.fall_back(key_request, FallbackReason.PLACEMENT)
             else:
                 preference = route.preference
                 is_whole = route.slots is preference.slots and not preference.sets
@@ -99,7 +101,7 @@ class WriteBatches:
                 try:
                     batch.append((key_request, route, self.attempt(key_request, route)))
                 except DynamoError:
-                    self.fall_back(key_request, Reason.PLACEMENT)
+                    self.fall_back(key_request, FallbackReason.PLACEMENT)
         if batch:
             self._commit(batch)
 
@@ -109,17 +111,17 @@ class WriteBatches:
         Each key request comes with the number of acknowledgements that it needs, or with a `Write`
         that counts them.
         """
-        sent, unwritten = [_Sent(self)], []
-        started: list[Write | _Sent] = []
+        sent, unwritten = [_SentBatch(self)], []
+        started: list[Write | _SentBatch] = []
         changes = [self._change_of(key_request) for key_request, _, _ in batch]
         try:
-            states = self._versions.change_own_copies(changes, partial(self._stored, started))
+            states = self._versions.change_own_copies(changes, partial(self._on_stored, started))
         except Exception as error:
             states = []
             if len(batch) == 1:  # keep the error: a retry would add to an overload
                 batch[0][0].error = error
         for key_request, _, _ in batch[len(states) :]:
-            self.fall_back(key_request, Reason.FAILED)
+            self.fall_back(key_request, FallbackReason.FAILED)
         for (key_request, route, needed), state in zip(batch, states, strict=False):
             key_request.written, size_bytes = state, len(key_request.encoded) + len(state)
             has_won = key_request.updated is not None and key_request.updated.has_won
@@ -128,16 +130,18 @@ class WriteBatches:
                 unwritten.append(key_request)
             elif isinstance(needed, Write):
                 started.append(self._start(key_request, needed, self.ctx.me))
-                self.fall_back(key_request, Reason.PLACEMENT)
+                self.fall_back(key_request, FallbackReason.PLACEMENT)
             elif has_won or size_bytes > self._bytes_max:
                 started.append(
                     self._start(key_request, self.attempt(key_request, route), self.ctx.me)
                 )
-                self.fall_back(key_request, Reason.CLAIM if has_won else Reason.LARGE)
+                self.fall_back(
+                    key_request, FallbackReason.CLAIM if has_won else FallbackReason.LARGE
+                )
             else:
                 room_bytes = self._bytes_max - sent[-1].size_bytes
                 if len(sent[-1].key_requests) == KEYS_MAX or size_bytes > room_bytes:
-                    sent.append(_Sent(self))
+                    sent.append(_SentBatch(self))
                 sent[-1].add(key_request, route, needed, size_bytes)
         started += [some.send() for some in sent if some.key_requests]
         if unwritten:
@@ -155,7 +159,7 @@ class WriteBatches:
             return key_request.encoded, partial(self._versions.state_after, key_request.change)
         return key_request.encoded, partial(updater.apply, self.ctx, key_request)
 
-    def _stored(self, started: list["Write | _Sent"], error: DynamoError | None) -> None:
+    def _on_stored(self, started: list["Write | _SentBatch"], error: DynamoError | None) -> None:
         outcome = self.ctx.replica.outcome(error)
         for one in started:
             one.on_reply(self.ctx.me, outcome)
@@ -169,9 +173,11 @@ class WriteBatches:
             raise DeadlineExceeded(definite=True)
         key_request.route = route = self.route_of(key_request)
         write, change = self.attempt(key_request, route), self._change_of(key_request)
-        started: list[Write | _Sent] = []
+        started: list[Write | _SentBatch] = []
         has_copy = route.is_coordinator(ctx.me) and not is_detached
-        states = has_copy and versions.change_own_copies([change], partial(self._stored, started))
+        states = has_copy and versions.change_own_copies(
+            [change], partial(self._on_stored, started)
+        )
         if states:
             key_request.written = states[0]
         elif isinstance(key_request.change, Store):
@@ -274,31 +280,31 @@ class WriteBatches:
         return [node for node in stand_ins if node in view.reachable]
 
 
-class _Sent:
+class _SentBatch:
     """Writes of one epoch that fit into one message to each primary, and the answers to them."""
 
     def __init__(self, batches: WriteBatches) -> None:
         self._batches = batches
         self.key_requests: list[tuple[AnyKeyRequest, Route]] = []
         self.size_bytes = 0
-        self._left: list[int] = []  # the answers that each key request still needs
-        self._asked: dict[NodeId, list[int]] = {}  # by node, indexes into `key_requests`
+        self._acks_left: list[int] = []  # the answers that each key request still needs
+        self._indexes_by_node: dict[NodeId, list[int]] = {}  # by node, indexes into `key_requests`
         self._replies: Replies = {}
         self._writes: list[Write] = []  # set once the slow path has taken over
 
     def add(self, key_request: AnyKeyRequest, route: Route, needed: int, size_bytes: int) -> None:
-        asked, at = self._asked, len(self.key_requests)
+        asked, at = self._indexes_by_node, len(self.key_requests)
         for node, _ in route.slots:
             if node in asked:
                 asked[node].append(at)
             else:
                 asked[node] = [at]
         self.key_requests.append((key_request, route))
-        self._left.append(needed)
+        self._acks_left.append(needed)
         self.size_bytes += size_bytes
         key_request.acks = needed
 
-    def send(self) -> "_Sent":
+    def send(self) -> "_SentBatch":
         ctx, epoch = self._batches.ctx, self.key_requests[0][1].epoch
         keys, states = (
             [key_request.encoded for key_request, _ in self.key_requests],
@@ -309,7 +315,7 @@ class _Sent:
         ctx.deadlines.add(
             self, min([key_request.deadline_s for key_request, _ in self.key_requests])
         )
-        for node, indexes in self._asked.items():
+        for node, indexes in self._indexes_by_node.items():
             if node == ctx.me:
                 continue
             request: ReplicaPut | ReplicaPuts = ReplicaPut(
@@ -330,14 +336,14 @@ class _Sent:
         return self
 
     def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
-        ctx, indexes, left = self._batches.ctx, self._asked[node], self._left
+        ctx, indexes, left = self._batches.ctx, self._indexes_by_node[node], self._acks_left
         if self._writes or type(reply) is not Done:
-            self._hand_over(Reason.FAILED)
+            self._hand_over(FallbackReason.FAILED)
             for at, own in zip(indexes, each_reply(reply, len(indexes)), strict=True):
                 self._writes[at].on_reply(node, own)
             return
         self._replies[node] = reply, ctx.stopwatch_s()
-        if len(self._replies) == len(self._asked):
+        if len(self._replies) == len(self._indexes_by_node):
             ctx.deadlines.remove(self)
         met = []
         for at in indexes:
@@ -353,14 +359,14 @@ class _Sent:
 
     def expire(self) -> None:
         """The earliest deadline has passed. Fall back: the slow path has a deadline per key."""
-        self._hand_over(Reason.LATE)
+        self._hand_over(FallbackReason.LATE)
 
-    def _hand_over(self, why: Reason) -> None:
+    def _hand_over(self, why: FallbackReason) -> None:
         """Continue each write as a `Write`, even if its quorum is met, so it reaches N nodes."""
         if self._writes:
             return
         self._batches.ctx.deadlines.remove(self)
-        for (key_request, route), left in zip(self.key_requests, self._left, strict=True):
+        for (key_request, route), left in zip(self.key_requests, self._acks_left, strict=True):
             write = self._batches.attempt(key_request, route)
             write.take_over(key_request.written, self._sent_s, self._replies, key_request.stamp)
             self._writes.append(write)

@@ -126,7 +126,9 @@ class Writer:
             try:
                 request.state = await updater.read_again(request, read, request.deadline_s)
             except DynamoError as error:
-                raise _doubt(request, "the write is stored, but its key cannot be read") from error
+                raise _outcome_unknown(
+                    request, "the write is stored, but its key cannot be read"
+                ) from error
         return True
 
     async def _coordinate(self, request: AnyKeyRequest) -> None:
@@ -190,12 +192,12 @@ class Writer:
                 break
             except (ChunksMissing, Unfinished) as obstacle:
                 request.updated = request.minted_by = None
-                is_detached = await self._overcome(request, obstacle, until_s)
+                is_detached = await self._prepare_retry(request, obstacle, until_s)
                 if is_detached:
                     request.pauses_left = 0
         await self._batches.until_met(request)
 
-    async def _overcome(
+    async def _prepare_retry(
         self, request: AnyKeyRequest, obstacle: ChunksMissing | Unfinished, until_s: float
     ) -> bool:
         """Prepare the next attempt on a large collection. Returns whether it must be detached."""
@@ -216,7 +218,7 @@ class Writer:
         if (updated := request.updated) is not None:
             request.results, request.clock = updated.results, clock_of(request.written)
             if updated.due_ms is not None and self._ctx.time.now_ms() > updated.due_ms:
-                request.error = _doubt(
+                request.error = _outcome_unknown(
                     request,
                     "it was stored too late: the old expiry had passed, or a claim took 3 s",
                 )
@@ -227,7 +229,7 @@ class Writer:
                 for _, value in request.state.dots():
                     decode_value(value)
             except CodecError:  # raising it would tell the client that nothing was stored
-                request.error = _doubt(
+                request.error = _outcome_unknown(
                     request, "the write is stored, but the state after it makes no sense"
                 )
                 return
@@ -283,7 +285,7 @@ class Writer:
         return await self._contexts.whole(key, context, slots, timeout_s)
 
 
-def _doubt(request: AnyKeyRequest, reason: str) -> OutcomeUnknown:
+def _outcome_unknown(request: AnyKeyRequest, reason: str) -> OutcomeUnknown:
     doubt = OutcomeUnknown(reason)
     doubt.acks = request.acks
     return doubt
