@@ -19,7 +19,7 @@ class Buckets:
         self.types = node.bucket_types
         self._registry = node.properties
         self._changes = node.bucket_properties
-        self._key_lister = node.listing
+        self._key_lister = node.key_lister
         self._flusher = node.flusher
         self._counter = node.key_counter
         self._regions = node.view.regions

@@ -221,7 +221,7 @@ class Databases:
         prefix: bytes = b"",
     ) -> AsyncGenerator[list[bytes], None]:
         properties = self._usable_properties(database)
-        return self._node.listing.keys(
+        return self._node.key_lister.keys(
             database,
             properties.read_quorum(),
             properties.conflicts,

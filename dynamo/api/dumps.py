@@ -76,14 +76,14 @@ class Dumps:
             buckets=entries,
         )
         with self._limit_concurrency():
-            return DumpStart(header, await self._node.dumping.behind())
+            return DumpStart(header, await self._node.dump_reader.behind())
 
     async def page(self, wanted: PageWanted) -> DumpPage:
         """The next page of a dump; for errors see `DumpReader.page`."""
         if wanted.origin != self._origin:
             raise BadRequest("the dump was begun in another cluster than this node's")
         with self._limit_concurrency():
-            return await self._node.dumping.page(wanted)
+            return await self._node.dump_reader.page(wanted)
 
     async def prepare(self, asked: Preparation) -> RestoreNotes:
         """Make the types and properties that the keys of a dump need.
@@ -136,10 +136,10 @@ class Dumps:
                 self._node.regions.channels.enqueue_detached(key)
             if given.pieces:
                 self._view.require(Feature.LARGE_COLLECTIONS)
-                await self._node.dumping.chunks.restore(
+                await self._node.dump_reader.chunks.restore(
                     [replace(piece, key=generations.tagged(piece.key)) for piece in given.pieces]
                 )
-            outcomes = await self._node.restoring.page(
+            outcomes = await self._node.dump_restorer.page(
                 dict(zip(keys, states, strict=True)),
                 is_own=given.origin == self._origin,
                 undelete=given.undelete,

@@ -42,7 +42,7 @@ class Queries:
 
     def __init__(self, node: Node, buckets: Buckets) -> None:
         self._view = node.view
-        self._key_lister = node.listing
+        self._key_lister = node.key_lister
         self._buckets = buckets
 
     def rows(

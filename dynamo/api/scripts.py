@@ -77,7 +77,7 @@ class Scripts:
     async def store(self, source: bytes, timeout_s: float) -> None:
         """Store a script in the cluster. Raises a `Failure` if it does not compile."""
         sha, deadline_s = _checked_sha(source), self._clock_s() + timeout_s
-        self._node.scripting.compile(source)
+        self._node.script_runner.compile(source)
         fields = await self._read(key := key_of(sha), deadline_s)
         size_bytes, dropped = len(source) + _ENTRY_BYTES, [sha]
         for name in reversed(fields):  # newest first, since a hash keeps insertion order
@@ -101,7 +101,9 @@ class Scripts:
         """Run a script without keys on this node. Raises `Overloaded`."""
         node, own, now_ms = self._node, Steps(), self._node.cluster_ms()
         dot = Dot(Actor(b""), node.rng.getrandbits(32))  # seeds `math.random`
-        result = node.scripting.run(script, Draft(None, [], dot, Moment(now_ms, now_ms, 0, 3)), own)
+        result = node.script_runner.run(
+            script, Draft(None, [], dot, Moment(now_ms, now_ms, 0, 3)), own
+        )
         work.steps += own.steps
         if result.messages:
             node.broker.require_capacity()

@@ -101,13 +101,13 @@ class Assembly(ABC):
         modes: says which updates are ordered.
         terms: the partitions whose ordered updates this node coordinates.
         broker: publish and subscribe.
-        scripting: runs scripts.
+        script_runner: runs scripts.
         waiters: the clients that wait in a blocking pop.
-        listing: lists keys and buckets.
+        key_lister: lists keys and buckets.
         key_counter: counts keys.
         flusher: flushes buckets.
-        dumping: reads the pages of dumps.
-        restoring: restores the pages of dumps.
+        dump_reader: reads the pages of dumps.
+        dump_restorer: restores the pages of dumps.
         bucket_properties: changes the properties of buckets.
         bucket_types: creates and activates bucket types.
         metrics: the metrics of all parts and front ends.
@@ -149,7 +149,7 @@ class Assembly(ABC):
         started = begin(lineage, ctx.rng.randbytes(START_BYTES))
         ctx.send = lambda *request: self.dispatch.send(*request)  # `dispatch` is built later
         self._build_replica()
-        self._marks = LineageTracker(
+        self._lineage_tracker = LineageTracker(
             ctx, lineage, started, is_accepted=lambda: self._restore.is_accepted
         )
         self._build_messaging(backup)
@@ -213,12 +213,12 @@ class Assembly(ABC):
     def _build_messaging(self, backup: Backup | None) -> None:
         ctx, state_bytes_max = self.ctx, self.config.siblings_bytes_max
         self.gate = ctx.gate = MembershipGate(
-            ctx, self._marks, disk=lambda: self.elasticity.voter.id
+            ctx, self._lineage_tracker, disk=lambda: self.elasticity.voter.id
         )
         self.witnesses = ctx.witnesses = Witnesses(ctx)
         self.links: Links = Links(
             ctx,
-            self._marks.lineage,
+            self._lineage_tracker.lineage,
             handle=lambda *request: self.dispatch.handle(*request),
             program=lambda: self.upgrade.program(),
         )
@@ -231,13 +231,15 @@ class Assembly(ABC):
             timeout_s_max=ctx.cluster.stragglers_s_max,
         )
         self._own = OwnRecord(
-            ctx, start=self._marks.lineage.last_start, refused_s_max=self._name_taken_s_max
+            ctx,
+            start=self._lineage_tracker.lineage.last_start,
+            refused_s_max=self._name_taken_s_max,
         )
         self._restore: BackupCheck = BackupCheck(
             ctx,
             backup,
             window_s=window_s(ctx.cluster.stragglers_s_max),
-            copied=lambda: self.elasticity.copying.copied,
+            copied=lambda: self.elasticity.incoming_moves.copied,
         )
         self._guard = GenerationGuard(ctx)
         self.dispatch: Dispatch = Dispatch(
@@ -264,9 +266,9 @@ class Assembly(ABC):
         self.elasticity: Elasticity = Elasticity(
             ctx, self.maintenance, on_founding=self.upgrade.found, planner=planner
         )
-        self._leaving = self.elasticity.leaving
+        self._decommissioner = self.elasticity.decommissioner
         self.plans = self.elasticity.plans
-        self._joining = ClusterJoiner(
+        self._joiner = ClusterJoiner(
             ctx,
             self._own,
             seeds=frozenset(links.seeds),
@@ -276,37 +278,39 @@ class Assembly(ABC):
 
     def _build_requests(self) -> None:
         ctx = self.ctx
-        self._searching = SessionSearch(ctx)
+        self._session_search = SessionSearch(ctx)
         ctx.forests = KeyForests(ctx.chunks, ctx.tasks)
-        self.broker = Broker(ctx, self._marks.lineage.last_start, self.links.instances.nodes)
-        self.scripting = ScriptRunner(self.broker.audience)
-        ctx.run_script = self.scripting.run
+        self.broker = Broker(
+            ctx, self._lineage_tracker.lineage.last_start, self.links.instances.nodes
+        )
+        self.script_runner = ScriptRunner(self.broker.audience)
+        ctx.run_script = self.script_runner.run
         self.coordinator = Coordinator(
             ctx,
             self._versions,
             WholeContexts(ctx.me, ctx.stores.known, ctx.send),
-            self._searching,
+            self._session_search,
             Observers(ctx.stats, ctx.pacer, ctx.clock_s, ctx.stopwatch_s),
         )
         self.forwarded = self.coordinator.forwarded
         self.request_log = RequestLog(ctx)
         self.coordinator.on_notable.append(self.request_log.on_notable)
         self.waiters = Waiters(ctx)
-        self.listing = KeyLister(ctx, self.coordinator.get)
-        self.key_counter = KeyCounter(ctx, self.listing)
+        self.key_lister = KeyLister(ctx, self.coordinator.get)
+        self.key_counter = KeyCounter(ctx, self.key_lister)
 
     def _build_administration(self) -> None:
         ctx = self.ctx
         replicas = BulkReplicaClient(
             ctx.me, ctx.send, replica_timeout_s=ctx.config.replica_timeout_s
         )
-        self.dumping = DumpReader(
+        self.dump_reader = DumpReader(
             ctx,
             replicas,
             DumpedChunks(ctx.view, ctx.chunks),
             lambda: self.reports.report_requests.ask("hints", Hints),
         )
-        self.restoring = DumpRestorer(ctx, replicas)
+        self.dump_restorer = DumpRestorer(ctx, replicas)
         self.bucket_properties = BucketProperties(ctx)
         self.bucket_types = BucketTypes(ctx)
         self.user_publisher = UserPublisher(ctx)
@@ -325,7 +329,7 @@ class Assembly(ABC):
         ctx.region = LocalRegion(ctx)
         self.upgrade.on_prepared.append(ctx.link.reconnect)
         self.regions: RegionReplication = RegionReplication(
-            ctx, self.maintenance, self._searching, self.broker
+            ctx, self.maintenance, self._session_search, self.broker
         )
 
     def _all_parts(self) -> list[Part]:
@@ -335,7 +339,7 @@ class Assembly(ABC):
             ctx.tasks,
             ctx.facts,
             self._own,
-            self._marks,
+            self._lineage_tracker,
             ctx.gate,
             self.removal,
             ctx.time,
@@ -358,13 +362,13 @@ class Assembly(ABC):
             ctx.epochs,
             *self.elasticity.parts,
             self.upgrade,
-            self._searching,
+            self._session_search,
             self.forwarded,
             self.coordinator.batcher,
             self.request_log,
             self.waiters,
             WaitQueues(ctx),
-            self.listing,
+            self.key_lister,
             self.key_counter,
             self._guard,
             ctx.flusher,
@@ -377,7 +381,7 @@ class Assembly(ABC):
             *self.maintenance.parts,
             *self.regions.parts,
         ]
-        self.maintenance.scrubbing.on_object.append(index_builder.check)
+        self.maintenance.scrubber.on_object.append(index_builder.check)
         return parts
 
     def _build_reports(self) -> None:

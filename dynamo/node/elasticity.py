@@ -48,8 +48,8 @@ class Elasticity:
     Attributes:
         parts: all parts that are built here.
         voter: votes on placements.
-        copying: copies partitions to this node.
-        leaving: empties this node.
+        incoming_moves: copies partitions to this node.
+        decommissioner: empties this node.
         surveys: asks all nodes for their progress.
         plans: changes the members.
     """
@@ -81,20 +81,20 @@ class Elasticity:
         streaming = RangeStreamer(ctx, pulling, budget)
         copier = PartitionCopier(ctx, pulling, streaming, budget)
         self._pace = MoveMeter(ctx.engine, ctx.clock_s)
-        self.copying = IncomingMoves(ctx.view, copier, self._pace)
-        self.leaving = Decommissioner(ctx)
+        self.incoming_moves = IncomingMoves(ctx.view, copier, self._pace)
+        self.decommissioner = Decommissioner(ctx)
         self.surveys = Surveys(ctx, self._progress, {seed.node_id for seed in ctx.config.seeds})
         proposer = Proposer(ctx, self.voter)
         self.plans = Plans(ctx, self.surveys, proposer, planner)
-        self._steering = MoveDriver(ctx, self.surveys, proposer, planner)
+        self._move_driver = MoveDriver(ctx, self.surveys, proposer, planner)
         self._orphans = maintenance.orphans
         self.parts: list[Part] = [
             self.voter,
-            self.copying,
-            self.leaving,
+            self.incoming_moves,
+            self.decommissioner,
             self.surveys,
             self.plans,
-            self._steering,
+            self._move_driver,
             streaming,
             Refiller(ctx, copier, meter),
             Inventory(ctx, budget, page_bytes_max=pulling.page_bytes_max),
@@ -107,7 +107,7 @@ class Elasticity:
 
     def _progress(self) -> MoveProgress:
         self.voter.store_id()
-        seat, copying, size = self._seat, self.copying, self._engine.size
+        seat, copying, size = self._seat, self.incoming_moves, self._engine.size
         if self._awaits_level:
             seat = Seat(max(seat.weight, 1), seat.zone, state=SeatState.WAITS)
         return MoveProgress(
@@ -120,7 +120,7 @@ class Elasticity:
             copy_bytes_per_s=self._pace.bytes_per_s,
             obstacle=self._obstacle()[:OBSTACLE_CHARS_MAX],
             failing=copying.failing,
-            is_empty=self.leaving.is_empty,
+            is_empty=self.decommissioner.is_empty,
             is_undecided=self.voter.is_undecided,
             refills=self._refill.nodes_left > 0,
             facts=self._view.facts.hash,
@@ -130,12 +130,12 @@ class Elasticity:
 
     def _obstacle(self) -> str:
         """Why this node's part in a change is stuck; "" if nothing has failed."""
-        if self.leaving.is_dismissed:
-            return self._orphans.obstacle or self.leaving.obstacle
+        if self.decommissioner.is_dismissed:
+            return self._orphans.obstacle or self.decommissioner.obstacle
         if self._awaits_level and self._view.me not in self._view.ring.nodes:
             setting = "machine" if self._seat.machine else "weight of 0"
             return f"needs level {self._seat.level} for its {setting}: run `dynamo cluster upgrade`"
-        return self.copying.obstacle or self._steering.obstacle
+        return self.incoming_moves.obstacle or self._move_driver.obstacle
 
     async def found(self) -> None:
         """Try to make the first placement, of the nodes that are present.

@@ -46,7 +46,7 @@ class Maintenance:
         handoff: delivers hints.
         anti_entropy: compares this node with others.
         orphans: drops keys of which this node is no replica.
-        scrubbing: checks the disk.
+        scrubber: checks the disk.
         tombstones: collects deleted keys.
         expired: collects expired keys.
         divergence: reports whether all replicas are equal.
@@ -67,11 +67,11 @@ class Maintenance:
         tree_answers = TreeAnswers(ctx.view, stores.trees, ctx.counters, stores.inflow)
         self.anti_entropy = AntiEntropy(ctx, tree_answers, self.pulling)
         self.orphans = Orphans(ctx, keep_s=keep_moved_s, page_bytes_max=self.pulling.page_bytes_max)
-        self.scrubbing = Scrubber(
+        self.scrubber = Scrubber(
             stores.trees, stores.objects, self.pacer, partitions=view.ring.partitions
         )
         upkeep = ChunkUpkeep(ctx)
-        self.scrubbing.on_object.append(upkeep.check)
+        self.scrubber.on_object.append(upkeep.check)
         rounds = ClockRounds(
             ctx,
             is_needed=lambda: stores.deleted.held > 0 or stores.deleted.expiring.held > 0,
@@ -101,7 +101,7 @@ class Maintenance:
             self.pacer,
             self.handoff,
             hint_expiry,
-            self.scrubbing,
+            self.scrubber,
             upkeep,
             tree_answers,
             tombstone_answers,

@@ -116,7 +116,7 @@ class Node(Assembly):
         """
         if self._own.displaced:
             raise StartupError(self._own.displaced)
-        await forget_originals(self._marks, self.ctx.facts)
+        await forget_originals(self._lineage_tracker, self.ctx.facts)
         for fact in self.ctx.facts.load():
             try:
                 self.view.learn(fact)
@@ -149,7 +149,7 @@ class Node(Assembly):
 
     async def _join(self) -> None:
         try:
-            await self._joining.join()
+            await self._joiner.join()
             await self._restore.compare()
             await self._store_membership()
             await self.time.compare()
@@ -195,7 +195,7 @@ class Node(Assembly):
     @property
     def serving(self) -> bool:
         """Whether this node accepts requests: it has joined, and is still able to serve."""
-        return self._serves and not self._leaving.is_closed and self._unfit() is None
+        return self._serves and not self._decommissioner.is_closed and self._unfit() is None
 
     def _unfit(self) -> str | None:
         if self._own.removed:
@@ -219,7 +219,7 @@ class Node(Assembly):
         Raises:
             StartupError: it cannot serve any more, because it was removed or its disk failed.
         """
-        while not (self._own.removed and self._leaving.is_closed):
+        while not (self._own.removed and self._decommissioner.is_closed):
             if (reason := self._unfit()) is not None:
                 raise StartupError(f"{self.view.me} stops: {reason}")
             await asyncio.sleep(CHECK_S)

@@ -110,7 +110,7 @@ async def scrub(world: World, name: str) -> None:
 
     async def everything(node: Node) -> None:
         for partition in range(world.options.partitions):
-            await node.maintenance.scrubbing.scrub(partition)
+            await node.maintenance.scrubber.scrub(partition)
 
     await world.call(name, everything)
 

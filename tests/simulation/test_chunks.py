@@ -286,7 +286,7 @@ def test_damaged_chunks_are_replaced(found_by):
             assert not any(await values(world, "n2"))
         elif found_by == "scrubbing":
             partition = node.ring.partition_of(encode_key(KEY))
-            await world.call("n2", lambda it: it.maintenance.scrubbing.scrub(partition))
+            await world.call("n2", lambda it: it.maintenance.scrubber.scrub(partition))
         else:
             world.crash("n2")
             await world.start_all()

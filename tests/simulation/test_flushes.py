@@ -141,7 +141,9 @@ def test_it_lists_no_flushed_bucket():
 def test_a_node_that_copies_a_partition_learns_its_flushes():
     async def ask(world):
         def copy(node):
-            return node.elasticity.copying._copier.copy(0, "n1", CopyCursor(), lambda: True, int)
+            return node.elasticity.incoming_moves._copier.copy(
+                0, "n1", CopyCursor(), lambda: True, int
+            )
 
         await world.call("n3", copy)
         assert world.node("n3").view.generations.known
@@ -266,7 +268,8 @@ def test_indexes_and_sessions_follow_and_other_buckets_stay():
         async def red(bucket):
             query = term_query(bucket, b"colour_bin", b"red", b"red")
             rows = await world.call(
-                "n2", lambda it: all_of(it.listing.rows(query, R2, Conflicts.LATEST, timeout_s=5))
+                "n2",
+                lambda it: all_of(it.key_lister.rows(query, R2, Conflicts.LATEST, timeout_s=5)),
             )
             return [name_in(query.field, row) for row in rows]
 
@@ -332,7 +335,7 @@ def test_dbsize_is_exact_where_replicas_agree_and_where_they_differ(monkeypatch)
     async def scenario(world):
         await redis(world, "n1", *(f"SET k{n} v" for n in range(60)), "DEL k0", "PEXPIRE k1 500")
         await asyncio.sleep(1)
-        with replaced(world.node("n1").listing, "keys", lambda _: None):
+        with replaced(world.node("n1").key_lister, "keys", lambda _: None):
             assert await redis(world, "n1", "DBSIZE") == [58]
         await isolate(world, "n3")
         await redis(world, "n1", *(f"DEL k{n}" for n in range(20)))

@@ -240,7 +240,7 @@ def test_one_node_grows_to_three_and_no_read_counts_the_empty_ones_alone():
 def test_keys_are_listed_while_they_move():
     async def listed(node):
         bucket, quorum = Bucket(b"default", BUCKET), MIX.read_quorums[0]
-        pages = node.listing.keys(bucket, quorum, Conflicts.SIBLINGS, timeout_s=10)
+        pages = node.key_lister.keys(bucket, quorum, Conflicts.SIBLINGS, timeout_s=10)
         return sorted([key async for page in pages for key in page])
 
     async def scenario(world):

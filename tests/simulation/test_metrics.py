@@ -195,7 +195,9 @@ def test_listings_at_work_are_told() -> None:
         node = world.node("n1")
         await _write(node)
         quorum = ReadQuorum(n=3, r=2, pr=0, node_confirms=0, sloppy=True)
-        pages = node.listing.keys(Bucket(b"default", b"b"), quorum, Conflicts.SIBLINGS, timeout_s=5)
+        pages = node.key_lister.keys(
+            Bucket(b"default", b"b"), quorum, Conflicts.SIBLINGS, timeout_s=5
+        )
         assert _stats(node)["list_fsm_active"] == 0
         assert await anext(pages) == [b"k"]
         assert _stats(node)["list_fsm_active"] == 1

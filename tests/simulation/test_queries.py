@@ -206,7 +206,7 @@ def test_a_damaged_record_is_asked_of_others_and_scrubbing_stores_lost_entries_a
         second.ctx.engine.commit([DeleteRow(Table.TERMS, whole[-1])], lambda error: None)
         await asyncio.sleep(1)
         assert await found(world, "ann") == ["k"]
-        await world.call("n2", lambda n: n.maintenance.scrubbing.scrub(n.ring.partition_of(key)))
+        await world.call("n2", lambda n: n.maintenance.scrubber.scrub(n.ring.partition_of(key)))
         assert entries(world, "n2") == whole
 
     in_world(1, UNREPAIRED, scenario, excused=["own copy cannot be read"])

@@ -171,7 +171,7 @@ def test_a_listing_that_outlasts_two_changes_of_n_val_omits_no_key():
             await world.all_well()
 
         async def listed(node):
-            pages = node.listing.keys(B, ReadQuorum(n=5, r=1), Conflicts.SIBLINGS, timeout_s=600)
+            pages = node.key_lister.keys(B, ReadQuorum(n=5, r=1), Conflicts.SIBLINGS, timeout_s=600)
             first = await anext(pages)
             await resize(4)
             await resize(1)
@@ -212,7 +212,7 @@ def test_such_a_listing_asks_the_new_replicas_about_keys_that_one_of_them_shows_
         async def listed(node):
             of = Bucket(b"t", BUCKET) if what == "keys" else b"t"
             quorum = ReadQuorum(n=5, r=2)
-            pages = getattr(node.listing, what)(of, quorum, Conflicts.SIBLINGS, timeout_s=600)
+            pages = getattr(node.key_lister, what)(of, quorum, Conflicts.SIBLINGS, timeout_s=600)
             first = await anext(pages)
             await resize(4)
             await resize(2)
@@ -234,7 +234,9 @@ def test_such_a_listing_asks_the_new_replicas_about_keys_that_one_of_them_shows_
 def test_buckets_with_fewer_replicas_than_their_type_are_listed_through_any_node():
     async def listed(node):
         quorum = ReadQuorum(n=3, r=1)
-        pages = node.listing.buckets(DEFAULT_BUCKET_TYPE, quorum, Conflicts.SIBLINGS, timeout_s=60)
+        pages = node.key_lister.buckets(
+            DEFAULT_BUCKET_TYPE, quorum, Conflicts.SIBLINGS, timeout_s=60
+        )
         return [name async for page in pages for name in page]
 
     async def scenario(world):

@@ -32,7 +32,7 @@ class RollbackGuard(Part):
         self._ctx = ctx
         self._view = ctx.view
         self._relay = relay
-        self._memory = ctx.facts
+        self._fact_store = ctx.facts
         self._tasks = tasks
 
     def handlers(self) -> Handlers:
@@ -45,7 +45,7 @@ class RollbackGuard(Part):
     async def _store(self, request: StoreRollbackCounters, asked: Asked) -> None:
         try:
             self._view.learn(Fact(ROLLBACK_COUNTERS, b"", request.marks))
-            await self._memory.save_durably(ROLLBACK_COUNTERS)
+            await self._fact_store.save_durably(ROLLBACK_COUNTERS)
         except DynamoError as error:
             asked.respond(error)
         else:

@@ -77,10 +77,10 @@ class Batcher(Part):
         self._bytes_max = min(BATCHED_BYTES_MAX, ctx.config.siblings_bytes_max)
         self._reads = ReadBatches(ctx, self._were_read, self._fall_back)
         self._writes = WriteBatches(ctx, versions, self._accept, self._fall_back)
-        self._forwarding = WriteForwarder(ctx, self._accept, self._fall_back)
+        self._forwarder = WriteForwarder(ctx, self._accept, self._fall_back)
         self._reader = Reader(ctx, searching)
         self.members = MemberReads(ctx)
-        self.writer = Writer(ctx, self._reader, self._writes, self._forwarding, contexts)
+        self.writer = Writer(ctx, self._reader, self._writes, self._forwarder, contexts)
         self._open: list[AnyKeyRequest] = []
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_closed = False
@@ -159,7 +159,7 @@ class Batcher(Part):
             why = FallbackReason.PLACEMENT
         elif request.is_ordered or not is_coordinator:
             if before := coordinators_before(ctx.me, route):
-                self._forwarding.begin(request, route, before[0])
+                self._forwarder.begin(request, route, before[0])
                 return False
             why = None if is_coordinator else FallbackReason.PLACEMENT
         if why := why or _fallback_reason(route, quorum, change):

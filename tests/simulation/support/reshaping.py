@@ -37,7 +37,7 @@ def _copied(node):
     """The share of its joint partitions that a node has copied; None if it has none."""
     placement = node.ring.placement
     mine = placement and sum(node.view.me in nodes for nodes in placement.joint.values())
-    return len(node.elasticity.copying.copied) / mine if mine else None
+    return len(node.elasticity.incoming_moves.copied) / mine if mine else None
 
 
 STAGES = {

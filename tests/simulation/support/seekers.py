@@ -140,7 +140,7 @@ class Seekers:
         async def page(node):
             properties = node.properties.of(bucket)
             quorum = properties.read_quorum(RequestOptions(**STRICT))
-            pages = node.listing.rows(
+            pages = node.key_lister.rows(
                 rest, quorum, properties.conflicts, timeout_s=TIMEOUT_S, wanted=wanted
             )
             return [row async for some in pages for row in some]

@@ -50,14 +50,14 @@ class Served:
         return {name async for name in self.bucket.list_keys()}
 
     def fail_pages(self, *, after, times):
-        page, verdicts = self.node.dumping.page, [False] * after + [True] * times
+        page, verdicts = self.node.dump_reader.page, [False] * after + [True] * times
 
         async def failing(wanted):
             if verdicts and verdicts.pop(0):
                 raise NotReady("n2 is down")
             return await page(wanted)
 
-        self.node.dumping.page = failing
+        self.node.dump_reader.page = failing
 
 
 @asynccontextmanager
@@ -186,12 +186,12 @@ async def test_properties_that_would_hide_siblings_stop_a_restore_unless_they_ar
 
 async def test_a_pipe_is_judged_like_a_file():
     async with served(NAMES) as source, served() as target:
-        page = source.node.dumping.page
+        page = source.node.dump_reader.page
 
         async def lacking(wanted):
             return replace(await page(wanted), may_lack=True)
 
-        source.node.dumping.page = lacking
+        source.node.dump_reader.page = lacking
         await source.run("dump", str(DUMP))
         for words, status, said in [(("--bucket", "typo"), 1, "no key"), ((), 0, "--best-effort")]:
             for pipe in (None, Pipe(DUMP.read_bytes())):

@@ -12,9 +12,9 @@ from dynamo.node.requests.reads.session_search import SessionSearch
 class Reader:
     """Runs reads on the slow path. Raises `QuorumError` and `DeadlineExceeded`, both definite."""
 
-    def __init__(self, ctx: NodeContext, searching: SessionSearch) -> None:
+    def __init__(self, ctx: NodeContext, session_search: SessionSearch) -> None:
         self._ctx = ctx
-        self._searching = searching
+        self._session_search = session_search
 
     async def get(self, request: AnyKeyRequest) -> None:
         """Finish a key request that only reads. Its state then has all that its session knows."""
@@ -27,7 +27,7 @@ class Reader:
             except TimeoutError:
                 raise DeadlineExceeded(definite=True) from None
         if request.session is not None:
-            request.state = await self._searching.complete(
+            request.state = await self._session_search.complete(
                 request.encoded, request.session, request.state, request.holders, request.deadline_s
             )
 

@@ -47,13 +47,13 @@ class Writer:
         ctx: NodeContext,
         reader: Reader,
         batches: WriteBatches,
-        forwarding: WriteForwarder,
+        forwarder: WriteForwarder,
         contexts: WholeContexts,
     ) -> None:
         self._ctx = ctx
         self._reader = reader
         self._batches = batches
-        self._forwarding = forwarding
+        self._forwarder = forwarder
         self._contexts = contexts
 
     async def write(self, request: AnyKeyRequest) -> None:
@@ -65,7 +65,7 @@ class Writer:
             self._ctx.epochs.check(request.forwarded[1])
         try:
             if (sender := relayed_for(request)) is not None:
-                await self._forwarding.relay(request, self._batches.route_of(request), sender)
+                await self._forwarder.relay(request, self._batches.route_of(request), sender)
             else:
                 await self._forward_or_coordinate(request)
         finally:
@@ -88,7 +88,7 @@ class Writer:
                 return
             except CannotCoordinate:
                 route = self._batches.route_of(request)
-                if request.forwarded or not await self._forwarding.pass_on(request, route):
+                if request.forwarded or not await self._forwarder.pass_on(request, route):
                     raise
                 return
             except Outranked as error:
@@ -113,11 +113,11 @@ class Writer:
                 return False
         elif request.answer is None:  # a batch has begun to coordinate it
             return False
-        if not await self._forwarding.forward(request, route):
+        if not await self._forwarder.forward(request, route):
             would_outbid = (
                 request.mode.needs_term and ctx.terms.current_term(request.encoded) is None
             )
-            return would_outbid and await self._forwarding.detour(
+            return would_outbid and await self._forwarder.detour(
                 request, self._batches.route_of(request)
             )
         if request.return_state and not request.written:  # the reply could not hold the state
@@ -286,6 +286,6 @@ class Writer:
 
 
 def _outcome_unknown(request: AnyKeyRequest, reason: str) -> OutcomeUnknown:
-    doubt = OutcomeUnknown(reason)
-    doubt.acks = request.acks
-    return doubt
+    unknown = OutcomeUnknown(reason)
+    unknown.acks = request.acks
+    return unknown

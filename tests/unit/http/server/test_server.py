@@ -98,7 +98,7 @@ async def test_a_stream_that_fails_for_no_known_reason_is_cut_off(node, talk, ca
         yield [b"k"]
         raise RuntimeError("a slip")
 
-    monkeypatch.setattr(node.listing, "keys", one_page)
+    monkeypatch.setattr(node.key_lister, "keys", one_page)
     talk.writer.write(b"GET /buckets/b/keys?keys=stream HTTP/1.1\r\nHost: x\r\n\r\n")
     answer = await talk.reader.read()
     assert answer.endswith(b'{"keys":["k"]}\r\n')

@@ -56,12 +56,12 @@ class Kept:
         self.store = ObjectStore(self.engine, partition_of, self.rng, [self.trees])
         pacer = Pacer(asyncio.get_running_loop().time, p99_s_max=1)
         pacer.rate = 1e6
-        self.scrubbing = Scrubber(self.trees, self.store, pacer, partitions=PARTITIONS)
+        self.scrubber = Scrubber(self.trees, self.store, pacer, partitions=PARTITIONS)
         self.task = asyncio.get_running_loop().create_task(self._keep_loaded())
 
     async def _keep_loaded(self) -> None:
         while True:
-            await self.scrubbing.keep_loaded()
+            await self.scrubber.keep_loaded()
 
     def crash(self, survivors: int) -> None:
         self.task.cancel()
@@ -139,13 +139,13 @@ def test_a_large_object_without_a_head_gets_one_and_is_then_checked_off_the_loop
         kept.crash(0)
         assert name not in kept.store.large
         await kept.settled()
-        await kept.scrubbing.scrub(RING.partition_of(name))
+        await kept.scrubber.scrub(RING.partition_of(name))
         await until(lambda: kept.store.large.clock(name) == clock_of(large), within_s=1)
         kept.engine.is_cold, on_loop = True, objects_read_on_loop(kept.engine)
-        await kept.scrubbing.scrub(RING.partition_of(name))
+        await kept.scrubber.scrub(RING.partition_of(name))
         assert (on_loop, kept.store.corrupted) == ([], 0)
         kept.disk.corrupt(Table.OBJECTS, kept.row(Table.OBJECTS, name), kept.rng)
-        await kept.scrubbing.scrub(RING.partition_of(name))
+        await kept.scrubber.scrub(RING.partition_of(name))
         assert kept.store.is_lost(name)
 
     in_loop(scenario)
@@ -208,7 +208,7 @@ def test_trees_and_index_match_the_objects_whatever_happened(
             kept.crash(survivors=0)  # no planned failure may happen from here on
             await kept.settled()
             for partition in range(PARTITIONS):
-                await kept.scrubbing.scrub(partition)
+                await kept.scrubber.scrub(partition)
             await asyncio.sleep(0.06)
             await kept.settled()
         assert kept.in_memory() == kept.by_objects()
@@ -232,7 +232,7 @@ def test_a_damaged_object_is_found_and_its_entry_removed() -> None:
         await kept.settled()
         kept.disk.corrupt(Table.OBJECTS, kept.row(Table.OBJECTS, KEYS[0]), random.Random(1))
         assert kept.in_memory()
-        await kept.scrubbing.scrub(RING.partition_of(KEYS[0]))
+        await kept.scrubber.scrub(RING.partition_of(KEYS[0]))
         await asyncio.sleep(1)
         await kept.settled()
         assert kept.store.corrupted == 1
@@ -252,7 +252,7 @@ def test_a_damaged_entry_is_written_again(name: bytes) -> None:
         kept.crash(survivors=0)
         await kept.settled()
         assert kept.indexed() == before
-        assert kept.scrubbing.entries_repaired > 0
+        assert kept.scrubber.entries_repaired > 0
 
     in_loop(scenario)
 
@@ -302,10 +302,10 @@ def test_objects_older_than_the_index_get_their_entries_at_the_first_start() -> 
         await kept.settled()
         assert (kept.indexed(), kept.in_memory()) == before
         # The next start uses the index as it is.
-        repaired = kept.scrubbing.entries_repaired
+        repaired = kept.scrubber.entries_repaired
         kept.crash(survivors=0)
         await kept.settled()
-        assert (repaired, kept.scrubbing.entries_repaired) == (len(KEYS + LONG), 0)
+        assert (repaired, kept.scrubber.entries_repaired) == (len(KEYS + LONG), 0)
 
     in_loop(scenario)
 
@@ -316,7 +316,7 @@ def test_an_entry_without_an_object_is_removed() -> None:
         await kept.settled()
         place = kept.row(Table.OBJECTS, KEYS[0])
         kept.disk.apply(DeleteRow(Table.OBJECTS, place))
-        await kept.scrubbing.scrub(RING.partition_of(KEYS[0]))
+        await kept.scrubber.scrub(RING.partition_of(KEYS[0]))
         await asyncio.sleep(1)
         await kept.settled()
         assert kept.indexed() == {}
@@ -354,7 +354,7 @@ def test_the_scan_reads_everything_by_itself() -> None:
         for name in KEYS:
             await kept.merge(name, state(A, b"x"))
         kept.disk.corrupt(Table.OBJECTS, kept.row(Table.OBJECTS, KEYS[3]), random.Random(1))
-        await kept.scrubbing.scan()
+        await kept.scrubber.scan()
         assert kept.store.corrupted == 1
         assert asyncio.get_running_loop().time() > 86_000
 
@@ -369,11 +369,11 @@ def test_the_scan_is_only_as_fast_as_its_round_needs(monkeypatch, round_s, rate)
         kept = Kept()
         for number in range(2000):
             await kept.merge(key(b"k%d" % number), state(A, b"v"))
-        scan, most = asyncio.create_task(kept.scrubbing.scan()), 0
+        scan, most = asyncio.create_task(kept.scrubber.scan()), 0
         while not scan.done():
-            before = kept.scrubbing.rows
+            before = kept.scrubber.rows
             await asyncio.sleep(1)
-            most = max(most, kept.scrubbing.rows - before)
+            most = max(most, kept.scrubber.rows - before)
         kept.task.cancel()
         return most
 
@@ -390,6 +390,6 @@ def test_a_scrub_ends_although_a_damaged_place_leads_backwards() -> None:
         kept.engine.keys = lambda *asked: [  # type: ignore[method-assign]
             damaged if place == last else place for place in sound(*asked)
         ]
-        await asyncio.wait_for(kept.scrubbing.scrub(0, rate_max=100), 10)
+        await asyncio.wait_for(kept.scrubber.scrub(0, rate_max=100), 10)
 
     in_loop(scenario)
