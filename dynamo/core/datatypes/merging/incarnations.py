@@ -51,7 +51,7 @@ from dynamo.core.datatypes.versions import Version
 from dynamo.core.ids import Actor
 
 
-class _Say(enum.IntEnum):
+class _ExpiryRank(enum.IntEnum):
     """The precedence of an incarnation's expiry in a join; the highest wins."""
 
     REPLACED = 0  # another version has overwritten this expiry
@@ -66,13 +66,13 @@ class _Group:
 
     Attributes:
         incarnation: holds the group's kind, creation time and expiry.
-        say: the precedence of that expiry.
+        expiry_rank: the precedence of that expiry.
         members: the indexes of the incarnations in the group.
         lapsed: members of other groups that had expired when a member of this group was updated.
     """
 
     incarnation: Content
-    say: _Say
+    expiry_rank: _ExpiryRank
     members: list[int] = field(default_factory=list)
     lapsed: list[int] = field(default_factory=list)
 
@@ -157,35 +157,35 @@ class Incarnations:
         return None
 
     def _groups(self) -> list[_Group]:
-        """Apply rules 2 to 4. A group's first member has the highest `_Say` and longest expiry."""
+        """Apply rules 2 to 4. A group's first member has the highest `_ExpiryRank` and longest expiry."""
         groups: list[_Group] = []
         ranked = [
-            (self._say(at), _order(incarnation), at)
+            (self._expiry_rank(at), _order(incarnation), at)
             for at, incarnation in enumerate(self._incarnations)
         ]
-        for say, _, at in sorted(ranked, reverse=True):
+        for expiry_rank, _, at in sorted(ranked, reverse=True):
             incarnation, updated_ms = self._incarnations[at], self._updated_ms(at)
-            near = [group for group in groups if self._may_join(at, say, group)]
+            near = [group for group in groups if self._may_join(at, expiry_rank, group)]
             lapsed = [group for group in near if group.incarnation.end_ms <= updated_ms]
             if homes := [group for group in near if updated_ms < group.incarnation.end_ms]:
                 home = min(homes, key=lambda group: _distance(incarnation, group))
             else:
                 ends_ms = [group.incarnation.expires_at_ms or 0 for group in lapsed]
                 created_at_ms = max(ends_ms, default=incarnation.created_at_ms)
-                home = _Group(replace(incarnation, created_at_ms=created_at_ms), say)
+                home = _Group(replace(incarnation, created_at_ms=created_at_ms), expiry_rank)
                 groups.append(home)
             home.members.append(at)
             home.lapsed += itertools.chain.from_iterable(group.members for group in lapsed)
         return groups
 
-    def _may_join(self, at: int, say: _Say, group: _Group) -> bool:
+    def _may_join(self, at: int, expiry_rank: _ExpiryRank, group: _Group) -> bool:
         """Whether the incarnation at this index may adopt the group's expiry."""
         incarnation, first = self._incarnations[at], group.incarnation
         if incarnation.kind is not first.kind:
             return False
         if any(_is_copy(incarnation, self._incarnations[member]) for member in group.members):
             return True
-        if say is _Say.NAMED:
+        if expiry_rank is _ExpiryRank.NAMED:
             return False
         # A visible value never adopts the expiry of a claim that may have lost.
         if hides(incarnation.root, first.root) and _is_pending_expiry(first):
@@ -205,14 +205,14 @@ class Incarnations:
             return large.share_an_entry(*roots)
         return not self._dots(one).isdisjoint(self._dots(other))
 
-    def _say(self, at: int) -> _Say:
+    def _expiry_rank(self, at: int) -> _ExpiryRank:
         incarnation = self._incarnations[at]
         if self._versions[at].level < 3:
-            return _Say.NAMED if self._trees.join([at]).root.exists else _Say.REPLACED
+            return _ExpiryRank.NAMED if self._trees.join([at]).root.exists else _ExpiryRank.REPLACED
         if (naming := incarnation.named_by) is None:
-            return _Say.NONE if incarnation.expires_at_ms is None else _Say.INHERITED
+            return _ExpiryRank.NONE if incarnation.expires_at_ms is None else _ExpiryRank.INHERITED
         having = [at for at, other in enumerate(self._incarnations) if other.named_by == naming]
-        return _Say.NAMED if self._trees.survives(naming, having) else _Say.REPLACED
+        return _ExpiryRank.NAMED if self._trees.survives(naming, having) else _ExpiryRank.REPLACED
 
     def _updated_ms(self, at: int) -> float:
         """When an incarnation was last written; its start, if it had already expired by then."""
@@ -252,10 +252,10 @@ def _overlap(one: Content, other: Content) -> bool:
 
 
 def _distance(incarnation: Content, home: _Group) -> tuple[int, bool, bool, float]:
-    """Sort key of candidate groups: highest `_Say`, then a copy of itself, then earliest expiry."""
+    """Sort key of candidate groups: highest `_ExpiryRank`, then a copy of itself, then earliest expiry."""
     first = home.incarnation
     is_another = incarnation.created_at_ms != first.created_at_ms
-    return -home.say, not _is_copy(incarnation, first), is_another, first.end_ms
+    return -home.expiry_rank, not _is_copy(incarnation, first), is_another, first.end_ms
 
 
 def _hide(incarnation: Content, whole: Content, other: Content) -> None:
