@@ -31,6 +31,7 @@ from dynamo.core.backups import Backup
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.errors import StartupError, StorageError
 from dynamo.local.cluster_directory import DATA, HISTORY, MARKER, SHARED
+from dynamo.process.installation import own_command
 from dynamo.process.private_files import DIRECTORY_MODE, private_opener
 from dynamo.storage.disk.backup_file import BACKUP_FILE, encode_backup
 from dynamo.storage.disk.directory import (
@@ -68,7 +69,7 @@ def back_up(source: Path, copy: Path, console: Console, *, compact: bool) -> Non
         options = ["--data-dir", source, *["--compact"] * compact, "--", copy]
         # Another container uses the store under this same process id, which LMDB cannot tell apart.
         # A child process has a different id.
-        sys.exit(subprocess.call([sys.executable, "-m", "dynamo", "backup", *map(str, options)]))
+        sys.exit(subprocess.call([*own_command(), "backup", *map(str, options)]))
     try:
         copy.mkdir(DIRECTORY_MODE, exist_ok=True)
         if os.listdir(copy):

@@ -7,7 +7,6 @@ parent leaves no processes behind.
 import asyncio
 import os
 import shutil
-import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -22,12 +21,13 @@ from dynamo.credentials import NO_LOGIN, CredentialOptions
 from dynamo.errors import DynamoError, StartupError
 from dynamo.local.server_process import READY_S_MAX, STOP_S_MAX, ProcessState, ServerProcess
 from dynamo.local_admin import local_address, local_url
+from dynamo.process.installation import own_command
 from dynamo.settings import Settings, write
 from dynamo.variables import without_settings
 
 __all__ = ["COMMAND", "READY_S_MAX", "STOP_S_MAX", "NodeProcess", "ProcessState"]
 
-COMMAND: Final = (sys.executable, "-m", "dynamo")
+COMMAND: Final = own_command()
 """The command that runs a node, followed by `serve --config FILE`."""
 
 _PING_S_MAX: Final = 1.0

@@ -8,7 +8,6 @@ import asyncio
 import logging
 import os
 import signal
-import sys
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -21,6 +20,7 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import StartupError
 from dynamo.local.processes import REMOVED_STATUS, configs_of, require_all_run
 from dynamo.net.ports import require_free_ports
+from dynamo.process.installation import own_command
 from dynamo.process.logs import log_to_stderr
 from dynamo.process.signals import STOP_SIGNALS, handle_signals
 from dynamo.process.standard_streams import (
@@ -60,7 +60,7 @@ def supervise(path: Path, processes: int, *, stop_on_eof: bool) -> None:
     write_in_background()
     log_to_stderr(settings.node.node_id, settings.node.log_level, settings.node.log_format)
     handle_signals()
-    command = (sys.executable, "-m", "dynamo", "serve", f"--config={path}")
+    command = (*own_command(), "serve", f"--config={path}")
     asyncio.run(_run(configs, (*command, f"--processes={processes}"), stop_on_eof=stop_on_eof))
 
 

@@ -1,4 +1,4 @@
-"""Says how to add an extra to this installation, from where it was installed (PEP 610)."""
+"""The commands that run this installation, and that add an extra from its origin (PEP 610)."""
 
 import json
 import shlex
@@ -10,6 +10,18 @@ from typing import Final
 from urllib.parse import unquote, urlsplit
 
 _DISTRIBUTION: Final = "dynamo-kv"
+
+
+def own_command() -> tuple[str, ...]:
+    """The command `dynamo` for a child process, which must run the same code as this one.
+
+    `python -m` prefers the modules in the working directory, and `-P` prevents that. It is left
+    out only if this package is in that directory, since a checkout need not be installed.
+    """
+    is_in_checkout = False
+    with suppress(OSError):  # this user may not be allowed to look at the working directory
+        is_in_checkout = Path(__file__).parents[2].samefile(".")
+    return (sys.executable, *([] if is_in_checkout else ["-P"]), "-m", "dynamo")
 
 
 def command_for_extra(extra: str) -> str:
