@@ -157,7 +157,7 @@ class Incarnations:
         return None
 
     def _groups(self) -> list[_Group]:
-        """Apply rules 2 to 4. A group's first member has the highest `_ExpiryRank` and longest expiry."""
+        """Apply rules 2 to 4. A group's first member has the highest rank and longest expiry."""
         groups: list[_Group] = []
         ranked = [
             (self._expiry_rank(at), _order(incarnation), at)
@@ -252,7 +252,7 @@ def _overlap(one: Content, other: Content) -> bool:
 
 
 def _distance(incarnation: Content, home: _Group) -> tuple[int, bool, bool, float]:
-    """Sort key of candidate groups: highest `_ExpiryRank`, then a copy of itself, then earliest expiry."""
+    """Sort key of candidate groups: highest rank, then a copy of itself, then earliest expiry."""
     first = home.incarnation
     is_another = incarnation.created_at_ms != first.created_at_ms
     return -home.expiry_rank, not _is_copy(incarnation, first), is_another, first.end_ms
