@@ -36,7 +36,7 @@ from dynamo.core.values import Value, value_bytes
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, ObjectTooLarge
 from dynamo.node.node import Node
 from dynamo.node.requests.batcher import BATCH_KEYS_MAX
-from dynamo.node.requests.coordinator import DeleteResult as Deleted
+from dynamo.node.requests.coordinator import DeleteResult as DeleteResult
 from dynamo.node.requests.tracing import Trace as Trace
 
 _T = TypeVar("_T")
@@ -318,7 +318,7 @@ class Objects:
         timeout_s: float,
         trace: Trace | None = None,
         session: SessionState | None = None,
-    ) -> Work[Deleted]:
+    ) -> Work[DeleteResult]:
         """Delete what `context` covers, or without it what a read finds."""
         properties = self._properties(key.bucket_type, key.bucket)
         terms = *properties.delete_quorums(asked), properties.conflicts
@@ -390,11 +390,11 @@ class Objects:
         deletes: Sequence[ObjectDelete],
         asked: RequestOptions,
         timeout_s: float,
-    ) -> list[Deleted | DynamoError]:
+    ) -> list[DeleteResult | DynamoError]:
         """Delete what each context covers, or without one what a read finds."""
         self._checked_properties(bucket).delete_quorums(asked)
 
-        def delete(at: int, left_s: float) -> Work[Deleted]:
+        def delete(at: int, left_s: float) -> Work[DeleteResult]:
             return self.delete(Key(*bucket, deletes[at].key), deletes[at].context, asked, left_s)
 
         return await self._keys.many([one.key for one in deletes], delete, timeout_s, admitted=1)

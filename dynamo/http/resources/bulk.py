@@ -11,7 +11,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 from msgspec.json import Decoder
 
 from dynamo.api.api import Api
-from dynamo.api.objects import Deleted, ObjectDelete, ObjectPut, PutResult
+from dynamo.api.objects import DeleteResult, ObjectDelete, ObjectPut, PutResult
 from dynamo.api.views import ObjectView
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.bulk import (
@@ -227,7 +227,7 @@ def _render_stored(result: BulkResult, stored: PutResult) -> None:
         result.ttl_s = stored.left_ms / 1000
 
 
-def _render_deleted(result: BulkResult, deleted: Deleted) -> None:
+def _render_deleted(result: BulkResult, deleted: DeleteResult) -> None:
     result.status = 204 if deleted.was_there else 404
     if deleted.is_from_stand_ins:
         result.primaries = 0
