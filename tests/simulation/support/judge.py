@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Generic, NamedTuple, TypeVar
 
-from dynamo.api.objects import Deleted, ObjectDelete, ObjectPut, PutResult
+from dynamo.api.objects import DeleteResult, ObjectDelete, ObjectPut, PutResult
 from dynamo.api.views import ObjectView
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.ids import NodeId
@@ -126,7 +126,7 @@ class Judge:
 
     def begin_delete(
         self, node: NodeId, key: str, seen: Seen | None, terms: Terms, listeners: Listeners
-    ) -> Begun[ObjectDelete, Deleted]:
+    ) -> Begun[ObjectDelete, DeleteResult]:
         """Adds to `listeners` what must be shown the node's read of the key."""
         self._writes += 1
         name, history = f"{self._name}.{self._writes}x", self._history
@@ -152,12 +152,12 @@ class Judge:
         before = primaries_anywhere(self._world, key, write.n)
         served = self._begin("delete", node, read, write)
 
-        def end(deleted: Deleted | Failure) -> None:
+        def end(deleted: DeleteResult | Failure) -> None:
             served(deleted)
             outcome = self._outcome(what, deleted)
             if not numbers:
                 return  # Its read failed, or is still under way: nothing was written on its behalf.
-            if isinstance(deleted, Deleted):
+            if isinstance(deleted, DeleteResult):
                 self.note(
                     f"{what}: {outcome.value}{'' if deleted.was_there else ', nothing was there'}"
                 )

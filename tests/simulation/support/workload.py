@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 from msgspec import structs
 
 from dynamo.api.api import Api
-from dynamo.api.objects import Deleted, Objects, PutResult
+from dynamo.api.objects import DeleteResult, Objects, PutResult
 from dynamo.api.views import ObjectView
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import Bucket, NodeId
@@ -223,7 +223,7 @@ class Client:
         listeners: Listeners = {}
         delete, end = self._judge.begin_delete(self._home, key, seen, terms, listeners)
 
-        def work(api: Api) -> Coroutine[Any, Any, Deleted]:
+        def work(api: Api) -> Coroutine[Any, Any, DeleteResult]:
             objects = overheard(api.objects, listeners)
             return objects.delete(key_of(key), delete.context, terms.to_delete, timeout_s)
 
