@@ -71,6 +71,7 @@ from dynamo.node.reports.recorder import Recorder
 from dynamo.node.reports.reports import Reports
 from dynamo.node.reports.request_log import RequestLog
 from dynamo.node.reports.statistics import Statistics
+from dynamo.node.requests.collections.emptied import EmptiedKeys
 from dynamo.node.requests.collections.forests import KeyForests
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.observers import Observers
@@ -355,6 +356,7 @@ class Assembly(ABC):
             ChunkAnswers(ctx.replica),
             ctx.chunks,
             ctx.forests,
+            emptied := EmptiedKeys(ctx, self.coordinator),
             self.coordinator.batcher.members,
             ctx.terms,
             ctx.terms.acceptor,
@@ -381,7 +383,7 @@ class Assembly(ABC):
             *self.maintenance.parts,
             *self.regions.parts,
         ]
-        self.maintenance.scrubber.on_object.append(index_builder.check)
+        self.maintenance.scrubber.on_object += index_builder.check, emptied.check
         return parts
 
     def _build_reports(self) -> None:

@@ -11,7 +11,7 @@ from time import thread_time
 from types import SimpleNamespace
 
 from dynamo.commands.transfer.spooled import spooled
-from dynamo.core.chunks.chunk import decode_chunk
+from dynamo.core.chunks.chunk import decode_chunk, id_of
 from dynamo.core.chunks.forest import Forest, Unfinished
 from dynamo.core.chunks.heads import roots_in
 from dynamo.core.codec import encode_value
@@ -23,6 +23,8 @@ from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.ids import Dot
 from dynamo.core.siblings import EMPTY
 from dynamo.node.requests.collections.forests import MADE_MAX
+from dynamo.serve import GARBAGE_OBJECTS_MIN
+from dynamo.storage.chunks.key_chunks import SLICE_CHUNKS
 from tests.benchmarks.figures import tell
 
 FIRST, ONE, OTHER = b"importer", b"one side", b"far side"
@@ -50,6 +52,12 @@ class MeasuredKey:
 
         self.source = SimpleNamespace(load=load)
 
+    def _spill(self, forest, times_s):
+        for at, data in enumerate(forest.take_made(forest.roots_in_progress())):
+            self.chunks[id_of(data)] = data
+            if at % SLICE_CHUNKS == 0:
+                times_s.append(thread_time())
+
     def after(self, state, actor, operation, name=""):
         """Apply an operation as a node of a database that merges does."""
         forest, times_s, updated = Forest(self.source), [thread_time()], None
@@ -63,8 +71,8 @@ class MeasuredKey:
                 for _ in unfinished.slices:
                     times_s.append(thread_time())
                     if len(forest.made) > MADE_MAX and not forest.is_editing:
-                        self.chunks |= forest.made_under(forest.roots_in_progress())
-                        forest.made.clear()
+                        self._spill(forest, times_s)
+                self._spill(forest, times_s)
             times_s.append(thread_time())
         self.chunks |= forest.made_under(roots_in(updated.state))
         if name:
@@ -80,6 +88,7 @@ def main():
     options = parser.parse_args()
     key = MeasuredKey(options.members)
     gc.freeze()
+    gc.set_threshold(GARBAGE_OBJECTS_MIN, 10, 10)  # as in a node
     written = key.after(key.state, ONE, raising([1]), "ZINCRBY")
     for count in 24, 100, 10_000:
         adding = AddScores(tuple((name, 1 + score) for name, score in scores(range(count)).items()))

@@ -192,6 +192,20 @@ def test_an_expired_incarnation_keeps_its_chunks_for_a_late_extension():
         assert await redis(world, "n1", "HLEN h") == [FIELDS + 1]
 
 
+def test_scrubbing_frees_siblings_that_have_emptied_each_other():
+    @story()
+    async def _(world):
+        await change(world, r=1, w=1, dw=1)
+        cut_off(world, ["n1"])
+        await asyncio.sleep(8)
+        assert await redis(world, "n1", "DEL h") == await redis(world, "n2", "HDEL h f1") == [1]
+        await world.calm()
+        await settled(world)
+        partition = world.node("n2").ring.partition_of(encode_key(KEY))
+        await world.call("n2", lambda it: it.maintenance.scrubber.scrub(partition))
+        await until(lambda: not any(chunks_at(world, n) for n in world.names), within_s=90)
+
+
 def test_eviction_counts_the_chunks_and_takes_no_more_keys_than_needed():
     @story()
     async def _(world):

@@ -6,6 +6,7 @@ import pytest
 
 from dynamo.api.databases import DATABASES
 from dynamo.core.chunks import forest
+from dynamo.core.datatypes.members import rewrite
 from dynamo.core.metrics import values_by_name
 from dynamo.node.chunks import copier
 from dynamo.node.requests.collections import forests
@@ -80,6 +81,7 @@ def test_a_write_waits_for_chunks_that_take_longer_than_one_message_may(monkeypa
 def test_a_command_with_many_members_runs_in_slices_beside_other_writes(monkeypatch, properties):
     monkeypatch.setattr(forest, "LEAF_BYTES", 256)
     monkeypatch.setattr(forests, "MADE_MAX", 20)
+    monkeypatch.setattr(rewrite, "BATCH_MEMBERS", 2)
     made_in_a_turn, make = [0], forest.Forest.make
 
     def counted(*arguments):

@@ -21,6 +21,7 @@ from dynamo.core.chunks.chunk import (
     id_of,
 )
 from dynamo.core.chunks.heads import Tries
+from dynamo.core.ids import Actor
 from dynamo.errors import ChunksMissing, NotReady
 
 LEAF_BYTES: Final = 2048
@@ -105,10 +106,12 @@ class Forest:
         has_resumed: whether this attempt has reused earlier progress.
         is_editing: paused work needs chunks in `made` that no root reaches yet.
         pauses_commands: whether work may pause that is of use only to this update, under its dot.
+        minted: the actor and floor of that dot, and the loop time until which it may be used.
     """
 
     is_editing = False
     pauses_commands = True
+    minted: tuple[Actor, int, float] | None = None
 
     def __init__(
         self, source: ChunkSource, leaf_bytes: int | None = None, refusal: str = ""
@@ -147,6 +150,16 @@ class Forest:
                 if isinstance(chunk, InnerChunk):
                     waiting += [one.id for one in chunk.slots.values() if one.id in self.made]
         return found
+
+    def take_made(self, roots: Iterable[ChunkId]) -> Iterator[bytes]:
+        """As `made_under`, but one by one. It empties `made`, unless an edit is under way."""
+        made, waiting = self.made.copy() if self.is_editing else self.made, list(roots)
+        while waiting:
+            if found := made.pop(waiting.pop(), None):
+                yield found[0]
+                if isinstance(found[1], InnerChunk):
+                    waiting += [one.id for one in found[1].slots.values() if one.id in made]
+        made.clear()
 
     def begin_attempt(self) -> None:
         """Start a request again."""

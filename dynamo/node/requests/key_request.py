@@ -85,7 +85,6 @@ class KeyRequest(Struct, Generic[_T], eq=False):
         sends_until_s: loop time after which its state must not be sent any more.
         settled_ms: see `Moment`.
         pauses_left: how often its own work on a large collection may still pause.
-        paused_under: the actor and floor of the attempt whose work has paused.
         term: the term in which an update reads with its `ballot`, and writes with its `stamp`.
         replicated: a stamp under which a majority has stored the state with this clock.
         is_final: the update has changed nothing, and a majority holds what it has found.
@@ -136,7 +135,6 @@ class KeyRequest(Struct, Generic[_T], eq=False):
     sends_until_s: float = 0.0
     settled_ms: int = 0
     pauses_left: int = 4
-    paused_under: tuple[Actor, int] | None = None
     term: Term | None = None
     ballot: bytes = b""
     stamp: bytes = b""

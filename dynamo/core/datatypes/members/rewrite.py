@@ -22,7 +22,7 @@ from dynamo.core.datatypes.members.chunked import ChunkedMembers, decode_member,
 BATCH_MEMBERS: Final = 16
 """So many members are changed in about one slice."""
 
-_BATCHES_PER_FLUSH: Final = 16  # a flush makes each chunk on its members' paths once
+_BATCHES_PER_FLUSH: Final = 128  # a flush makes each chunk on its members' paths once
 _SAMPLES: Final = 8
 _MEMBER_STEPS: Final = 15
 

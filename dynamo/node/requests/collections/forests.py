@@ -74,7 +74,7 @@ class KeyForests(Part):
             and tuple(work.roots) in chunks.pins
         ):
             forest.progress, forest.has_paused = dict(work.forest.progress), True
-            forest.searched = work.forest.searched
+            forest.searched, forest.minted = work.forest.searched, work.forest.minted
         return forest
 
     def for_update(self, key: bytes, refusal: str) -> Forest:
@@ -185,12 +185,9 @@ class KeyForests(Part):
         chunks, before, roots = self._store.of(key), work.roots, forest.roots_in_progress()
         chunks.pin(roots, work.kept_s, awaits_head=False)
         await self.next_slice()
-        if made := forest.made_under(roots):
-            if len(made) <= RECEIVED_MAX:  # few enough to go ahead of their head
-                self._hand_over(key, forest, roots)
-            await self._copier.give(None, key, roots, made.values(), PIN_S_MIN)
-        if not forest.is_editing:
-            forest.made.clear()
+        if len(forest.made) <= RECEIVED_MAX:  # few enough to go ahead of their head
+            self._hand_over(key, forest, roots)
+        await self._copier.give(None, key, roots, forest.take_made(roots), PIN_S_MIN)
         await self._copier.fetch(key, roots)
         work.roots = roots
         if before != roots and tuple(before) in chunks.pins:

@@ -31,7 +31,7 @@ from operator import attrgetter
 from typing import Final
 
 from dynamo.core.buckets.property_settings import SCRIPTS_BUCKET
-from dynamo.core.chunks.forest import Forest, Unfinished
+from dynamo.core.chunks.forest import Forest
 from dynamo.core.chunks.heads import roots_in
 from dynamo.core.datatypes import updates
 from dynamo.core.datatypes.moment import Moment
@@ -89,7 +89,6 @@ def keeps_resets(ctx: NodeContext, key: bytes, read: ReadQuorum, write: WriteQuo
 
 def begin_read(ctx: NodeContext, request: AnyKeyRequest) -> None:
     """Note the times that count from the start of an update's read."""
-    request.paused_under = None
     request.sends_until_s = ctx.loop.time() + ctx.cluster.stragglers_s_max
     if not request.mode.is_stamped:
         passed_ms = ctx.time.passed_ms() - updates.SETTLED_MS
@@ -190,18 +189,11 @@ def apply(
         stamping,
         forest=forest,
     )
-    # Paused work has entries with its attempt's dot. That dot is still free unless the key has a
-    # later one, since no write is collected within S of this update's read.
-    paused = request.paused_under
-    if paused and paused[0] == actor and before.seen().get(actor, 0) <= paused[1]:
-        floor = paused[1]
-    try:
-        updated = updates.state_after_update(
-            before, actor, floor, update, moment, ctx.config.siblings_bytes_max, ctx.run_script
-        )
-    except Unfinished:
-        request.paused_under = actor, floor
-        raise
+    if forest is not None:
+        floor = _floor_for(ctx, forest, before, (actor, floor, request.sends_until_s))
+    updated = updates.state_after_update(
+        before, actor, floor, update, moment, ctx.config.siblings_bytes_max, ctx.run_script
+    )
     if updated.has_won and share is not None:
         regions.check_conditional_writes(request.encoded)
     if forest is not None and (forest.made or forest.has_resumed):
@@ -210,6 +202,22 @@ def apply(
     request.minted_by = actor if updated.is_changed else None
     request.is_final = updated.state is before and stamping is not None and stamping.is_agreed
     return updated.state
+
+
+def _floor_for(
+    ctx: NodeContext, forest: Forest, before: Siblings, own: tuple[Actor, int, float]
+) -> int:
+    """The floor of the attempt that has paused, if its dot is still free; otherwise the own one.
+
+    The finished work has entries with that dot. Any write since then shows in the key's clock,
+    because none is collected while that attempt could still be sent.
+    """
+    if forest.minted is not None:
+        actor, floor, until_s = forest.minted
+        if actor == own[0] and before.seen().get(actor, 0) <= floor and ctx.loop.time() < until_s:
+            return floor
+    forest.minted = own
+    return own[1]
 
 
 def _forest_for(

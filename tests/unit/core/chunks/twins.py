@@ -152,6 +152,7 @@ def run(rng):
         patches.enter_context(patch.object(forests, "SLICE_STEPS", rng.choice((100, 4000))))
         for module in rewrite, editor:
             patches.enter_context(patch.object(module, "BATCH_MEMBERS", 2))
+        patches.enter_context(patch.object(rewrite, "_BATCHES_PER_FLUSH", 2))
         for name in "AT_ONCE_MAX", "PLAIN_AT_ONCE_MAX":
             patches.enter_context(patch.object(bulk, name, rng.choice((1, 1, 24))))
         world = Twins(rng)

@@ -1,0 +1,58 @@
+"""Frees the chunks of siblings that have removed all of each other's members.
+
+After a DEL and a concurrent SREM, the key is missing for clients, so none will write it again. But
+only its chunks show that, and the collection of tombstones does not read them.
+"""
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+from dynamo.core.chunks.heads import roots_of
+from dynamo.core.codec import decode_siblings
+from dynamo.core.datatypes.join import values_of
+from dynamo.core.datatypes.operations import Update
+from dynamo.core.ids import Bucket, decode_key
+from dynamo.errors import DynamoError
+from dynamo.node.context import NodeContext
+from dynamo.node.part import Job, Part
+from dynamo.node.requests.coordinator import Coordinator
+
+JOIN_S_MAX: Final = 900.0
+"""Enough for the join of ten million members with a delete."""
+
+WAITING_MAX: Final = 1000
+
+
+class EmptiedKeys(Part):
+    """Joins the siblings of large keys that scrubbing finds, and stores the join if it is empty."""
+
+    def __init__(self, ctx: NodeContext, coordinator: Coordinator) -> None:
+        self._ctx = ctx
+        self._coordinator = coordinator
+        self._waiting: asyncio.Queue[bytes] = asyncio.Queue(WAITING_MAX)
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"emptied collections": self._free_next}
+
+    async def check(self, key: bytes, state: bytes | None) -> None:
+        """Queue an encoded key that the scrubber has reached, if it may be such a key."""
+        if state and roots_of(state):
+            with suppress(DynamoError, asyncio.QueueFull):  # the next scan tries again
+                values = values_of(decode_siblings(state))
+                if len(values) > 1 and all(value.datatype_state for value in values):
+                    self._waiting.put_nowait(key)
+
+    async def _free_next(self) -> None:
+        ctx, key = self._ctx, decode_key(await self._waiting.get())
+        await ctx.pacer.admit()
+        with suppress(DynamoError):
+            properties = ctx.view.properties.of(Bucket(*key[:2]))
+            read, write = properties.read_quorum(), properties.write_quorum()
+            (request := self._coordinator.get(key, read, timeout_s=JOIN_S_MAX)).queries = ()
+            await request
+            if request.seen is not None and request.seen.found is None:
+                # An update stores a long join. Without operations, it removes no concurrent write.
+                timeout_s = ctx.config.request_timeout_s
+                await self._coordinator.update(key, Update(()), read, write, timeout_s=timeout_s)
