@@ -2,28 +2,28 @@
 
 The rule
 ========
-A directory records a series of *marks*: a random number for each start, and within a start a count
-that rises about once a second while the node stores anything. Other nodes remember the last mark,
-and name it in each handshake. A node that is told a mark that its directory lacks runs on an older
+A directory records a series of *points*: a random number for each start, and within a start a count
+that rises about once a second while the node stores anything. Other nodes remember the last point,
+and name it in each handshake. A node that is told a point that its directory lacks runs on an older
 state or on a clone. It notes that in the directory and stops (`node/membership/gate.py`).
 
-1. An up-to-date directory is never refused. A mark is durable before anybody hears of it, in a file
-   of its own that is always flushed. A mark that cannot be stored is not shown. Release 0.1.0 keeps
-   the starts and drops the counts, and a start without a count matches any count.
+1. An up-to-date directory is never refused. A point is durable before anybody hears of it, in a
+   file of its own that is always flushed. A point that cannot be stored is not shown. Release 0.1.0
+   keeps the starts and drops the counts, and a start without a count matches any count.
 2. An older state does not catch up. It goes on under a new start, so the count of the start that
    it was taken from stays as it was.
 3. Deleted values stay deleted. A tombstone is collected only after all nodes were up and had stored
-   it for many seconds. By then each remembers a later mark of every node that held the value.
+   it for many seconds. By then each remembers a later point of every node that held the value.
 
-A node that was down may remember only old marks, and miss a rollback;
+A node that was down may remember only old points, and miss a rollback;
 `node/membership/witnesses.py` says what waits for the others. An empty directory has another id and
 passes this check: the placement says which of two disks is the current one (`standing.py`).
 
 Detached clones
 ===============
 `dynamo detach` gives a directory a new id, and keeps the ids of its originals. Its node forgets the
-marks of all others, so that any set of detached directories is accepted as one cluster. It does not
-talk to nodes that remember it by an original. Originals refuse it too, and every node that has
+points of all others, so that any set of detached directories is accepted as one cluster. It does
+not talk to nodes that remember it by an original. Originals refuse it too, and every node that has
 heard of them only through it. Nor does it enter a cluster in which its node has run on another
 copy.
 """
@@ -71,7 +71,7 @@ class Lineage:
         originals: ids of the directories that it was copied and detached from.
         starts: numbers of all starts with this id.
         ticks: the last count of each of these, if known.
-        seen: the last mark that each other node has shown.
+        seen: the last point that each other node has shown.
         knows_originals: its store still records other nodes' starts from the original cluster.
         shut_out: why no node may start on it until it is detached; "" if one may.
     """
@@ -90,8 +90,8 @@ class Lineage:
         return self.directory + self.starts[-1]
 
     @property
-    def mark(self) -> LineagePoint:
-        """The last mark."""
+    def last_point(self) -> LineagePoint:
+        """The latest point: the last start and its count of ticks."""
         return LineagePoint(self.last_start, self.ticks.get(self.starts[-1], 0))
 
     @property
@@ -107,8 +107,8 @@ class Lineage:
         return replace(before, starts=(*before.starts, number), ticks={**before.ticks, number: 0})
 
     def after_tick(self) -> "Lineage":
-        """The lineage with the next mark of the last start."""
-        return replace(self, ticks={**self.ticks, self.starts[-1]: self.mark.ticks + 1})
+        """The lineage with the next point of the last start."""
+        return replace(self, ticks={**self.ticks, self.starts[-1]: self.last_point.ticks + 1})
 
     def detached(self, drawn: bytes) -> "Lineage":
         """The lineage of a detached copy, given `ID_BYTES` random bytes."""
@@ -119,17 +119,17 @@ class Lineage:
         """Whether a start of this node that others remember was on a copy of this directory."""
         return start[:ID_BYTES] == self.directory and start[ID_BYTES:] not in self.starts
 
-    def is_other(self, mark: LineagePoint) -> bool:
-        """Whether a remembered mark of this node is of another directory."""
-        directory, number = mark.start[:ID_BYTES], mark.start[ID_BYTES:]
+    def is_other(self, point: LineagePoint) -> bool:
+        """Whether a remembered point of this node is of another directory."""
+        directory, number = point.start[:ID_BYTES], point.start[ID_BYTES:]
         return directory != self.directory and number not in (b"", _FORGOTTEN)
 
-    def is_behind(self, mark: LineagePoint) -> bool:
-        """Whether a node that remembers this mark knows a state that this directory never had."""
-        directory, number = mark.start[:ID_BYTES], mark.start[ID_BYTES:]
+    def is_behind(self, point: LineagePoint) -> bool:
+        """Whether a node that remembers this point knows a state that this directory never had."""
+        directory, number = point.start[:ID_BYTES], point.start[ID_BYTES:]
         if directory != self.directory or number == _FORGOTTEN:
             return False
-        return number not in self.starts or mark.ticks > self.ticks.get(number, mark.ticks)
+        return number not in self.starts or point.ticks > self.ticks.get(number, point.ticks)
 
 
 OF_FORMAT_2: Final = Lineage(directory=bytes(ID_BYTES))

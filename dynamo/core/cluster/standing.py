@@ -62,7 +62,7 @@ class MembershipStatement(msgspec.Struct, frozen=True, kw_only=True, omit_defaul
         side_size: the number of nodes that it reaches.
         side_lowest: the lowest of their ids.
         your_disk: the disk that its placement lists for the other.
-        your_marks: the start in its record of the other, and the last mark that it was shown.
+        your_marks: the start in its record of the other, and the last point that it was shown.
         you_are_removed: it knows the other to be removed.
     """
 

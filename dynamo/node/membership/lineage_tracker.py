@@ -78,7 +78,7 @@ class LineageTracker(Part):
         await asyncio.sleep(TICK_S * (1 + len(self._view.peers()) // PEERS_PER_TICK))
         with contextlib.suppress(StorageError):  # a full disk: the last point stays
             await self._tick()
-        point = self.lineage.mark
+        point = self.lineage.last_point
         for node in sorted(self._view.reachable - {self._view.me}):
             if self._shown.get(node) != point and self._is_accepted():
                 self._send(node, ShowMark(*point), TICK_S, partial(self._was_shown, point))

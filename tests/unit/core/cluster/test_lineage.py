@@ -57,14 +57,14 @@ def test_a_state_is_behind_all_later_marks_however_it_goes_on(restarts, data):
     history = list(accumulate(restarts, after, initial=new()))
     at = data.draw(st.integers(0, len(restarts)))
     restored = reduce(after, restarts, started(history[at]))
-    assert [restored.is_behind(one.mark) for one in history] == [
+    assert [restored.is_behind(one.last_point) for one in history] == [
         number > at for number in range(len(history))
     ]
 
 
 def test_a_directory_is_not_behind_after_an_earlier_release_has_dropped_its_counts():
     before = new().after_tick().after_tick()
-    assert not started(replace(before, ticks={})).is_behind(before.mark)
+    assert not started(replace(before, ticks={})).is_behind(before.last_point)
 
 
 def test_unknown_starts_and_those_of_other_directories_are_ignored() -> None:
@@ -85,7 +85,7 @@ def test_a_detached_copy_recognizes_nodes_of_the_original_cluster() -> None:
     assert not copy.lacks(known)
     assert original.lacks(known)
     assert not original.is_behind(LineagePoint(known)), "it would stop for a copy"
-    assert original.is_behind(started(original).mark)
+    assert original.is_behind(started(original).last_point)
     assert started(OF_FORMAT_2).lacks(forget_start(b""))
     of_copy = started(copy.detached(drawn(ID_BYTES)))
     assert is_of_original(original.last_start, of_copy.originals)
