@@ -282,13 +282,13 @@ def has_one_sibling(encoded: bytes) -> bool:
     return is_whole and 1 == live <= counter <= _COUNTER_MAX
 
 
-def split_single(encoded: bytes) -> tuple[bytes, bytes]:
+def split_lone(encoded: bytes) -> tuple[bytes, bytes]:
     """For one actor and one value: a state that has only seen the value, and the value."""
     return encoded[:_ENTRY_BYTES] + _U32.pack(0), encoded[_LONE_BYTES:]
 
 
 def with_first_value(seen: bytes, actor: Actor, value: bytes) -> bytes:
-    """Add the first value of another actor to a state that `split_single` has returned."""
+    """Add the first value of another actor to a state that `split_lone` has returned."""
     clock = sorted((seen[_U32_BYTES:], _CLOCK_ENTRY.pack(actor, 1, 1)))
     return b"".join((_U32.pack(2 * _ENTRY_BYTES), *clock, _U32.pack(len(value)), value))
 

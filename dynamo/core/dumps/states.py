@@ -26,7 +26,7 @@ from dynamo.core.codec import (
     encode_value,
     is_of_level_2,
     lone_head,
-    split_single,
+    split_lone,
     stamps_in,
     unstamped,
     with_first_value,
@@ -128,7 +128,7 @@ def _is_string(encoded: bytes, level: int) -> bool:
     """Whether the one value of a state is a valid Redis string, with one incarnation."""
     if len(encoded) > KEY_ITEMS_MAX:
         return False
-    version = to_version(decode_value(split_single(encoded)[1]))
+    version = to_version(decode_value(split_lone(encoded)[1]))
     if version.level > level or (
         version.stamp and not (level >= 4 and is_plausible(version.stamp))
     ):
@@ -236,7 +236,7 @@ def _with_new_dots(dumped: Siblings, replaced: Siblings) -> Siblings:
 
 def _plain_with_new_dots(encoded: bytes) -> bytes:
     """`_with_new_dots` for one plain value whose key the cluster does not hold."""
-    seen, value = split_single(encoded)
+    seen, value = split_lone(encoded)
     return with_first_value(seen, _new_actor(encoded, seen), unstamped(value))
 
 

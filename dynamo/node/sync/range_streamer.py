@@ -10,6 +10,7 @@ requires. A record that fails its checksum is left out.
 
 import asyncio
 from collections.abc import Iterable
+from itertools import compress
 from typing import Final
 
 from dynamo.core.ids import NodeId, prefixes_of
@@ -134,8 +135,14 @@ class RangeStreamer(Part):
         request = ReadRange(*wanted, size_bytes, self._view.ring.epoch)
         clock_s = asyncio.get_running_loop().time
         began_s = clock_s()
+        own: list[tuple[bytes, bytes]] = []
+
+        def states_in(page: RangePage) -> list[tuple[bytes, bytes]]:
+            own[:] = self._own_states(page)
+            return own
+
         try:
-            page = await self._pulling.merged(source, request, self._own_states)
+            page = await self._pulling.merged(source, request, states_in)
         except DynamoError:
             self._asked_bytes = PAGE_BYTES_MIN
             raise
@@ -144,7 +151,7 @@ class RangeStreamer(Part):
             # Pages of small keys do not grow: their time is spent on merging, not on waiting.
             needed_bytes = self._budget.needed_bytes(clock_s() - began_s)
             self._needed_bytes = min(needed_bytes, 2 * sum(map(len, page.states)))
-        states, rest = [state for _, state in self._own_states(page)], page.rest
+        states, rest = [state for _, state in own], page.rest
         if last := page.keys[-1:]:
             if not all(are_held_here(self._view, last)):  # skip the rest of a bucket not held here
                 bucket = wanted.start[:PARTITION_BYTES] + prefixes_of(last[0])[0]
@@ -159,5 +166,7 @@ class RangeStreamer(Part):
     def _own_states(self, page: RangePage) -> list[tuple[bytes, bytes]]:
         if len(page.keys) != len(page.states):
             raise ProtocolError("not a page of keys with their states")
-        rows = zip(page.keys, page.states, are_held_here(self._view, page.keys), strict=True)
-        return [(key, state) for key, state, is_own in rows if is_own and state != MISSING]
+        rows = compress(
+            zip(page.keys, page.states, strict=True), are_held_here(self._view, page.keys)
+        )
+        return [row for row in rows if row[1] != MISSING]
