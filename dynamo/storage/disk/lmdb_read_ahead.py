@@ -13,11 +13,15 @@ Nothing but the cache depends on this. With another layout, values are only read
 import ctypes
 import os
 import struct
+import sys
+from collections.abc import Iterable
+from operator import attrgetter
 from typing import Final
 
 _NODE: Final = struct.Struct("=IHH")
 _PAGE_NUMBER: Final = struct.Struct("=Q")
 _HAS_OWN_PAGES: Final = 0x01  # F_BIGDATA
+_PAGE_HEADER_BYTES: Final = 16
 
 _CHUNK_BYTES: Final = 2**20
 
@@ -44,6 +48,20 @@ def extent_of(key: memoryview, page_bytes: int) -> range:
         return range(0)
     [page] = _PAGE_NUMBER.unpack(ctypes.string_at(address + key_bytes, _PAGE_NUMBER.size))
     return range(page * page_bytes, page * page_bytes + size_bytes)
+
+
+def read_all_ahead(file: int, extents: Iterable[range], page_bytes: int) -> None:
+    """`read_ahead` for many values: neighbours in one read, and all reads at the same time."""
+    runs: list[range] = []
+    for extent in sorted(extents, key=attrgetter("start")):
+        is_neighbour = runs and extent.start <= runs[-1].stop + 2 * page_bytes
+        start = runs.pop().start if is_neighbour else extent.start
+        runs.append(range(start, extent.stop + _PAGE_HEADER_BYTES))
+    if sys.platform == "linux":
+        for run in runs[1:]:
+            os.posix_fadvise(file, run.start, len(run), os.POSIX_FADV_WILLNEED)
+    for run in runs:
+        read_ahead(file, run)
 
 
 def read_ahead(file: int, extent: range) -> None:

@@ -24,7 +24,7 @@ from dynamo.storage.disk.lmdb_files import (
     create_store,
     reserve_lock,
 )
-from dynamo.storage.disk.lmdb_read_ahead import extent_of, read_ahead
+from dynamo.storage.disk.lmdb_read_ahead import extent_of, read_ahead, read_all_ahead
 from dynamo.storage.disk.lmdb_space import LmdbSpace, map_bytes, pages_bytes
 from dynamo.storage.engine import Table
 from dynamo.storage.free_space import is_near, wanted_of
@@ -164,19 +164,23 @@ class LmdbStore:
     def touch(self, table: Table, keys: Iterable[bytes], bytes_max: int) -> None:
         """Bring values into the system's cache. Other threads run while the disk is read."""
         with self._cursor(table) as cursor:
-            self._touch(cursor, filter(cursor.set_key, keys), bytes_max)
+            for _ in filter(cursor.set_key, keys):
+                if (bytes_max := bytes_max - len(self._value_at(cursor))) < 0:
+                    return
 
     def touch_range(
         self, table: Table, start: bytes, stop: bytes | None, limit: int, bytes_max: int
     ) -> None:
         """As `touch`, for the first pairs with start <= key < stop (None: to the end)."""
+        extents = []
         with self._cursor(table) as cursor:
-            self._touch(cursor, islice(_keys_between(cursor, start, stop), limit), bytes_max)
-
-    def _touch(self, cursor: _Cursor, keys: Iterable[bytes], bytes_max: int) -> None:
-        for _ in keys:
-            if (bytes_max := bytes_max - len(self._value_at(cursor))) < 0:
-                return
+            for _ in islice(_keys_between(cursor, start, stop), limit):
+                if extent := extent_of(cursor.key(), self._page_bytes):
+                    extents.append(extent)
+                if (bytes_max := bytes_max - len(extent or cursor.value())) < 0:
+                    break
+        with suppress(OSError):  # reading through the map will report the error
+            read_all_ahead(self._file, extents, self._page_bytes)
 
     def _value_at(self, cursor: _Cursor) -> memoryview:
         extent = extent_of(cursor.key(), self._page_bytes)

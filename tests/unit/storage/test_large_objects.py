@@ -3,6 +3,7 @@
 import asyncio
 import math
 import random
+from contextlib import closing
 
 import lmdb
 import pytest
@@ -11,7 +12,9 @@ from hypothesis import strategies as st
 
 from dynamo.core.codec import clock_of
 from dynamo.storage import large_objects
+from dynamo.storage.disk import lmdb_read_ahead
 from dynamo.storage.disk.lmdb_read_ahead import extent_of
+from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.engine import PutRow, Table
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.memory_engine import Disk, MemoryEngine
@@ -131,3 +134,15 @@ def test_read_ahead_finds_the_pages_of_a_value_in_the_file(tmp_path, name):
             large, small = (extent_of(one, env.stat()["psize"]) for one in keys)
     assert (len(large), len(small)) == (len(value), 0)
     assert value[:-100] in (tmp_path / "data.mdb").read_bytes()[large.start : large.stop]
+
+
+def test_the_values_of_a_range_are_fetched_in_one_read(tmp_path, monkeypatch):
+    reads = []
+    monkeypatch.setattr(lmdb_read_ahead, "read_ahead", lambda file, extent: reads.append(extent))
+    rows = [(b"%02d" % number, random.Random(number).randbytes(10_000)) for number in range(20)]
+    with closing(LmdbStore(tmp_path, sync=False, map_bytes_max=2**26)) as store:
+        store.write({Table.OBJECTS: rows})
+        store.touch_range(Table.OBJECTS, b"05", None, 100, 95_000)
+    [extent] = reads
+    fetched = (tmp_path / "data.mdb").read_bytes()[extent.start : extent.stop]
+    assert [row for row in rows if row[1] in fetched] == rows[5:15]
