@@ -67,7 +67,8 @@ A request that waits behind a page of a partition copy is delayed by about the 9
 a lower factor, only one request in a hundred could meet a page, however idle the node is.
 """
 
-_MOVING_S = 2.0  # how long that factor applies after the last page
+_MOVING_S = 10.0
+"""How long that factor and the rate are kept after a page, since a source pauses between waves."""
 
 TARGET_S_MIN = 0.003
 """Shorter latencies only show how the machine schedules processes."""
@@ -163,8 +164,12 @@ class Pacer(Part):
     @property
     def target_s(self) -> float:
         """The highest 99th percentile of latencies that background work may cause."""
-        factor = MOVING_TARGET_FACTOR if self._clock_s() < self._moving_until_s else TARGET_FACTOR
+        factor = MOVING_TARGET_FACTOR if self._is_moving else TARGET_FACTOR
         return min(max(factor * self.quiet_p99_s, self._p99_s_min), self._p99_s_max)
+
+    @property
+    def _is_moving(self) -> bool:
+        return self._clock_s() < self._moving_until_s
 
     @property
     def is_light(self) -> bool:
@@ -282,7 +287,8 @@ class Pacer(Part):
         if not self._lull_p99s_s:
             self._learn_quiet(self.p99_s)
         if not units:
-            self.rate = min(self.rate, max(self.rate / GROWTH, RATE_START))
+            if not self._is_moving:
+                self.rate = min(self.rate, max(self.rate / GROWTH, RATE_START))
             return
         # The percentile of one window is noisy. The fraction of slow requests averages out over
         # many.

@@ -15,7 +15,7 @@ still missing.
 
 import asyncio
 import logging
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -71,6 +71,7 @@ class IncomingMoves(Part):
         self._moving: dict[int, _IncomingPartition] = {}
         self._queued = 0
         self._failed: set[NodeId] = set()
+        self._copies_from = Counter[NodeId]()
         self._changed = asyncio.Event()
         view.on_placement.append(self._on_placement)
 
@@ -135,10 +136,10 @@ class IncomingMoves(Part):
         self._changed.set()
 
     def _sources(self, placement: Placement, partition: int) -> list[NodeId]:
-        """The nodes to compare with. Nearly all data comes from the first one.
+        """The nodes to compare with, in order of preference.
 
         The first is the node that drops its copy afterwards, while it is still in the page cache. A
-        node that leaves is not preferred: it would be the only source of the whole move.
+        node that leaves is not preferred, since it drops all partitions of the move.
         """
         dropping = placement.staying.difference(placement.targets[partition])
         others = [node for node in sources_of(placement, partition) if node != self._view.me]
@@ -162,7 +163,10 @@ class IncomingMoves(Part):
         while queue and not self._changed.is_set():
             partition = queue.popleft()
             copy = self._moving[partition]
-            for source in [node for node in copy.sources if node in self._view.reachable]:
+            for source in self._in_order(copy):
+                if self._changed.is_set():
+                    break
+                self._copies_from[source] += 1
                 try:
                     await self._compare(partition, copy, source)
                     self._failed.discard(source)
@@ -174,18 +178,31 @@ class IncomingMoves(Part):
                     self._failed.add(source)
                     self.obstacle = f"cannot copy from {source}: {error}"
                     log.debug("a copy is not complete yet", extra={"reason": self.obstacle})
+                finally:
+                    self._copies_from[source] -= 1
             if copy.is_new and not copy.sources:
                 self._pace.copied()
 
+    def _in_order(self, copy: _IncomingPartition) -> list[NodeId]:
+        """The sources that can be reached. Nearly all data comes from the first.
+
+        That is the one which was begun, or else the least used. Otherwise all copies would end up
+        waiting for the slowest source.
+        """
+        return sorted(
+            (node for node in copy.sources if node in self._view.reachable),
+            key=lambda node: (not copy.sources[node].is_sampled, self._copies_from[node]),
+        )
+
     async def _compare(self, partition: int, copy: _IncomingPartition, source: NodeId) -> None:
-        """Fetch what a source has and this node lacks, unless the partition changes replicas.
+        """Fetch what a source has and this node lacks, until the placement changes.
 
         Raises:
             DynamoError: the source or the disk failed; the next call goes on with the same page.
         """
 
         def is_wanted() -> bool:
-            return source in copy.sources and self._moving.get(partition) is copy
+            return not self._changed.is_set()
 
         cursor = copy.sources.get(source)
         if cursor and await self._copier.copy(partition, source, cursor, is_wanted, self._count):

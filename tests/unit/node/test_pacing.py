@@ -225,6 +225,19 @@ def test_a_pause_in_the_work_costs_little_of_the_rate():
     assert simulate(main) == (pytest.approx(GROWTH), RATE_START)
 
 
+def test_a_move_keeps_its_rate_between_two_waves():
+    async def main(loop):
+        pacer = _pacer(loop)
+        await _cycles(pacer, 2, 0.01)
+        before = pacer.rate
+        pacer.charge_copy_ms(1, 0)
+        for _ in range(CYCLE_WINDOWS):
+            await _window(pacer, 0.01, works=False)
+        assert pacer.rate == before > RATE_START
+
+    simulate(main)
+
+
 def test_large_work_in_a_lull_is_slow_only_until_its_end():
     async def main(loop):
         pacer = _pacer(loop)
