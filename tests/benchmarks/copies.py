@@ -137,8 +137,6 @@ class BulkSteps:
     async def _measure(self, name, keys, work, start=None):
         async def timed():
             nonlocal took_s, peak_mb
-            if start:
-                await start
             began_s, task = time.monotonic(), asyncio.create_task(work)
             while not task.done():
                 await asyncio.wait([task], timeout=0.2)
@@ -147,6 +145,8 @@ class BulkSteps:
             await task
 
         before, took_s, peak_mb = self._cpu_s(), 0, 0
+        if start:
+            await start
         if self._options.rate:
             await Foreground(self._client, self._options.rate).during(name, timed())
         else:
