@@ -1,5 +1,7 @@
 """A quorum as a list of needs, each a number of answers from a set of nodes or machines.
 
+`Need.got` is where answers are counted: for requests (`tally.py`), lists, queries and regions.
+
 While a partition moves from one replica set to another, a request needs its quorum in both. So it
 has a replica in common with every request that knows only one of the sets, and none of them can
 miss a write of the other (`core/cluster/placement.py` has the proof).
@@ -19,18 +21,24 @@ Where nodes share machines, `node_confirms` also counts machines, over both sets
 
 from collections.abc import Iterable, Mapping, Sequence, Set
 from functools import lru_cache
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from dynamo.core.ids import NodeId
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorum import ReadQuorum, WriteQuorum, majority
 
 Sets = Sequence[Set[NodeId]]
 """The replica sets of a partition that moves, the old one first."""
 
 Slots = Iterable[tuple[NodeId, NodeId | None]]
 """Nodes, each with the primary that it stands in for, or None."""
+
+StandIns = Mapping[NodeId, NodeId | None]
+"""For each stand-in, the primary that it replaces."""
+
+_NO_STAND_INS: Final[StandIns] = {}
 
 
 class Need(Struct, frozen=True, eq=False):
@@ -40,15 +48,49 @@ class Need(Struct, frozen=True, eq=False):
         what: its name in an error.
         count: how many must answer.
         of_primaries: stand-ins do not count.
-        places: only these primaries and their stand-ins count; None if all do.
+        among: only these primaries and their stand-ins count; None if all do.
         machines: the machine of each node, if distinct machines are counted.
     """
 
     what: str
     count: int
     of_primaries: bool = False
-    places: Set[NodeId] | None = None
+    among: Set[NodeId] | None = None
     machines: Mapping[NodeId, str] | None = None
+
+    def got(self, nodes: Set[NodeId], stands_in_for: StandIns = _NO_STAND_INS) -> int:
+        """How many answers of these nodes count."""
+        if self.among is not None:
+            nodes = {node for node in nodes if (stands_in_for.get(node) or node) in self.among}
+        if self.of_primaries:
+            nodes = {node for node in nodes if stands_in_for.get(node) is None}
+        return len(nodes if self.machines is None else {self.machines[node] for node in nodes})
+
+
+class Shortfall(NamedTuple):
+    """The requirement that a quorum missed, for the error."""
+
+    what: str
+    needed: int
+    got: int
+
+
+def first_unmet(
+    needs: Iterable[Need], nodes: Set[NodeId], stands_in_for: StandIns = _NO_STAND_INS
+) -> Shortfall | None:
+    """The first need for which these nodes are too few; None if they are a quorum."""
+    for need in needs:
+        if (got := need.got(nodes, stands_in_for)) < need.count:
+            return Shortfall(need.what, need.count, got)
+    return None
+
+
+def choose(needs: Iterable[Need], primaries: Sequence[NodeId]) -> list[NodeId]:
+    """The first of these primaries, as many as the needs ask for."""
+    chosen: list[NodeId] = []
+    for need in needs:
+        chosen += [node for node in primaries if need.got({node})][: need.count]
+    return [*dict.fromkeys(chosen)]
 
 
 def needs_of(
@@ -58,17 +100,27 @@ def needs_of(
     needs = _needs(quorum)
     if sets:
         is_sloppy = quorum.sloppy and not any(need.of_primaries for need in needs)
-        shares = [
-            replace(
-                one, count=min(scaled_quorum(one.count, len(nodes), quorum.n), most), places=nodes
-            )
-            for nodes, most in _counted(sets, slots, is_sloppy=is_sloppy)
-            for one in needs
-        ]
-        needs = (*shares, *needs)
+        needs = (*in_each_set(needs, quorum.n, sets, slots if is_sloppy else ()), *needs)
     if machines and quorum.node_confirms > 1:
         needs = (*needs, Need("node_confirms", quorum.node_confirms, machines=machines))
     return needs
+
+
+def in_each_set(needs: Sequence[Need], n: int, sets: Sets, sloppy_slots: Slots = ()) -> list[Need]:
+    """Needs out of `n` replicas, scaled to each set. A sloppy quorum gives its slots."""
+    return [
+        replace(one, count=min(scaled_quorum(one.count, len(nodes), n), most), among=nodes)
+        for nodes, most in (_counted(sets, sloppy_slots) if sets else ())
+        for one in needs
+    ]
+
+
+def majorities(sets: Sets, w: int = 0, n: int = 1) -> list[Need]:
+    """A majority of the primaries in each set, or `w` out of `n` if that is more."""
+    return [
+        Need("PW", max(majority(len(nodes)), scaled_quorum(w, len(nodes), n)), True, nodes)
+        for nodes in sets
+    ]
 
 
 def fewest(needs: Iterable[Need]) -> tuple[int, Set[NodeId] | None] | None:
@@ -80,8 +132,8 @@ def fewest(needs: Iterable[Need]) -> tuple[int, Set[NodeId] | None] | None:
     for need in needs:
         if need.machines is not None:
             return None
-        if need.places is not None:
-            among = need.places if among is None else among & need.places
+        if need.among is not None:
+            among = need.among if among is None else among & need.among
         count = max(count, need.count)
     return count, among
 
@@ -105,10 +157,10 @@ def _needs(quorum: ReadQuorum | WriteQuorum) -> tuple[Need, ...]:
     return tuple(need for need in needs if need.count > 0)
 
 
-def _counted(sets: Sets, slots: Slots, *, is_sloppy: bool) -> list[tuple[Set[NodeId], int]]:
+def _counted(sets: Sets, sloppy_slots: Slots) -> list[tuple[Set[NodeId], int]]:
     """The sets that need a quorum, each with the most answers that it can ask for."""
-    places = {stands_in_for or node for node, stands_in_for in slots}
-    if not is_sloppy or not places:
+    filled = {stands_in_for or node for node, stands_in_for in sloppy_slots}
+    if not filled:
         return [(nodes, len(nodes)) for nodes in sets]
-    reached: list[Set[NodeId]] = [nodes for nodes in sets if nodes & places] or [places]
-    return [(nodes, len(nodes & places)) for nodes in reached]
+    reached: list[Set[NodeId]] = [nodes for nodes in sets if nodes & filled] or [filled]
+    return [(nodes, len(nodes & filled)) for nodes in reached]

@@ -77,6 +77,11 @@ class ReadQuorum:
         return max(self.r, self.node_confirms, 1)
 
 
+def majority(count: int) -> int:
+    """The fewest that are more than half of `count`."""
+    return count // 2 + 1
+
+
 def reads_all_writes(read: ReadQuorum, write: WriteQuorum) -> bool:
     """Whether every read quorum intersects every write quorum: strict, and R + W > N."""
     return not write.sloppy and read.r + write.needed > write.n

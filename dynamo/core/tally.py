@@ -6,10 +6,9 @@ would still be too few, so it fails at once and not at its deadline.
 
 import enum
 from collections.abc import Iterable, Mapping, Sequence, Set
-from typing import NamedTuple
 
 from dynamo.core.ids import NodeId
-from dynamo.core.needs import Need, Sets, Slots, needs_of
+from dynamo.core.needs import Need, Sets, Shortfall, Slots, needs_of
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 
 
@@ -19,14 +18,6 @@ class QuorumVerdict(enum.Enum):
     PENDING = "pending"
     MET = "met"
     LOST = "lost"
-
-
-class Shortfall(NamedTuple):
-    """The requirement that a lost quorum missed, for the error."""
-
-    what: str
-    needed: int
-    got: int
 
 
 class Tally:
@@ -85,16 +76,16 @@ class Tally:
         )
         for need in self._needs:
             nodes = self._waiting | self.good if before_sending else self._answered(need)
-            got = self._count(need, nodes)
-            if got < need.count and (need.places, need.machines) == (lost.places, lost.machines):
+            got = need.got(nodes, self._stands_in_for)
+            if got < need.count and (need.among, need.machines) == (lost.among, lost.machines):
                 break
         return Shortfall(need.what, need.count, got)
 
     def _verdict(self, needs: Iterable[Need]) -> QuorumVerdict:
         verdict = QuorumVerdict.MET
         for need in needs:
-            if self._count(need, self._sure(need)) < need.count:
-                if self._count(need, self._possible(need)) < need.count:
+            if need.got(self._sure(need), self._stands_in_for) < need.count:
+                if need.got(self._possible(need), self._stands_in_for) < need.count:
                     return QuorumVerdict.LOST
                 verdict = QuorumVerdict.PENDING
         return verdict
@@ -108,17 +99,10 @@ class Tally:
     def _possible(self, need: Need) -> Set[NodeId]:
         return self._waiting | self._answered(need)
 
-    def _count(self, need: Need, nodes: Set[NodeId]) -> int:
-        if need.places is not None:
-            nodes = self._in(need.places, nodes)
-        if need.of_primaries:
-            nodes = self._primaries(nodes)
-        return len(nodes if need.machines is None else {need.machines[node] for node in nodes})
-
-    def _in(self, places: Set[NodeId] | None, nodes: Set[NodeId]) -> Set[NodeId]:
-        if places is None:
+    def _in(self, among: Set[NodeId] | None, nodes: Set[NodeId]) -> Set[NodeId]:
+        if among is None:
             return nodes
-        return {node for node in nodes if (self._stands_in_for[node] or node) in places}
+        return {node for node in nodes if (self._stands_in_for[node] or node) in among}
 
     def _primaries(self, nodes: Set[NodeId]) -> Set[NodeId]:
         return {node for node in nodes if self._stands_in_for[node] is None}
@@ -144,8 +128,8 @@ class ReadTally(Tally):
     ) -> None:
         super().__init__(quorum, slots, sets, machines)
         self._quorum = quorum
-        self._judges = judges = self._needs[0].places
-        self._of_judges = [one for one in self._needs if one.places is judges and not one.machines]
+        self._judges = judges = self._needs[0].among
+        self._of_judges = [one for one in self._needs if one.among is judges and not one.machines]
         self._others: Sequence[Need] = self._needs[len(self._of_judges) :]
         self._missing: set[NodeId] = set()
         self._failed: set[NodeId] = set()
@@ -195,7 +179,7 @@ class ReadTally(Tally):
 
     def _sure(self, need: Need) -> Set[NodeId]:
         nodes = self._answered(need)
-        if nodes is not self.good and self._primaries(self._in(need.places, self._waiting)):
+        if nodes is not self.good and self._primaries(self._in(need.among, self._waiting)):
             return self.good | self._primaries(self._missing)
         return nodes
 

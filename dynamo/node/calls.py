@@ -1,18 +1,15 @@
 """Sends requests to nodes and waits for the answers, for code outside the hot path."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from copy import copy
+from functools import partial
 from typing import Protocol, TypeVar
 
 from dynamo.core.codec import decode_clock
 from dynamo.core.ids import NodeId
 from dynamo.core.siblings import Clock
-from dynamo.errors import (
-    Corrupted,
-    DynamoError,
-    StorageError,
-)
+from dynamo.errors import Corrupted, DynamoError, StorageError
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Done, R, Request
 from dynamo.rpc.messages.replicas import MISSING, ReplicaGet, ReplicaPut
@@ -48,14 +45,8 @@ async def call(send: Send, node: NodeId, request: Request[R], timeout_s: float) 
     Raises:
         DynamoError: there was no answer, or it was an error.
     """
-    answered: asyncio.Future[R | DynamoError] = asyncio.get_running_loop().create_future()
-
-    def on_reply(_node: NodeId, reply: R | DynamoError) -> None:
-        if not answered.done():
-            answered.set_result(reply)
-
-    send(node, request, timeout_s, on_reply)
-    return checked(await answered)
+    [reply] = await fan_out(send, [(node, request)], timeout_s)
+    return checked(reply)
 
 
 async def committed(begin: Callable[[OnCommit], None]) -> None:
@@ -107,20 +98,34 @@ async def give(send: Send, node: NodeId, key: bytes, state: bytes, timeout_s: fl
     await call(send, node, ReplicaPut(key, state, ""), timeout_s)
 
 
+def fan_out(
+    send: Send,
+    requests: Sequence[tuple[NodeId, Request[R]]],
+    timeout_s: float,
+    is_enough: Callable[[NodeId, R | DynamoError], bool] = lambda _node, _reply: False,
+) -> asyncio.Future[list[R | DynamoError]]:
+    """Send requests at once. The future gets their replies or errors, in the same order.
+
+    `is_enough` is shown each reply as it comes. If it returns True, the future gets only the
+    replies so far.
+    """
+    replies: dict[int, R | DynamoError] = {}
+    done: asyncio.Future[list[R | DynamoError]] = asyncio.get_running_loop().create_future()
+
+    def on_reply(at: int, node: NodeId, reply: R | DynamoError) -> None:
+        replies[at] = reply
+        if (is_enough(node, reply) or len(replies) == len(requests)) and not done.done():
+            done.set_result([replies[at] for at in sorted(replies)])
+
+    for at, (node, request) in enumerate(requests):
+        send(node, request, timeout_s, partial(on_reply, at))
+    if not requests:
+        done.set_result([])
+    return done
+
+
 async def call_all(
     send: Send, requests: Mapping[NodeId, Request[R]], timeout_s: float
 ) -> dict[NodeId, R | DynamoError]:
-    """Send each node its request, and wait until all have answered or failed."""
-    replies: dict[NodeId, R | DynamoError] = {}
-    all_in: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-
-    def on_reply(node: NodeId, reply: R | DynamoError) -> None:
-        replies[node] = reply
-        if len(replies) == len(requests) and not all_in.done():
-            all_in.set_result(None)
-
-    for node, request in requests.items():
-        send(node, request, timeout_s, on_reply)
-    if requests:
-        await all_in
-    return {node: replies[node] for node in requests}
+    """`fan_out` with one request for each node. Returns the replies by node."""
+    return dict(zip(requests, await fan_out(send, [*requests.items()], timeout_s), strict=True))

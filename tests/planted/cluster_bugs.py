@@ -110,7 +110,7 @@ def drops_every_500th_write() -> Iterator[None]:
             ]:
                 count += 1
                 if not count % EVERY:
-                    key_request.written = it._versions.detached(
+                    key_request.attempt.written = it._versions.detached(
                         key_request.change, lambda encoded: None
                     )
                     it._versions.forget(key_request.encoded)

@@ -11,6 +11,7 @@ from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.peers.epochs import Epochs
 from dynamo.node.placement import voter
 from dynamo.node.placement.decommissioner import Decommissioner
+from dynamo.node.requests.phases import Writing
 from dynamo.node.requests.reads import read as reads
 from dynamo.node.requests.writes import write as writes
 from dynamo.node.requests.writes.write_batches import WriteBatches
@@ -71,16 +72,16 @@ def the_stage_is_not_on_disk():
 
 def a_refused_write_keeps_its_answers():
     def wrong(right):
-        def attempt(batches, key_request, route):
-            before, anew = key_request.writing, right(batches, key_request, route)
-            for node in before._tally.good if before else ():
+        def new_write(batches, key_request, route):
+            before, anew = key_request.phase, right(batches, key_request, route)
+            for node in before.write._tally.good if isinstance(before, Writing) else ():
                 anew._tally.asked(f"earlier {node}", None)
                 anew._tally.succeeded(f"earlier {node}")
             return anew
 
-        return attempt
+        return new_write
 
-    return replaced(WriteBatches, "attempt", wrong)
+    return replaced(WriteBatches, "new_write", wrong)
 
 
 def a_stand_in_replaces_a_refusal():

@@ -48,7 +48,7 @@ def set_ignores_own_copy():
     """A SET is stamped above what it has read, but not above what its node has stored since."""
 
     def stamping(right, ctx, key_request, found):
-        return right(ctx, key_request, found if key_request.term else key_request.state)
+        return right(ctx, key_request, found if key_request.attempt.term else key_request.state)
 
     return _instead(ordered, "stamping", stamping)
 
@@ -263,7 +263,9 @@ def write_back_passes_the_promise():
 
     def apply(right, ctx, key_request, *rest):
         state = right(ctx, key_request, *rest)
-        key_request.stamp = key_request.stamp if key_request.updated.is_changed else b""
+        key_request.attempt.stamp = (
+            key_request.attempt.stamp if key_request.attempt.updated.is_changed else b""
+        )
         return state
 
     return _instead(updater, "apply", apply)

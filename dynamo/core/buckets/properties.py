@@ -13,7 +13,7 @@ import msgspec
 
 from dynamo.core.buckets.eviction import Eviction, eviction_of
 from dynamo.core.lifetimes import Lifetime, lifetime_of
-from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum, majority
 from dynamo.errors import QuorumTooLarge
 
 Count = int | str
@@ -226,7 +226,7 @@ def _resolve_count(count: Count, n: int) -> int:
     """A count as a number of replicas. Like Riak, accepts negative numbers, which mean 0."""
     if isinstance(count, int):
         return max(count, 0)
-    return {"one": 1, "quorum": n // 2 + 1, "all": n}[count]
+    return {"one": 1, "quorum": majority(n), "all": n}[count]
 
 
 def _check_against_n(n: int, *counts: int) -> None:

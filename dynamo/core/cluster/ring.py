@@ -59,6 +59,11 @@ class PreferenceList:
     slots: tuple[Slot, ...]
     machines: Mapping[NodeId, str] = field(default_factory=dict, compare=False)
 
+    @property
+    def replica_sets(self) -> tuple[Set[NodeId], ...]:
+        """`sets`, or the primaries as the only set if the partition does not move."""
+        return self.sets or (frozenset(self.primaries),)
+
     def slots_among(self, reachable: Container[NodeId]) -> tuple[Slot, ...]:
         """The slots for a sloppy quorum, in the order of the primaries (Dynamo 4.6).
 

@@ -6,19 +6,14 @@ from typing import Annotated
 
 import msgspec
 
-from dynamo.core.cluster.placement import (
-    WEIGHT_MAX,
-    ZONE_CHARS_MAX,
-    Placement,
-    Seat,
-    SeatState,
-)
+from dynamo.core.cluster.placement import WEIGHT_MAX, ZONE_CHARS_MAX, Placement, Seat, SeatState
 from dynamo.core.cluster.zones import sites_of
 from dynamo.core.ids import NodeId
 from dynamo.core.moves import transitions
 from dynamo.core.moves.due import crowds_a_machine, with_enough_staying
 from dynamo.core.moves.report import loads_of, without_live_copy
 from dynamo.core.moves.survey import Survey
+from dynamo.core.quorum import majority
 from dynamo.errors import BadRequest
 
 
@@ -89,7 +84,7 @@ def check_can_decide(survey: Survey) -> None:
         wiped = sorted(node for node, remembers in survey.remembers_votes.items() if not remembers)
         besides = f" besides {', '.join(wiped)}, whose votes were lost with a disk" if wiped else ""
         raise BadRequest(
-            f"a change needs the votes of {len(voters) // 2 + 1} of {len(voters)} members, and"
+            f"a change needs the votes of {majority(len(voters))} of {len(voters)} members, and"
             f" {sum(survey.remembers_votes.values())} answer{besides}. Start {', '.join(silent)},"
             " or use `dynamo remove` on those that will never run again"
         )

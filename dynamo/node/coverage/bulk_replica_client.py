@@ -8,14 +8,14 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from functools import partial, reduce
+from functools import reduce
 from typing import Final
 
 from dynamo.core.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import NodeId
 from dynamo.core.siblings import Siblings
 from dynamo.errors import DynamoError, NotReady, PlacementPassed
-from dynamo.node.calls import Send
+from dynamo.node.calls import Send, fan_out
 from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.messages.replicas import KEYS_MAX, CopiesHeld, ReplicaGet, ReplicaGets
 
@@ -56,23 +56,12 @@ class BulkReplicaClient:
         Raises:
             PlacementPassed: a node has a newer placement, so none of the replies counts.
         """
-        replies: dict[int, R | DynamoError] = {}
-        all_in = asyncio.Event()
-
-        def on_reply(at: int, _node: NodeId, reply: R | DynamoError) -> None:
-            replies[at] = reply
-            if len(replies) == len(requests):
-                all_in.set()
-
-        for at, (node, request) in enumerate(requests):
-            self._send(node, request, self._timeout_s, partial(on_reply, at))
+        pending = fan_out(self._send, requests, self._timeout_s)
         await asyncio.sleep(0)  # local calls return at once, so yield to client requests
-        if requests:
-            await all_in.wait()
-        for reply in replies.values():
+        for reply in (replies := await pending):
             if isinstance(reply, PlacementPassed):
                 raise reply
-        return [replies[at] for at in range(len(requests))]
+        return replies
 
     async def read(
         self, keys: Sequence[bytes], nodes_of: _NodesOf, epoch: int

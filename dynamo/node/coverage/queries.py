@@ -21,7 +21,7 @@ from typing import Final
 
 from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId
-from dynamo.core.needs import scaled_quorum
+from dynamo.core.needs import Need, choose, first_unmet, in_each_set
 from dynamo.core.queries.query import RangeQuery
 from dynamo.core.queries.rows import name_in
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, PlacementPassed
@@ -119,21 +119,15 @@ class IndexSearch:
         asked.
         """
         coverage, view = self._coverage, self._coverage.view
-        needed, primaries = coverage.needed, preference.primaries
+        need, primaries = Need("R", coverage.needed), preference.primaries
         usable = sorted(
             (node for node in primaries if node in view.reachable and node not in coverage.failed),
             key=lambda node: (node in preference.newcomers, node < view.me, node),
         )
-        set_quorums = [
-            (one, scaled_quorum(needed, len(one), coverage.quorum.n)) for one in preference.sets
-        ]
-        chosen: dict[NodeId, None] = {}
-        for nodes, count in [*set_quorums, (set(primaries), needed)]:
-            some = [node for node in usable if node in nodes][:count]
-            if len(some) < count:
-                raise coverage.quorum_error("R", count, len(some))
-            chosen.update(dict.fromkeys(some))
-        return [*chosen]
+        needs = [*in_each_set([need], coverage.quorum.n, preference.sets), need]
+        if shortfall := first_unmet(needs, {*usable}):
+            raise coverage.quorum_error(*shortfall)
+        return choose(needs, usable)
 
     def _requests(
         self, chosen: Mapping[int, list[NodeId]], limit: int

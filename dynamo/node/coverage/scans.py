@@ -13,7 +13,7 @@ If its replicas change during the scan, the new ones continue after the keys tha
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final, NamedTuple
@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 from dynamo.core.cluster.replica_counts import Counts, ReplicaCount, entry_of
 from dynamo.core.cluster.ring import PreferenceList, Slot
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId, decode_key
-from dynamo.core.needs import scaled_quorum
+from dynamo.core.needs import Need, Shortfall, first_unmet, in_each_set
 from dynamo.core.quorum import Conflicts, ReadQuorum
 from dynamo.errors import (
     CodecError,
@@ -261,42 +261,21 @@ class Scan:
         if not self._replicas:
             self._epoch = coverage.view.ring.epoch
             self._preference = coverage.preference_list(self.partition)
-        slots = coverage.slots(self._preference)
-        filled = {slot.stands_in_for or slot.node for slot in slots}
-        slots = [slot for slot in slots if slot.node not in self._tried_nodes]
-        while missing := self._missing_quorum(filled):
-            if not slots:
-                raise self.coverage.quorum_error("R", *missing)
-            self._add(slots.pop(0))
-        self._check_primaries()
+        slots, quorum = coverage.slots(self._preference), coverage.quorum
+        sloppy_slots = slots if quorum.sloppy and not quorum.pr else ()
+        untried = [slot for slot in slots if slot.node not in self._tried_nodes]
+        while shortfall := self._shortfall(Need("R", coverage.needed), sloppy_slots):
+            if not untried:
+                raise coverage.quorum_error(*shortfall)
+            self._add(untried.pop(0))
+        if shortfall := self._shortfall(Need("PR", quorum.pr, of_primaries=True)):
+            raise coverage.quorum_error(*shortfall)
 
-    def _check_primaries(self) -> None:
-        quorum = self.coverage.quorum
-        primaries = {one.slot.node for one in self._replicas if one.slot.stands_in_for is None}
-        if len(primaries) < quorum.pr:
-            raise self.coverage.quorum_error("PR", quorum.pr, len(primaries))
-        for nodes in self._preference.sets:
-            needed, got = scaled_quorum(quorum.pr, len(nodes), quorum.n), len(nodes & primaries)
-            if got < needed:
-                raise self.coverage.quorum_error("PR", needed, got)
-
-    def _missing_quorum(self, filled: set[NodeId]) -> tuple[int, int] | None:
-        """The (needed, scanning) counts of a replica set that lacks its quorum; None if none does.
-
-        A sloppy quorum needs at most the `filled` slots of a set (`core/needs.py`).
-        """
-        coverage = self.coverage
-        covered = [replica.slot.stands_in_for or replica.slot.node for replica in self._replicas]
-        if len(covered) < coverage.needed:
-            return coverage.needed, len(covered)
-        for nodes in self._preference.sets:
-            needed = scaled_quorum(coverage.needed, len(nodes), coverage.quorum.n)
-            if coverage.quorum.sloppy and not coverage.quorum.pr:
-                needed = min(needed, len(nodes & filled))
-            got = sum(primary in nodes for primary in covered)
-            if got < needed:
-                return needed, got
-        return None
+    def _shortfall(self, need: Need, sloppy_slots: Sequence[Slot] = ()) -> Shortfall | None:
+        """What the scanning replicas lack, in all or in a replica set; None if they are enough."""
+        scanning = dict(replica.slot for replica in self._replicas)
+        in_sets = in_each_set([need], self.coverage.quorum.n, self._preference.sets, sloppy_slots)
+        return first_unmet([need, *in_sets], scanning.keys(), scanning)
 
     def _add(self, slot: Slot) -> None:
         self._tried_nodes.add(slot.node)

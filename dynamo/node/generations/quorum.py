@@ -36,7 +36,7 @@ def can_spare(view: ClusterView, bucket: bytes, missing: Set[NodeId]) -> bool:
     needed, count = min(read.needed, write.needed), view.overrides.of(bucket, write.n)
     for partition in range(view.ring.partitions):
         preference = view.ring.preference_list(partition, write.n, count)
-        for replicas in preference.sets or [frozenset(preference.primaries)]:
+        for replicas in preference.replica_sets:
             # In a sloppy quorum any node can stand in for a replica.
             apart = len(missing if write.sloppy else missing & replicas)
             if apart >= scaled_quorum(needed, len(replicas), write.n) or 2 * apart >= len(replicas):

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from dynamo.core.cluster.clocks import ClockAgreement, ClockOffset, agreement
 from dynamo.core.ids import NodeId
 from dynamo.core.metrics import Gauge, Metric
+from dynamo.core.quorum import majority
 from dynamo.errors import DynamoError, NotReady
 from dynamo.node.calls import Send, call
 from dynamo.node.membership.cluster_view import ClusterView
@@ -213,7 +214,7 @@ class ClusterTime(Part):
                 f"half of the clocks that it knows are {self._agreed.tie_ms / 1000:.0f} s ahead of"
                 " the others; set the machines' clocks right, with NTP"
             )
-        elif len(votes) < min(machines // 2 + 1, _VOTES_ENOUGH) and any(
+        elif len(votes) < min(majority(machines), _VOTES_ENOUGH) and any(
             machine not in votes for node, machine in voters.items() if node in view.reachable
         ):
             self._why_unsynchronised = "it has not compared its clock with those of the others yet"

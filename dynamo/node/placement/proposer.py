@@ -8,12 +8,12 @@ from dynamo.core.cluster.facts import decode_fact, encode_fact
 from dynamo.core.cluster.placement import Placement, decode_placement
 from dynamo.core.ids import NodeId
 from dynamo.core.moves.agreement import Ballot, Proposal, Vote
+from dynamo.core.quorum import majority
 from dynamo.errors import DynamoError, OutcomeUnknown, PlacementPassed
-from dynamo.node.calls import committed
+from dynamo.node.calls import committed, fan_out
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import FACTS_MAX
 from dynamo.node.placement.voter import Voter
-from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.placement import AskVote, VoteGiven
 
 log = logging.getLogger(__name__)
@@ -79,7 +79,7 @@ class Proposer:
                 return view.placement
             if outbid is None:
                 break
-        needed = len(now.voters) // 2 + 1
+        needed = majority(len(now.voters))
         said = f"a change needs the votes of {needed} of {len(now.voters)} members"
         if proposal.votes < needed:
             raise OutcomeUnknown(f"{said}, got {proposal.votes}")
@@ -93,21 +93,20 @@ class Proposer:
         request, me = proposal.request, self._view.me
         own = self._voter.vote(request)
         await committed(self._voter.store)
-        awaited, ended = set(now.voters), asyncio.Event()
 
-        def on_reply(node: NodeId, reply: Reply | DynamoError) -> None:
-            awaited.discard(node)
+        def take(node: NodeId, reply: VoteGiven | DynamoError) -> bool:
             if isinstance(reply, VoteGiven) and node in now.voters:
                 remembers = now.remembers_votes(node, reply.voter)
                 proposal.take(node, request, _vote_in(reply), remembers=remembers)
-            if not awaited or proposal.request != request or proposal.decided or proposal.outbid:
-                ended.set()
+            return bool(proposal.request != request or proposal.decided or proposal.outbid)
 
-        on_reply(me, VoteGiven(self._voter.vouched_id, *own.promised, *own.accepted, own.value))
+        vote = VoteGiven(self._voter.vouched_id, *own.promised, *own.accepted, own.value)
+        has_ended = take(me, vote)
         message = AskVote(now.epoch, *request.ballot, request.value or b"")
-        for node in sorted(awaited):
-            self._send(node, message, VOTE_S_MAX, on_reply)
-        await ended.wait()
+        others = [(node, message) for node in sorted(now.voters - {me})]
+        votes = fan_out(self._send, others, VOTE_S_MAX, take)
+        if not has_ended:
+            await votes
 
 
 def _vote_in(reply: VoteGiven) -> Vote:

@@ -6,12 +6,12 @@ default read here finds the key. While a partition moves, its old and its new re
 """
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence, Set
+from collections.abc import Sequence, Set
 from typing import NamedTuple
 
 from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.ids import Bucket, NodeId, check_encoded_key, decode_key
-from dynamo.core.needs import scaled_quorum
+from dynamo.core.needs import Need, choose, first_unmet, majorities
 from dynamo.core.regions.changes import prefix_of
 from dynamo.core.regions.region_config import Share
 from dynamo.errors import DynamoError, NotReady
@@ -26,26 +26,23 @@ class Quorum(NamedTuple):
 
     Attributes:
         primaries: in order.
-        needs: each of its replica sets, with the number of nodes that are needed of it.
+        needs: one for each of its replica sets.
     """
 
     primaries: tuple[NodeId, ...]
-    needs: tuple[tuple[Set[NodeId], int], ...]
+    needs: Sequence[Need]
 
     def is_met_by(self, nodes: Set[NodeId]) -> bool:
         """Whether these nodes form a quorum."""
-        return all(len(among & nodes) >= count for among, count in self.needs)
+        return first_unmet(self.needs, nodes) is None
 
-    def first_of(self, nodes: Set[NodeId]) -> Iterator[NodeId]:
+    def first_of(self, nodes: Set[NodeId]) -> list[NodeId]:
         """The first primaries among these nodes, as many as the quorum needs."""
-        for among, count in self.needs:
-            yield from [one for one in self.primaries if one in among and one in nodes][:count]
+        return choose(self.needs, [one for one in self.primaries if one in nodes])
 
 
 def _quorum(preference: PreferenceList, w: int, n: int) -> Quorum:
-    sets = preference.sets or [frozenset(preference.primaries)]
-    needs = [(nodes, max(len(nodes) // 2 + 1, scaled_quorum(w, len(nodes), n))) for nodes in sets]
-    return Quorum(preference.primaries, tuple(needs))
+    return Quorum(preference.primaries, majorities(preference.replica_sets, w, n))
 
 
 def too_few(region: str) -> NotReady:

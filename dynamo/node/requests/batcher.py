@@ -36,6 +36,7 @@ from dynamo.node.requests.collections.member_reads import MemberReads
 from dynamo.node.requests.flushed import retry_flushed
 from dynamo.node.requests.key_request import AnyKeyRequest, FallbackReason
 from dynamo.node.requests.observers import Observers
+from dynamo.node.requests.phases import ENDED, ROUTED, Reading, Writing
 from dynamo.node.requests.reads.read_batches import ReadBatches
 from dynamo.node.requests.reads.reader import Reader
 from dynamo.node.requests.reads.session_search import SessionSearch
@@ -121,10 +122,8 @@ class Batcher(Part):
         for start in range(0, len(requests), BATCH_KEYS_MAX):
             batch = requests[start : start + BATCH_KEYS_MAX]
             if fetcher.is_cold:
-                keys, patient_s = (
-                    [request.encoded for request in batch],
-                    self._ctx.loop.time() + COLD_S_MAX,
-                )
+                keys = [request.encoded for request in batch]
+                patient_s = self._ctx.loop.time() + COLD_S_MAX
                 until_s = min(patient_s, *(request.deadline_s for request in batch))
                 writes = any(request.change is not None for request in batch)
                 fetcher.for_batch(keys, until_s, partial(self._serve, batch), indexed=writes)
@@ -138,6 +137,7 @@ class Batcher(Part):
             if request.trace is not None:
                 self._fall_back(request, FallbackReason.TRACE)
             elif request.change is None:
+                request.phase = ROUTED
                 reads.append(request)
             elif self._is_for_here(request, request.change):
                 (writes if type(request.change) is Store else reads).append(request)
@@ -168,9 +168,9 @@ class Batcher(Part):
         if not ordered.take_ballot(ctx, request):
             self._fall_back(request, FallbackReason.TERM)
             return False
-        request.route = route
+        request.phase, request.attempt.route = ROUTED, route
         if isinstance(change, Store):
-            request.sends_until_s = ctx.loop.time() + ctx.cluster.stragglers_s_max
+            request.attempt.sends_until_s = ctx.loop.time() + ctx.cluster.stragglers_s_max
         else:
             updater.begin_read(ctx, request)
         return True
@@ -218,7 +218,7 @@ class Batcher(Part):
 
     def _fall_back(self, request: AnyKeyRequest, why: FallbackReason) -> None:
         self._fallbacks[why] += 1
-        request.task = task = self._ctx.loop.create_task(self._slow_path(request), name="job")
+        request.task = task = self._ctx.loop.create_task(self._slow_path(request), name="slow path")
         self._tasks.add(task)
         task.add_done_callback(partial(self._ended_slow_path, request))
         if self._is_closed or request.on_done is None:
@@ -241,30 +241,28 @@ class Batcher(Part):
             request.error = (
                 None if request.on_done is None else OutcomeUnknown("this node is stopping")
             )
-        for attempt in request.reading, request.writing:
-            if attempt is not None:
-                attempt.done.cancel()
-        request.task = request.reading = request.writing = request.answer = None
+        match request.phase:
+            case Reading(read):
+                read.done.cancel()
+            case Writing(write):
+                write.done.cancel()
+        request.task = None
         self._end([request])
 
     def _end(self, requests: list[AnyKeyRequest]) -> None:
         if self._ctx.view.generations.known:
             retry_flushed(self._ctx.view.generations, requests)
         for request in requests:
-            if request.term is not None:
+            if request.attempt.term is not None:
                 ordered.release(request)
             if request.error is None and (
-                request.updated or request.return_state or request.session
+                request.attempt.updated or request.return_state or request.session
             ):
                 self.writer.conclude(request)
         self._observers.ended(requests)
         for request in requests:
-            on_done, request.on_done, request.account, request.is_over = (
-                request.on_done,
-                None,
-                None,
-                True,
-            )
+            on_done, request.phase = request.on_done, ENDED
+            request.on_done = request.account = None
             if on_done is None:
                 request.error = None
                 continue

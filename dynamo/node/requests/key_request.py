@@ -10,25 +10,20 @@ import enum
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from typing import Any, Final, Generic, TypeVar
 
-from msgspec import Struct
+from msgspec import Struct, field
 
-from dynamo.core.cluster.ring import Route
 from dynamo.core.datatypes.members.queries import MemberQuery
 from dynamo.core.datatypes.operations import Result, Seen, Update
-from dynamo.core.datatypes.updates import Updated
-from dynamo.core.ids import Actor, Key, NodeId
+from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import QuorumTrace
 from dynamo.core.session_tokens import SessionState
-from dynamo.core.siblings import EMPTY, Clock, Context, Siblings
-from dynamo.errors import DynamoError
+from dynamo.core.siblings import EMPTY, Context, Siblings
 from dynamo.node.ordering.modes import UpdateMode
-from dynamo.node.ordering.terms import Term
-from dynamo.node.requests.reads.read import Read
+from dynamo.node.requests.phases import ENDED, QUEUED, Phase, WriteAttempt
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.writes.version_generator import Store
-from dynamo.node.requests.writes.write import Write
-from dynamo.rpc.messages.replicas import ForwardPut, ForwardUpdate, PutDone, UpdateDone
+from dynamo.rpc.messages.replicas import ForwardPut, ForwardUpdate
 
 _T = TypeVar("_T")
 _U = TypeVar("_U")
@@ -78,19 +73,8 @@ class KeyRequest(Struct, Generic[_T], eq=False):
         on_done: the callback; None once the request has ended or was cancelled.
         owner: the task that awaits it.
         task: runs it after it has fallen back to the slow path.
-        route: the replicas that were chosen when the request was forwarded or coordinated here.
-        answer: the reply of the primary to which a batch has forwarded the request.
-        reading: the read that has taken over from a batch.
-        has_read: `state` is what R replicas hold.
-        sends_until_s: loop time after which its state must not be sent any more.
-        settled_ms: see `Moment`.
-        pauses_left: how often its own work on a large collection may still pause.
-        term: the term in which an update reads with its `ballot`, and writes with its `stamp`.
-        replicated: a stamp under which a majority has stored the state with this clock.
-        is_final: the update has changed nothing, and a majority holds what it has found.
-        updated: what an update made of the key; `minted_by` is None if it changed nothing.
-        written: the encoded state with its dot; empty if an update left a missing key missing.
-        writing: the last attempt to send the write. Once set, the change must not be applied again.
+        phase: how far it has come (`phases.py`).
+        attempt: the route, ballot and new state of a write.
         account: tells what the replicas have answered so far.
 
         size_bytes: the size of the values in `state`, if a client reads it.
@@ -127,23 +111,8 @@ class KeyRequest(Struct, Generic[_T], eq=False):
     owner: object = None
     task: asyncio.Task[None] | None = None
     began_s: float = 0.0
-    is_over: bool = False
-    route: Route | None = None
-    answer: PutDone | UpdateDone | DynamoError | None = None
-    reading: Read | None = None
-    has_read: bool = False
-    sends_until_s: float = 0.0
-    settled_ms: int = 0
-    pauses_left: int = 4
-    term: Term | None = None
-    ballot: bytes = b""
-    stamp: bytes = b""
-    replicated: tuple[bytes, Clock] | None = None
-    is_final: bool = False
-    updated: Updated | None = None
-    minted_by: Actor | None = None
-    written: bytes = b""
-    writing: Write | None = None
+    phase: Phase = QUEUED
+    attempt: WriteAttempt = field(default_factory=WriteAttempt)
     account: Callable[[], QuorumTrace] | None = None
 
     error: Exception | None = None
@@ -155,6 +124,11 @@ class KeyRequest(Struct, Generic[_T], eq=False):
     seen: Seen | None = None
     results: list[Result] = []
     clock: bytes = b""
+
+    @property
+    def is_over(self) -> bool:
+        """Whether it has its result or its error."""
+        return self.phase is ENDED
 
     def showing(self, shown: Callable[["KeyRequest[Any]"], _U]) -> "KeyRequest[_U]":
         """Set the function that makes the result, and return this key request."""
@@ -183,7 +157,7 @@ class KeyRequest(Struct, Generic[_T], eq=False):
             self.error = None  # its traceback holds this key request, and with it the value
 
     def __await__(self) -> Generator[Any, None, _T]:
-        if not self.is_over:
+        if self.phase is not ENDED:
             self.owner, done = asyncio.current_task(), asyncio.get_running_loop().create_future()
             self.begin(lambda _: None if done.done() else done.set_result(None))
             try:

@@ -13,6 +13,7 @@ from dynamo.core.receipts import Receipt
 from dynamo.errors import DynamoError
 from dynamo.node.pacing import Pacer
 from dynamo.node.requests.key_request import AnyKeyRequest
+from dynamo.node.requests.phases import HAS_READ, ROUTED, Reading
 from dynamo.node.requests.writes.version_generator import Store
 from dynamo.node.stats import Distribution, Stats
 
@@ -81,59 +82,50 @@ class Observers:
         self.on_notable: list[Callable[[Notable], None]] = []
         self.on_sample: list[Callable[[Key, Kind], None]] = []
 
-    def began(self, key_requests: Sequence[AnyKeyRequest]) -> None:
+    def began(self, requests: Sequence[AnyKeyRequest]) -> None:
         """Count and sample the key requests that come from this node's clients."""
-        stats, key_requests = (
-            self._stats,
-            [key_request for key_request in key_requests if key_request.is_counted],
-        )
-        if gets := [key_request.change for key_request in key_requests].count(None):
+        stats = self._stats
+        requests = [request for request in requests if request.is_counted]
+        if gets := [request.change for request in requests].count(None):
             stats.counters.node_gets += gets
             stats.gets_at_work += gets
             stats.gets.add(gets)
-        if puts := len(key_requests) - gets:
+        if puts := len(requests) - gets:
             stats.counters.node_puts += puts
             stats.puts_at_work += puts
             stats.puts.add(puts)
         at = 0
-        while (at := at + self._until_sample) <= len(key_requests):
+        while (at := at + self._until_sample) <= len(requests):
             self._until_sample = next(self._gaps)
             for sampled in self.on_sample:
-                sampled(key_requests[at - 1].key, _kind_of(key_requests[at - 1]))
-        self._until_sample = at - len(key_requests)
+                sampled(requests[at - 1].key, _kind_of(requests[at - 1]))
+        self._until_sample = at - len(requests)
 
-    def ended(self, key_requests: Sequence[AnyKeyRequest]) -> None:
+    def ended(self, requests: Sequence[AnyKeyRequest]) -> None:
         """Record the latencies, sizes and errors of key requests that have ended."""
         stats, now_s = self._stats, self._stopwatch_s()
         gets: list[AnyKeyRequest] = []
         puts: list[AnyKeyRequest] = []
-        for key_request in key_requests:
-            if key_request.error is not None or now_s - key_request.began_s >= SLOW_S:
-                self._report_request(key_request, now_s - key_request.began_s)
-            if key_request.is_counted:
-                (gets if key_request.change is None else puts).append(key_request)
+        for request in requests:
+            if request.error is not None or now_s - request.began_s >= SLOW_S:
+                self._report_request(request, now_s - request.began_s)
+            if request.is_counted:
+                (gets if request.change is None else puts).append(request)
         if gets:
             stats.gets_at_work -= len(gets)
-            found = [
-                key_request
-                for key_request in gets
-                if key_request.has_read and key_request.error is None
-            ]
-            for key_request, size_bytes in zip(
-                found, stats.answered(map(_STATE, found)), strict=True
-            ):
-                key_request.size_bytes = size_bytes
+            found = [one for one in gets if one.phase is HAS_READ and one.error is None]
+            for request, size_bytes in zip(found, stats.answered(map(_STATE, found)), strict=True):
+                request.size_bytes = size_bytes
             self._record_latencies(
-                stats.get_latency,
-                [now_s - key_request.began_s for key_request in gets if key_request.is_timed],
+                stats.get_latency, [now_s - request.began_s for request in gets if request.is_timed]
             )
         if puts:
             stats.puts_at_work -= len(puts)
             # With a trace, the time includes the wait for the receipt.
             took_s = [
-                now_s - key_request.began_s
-                for key_request in puts
-                if key_request.is_timed and key_request.trace is None
+                now_s - request.began_s
+                for request in puts
+                if request.is_timed and request.trace is None
             ]
             self._record_latencies(stats.put_latency, took_s)
 
@@ -142,36 +134,27 @@ class Observers:
             latency.add_all(took_s)
             self._pacer.observe_all(took_s)
 
-    def _report_request(self, key_request: AnyKeyRequest, took_s: float) -> None:
-        error = key_request.error if isinstance(key_request.error, DynamoError) else None
-        if error is not None and key_request.is_counted:
-            self._stats.counters.reads_unmet += key_request.change is None
-            self._stats.counters.writes_unmet += key_request.change is not None
-        if not (
-            key_request.is_counted or (key_request.forwarded and key_request.account)
-        ) or not self.allows(error):
+    def _report_request(self, request: AnyKeyRequest, took_s: float) -> None:
+        error = request.error if isinstance(request.error, DynamoError) else None
+        if error is not None and request.is_counted:
+            self._stats.counters.reads_unmet += request.change is None
+            self._stats.counters.writes_unmet += request.change is not None
+        if not (request.is_counted or (request.forwarded and request.account)) or not self.allows(
+            error
+        ):
             return
         receipt = Receipt()
-        if key_request.account is not None:
+        if request.account is not None:
             took_ms = round(took_s * 1000, 3)
-            known = replace(
-                key_request.account(), took_ms=took_ms, met_ms=None if error else took_ms
+            known = replace(request.account(), took_ms=took_ms, met_ms=None if error else took_ms)
+            if request.forwarded is not None:
+                known = replace(known, forwarded_by=request.forwarded[0])
+            is_reading = request.change is None or (
+                not isinstance(request.change, Store)
+                and (request.phase is ROUTED or isinstance(request.phase, Reading))
             )
-            if key_request.forwarded is not None:
-                known = replace(known, forwarded_by=key_request.forwarded[0])
-            is_reading = key_request.sends_until_s and not (
-                key_request.has_read or isinstance(key_request.change, Store)
-            )
-            receipt = (
-                Receipt(read=known)
-                if key_request.change is None or is_reading
-                else Receipt(write=known)
-            )
-        self.report(
-            Notable(
-                key_request.key, _kind_of(key_request), took_s, error, receipt, key_request.owner
-            )
-        )
+            receipt = Receipt(read=known) if is_reading else Receipt(write=known)
+        self.report(Notable(request.key, _kind_of(request), took_s, error, receipt, request.owner))
 
     def allows(self, error: DynamoError | None) -> bool:
         """Count a slow or failed request. Returns whether the rate limit allows reporting it."""
@@ -180,14 +163,14 @@ class Observers:
         self._reported_counts[error is None] += 1
         return self._reported_counts[error is None] <= NOTABLE_PER_S_MAX
 
-    def report(self, request: Notable) -> None:
+    def report(self, notable: Notable) -> None:
         """Report a request that `allows` has let through."""
         for noted in self.on_notable:
-            noted(request)
+            noted(notable)
 
 
-def _kind_of(key_request: AnyKeyRequest) -> Kind:
-    change = key_request.change
+def _kind_of(request: AnyKeyRequest) -> Kind:
+    change = request.change
     if isinstance(change, Store) and is_tombstone(change.value):
         return "put" if decode_value(change.value).is_touch else "delete"
     return "get" if change is None else "put"

@@ -30,6 +30,7 @@ from dynamo.core.conflicts import is_live
 from dynamo.core.deaths import death_ms, is_dead, tombstone_for
 from dynamo.core.features import Feature
 from dynamo.core.ids import ACTOR_BYTES, Actor, NodeId, decode_key
+from dynamo.core.needs import first_unmet, majorities
 from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.errors import DynamoError, PeerError
 from dynamo.node.calls import call, call_all, held_clock
@@ -106,8 +107,7 @@ class Evictor:
         if properties is None or told >= {*self._others(key)}:
             return True
         preference = view.preference_list(key, properties.n_val)
-        sets = preference.sets or [{*preference.primaries}]
-        return all(2 * len(nodes & {view.me, *told}) > len(nodes) for nodes in sets)
+        return first_unmet(majorities(preference.replica_sets), {view.me, *told}) is None
 
     async def _ask(self, nodes: list[NodeId], key: bytes, timeout_s: float) -> dict[NodeId, bytes]:
         ctx, request = self._ctx, ReplicaGet(key, "", True)

@@ -24,6 +24,7 @@ from msgspec.structs import replace
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.ids import Bucket, Key, NodeId, encode_key
 from dynamo.core.metrics import Gauge, Metric
+from dynamo.core.quorum import majority
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
@@ -175,7 +176,9 @@ class Waiters(Part):
             return []
         route = self._view.route(encoded, properties.n_val, sloppy=False)
         nodes = [node for node, _ in route.slots]
-        return nodes if route.preference.sets else nodes[: len(route.preference.primaries) // 2 + 1]
+        return (
+            nodes if route.preference.sets else nodes[: majority(len(route.preference.primaries))]
+        )
 
     def _withdraw(self, issued: _IssuedTicket) -> None:
         for node in issued.holders:

@@ -22,6 +22,7 @@ from dynamo.core.receipts import QuorumTrace
 from dynamo.errors import CodecError, DynamoError, PeerLost
 from dynamo.node.context import NodeContext
 from dynamo.node.requests.key_request import Accept, AnyKeyRequest, FallBack, FallbackReason
+from dynamo.node.requests.phases import HAS_READ, Reading
 from dynamo.node.requests.reads.late_checks import LateChecks, is_answer
 from dynamo.node.requests.reads.latencies import PeerLatencies, ReplicaChoice
 from dynamo.node.requests.reads.read import Read
@@ -44,7 +45,7 @@ class _BatchedRead(Struct, eq=False):
         of_all: the read of all primaries that has taken over, and gets the further answers.
     """
 
-    key_request: AnyKeyRequest
+    request: AnyKeyRequest
     me: NodeId
     route: Route
     choice: ReplicaChoice
@@ -61,7 +62,7 @@ class _BatchedRead(Struct, eq=False):
         source, witnesses, spares = self.choice
         slots = [(node, None) for node in (source, *witnesses, *spares[: self.hedges])]
         replies: Replies = {node: (self.clock or b"", at) for node, (_, at) in self.answers.items()}
-        return untraced_account(self.me, self.key_request.began_s, slots, {}, replies)
+        return untraced_account(self.me, self.request.began_s, slots, {}, replies)
 
 
 class ReadBatches:
@@ -74,18 +75,18 @@ class ReadBatches:
         self._were_read = were_read
         self._fall_back = fall_back
 
-    def begin(self, key_requests: list[AnyKeyRequest]) -> None:
+    def begin(self, requests: list[AnyKeyRequest]) -> None:
         """Read the own copies, and send one message to each peer."""
         ctx, me, route_of = self.ctx, self.ctx.me, self.ctx.view.route
         questions, keys, last = _OutgoingReads(self), [], None
-        for key_request in key_requests:
-            quorum, route = key_request.read, key_request.route  # an update has its write's route
+        for request in requests:
+            quorum, route = request.read, request.attempt.route  # an update has its write's route
             if (
                 route is None
-                or quorum.n != key_request.write.n
-                or quorum.sloppy != key_request.write.sloppy
+                or quorum.n != request.write.n
+                or quorum.sloppy != request.write.sloppy
             ):
-                route = route_of(key_request.encoded, quorum.n, sloppy=quorum.sloppy)
+                route = route_of(request.encoded, quorum.n, sloppy=quorum.sloppy)
             preference = route.preference
             if quorum is not last or preference.sets:  # a batch mostly has one quorum
                 enough = fewest(needs_of(quorum, route.slots, preference.sets, preference.machines))
@@ -98,10 +99,10 @@ class ReadBatches:
                 elif me not in preference.newcomers:
                     choice = self.latencies.choose_among(route.slots, needed, among)
             if choice is None:
-                self._fall_back(key_request, FallbackReason.PLACEMENT)
+                self._fall_back(request, FallbackReason.PLACEMENT)
             else:
-                keys.append(_BatchedRead(key_request, me, route, choice, (choice.source,), {}))
-        own = [key.key_request.encoded for key in keys if key.choice.source == me]
+                keys.append(_BatchedRead(request, me, route, choice, (choice.source,), {}))
+        own = [key.request.encoded for key in keys if key.choice.source == me]
         states, now_s = iter(ctx.replica.own_copies(own, [False] * len(own))), ctx.stopwatch_s()
         decided: list[_BatchedRead] = []
         for key in keys:
@@ -109,10 +110,10 @@ class ReadBatches:
             if source != me:
                 questions.ask(source, key, False)
             elif (state := next(states)) is None:
-                is_large = ctx.replica.fetcher.size_bytes(key.key_request.encoded)
+                is_large = ctx.replica.fetcher.size_bytes(key.request.encoded)
                 self.leave(key, FallbackReason.LARGE if is_large else FallbackReason.DISK)
                 continue
-            elif not (state or key.key_request.read.notfound_ok):
+            elif not (state or key.request.read.notfound_ok):
                 self.leave(key, FallbackReason.DIFFER)
                 continue
             else:
@@ -131,25 +132,25 @@ class ReadBatches:
 
     def decided(self, keys: list[_BatchedRead]) -> None:
         """Finish the reads of keys on which enough primaries agree."""
-        key_requests, expect = [], self._checks.expect
+        requests, expect = [], self._checks.expect
         for key in keys:
-            key_request, answers = key.key_request, key.answers
+            request, answers = key.request, key.answers
             assert key.state is not None, "a source has answered"
             try:
-                key_request.state = decode_siblings(key.state)
+                request.state = decode_siblings(key.state)
             except CodecError:
                 self.hand_over(key, FallbackReason.FAILED, needs_object=False)
                 continue
-            key.is_open, key_request.has_read, key_request.account = False, True, key.account
-            key_request.primaries = key_request.holders = len(answers)
-            key_requests.append(key_request)
-            if key_request.change is None and key_request.is_counted:
+            key.is_open, request.phase, request.account = False, HAS_READ, key.account
+            request.primaries = request.holders = len(answers)
+            requests.append(request)
+            if request.change is None and request.is_counted:
                 preference = key.route.preference
                 for node in dict(key.route.slots) if key.hedges else key.choice.spares:
                     if node not in answers and node not in preference.newcomers:
-                        expect(node, key_request.encoded, key.clock or b"", key_request.read.n)
-        if key_requests:
-            self._were_read(key_requests)
+                        expect(node, request.encoded, key.clock or b"", request.read.n)
+        if requests:
+            self._were_read(requests)
 
     def hedge(self, key: _BatchedRead, late: NodeId, questions: "_OutgoingReads") -> None:
         """Ask a spare primary, because the node `late` takes longer than usual.
@@ -170,19 +171,19 @@ class ReadBatches:
 
     def hand_over(self, key: _BatchedRead, why: FallbackReason, *, needs_object: bool) -> None:
         """Let a read of all primaries continue with the answers so far."""
-        key_request, unasked = key.key_request, key.choice.spares[key.hedges :]
-        key_request.reading = key.of_all = read = Read(
-            self.ctx, key_request.encoded, key.route, key_request.read, None, key_request.ballot
+        request, unasked = key.request, key.choice.spares[key.hedges :]
+        key.of_all = read = Read(
+            self.ctx, request.encoded, key.route, request.read, None, request.attempt.ballot
         )
-        key_request.account = read.account
+        request.phase, request.account = Reading(read), read.account
         sources = {*key.sources, *unasked[:needs_object]}
-        read.take_over(key_request.began_s, sources, key.answers, unasked)
+        read.take_over(request.began_s, sources, key.answers, unasked)
         self.leave(key, why)
 
     def leave(self, key: _BatchedRead, why: FallbackReason) -> None:
         """Let a key fall back to the slow path. Unless it was handed over, it is read again."""
         key.is_open = False
-        self._fall_back(key.key_request, why)
+        self._fall_back(key.request, why)
 
 
 class _OutgoingReads:
@@ -217,19 +218,19 @@ class _PeerReads:
         self.version_only: list[bool] = []
 
     def send(self) -> None:
-        ctx, key_requests = self._batches.ctx, [key.key_request for key in self.keys]
+        ctx, requests = self._batches.ctx, [key.request for key in self.keys]
         self._sent_s = ctx.stopwatch_s()
         patience_s = max(self._batches.latencies.p95_s(self._node), TIMER_S_MIN)
         self._timer = ctx.loop.call_later(
             patience_s, self._on_hedge_timer, self._sent_s + patience_s
         )
-        ctx.deadlines.add(self, min([key_request.deadline_s for key_request in key_requests]))
+        ctx.deadlines.add(self, min([request.deadline_s for request in requests]))
         epoch = self.keys[0].route.epoch
-        ballots = if_any([key_request.ballot for key_request in key_requests])
-        request = ReplicaGets(
-            [key_request.encoded for key_request in key_requests], self.version_only, epoch, ballots
+        ballots = if_any([request.attempt.ballot for request in requests])
+        message = ReplicaGets(
+            [request.encoded for request in requests], self.version_only, epoch, ballots
         )
-        ctx.send(self._node, request, ctx.config.replica_timeout_s, self._on_reply)
+        ctx.send(self._node, message, ctx.config.replica_timeout_s, self._on_reply)
 
     def _on_hedge_timer(self, due_s: float) -> None:
         batches = self._batches
@@ -281,7 +282,7 @@ class _PeerReads:
                 if (
                     clock is None
                     or clock != key.clock
-                    or not (data or key.key_request.read.notfound_ok)
+                    or not (data or key.request.read.notfound_ok)
                 ):
                     batches.hand_over(key, FallbackReason.DIFFER, needs_object=False)
                 elif len(key.answers) > len(key.choice.witnesses) and key.state is not None:

@@ -5,6 +5,7 @@ import asyncio
 from dynamo.errors import DeadlineExceeded, PlacementPassed
 from dynamo.node.context import NodeContext
 from dynamo.node.requests.key_request import AnyKeyRequest
+from dynamo.node.requests.phases import HAS_READ, QUEUED, ROUTED, Reading
 from dynamo.node.requests.reads.read import CopyRemoved, Read
 from dynamo.node.requests.reads.session_search import SessionSearch
 
@@ -18,7 +19,7 @@ class Reader:
 
     async def get(self, request: AnyKeyRequest) -> None:
         """Finish a key request that only reads. Its state then has all that its session knows."""
-        if request.turns is None or request.has_read or request.reading is not None:
+        if request.turns is None or request.phase not in (QUEUED, ROUTED):
             await self.read(request, request.deadline_s)
         else:
             try:
@@ -34,11 +35,11 @@ class Reader:
     async def read(self, request: AnyKeyRequest, until_s: float) -> None:
         """Set `request.state` to the merge of the replicas' answers, unless a batch has done so."""
         ctx = self._ctx
-        while not request.has_read:
-            read = request.reading = request.reading or self._read_all(request)
+        while (phase := request.phase) is not HAS_READ:
+            read = phase.read if isinstance(phase, Reading) else self._read_all(request)
             ctx.deadlines.add(read, until_s)
             try:
-                request.state, request.has_read = await read.done, True
+                request.state, request.phase = await read.done, HAS_READ
                 request.primaries = read.primaries()
                 request.holders = request.primaries if read.is_unanimous() else 0
             except CopyRemoved:
@@ -48,13 +49,15 @@ class Reader:
                 await ctx.epochs.catch_up(read.route, until_s)
             finally:
                 ctx.deadlines.remove(read)
-                request.reading = None
+                if request.phase is not HAS_READ:
+                    request.phase = ROUTED
 
     def _read_all(self, request: AnyKeyRequest) -> Read:
         ctx, quorum = self._ctx, request.read
         route = ctx.view.route(request.encoded, quorum.n, sloppy=quorum.sloppy)
         notes = None if request.trace is None else request.trace.begin_read(ctx.me)
-        read = Read(ctx, request.encoded, route, quorum, notes, request.ballot)
+        read = Read(ctx, request.encoded, route, quorum, notes, request.attempt.ballot)
         request.account = read.account
         read.start()
+        request.phase = Reading(read)
         return read

@@ -16,6 +16,7 @@ from dynamo.errors import DeadlineExceeded, DynamoError, Outranked
 from dynamo.node.context import NodeContext
 from dynamo.node.ordering.terms import Term
 from dynamo.node.requests.key_request import AnyKeyRequest
+from dynamo.node.requests.phases import QUEUED, WriteAttempt
 
 PAUSE_S_MIN: Final = 0.002
 PAUSE_S_MAX: Final = 0.2
@@ -31,16 +32,17 @@ class Unreplicated(Outranked):
 
 def take_ballot(ctx: NodeContext, request: AnyKeyRequest) -> bool:
     """Give a key request its ballot, if it needs one. False if `await_ballot` is needed."""
+    attempt = request.attempt
     if request.mode.needs_term:
         if (term := ctx.terms.current_term(request.encoded)) is None:
             return False
-        request.ballot = ctx.terms.ballot_in(term)
-        if not request.ballot:
+        attempt.ballot = ctx.terms.ballot_in(term)
+        if not attempt.ballot:
             return False
-        request.term = term
+        attempt.term = term
         term.enter(request.encoded)
     elif request.mode.is_stamped:
-        request.ballot = ctx.terms.set_ballot()
+        attempt.ballot = ctx.terms.set_ballot()
     return True
 
 
@@ -62,20 +64,21 @@ def stamping(ctx: NodeContext, request: AnyKeyRequest, found: Siblings) -> Order
 
     In `UpdateMode.CLAIM` the replicas check the stamp, but it is not stored with the value.
     """
-    base, unstamped = _base_of(found, cluster_of(request.ballot))
-    request.stamp = ctx.terms.stamp(base, request.ballot)
-    if request.term is not None:
-        _check_term(ctx, request, request.term, base)
-    elif not ctx.terms.acceptor.admits(request.encoded, request.stamp):
+    attempt = request.attempt
+    base, unstamped = _base_of(found, cluster_of(attempt.ballot))
+    attempt.stamp = ctx.terms.stamp(base, attempt.ballot)
+    if attempt.term is not None:
+        _check_term(ctx, request, attempt.term, base)
+    elif not ctx.terms.acceptor.admits(request.encoded, attempt.stamp):
         raise Outranked
     if not request.mode.is_stamped:
         return None
-    if request.term is None and not unstamped:
-        return OrderPosition(request.stamp, base, is_agreed=False, is_blind=True)
+    if attempt.term is None and not unstamped:
+        return OrderPosition(attempt.stamp, base, is_agreed=False, is_blind=True)
     is_agreed = _is_agreed(request, found)
     if unstamped and not (is_agreed or _is_replicated(request, unstamped)):
         raise Unreplicated(found)
-    return OrderPosition(request.stamp, b"" if unstamped else base, is_agreed)
+    return OrderPosition(attempt.stamp, b"" if unstamped else base, is_agreed)
 
 
 def _base_of(state: Siblings, cluster: bytes) -> tuple[bytes, Context]:
@@ -106,30 +109,32 @@ def _is_agreed(request: AnyKeyRequest, found: Siblings) -> bool:
     """
     if found.is_empty:
         return True
-    is_moving = request.route is None or bool(request.route.preference.sets)
+    is_moving = request.attempt.route is None or bool(request.attempt.route.preference.sets)
     return request.holders > 0 and not is_moving and found.entries == request.state.entries
 
 
 def _is_replicated(request: AnyKeyRequest, dots: Context) -> bool:
-    if request.replicated is None:
+    attempt = request.attempt
+    if attempt.replicated is None:
         return False
-    stamp, clock = request.replicated
-    is_as_high = term_of(stamp) == term_of(request.stamp) and (
-        request.term or stamp <= request.stamp
+    stamp, clock = attempt.replicated
+    is_as_high = term_of(stamp) == term_of(attempt.stamp) and (
+        attempt.term or stamp <= attempt.stamp
     )
     return bool(is_as_high) and clock.has_seen(dots)
 
 
 def note_written(request: AnyKeyRequest) -> None:
     """Record the stamp of an update whose state is stored, or queued, in the local copy."""
-    if request.term is not None and request.updated is not None and request.updated.is_stamped:
-        request.term.last_stamps[request.encoded] = request.stamp
+    attempt = request.attempt
+    if attempt.term is not None and attempt.updated is not None and attempt.updated.is_stamped:
+        attempt.term.last_stamps[request.encoded] = attempt.stamp
 
 
 def release(request: AnyKeyRequest) -> None:
     """An attempt of an update has ended."""
-    if (term := request.term) is not None:
-        request.term = None
+    if (term := request.attempt.term) is not None:
+        request.attempt.term = None
         term.leave(request.encoded)
 
 
@@ -142,9 +147,10 @@ async def begin_again(
         DeadlineExceeded: no time is left; definite.
     """
     release(request)
-    request.route = request.updated = request.minted_by = request.writing = None
-    request.state, request.has_read, request.sends_until_s = EMPTY, False, 0.0
-    request.ballot = request.stamp = request.written = b""
+    request.phase, request.state = QUEUED, EMPTY
+    request.attempt = WriteAttempt(
+        replicated=request.attempt.replicated, pauses_left=request.attempt.pauses_left
+    )
     try:
         async with asyncio.timeout_at(request.deadline_s):
             if error.node:

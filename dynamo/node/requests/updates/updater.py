@@ -46,12 +46,13 @@ from dynamo.core.datatypes.operations import (
 from dynamo.core.expiry import NEVER_MS
 from dynamo.core.features import Feature
 from dynamo.core.ids import Actor
-from dynamo.core.quorum import ReadQuorum, WriteQuorum, are_majorities
+from dynamo.core.quorum import ReadQuorum, WriteQuorum, are_majorities, majority
 from dynamo.core.siblings import Siblings, join_contexts
 from dynamo.errors import DynamoError, OutcomeUnknown, QuorumError, RequestError
 from dynamo.node.context import NodeContext
 from dynamo.node.ordering.modes import UpdateMode
 from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest
+from dynamo.node.requests.phases import HAS_READ, WriteAttempt
 from dynamo.node.requests.updates import ordered
 
 SETTLING_S_MAX: Final = 0.25
@@ -71,8 +72,8 @@ def quorums_for(
 
 @lru_cache(maxsize=64)
 def _with_majorities(read: ReadQuorum, write: WriteQuorum) -> tuple[ReadQuorum, WriteQuorum]:
-    majority = write.n // 2 + 1
-    return replace(read, pr=max(read.pr, majority)), replace(write, pw=max(write.pw, majority))
+    count = majority(write.n)
+    return replace(read, pr=max(read.pr, count)), replace(write, pw=max(write.pw, count))
 
 
 def keeps_resets(ctx: NodeContext, key: bytes, read: ReadQuorum, write: WriteQuorum) -> bool:
@@ -89,10 +90,10 @@ def keeps_resets(ctx: NodeContext, key: bytes, read: ReadQuorum, write: WriteQuo
 
 def begin_read(ctx: NodeContext, request: AnyKeyRequest) -> None:
     """Note the times that count from the start of an update's read."""
-    request.sends_until_s = ctx.loop.time() + ctx.cluster.stragglers_s_max
+    request.attempt.sends_until_s = ctx.loop.time() + ctx.cluster.stragglers_s_max
     if not request.mode.is_stamped:
         passed_ms = ctx.time.passed_ms() - updates.SETTLED_MS
-        request.settled_ms = ctx.view.regions.settled_ms(request.encoded, passed_ms)
+        request.attempt.settled_ms = ctx.view.regions.settled_ms(request.encoded, passed_ms)
 
 
 def may_settle(ctx: NodeContext, request: AnyKeyRequest) -> bool:
@@ -105,10 +106,10 @@ def may_settle(ctx: NodeContext, request: AnyKeyRequest) -> bool:
         return False
     primaries = ctx.view.preference_list(request.encoded, request.write.n).primaries
     if ctx.view.reachable.issuperset(primaries) and updates.can_shrink(
-        request.state, request.settled_ms
+        request.state, request.attempt.settled_ms
     ):
         return True
-    request.settled_ms = 0
+    request.attempt.settled_ms = 0
     return False
 
 
@@ -123,7 +124,7 @@ async def settle(ctx: NodeContext, request: AnyKeyRequest, until_s: float) -> No
             await read_again(request, replace(request.read, r=n, pr=n), until_s)
         )
     except RequestError:
-        request.settled_ms = 0
+        request.attempt.settled_ms = 0
 
 
 async def read_before(ctx: NodeContext, request: AnyKeyRequest, until_s: float) -> None:
@@ -159,28 +160,26 @@ async def read_before(ctx: NodeContext, request: AnyKeyRequest, until_s: float) 
 def apply(
     ctx: NodeContext, request: AnyKeyRequest, held: Siblings, actor: Actor, floor: int
 ) -> Siblings:
-    """The state of a key after an update, which has read `request.state`. It may be called
-    twice.
-    """
+    """The state of a key after an update that has read `request.state`. It may run twice."""
     time, update, before = ctx.time, request.change, held.merge(request.state)
     assert isinstance(update, Update)
     needs_time = time.why_unsynchronised and (
         updates.expires_by(before, NEVER_MS) or any(map(names_an_instant, update.operations))
     )
     now_ms = time.sure_ms() if needs_time else time.now_ms()
-    since_read_s = ctx.loop.time() - (request.sends_until_s - ctx.cluster.stragglers_s_max)
+    since_read_s = ctx.loop.time() - (request.attempt.sends_until_s - ctx.cluster.stragglers_s_max)
     regions, level = ctx.view.regions, ctx.view.level
     share = (
         regions.region_config.share_of(request.encoded) if regions.region_config.prefixes else None
     )
     forest = _forest_for(ctx, request, update, held, before)
-    stamping = ordered.stamping(ctx, request, before) if request.ballot else None
+    stamping = ordered.stamping(ctx, request, before) if request.attempt.ballot else None
     if stamping is not None or not keeps_resets(ctx, request.encoded, request.read, request.write):
         level = min(level, 3)
     moment = Moment(
         now_ms,
         now_ms - round(1000 * since_read_s),
-        request.settled_ms,
+        request.attempt.settled_ms,
         level,
         share is not None and share.deletes_win,
         regions.is_remote,
@@ -190,7 +189,7 @@ def apply(
         forest=forest,
     )
     if forest is not None:
-        floor = _floor_for(ctx, forest, before, (actor, floor, request.sends_until_s))
+        floor = _floor_for(ctx, forest, before, (actor, floor, request.attempt.sends_until_s))
     updated = updates.state_after_update(
         before, actor, floor, update, moment, ctx.config.siblings_bytes_max, ctx.run_script
     )
@@ -198,9 +197,11 @@ def apply(
         regions.check_conditional_writes(request.encoded)
     if forest is not None and (forest.made or forest.has_resumed):
         ctx.forests.succeeded(request.encoded, forest, roots_in(updated.state))
-    request.updated = updated
-    request.minted_by = actor if updated.is_changed else None
-    request.is_final = updated.state is before and stamping is not None and stamping.is_agreed
+    request.attempt.updated = updated
+    request.attempt.minted_by = actor if updated.is_changed else None
+    request.attempt.is_final = (
+        updated.state is before and stamping is not None and stamping.is_agreed
+    )
     return updated.state
 
 
@@ -236,7 +237,9 @@ def _forest_for(
     forest = ctx.forests.for_update(request.encoded, refusal)
     # Paused work needs free space and the whole key on this node's disk.
     has_key = not held.is_empty or before.is_empty
-    forest.pauses_commands = request.pauses_left > 0 and has_key and ctx.replica.has_free_space
+    forest.pauses_commands = (
+        request.attempt.pauses_left > 0 and has_key and ctx.replica.has_free_space
+    )
     return forest
 
 
@@ -244,28 +247,33 @@ async def confirm(
     ctx: NodeContext, request: AnyKeyRequest, write: Callable[[AnyKeyRequest], Awaitable[None]]
 ) -> None:
     """Check that no other node of this region has written the key, and mark this write as won."""
-    won, sends_until_s = request.updated, ctx.loop.time() + ctx.cluster.stragglers_s_max
+    won, sends_until_s = request.attempt.updated, ctx.loop.time() + ctx.cluster.stragglers_s_max
     assert won is not None, "it has won"
 
     def check_alone(state: Siblings) -> None:
         known = won.state.seen()
         unseen = (one for one, counter in state.seen().items() if counter > known.get(one, 0))
-        if any(one != request.minted_by and not ctx.view.regions.is_remote(one) for one in unseen):
+        if any(
+            one != request.attempt.minted_by and not ctx.view.regions.is_remote(one)
+            for one in unseen
+        ):
             raise OutcomeUnknown("another node has written the key at the same time")
 
     try:
         check_alone(await (second := read_again(request, request.read, request.deadline_s)))
         # The level was raised, or prepared, during this write. Check again under a term.
-        if not request.ballot and ctx.modes.claims_need_terms(request.key):
+        if not request.attempt.ballot and ctx.modes.claims_need_terms(request.key):
             fenced = read_again(request, request.read, request.deadline_s)
             fenced.change, fenced.write, fenced.mode = Update(()), request.write, UpdateMode.CLAIM
             check_alone(await fenced)
         if won.confirm is not None:
             second.change, second.write = Update((won.confirm,)), request.write
-            second.sends_until_s = sends_until_s
+            second.phase, second.attempt = HAS_READ, WriteAttempt(sends_until_s=sends_until_s)
             await write(second)
-            if second.minted_by is None and second.updated is not None:  # nothing left to confirm
-                check_alone(second.updated.state)
+            if (
+                second.attempt.minted_by is None and second.attempt.updated is not None
+            ):  # nothing left to confirm
+                check_alone(second.attempt.updated.state)
     except DynamoError as error:
         raise OutcomeUnknown(f"the update was stored, but not confirmed: {error}") from error
 

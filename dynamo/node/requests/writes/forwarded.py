@@ -45,59 +45,52 @@ class ForwardedWrites(Part):
     def handlers(self) -> Handlers:
         return {ForwardPut: self._begin, ForwardUpdate: self._begin}
 
-    def _begin(self, request: ForwardPut | ForwardUpdate, asked: Asked) -> None:
+    def _begin(self, message: ForwardPut | ForwardUpdate, asked: Asked) -> None:
         if not self._is_serving():
             raise NotReady(f"{self._ctx.me} has not joined yet")
         if self.at_work >= AT_WORK_MAX:
             raise Overloaded(f"{self.at_work} forwarded writes are under way, which is the most")
-        numbers, encoded = request.quorum, request.key
+        numbers, encoded = message.quorum, message.key
         if len(numbers) != 6 or not 0 < numbers[0] <= N_MAX:
             raise ProtocolError(f"{numbers!r:.80} is not a valid write quorum")
-        trace = Trace(self._ctx.stopwatch_s) if request.trace else None
-        key_request = KeyRequest(
+        trace = Trace(self._ctx.stopwatch_s) if message.trace else None
+        request = KeyRequest(
             self._begins, self._reply, decode_key(encoded), encoded, asked.deadline_s, trace
         )
-        key_request.write, key_request.forwarded, key_request.is_counted = (
-            _write(*numbers),
-            (asked.node, request),
-            False,
-        )
-        if isinstance(request, ForwardPut):
-            decode_value(request.value)
-            context = decode_context(request.context) if request.context else {}
-            key_request.change = Store(encoded, request.value, context, _conflicts(request.policy))
-            key_request.return_state = request.return_state
+        request.write = _write(*numbers)
+        request.forwarded, request.is_counted = (asked.node, message), False
+        if isinstance(message, ForwardPut):
+            decode_value(message.value)
+            context = decode_context(message.context) if message.context else {}
+            request.change = Store(encoded, message.value, context, _conflicts(message.policy))
+            request.return_state = message.return_state
         else:
-            key_request.change = update = _unpack_update(request.update)
-            key_request.known = decode_context(request.known) if request.known else None
-            read = _read(key_request.write.n, request.r, request.pr, key_request.write.sloppy)
-            key_request.read, key_request.write = quorums_for(update, read, key_request.write)
-            key_request.mode = self._ctx.modes.of(
-                key_request.key, update, key_request.read, key_request.write
-            )
-            key_request.is_ordered = key_request.mode.needs_term
-        key_request.begin(partial(self._respond, asked))
+            request.change = update = _unpack_update(message.update)
+            request.known = decode_context(message.known) if message.known else None
+            read = _read(request.write.n, message.r, message.pr, request.write.sloppy)
+            request.read, request.write = quorums_for(update, read, request.write)
+            request.mode = self._ctx.modes.of(request.key, update, request.read, request.write)
+            request.is_ordered = request.mode.needs_term
+        request.begin(partial(self._respond, asked))
         self.at_work += 1
 
-    def _reply(self, key_request: AnyKeyRequest) -> PutDone | UpdateDone:
-        receipt = "" if key_request.trace is None else encode_receipt(key_request.trace.receipt())
-        if not isinstance(key_request.change, Store):
-            return UpdateDone(
-                key_request.acks, pack(key_request.results), key_request.clock, receipt
-            )
+    def _reply(self, request: AnyKeyRequest) -> PutDone | UpdateDone:
+        receipt = "" if request.trace is None else encode_receipt(request.trace.receipt())
+        if not isinstance(request.change, Store):
+            return UpdateDone(request.acks, pack(request.results), request.clock, receipt)
         is_sent = (
-            key_request.return_state
-            and len(key_request.written) <= self._ctx.config.siblings_bytes_max
+            request.return_state
+            and len(request.attempt.written) <= self._ctx.config.siblings_bytes_max
         )
-        return PutDone(key_request.acks, key_request.written if is_sent else b"", receipt)
+        return PutDone(request.acks, request.attempt.written if is_sent else b"", receipt)
 
-    def _respond(self, asked: Asked, key_request: AnyKeyRequest) -> None:
+    def _respond(self, asked: Asked, request: AnyKeyRequest) -> None:
         self.at_work -= 1
         try:
-            asked.respond(key_request.result())
+            asked.respond(request.result())
         except DynamoError as error:
-            if key_request.trace is not None:
-                key_request.trace.attach_to(error)
+            if request.trace is not None:
+                request.trace.attach_to(error)
             asked.respond(error.with_traceback(None))  # breaks a cycle that holds the value
         except Exception:
             asked.respond(OutcomeUnknown(f"{self._ctx.me} failed to coordinate the write"))

@@ -36,6 +36,7 @@ from dynamo.errors import (
 )
 from dynamo.node.context import NodeContext
 from dynamo.node.requests.key_request import Accept, AnyKeyRequest, FallBack, FallbackReason
+from dynamo.node.requests.phases import QUEUED, Forwarded
 from dynamo.node.requests.writes.version_generator import Store
 from dynamo.rpc.messages.base import Request
 from dynamo.rpc.messages.replicas import ForwardPut, ForwardUpdate, PutDone, UpdateDone
@@ -51,37 +52,35 @@ class WriteForwarder:
         self._accept = accept
         self._fall_back = fall_back
 
-    def begin(self, key_request: AnyKeyRequest, route: Route, node: NodeId) -> None:
+    def begin(self, request: AnyKeyRequest, route: Route, node: NodeId) -> None:
         """Forward a write of a batch to the first node of `coordinators_before`."""
         ctx = self._ctx
-        if (
-            remaining_s := key_request.deadline_s - ctx.loop.time()
-        ) <= 0 or key_request.on_done is None:
-            self._fall_back(key_request, FallbackReason.LATE)
+        if (remaining_s := request.deadline_s - ctx.loop.time()) <= 0 or request.on_done is None:
+            self._fall_back(request, FallbackReason.LATE)
             return
-        message = self._build_message(key_request, node, route.epoch)
-        ctx.send(node, message, remaining_s, partial(self._on_answer, key_request, route))
+        message = self._build_message(request, node, route.epoch)
+        ctx.send(node, message, remaining_s, partial(self._on_answer, request, route))
 
     def _on_answer(
         self,
-        key_request: AnyKeyRequest,
+        request: AnyKeyRequest,
         route: Route,
         node: NodeId,
         reply: PutDone | UpdateDone | DynamoError,
     ) -> None:
         if not isinstance(reply, DynamoError):
             with suppress(OutcomeUnknown):
-                _apply_answer(key_request, node, reply)
-                if key_request.written or not key_request.return_state:
-                    self._accept([key_request])
+                _apply_answer(request, node, reply)
+                if request.attempt.written or not request.return_state:
+                    self._accept([request])
                     return
         # A write that was certainly not sent is sent by the slow path, which waits for a
         # connection.
         if not (isinstance(reply, PeerError) and reply.definite):
-            key_request.route, key_request.answer = route, reply
-        self._fall_back(key_request, FallbackReason.FAILED)
+            request.phase = Forwarded(route, reply)
+        self._fall_back(request, FallbackReason.FAILED)
 
-    async def forward(self, key_request: AnyKeyRequest, route: Route) -> bool:
+    async def forward(self, request: AnyKeyRequest, route: Route) -> bool:
         """Offer a write to the primaries that come before this node, in their order.
 
         Returns False if certainly no primary has tried the write, so that this node has to
@@ -91,9 +90,9 @@ class WriteForwarder:
         while True:
             try:
                 nodes = coordinators_before(ctx.me, route)
-                is_done = await self._to_one_of(key_request, nodes, route.epoch)
+                is_done = await self._to_one_of(request, nodes, route.epoch)
             except PlacementPassed:  # nothing was stored
-                await ctx.epochs.catch_up(route, key_request.deadline_s)
+                await ctx.epochs.catch_up(route, request.deadline_s)
             except QuorumError as error:
                 if error.definite and route.is_coordinator(ctx.me):  # this node may reach more
                     return False
@@ -101,13 +100,11 @@ class WriteForwarder:
             else:
                 if is_done or route.epoch == ctx.view.ring.epoch:
                     return is_done
-            route = ctx.view.route(
-                key_request.encoded, key_request.write.n, sloppy=key_request.write.sloppy
-            )
-            if route.is_coordinator(ctx.me) and not key_request.is_ordered:
+            route = ctx.view.route(request.encoded, request.write.n, sloppy=request.write.sloppy)
+            if route.is_coordinator(ctx.me) and not request.is_ordered:
                 return False
 
-    async def detour(self, key_request: AnyKeyRequest, route: Route) -> bool:
+    async def detour(self, request: AnyKeyRequest, route: Route) -> bool:
         """Offer an update to the earlier primaries that are out of reach, through the later ones.
 
         Returns False if certainly no primary has tried the update.
@@ -119,15 +116,15 @@ class WriteForwarder:
         try:
             for node in primaries[len(earlier) + 1 :]:
                 if node in ctx.view.reachable and await self._forward_to(
-                    key_request, node, route.epoch, True
+                    request, node, route.epoch, True
                 ):
                     return True
         except PlacementPassed:
-            await ctx.epochs.catch_up(route, key_request.deadline_s)
+            await ctx.epochs.catch_up(route, request.deadline_s)
             raise Outranked from None
         return False
 
-    async def pass_on(self, key_request: AnyKeyRequest, route: Route) -> bool:
+    async def pass_on(self, request: AnyKeyRequest, route: Route) -> bool:
         """Offer an update that this node cannot coordinate to the later primaries.
 
         Only the client's node may do so, or the update could go round in a circle. Returns False if
@@ -136,10 +133,10 @@ class WriteForwarder:
         later = [*dropwhile(self._ctx.me.__ne__, route.preference.primaries)][1:]
         nodes = [node for node in later if node in self._ctx.view.reachable]
         with suppress(PlacementPassed):
-            return await self._to_one_of(key_request, nodes, route.epoch)
+            return await self._to_one_of(request, nodes, route.epoch)
         return False
 
-    async def relay(self, key_request: AnyKeyRequest, route: Route, sender: NodeId) -> None:
+    async def relay(self, request: AnyKeyRequest, route: Route, sender: NodeId) -> None:
         """Pass on an update that `sender` has sent by `detour`.
 
         Raises:
@@ -148,14 +145,14 @@ class WriteForwarder:
         earlier = [*takewhile(sender.__ne__, route.preference.primaries)]
         nodes = [node for node in coordinators_before(self._ctx.me, route) if node in earlier]
         try:
-            if await self._to_one_of(key_request, nodes, route.epoch):
+            if await self._to_one_of(request, nodes, route.epoch):
                 return
         except QuorumError as error:
             if not error.definite:
                 raise
         raise NotReady(f"{self._ctx.me} reaches no coordinator that comes before {sender}")
 
-    async def _to_one_of(self, key_request: AnyKeyRequest, nodes: list[NodeId], epoch: int) -> bool:
+    async def _to_one_of(self, request: AnyKeyRequest, nodes: list[NodeId], epoch: int) -> bool:
         """Offer the write to each node in turn. Returns whether one has coordinated it.
 
         If a primary reaches too few replicas, the next one is asked, because it may reach more.
@@ -171,10 +168,10 @@ class WriteForwarder:
         too_few: QuorumError | None = None
         for node in nodes:
             try:
-                if await self._forward_to(key_request, node, epoch):
+                if await self._forward_to(request, node, epoch):
                     return True
             except Overloaded as error:
-                if overloaded is not None or key_request.mode.needs_term:
+                if overloaded is not None or request.mode.needs_term:
                     raise
                 overloaded = error
             except QuorumError as error:
@@ -186,32 +183,31 @@ class WriteForwarder:
         return False
 
     async def _forward_to(
-        self, key_request: AnyKeyRequest, node: NodeId, epoch: int, is_relay: bool = False
+        self, request: AnyKeyRequest, node: NodeId, epoch: int, is_relay: bool = False
     ) -> bool:
         """Forward the write to `node`. False if it cannot be reached or does not serve."""
         ctx = self._ctx
-        reply: Any = key_request.answer
-        key_request.answer = None
-        if reply is None:
-            sent_s, remaining_s = ctx.stopwatch_s(), key_request.deadline_s - ctx.loop.time()
+        reply: Any
+        if isinstance(request.phase, Forwarded):
+            reply, request.phase = request.phase.reply, QUEUED
+        else:
+            sent_s, remaining_s = ctx.stopwatch_s(), request.deadline_s - ctx.loop.time()
             if remaining_s <= 0:
                 raise DeadlineExceeded(definite=True)
-            message: Request[Any] = self._build_message(key_request, node, epoch, is_relay)
+            message: Request[Any] = self._build_message(request, node, epoch, is_relay)
             try:
                 reply = await ctx.epochs.call(node, message, remaining_s)
             except DynamoError as error:
                 reply = error.with_traceback(None)
-            if key_request.trace is not None:
-                key_request.trace.receipt_came(
-                    node, ctx.me, reply.receipt, ctx.stopwatch_s() - sent_s
-                )
+            if request.trace is not None:
+                request.trace.receipt_came(node, ctx.me, reply.receipt, ctx.stopwatch_s() - sent_s)
         if not isinstance(reply, DynamoError):
-            _apply_answer(key_request, node, reply)
+            _apply_answer(request, node, reply)
             return True
         is_lost = isinstance(reply, PeerError)
         if isinstance(reply, PlacementAhead | NotReady) or (is_lost and reply.definite):
             return False
-        if is_lost and ctx.loop.time() >= key_request.deadline_s:
+        if is_lost and ctx.loop.time() >= request.deadline_s:
             raise DeadlineExceeded
         if is_lost:
             raise OutcomeUnknown(f"the connection to {node}, which coordinated the write, was lost")
@@ -219,32 +215,32 @@ class WriteForwarder:
         raise reply
 
     def _build_message(
-        self, key_request: AnyKeyRequest, node: NodeId, epoch: int, is_relay: bool = False
+        self, request: AnyKeyRequest, node: NodeId, epoch: int, is_relay: bool = False
     ) -> ForwardPut | ForwardUpdate:
         """Count an attempt, and make its message, which `forwarded.py` decodes."""
-        me, change, w = self._ctx.me, key_request.change, key_request.write
+        me, change, w = self._ctx.me, request.change, request.write
         self._ctx.counters.coord_redirs += 1
-        key_request.account = partial(QuorumTrace, coordinator=node, forwarded_by=me)
-        if key_request.trace is not None:
-            key_request.trace.forwarded(node, me)
-        key, is_traced = key_request.encoded, key_request.trace is not None
+        request.account = partial(QuorumTrace, coordinator=node, forwarded_by=me)
+        if request.trace is not None:
+            request.trace.forwarded(node, me)
+        key, is_traced = request.encoded, request.trace is not None
         quorum = [w.n, w.w, w.pw, w.dw, w.node_confirms, int(w.sloppy)]
         if isinstance(change, Store):
             context = encode_context(change.context) if change.context else b""
-            policy, returns = change.conflicts, key_request.return_state
+            policy, returns = change.conflicts, request.return_state
             return ForwardPut(key, change.value, context, quorum, policy, returns, is_traced, epoch)
-        known, r = encode_context(key_request.known) if key_request.known else b"", key_request.read
+        known, r = encode_context(request.known) if request.known else b"", request.read
         return ForwardUpdate(
             key, pack(change), known, r.needed, r.pr, quorum, is_traced, epoch, is_relay
         )
 
 
-def relayed_for(key_request: AnyKeyRequest) -> NodeId | None:
+def relayed_for(request: AnyKeyRequest) -> NodeId | None:
     """The sender of an update that this node is only to relay; otherwise None."""
-    if key_request.forwarded is None:
+    if request.forwarded is None:
         return None
-    sender, request = key_request.forwarded
-    return sender if type(request) is ForwardUpdate and request.is_relay else None
+    sender, message = request.forwarded
+    return sender if type(message) is ForwardUpdate and message.is_relay else None
 
 
 def coordinators_before(me: NodeId, route: Route) -> list[NodeId]:
@@ -254,21 +250,21 @@ def coordinators_before(me: NodeId, route: Route) -> list[NodeId]:
     return [*takewhile(me.__ne__, nodes)]
 
 
-def _apply_answer(key_request: AnyKeyRequest, node: NodeId, reply: PutDone | UpdateDone) -> None:
+def _apply_answer(request: AnyKeyRequest, node: NodeId, reply: PutDone | UpdateDone) -> None:
     """Give a key request the answer of the node that has coordinated it.
 
     Raises:
         OutcomeUnknown: the answer is invalid. A `CodecError` would mean that nothing was stored.
     """
-    key_request.acks = min(max(reply.acks, 0), N_MAX)
+    request.acks = min(max(reply.acks, 0), N_MAX)
     if isinstance(reply, PutDone):
-        key_request.written = reply.state
+        request.attempt.written = reply.state
         return
-    assert isinstance(key_request.change, Update), "the reply fits its request"
+    assert isinstance(request.change, Update), "the reply fits its request"
     try:
         decode_clock(reply.clock)
-        key_request.clock, key_request.results = reply.clock, _unpack_results(reply.results)
-        if len(key_request.results) != len(key_request.change.operations):
-            raise CodecError(f"{len(key_request.results)} results")
+        request.clock, request.results = reply.clock, _unpack_results(reply.results)
+        if len(request.results) != len(request.change.operations):
+            raise CodecError(f"{len(request.results)} results")
     except CodecError as error:
         raise OutcomeUnknown(f"{node} stored the update, but its answer makes no sense") from error

@@ -31,7 +31,6 @@ cover. An older value on the other replicas, which readers see anyway, can remai
 one of the missing replicas returns.
 """
 
-import asyncio
 from collections.abc import Callable, Iterable
 
 from dynamo.core.cluster.ring import Slot
@@ -39,8 +38,7 @@ from dynamo.core.codec import decode_clock
 from dynamo.core.ids import NodeId
 from dynamo.core.siblings import Clock, Context, Heads, Siblings, join_contexts
 from dynamo.errors import CodecError, DynamoError
-from dynamo.node.calls import Send
-from dynamo.rpc.messages.base import Reply
+from dynamo.node.calls import Send, fan_out
 from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet
 
 
@@ -80,22 +78,17 @@ class WholeContexts:
         self, key: bytes, heads: Heads, clock: Clock, slots: list[Slot], timeout_s: float
     ) -> Clock:
         """Merge the clocks of other nodes into `clock`, until it has seen the heads."""
-        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        awaited = len(slots)
 
-        def came(_: NodeId, reply: Reply | DynamoError) -> None:
-            nonlocal clock, awaited
-            awaited -= 1
+        def merge(_: NodeId, reply: CopyHeld | DynamoError) -> bool:
+            nonlocal clock
             if isinstance(reply, CopyHeld):
                 clock = clock.merge(_clock_in(reply))
-            if not done.done() and (not awaited or clock.has_seen(heads)):
-                done.set_result(None)
+            return clock.has_seen(heads)
 
-        for node, stands_in_for in slots:
-            request = ReplicaGet(key, stands_in_for or "", version_only=True)
-            self._send(node, request, timeout_s, came)
-        if slots:
-            await done
+        requests = [
+            (node, ReplicaGet(key, primary or "", version_only=True)) for node, primary in slots
+        ]
+        await fan_out(self._send, requests, timeout_s, merge)
         return clock
 
 

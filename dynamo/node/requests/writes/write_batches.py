@@ -22,6 +22,7 @@ from dynamo.errors import DeadlineExceeded, DynamoError, PlacementPassed
 from dynamo.node.context import NodeContext
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, each_reply
 from dynamo.node.requests.key_request import Accept, AnyKeyRequest, FallBack, FallbackReason
+from dynamo.node.requests.phases import HAS_READ, SENT, Writing
 from dynamo.node.requests.tracing import Replies, untraced_account
 from dynamo.node.requests.updates import ordered, updater
 from dynamo.node.requests.writes.version_generator import Store, VersionGenerator
@@ -33,9 +34,9 @@ from dynamo.storage.objects import Update
 log = logging.getLogger(__name__)
 
 
-def stored_bytes(key_request: AnyKeyRequest) -> int:
+def stored_bytes(request: AnyKeyRequest) -> int:
     """About how much a write adds to its coordinator's disk: a copy, and perhaps a hint."""
-    change = key_request.change
+    change = request.change
     return 2 * (len(change.value) if isinstance(change, Store) else len(pack(change)))
 
 
@@ -51,57 +52,53 @@ class WriteBatches:
         self._versions = versions
         self._bytes_max = min(BATCH_BYTES_MAX, ctx.config.siblings_bytes_max)
 
-    def route_of(self, key_request: AnyKeyRequest) -> Route:
+    def route_of(self, request: AnyKeyRequest) -> Route:
         """The nodes that a write goes to now."""
-        return self.ctx.view.route(
-            key_request.encoded, key_request.write.n, sloppy=key_request.write.sloppy
-        )
+        return self.ctx.view.route(request.encoded, request.write.n, sloppy=request.write.sloppy)
 
     # -- batches -----------------------------------------------------------------------------------
 
-    def begin(self, key_requests: list[AnyKeyRequest]) -> None:
+    def begin(self, requests: list[AnyKeyRequest]) -> None:
         """Begin the writes of a batch."""
         ctx, fetcher, now_s = self.ctx, self.ctx.replica.fetcher, self.ctx.loop.time()
         # A full disk still takes deletes, so they must not share a commit with other writes.
-        is_full, may_wait = (
-            len(key_requests) > 1 and not ctx.replica.has_free_space,
-            fetcher.is_needed,
-        )
+        is_full = len(requests) > 1 and not ctx.replica.has_free_space
+        may_wait = fetcher.is_needed
         if (space := ctx.replica.space).is_near and not is_full:
-            is_full = space.would_wait(sum(map(stored_bytes, key_requests)))
+            is_full = space.would_wait(sum(map(stored_bytes, requests)))
         batch: list[tuple[AnyKeyRequest, Route, int | Write]] = []
         view, last = ctx.view, None
-        for key_request in key_requests:
-            route, quorum = key_request.route, key_request.write
-            if route is None or (key_request.has_read and not view.still_goes_by(route)):
-                route = key_request.route = self.route_of(key_request)
+        for request in requests:
+            route, quorum = request.attempt.route, request.write
+            if route is None or (request.phase is HAS_READ and not view.still_goes_by(route)):
+                route = request.attempt.route = self.route_of(request)
             if (
-                now_s >= key_request.deadline_s
-                or now_s >= key_request.sends_until_s
-                or key_request.on_done is None
+                now_s >= request.deadline_s
+                or now_s >= request.attempt.sends_until_s
+                or request.on_done is None
             ):
-                self.fall_back(key_request, FallbackReason.LATE)
-            elif is_full or (may_wait and fetcher.would_wait(key_request.encoded)):
+                self.fall_back(request, FallbackReason.LATE)
+            elif is_full or (may_wait and fetcher.would_wait(request.encoded)):
                 self.fall_back(
-                    key_request,
+                    request,
                     FallbackReason.LARGE
-                    if fetcher.size_bytes(key_request.encoded)
+                    if fetcher.size_bytes(request.encoded)
                     else FallbackReason.DISK,
                 )
-            elif not (route.is_coordinator(ctx.me) and self._own_copy_counts(key_request)):
-                self.fall_back(key_request, FallbackReason.PLACEMENT)
+            elif not (route.is_coordinator(ctx.me) and self._own_copy_counts(request)):
+                self.fall_back(request, FallbackReason.PLACEMENT)
             else:
                 preference = route.preference
                 is_whole = route.slots is preference.slots and not preference.sets
                 if is_whole and quorum is not last:  # a batch mostly has one quorum
                     last, enough = quorum, fewest(needs_of(quorum, (), (), preference.machines))
                 if is_whole and enough and enough[1] is None and enough[0] <= len(route.slots):
-                    batch.append((key_request, route, enough[0]))
+                    batch.append((request, route, enough[0]))
                     continue
                 try:
-                    batch.append((key_request, route, self.attempt(key_request, route)))
+                    batch.append((request, route, self.new_write(request, route)))
                 except DynamoError:
-                    self.fall_back(key_request, FallbackReason.PLACEMENT)
+                    self.fall_back(request, FallbackReason.PLACEMENT)
         if batch:
             self._commit(batch)
 
@@ -113,51 +110,47 @@ class WriteBatches:
         """
         sent, unwritten = [_SentBatch(self)], []
         started: list[Write | _SentBatch] = []
-        changes = [self._change_of(key_request) for key_request, _, _ in batch]
+        changes = [self._change_of(request) for request, _, _ in batch]
         try:
             states = self._versions.change_own_copies(changes, partial(self._on_stored, started))
         except Exception as error:
             states = []
             if len(batch) == 1:  # keep the error: a retry would add to an overload
                 batch[0][0].error = error
-        for key_request, _, _ in batch[len(states) :]:
-            self.fall_back(key_request, FallbackReason.FAILED)
-        for (key_request, route, needed), state in zip(batch, states, strict=False):
-            key_request.written, size_bytes = state, len(key_request.encoded) + len(state)
-            has_won = key_request.updated is not None and key_request.updated.has_won
-            ordered.note_written(key_request)
-            if not state or key_request.is_final:
-                unwritten.append(key_request)
+        for request, _, _ in batch[len(states) :]:
+            self.fall_back(request, FallbackReason.FAILED)
+        for (request, route, needed), state in zip(batch, states, strict=False):
+            request.attempt.written, size_bytes = state, len(request.encoded) + len(state)
+            has_won = request.attempt.updated is not None and request.attempt.updated.has_won
+            ordered.note_written(request)
+            if not state or request.attempt.is_final:
+                unwritten.append(request)
             elif isinstance(needed, Write):
-                started.append(self._start(key_request, needed, self.ctx.me))
-                self.fall_back(key_request, FallbackReason.PLACEMENT)
+                started.append(self._start(request, needed, self.ctx.me))
+                self.fall_back(request, FallbackReason.PLACEMENT)
             elif has_won or size_bytes > self._bytes_max:
-                started.append(
-                    self._start(key_request, self.attempt(key_request, route), self.ctx.me)
-                )
-                self.fall_back(
-                    key_request, FallbackReason.CLAIM if has_won else FallbackReason.LARGE
-                )
+                started.append(self._start(request, self.new_write(request, route), self.ctx.me))
+                self.fall_back(request, FallbackReason.CLAIM if has_won else FallbackReason.LARGE)
             else:
-                room_bytes = self._bytes_max - sent[-1].size_bytes
-                if len(sent[-1].key_requests) == KEYS_MAX or size_bytes > room_bytes:
+                left_bytes = self._bytes_max - sent[-1].size_bytes
+                if len(sent[-1].requests) == KEYS_MAX or size_bytes > left_bytes:
                     sent.append(_SentBatch(self))
-                sent[-1].add(key_request, route, needed, size_bytes)
-        started += [some.send() for some in sent if some.key_requests]
+                sent[-1].add(request, route, needed, size_bytes)
+        started += [some.send() for some in sent if some.requests]
         if unwritten:
             self.accept(unwritten)
 
-    def _own_copy_counts(self, key_request: AnyKeyRequest) -> bool:
+    def _own_copy_counts(self, request: AnyKeyRequest) -> bool:
         """Whether the local commit counts as an acknowledgement.
 
         If not, this node is sent the write as other replicas are, and may refuse it.
         """
-        return not key_request.ballot or self.ctx.terms.acceptor.knows_promises(key_request.encoded)
+        return not request.attempt.ballot or self.ctx.terms.acceptor.knows_promises(request.encoded)
 
-    def _change_of(self, key_request: AnyKeyRequest) -> tuple[bytes, Update]:
-        if isinstance(key_request.change, Store):
-            return key_request.encoded, partial(self._versions.state_after, key_request.change)
-        return key_request.encoded, partial(updater.apply, self.ctx, key_request)
+    def _change_of(self, request: AnyKeyRequest) -> tuple[bytes, Update]:
+        if isinstance(request.change, Store):
+            return request.encoded, partial(self._versions.state_after, request.change)
+        return request.encoded, partial(updater.apply, self.ctx, request)
 
     def _on_stored(self, started: list["Write | _SentBatch"], error: DynamoError | None) -> None:
         outcome = self.ctx.replica.outcome(error)
@@ -166,63 +159,66 @@ class WriteBatches:
 
     # -- slow path ---------------------------------------------------------------------------------
 
-    def begin_slow_path(self, key_request: AnyKeyRequest, *, is_detached: bool = False) -> None:
+    def begin_slow_path(self, request: AnyKeyRequest, *, is_detached: bool = False) -> None:
         """Begin a write from the own copy, or else detached. `until_met` follows in this turn."""
+        attempt = request.attempt
         ctx, versions = self.ctx, self._versions
-        if ctx.loop.time() >= min(key_request.deadline_s, key_request.sends_until_s):
+        if ctx.loop.time() >= min(request.deadline_s, attempt.sends_until_s):
             raise DeadlineExceeded(definite=True)
-        key_request.route = route = self.route_of(key_request)
-        write, change = self.attempt(key_request, route), self._change_of(key_request)
+        attempt.route = route = self.route_of(request)
+        write, change = self.new_write(request, route), self._change_of(request)
         started: list[Write | _SentBatch] = []
         has_copy = route.is_coordinator(ctx.me) and not is_detached
         states = has_copy and versions.change_own_copies(
             [change], partial(self._on_stored, started)
         )
         if states:
-            key_request.written = states[0]
-        elif isinstance(key_request.change, Store):
-            key_request.written = versions.detached(key_request.change, write.check)
+            attempt.written = states[0]
+        elif isinstance(request.change, Store):
+            attempt.written = versions.detached(request.change, write.check)
         else:
-            key_request.written = versions.change_detached(*change, write.check)
-        ordered.note_written(key_request)
-        if not key_request.written or key_request.is_final:
+            attempt.written = versions.change_detached(*change, write.check)
+        ordered.note_written(request)
+        if not attempt.written or attempt.is_final:
             return
-        if states and self._own_copy_counts(key_request):
-            started.append(self._start(key_request, write, ctx.me))
+        if states and self._own_copy_counts(request):
+            started.append(self._start(request, write, ctx.me))
         else:
-            self._start(key_request, write, None)
+            self._start(request, write, None)
 
-    def can_spare_own_copy(self, key_request: AnyKeyRequest) -> bool:
+    def can_spare_own_copy(self, request: AnyKeyRequest) -> bool:
         """Whether the other primaries in reach are enough for a write."""
-        route = self.route_of(key_request)
+        route = self.route_of(request)
         others = [
             slot for slot in route.slots if slot.node != self.ctx.me and not slot.stands_in_for
         ]
-        tally = Tally(key_request.write, others, route.preference.sets, route.preference.machines)
+        tally = Tally(request.write, others, route.preference.sets, route.preference.machines)
         return tally.verdict is not QuorumVerdict.LOST
 
-    def forget_detached(self, key_request: AnyKeyRequest) -> None:
+    def forget_detached(self, request: AnyKeyRequest) -> None:
         """Let the next write of a key build on none of the earlier detached ones."""
-        self._versions.forget(key_request.encoded)
+        self._versions.forget(request.encoded)
 
-    async def replicate(self, key_request: AnyKeyRequest, found: Siblings) -> None:
+    async def replicate(self, request: AnyKeyRequest, found: Siblings) -> None:
         """Bring the state that an update has found to a majority, under the update's stamp."""
-        if self.ctx.loop.time() >= min(key_request.deadline_s, key_request.sends_until_s):
+        attempt = request.attempt
+        if self.ctx.loop.time() >= min(request.deadline_s, attempt.sends_until_s):
             raise DeadlineExceeded(definite=True)
-        key_request.written, key_request.minted_by = encode_siblings(found), None
-        self._start(key_request, self.attempt(key_request, self.route_of(key_request)), None)
-        await self.until_met(key_request)
-        key_request.replicated = key_request.stamp, found.clock()
+        attempt.written, attempt.minted_by = encode_siblings(found), None
+        self._start(request, self.new_write(request, self.route_of(request)), None)
+        await self.until_met(request)
+        attempt.replicated = attempt.stamp, found.clock()
 
-    async def until_met(self, key_request: AnyKeyRequest) -> None:
+    async def until_met(self, request: AnyKeyRequest) -> None:
         """Wait for the quorum of a write that has begun. For errors see `Coordinator.put`."""
         ctx, is_first = self.ctx, True
         try:
-            while (write := key_request.writing) is not None:
-                ctx.deadlines.add(write, key_request.deadline_s)
+            while isinstance(request.phase, Writing):
+                write = request.phase.write
+                ctx.deadlines.add(write, request.deadline_s)
                 try:
                     await write.done
-                    key_request.acks = write.acks
+                    request.acks = write.acks
                     break
                 except PlacementPassed:
                     is_first = False
@@ -230,46 +226,44 @@ class WriteBatches:
                     ctx.deadlines.remove(write)
                 # The replicas have changed. The new ones get the same state, with the same dot.
                 await ctx.epochs.catch_up(
-                    write.route, min(key_request.deadline_s, key_request.sends_until_s)
+                    write.route, min(request.deadline_s, request.attempt.sends_until_s)
                 )
-                self._start(
-                    key_request, self.attempt(key_request, self.route_of(key_request)), None
-                )
+                self._start(request, self.new_write(request, self.route_of(request)), None)
         except DynamoError as error:
             is_nowhere = is_first and error.definite
             error.definite = is_nowhere and self._versions.take_back(
-                key_request.encoded, key_request.written
+                request.encoded, request.attempt.written
             )
             raise
-        if key_request.writing and key_request.trace is not None:
-            key_request.trace.write_is_met()
+        if isinstance(request.phase, Writing) and request.trace is not None:
+            request.trace.write_is_met()
 
-    def attempt(self, key_request: AnyKeyRequest, route: Route) -> Write:
+    def new_write(self, request: AnyKeyRequest, route: Route) -> Write:
         """A `Write` for one route, not started yet.
 
         Raises:
             QuorumError: too few nodes can be asked; definite.
         """
         ctx = self.ctx
-        notes = None if key_request.trace is None else key_request.trace.begin_write(ctx.me)
-        check_free_space, until_s = ctx.replica.check_free_space, key_request.sends_until_s
+        notes = None if request.trace is None else request.trace.begin_write(ctx.me)
+        check_free_space, until_s = ctx.replica.check_free_space, request.attempt.sends_until_s
         write = Write(
             ctx,
-            key_request.encoded,
+            request.encoded,
             route,
-            key_request.write,
+            request.write,
             self._stand_ins,
             check_free_space,
             until_s,
             notes,
         )
-        key_request.account = write.account
+        request.account = write.account
         return write
 
-    def _start(self, key_request: AnyKeyRequest, write: Write, stored_by: NodeId | None) -> Write:
-        key_request.writing = write
+    def _start(self, request: AnyKeyRequest, write: Write, stored_by: NodeId | None) -> Write:
+        request.phase = Writing(write)
         try:
-            write.start(key_request.written, stored_by=stored_by, stamp=key_request.stamp)
+            write.start(request.attempt.written, stored_by=stored_by, stamp=request.attempt.stamp)
         except Exception:  # the rest of the batch must still be sent; this write times out
             log.exception("a write could not be sent")
         return write
@@ -285,40 +279,36 @@ class _SentBatch:
 
     def __init__(self, batches: WriteBatches) -> None:
         self._batches = batches
-        self.key_requests: list[tuple[AnyKeyRequest, Route]] = []
+        self.requests: list[tuple[AnyKeyRequest, Route]] = []
         self.size_bytes = 0
         self._acks_left: list[int] = []  # the answers that each key request still needs
-        self._indexes_by_node: dict[NodeId, list[int]] = {}  # by node, indexes into `key_requests`
+        self._indexes_by_node: dict[NodeId, list[int]] = {}  # by node, indexes into `requests`
         self._replies: Replies = {}
         self._writes: list[Write] = []  # set once the slow path has taken over
 
-    def add(self, key_request: AnyKeyRequest, route: Route, needed: int, size_bytes: int) -> None:
-        asked, at = self._indexes_by_node, len(self.key_requests)
+    def add(self, request: AnyKeyRequest, route: Route, needed: int, size_bytes: int) -> None:
+        asked, at = self._indexes_by_node, len(self.requests)
         for node, _ in route.slots:
             if node in asked:
                 asked[node].append(at)
             else:
                 asked[node] = [at]
-        self.key_requests.append((key_request, route))
+        self.requests.append((request, route))
         self._acks_left.append(needed)
         self.size_bytes += size_bytes
-        key_request.acks = needed
+        request.phase, request.acks = SENT, needed
 
     def send(self) -> "_SentBatch":
-        ctx, epoch = self._batches.ctx, self.key_requests[0][1].epoch
-        keys, states = (
-            [key_request.encoded for key_request, _ in self.key_requests],
-            [key_request.written for key_request, _ in self.key_requests],
-        )
-        stamps = if_any([key_request.stamp for key_request, _ in self.key_requests])
+        ctx, epoch = self._batches.ctx, self.requests[0][1].epoch
+        keys = [request.encoded for request, _ in self.requests]
+        states = [request.attempt.written for request, _ in self.requests]
+        stamps = if_any([request.attempt.stamp for request, _ in self.requests])
         self._sent_s = ctx.stopwatch_s()
-        ctx.deadlines.add(
-            self, min([key_request.deadline_s for key_request, _ in self.key_requests])
-        )
+        ctx.deadlines.add(self, min([request.deadline_s for request, _ in self.requests]))
         for node, indexes in self._indexes_by_node.items():
             if node == ctx.me:
                 continue
-            request: ReplicaPut | ReplicaPuts = ReplicaPut(
+            message: ReplicaPut | ReplicaPuts = ReplicaPut(
                 keys[indexes[0]],
                 states[indexes[0]],
                 "",
@@ -326,13 +316,13 @@ class _SentBatch:
                 stamps[indexes[0]] if stamps else b"",
             )
             if len(indexes) > 1:
-                request = ReplicaPuts(
+                message = ReplicaPuts(
                     [keys[at] for at in indexes],
                     [states[at] for at in indexes],
                     epoch,
                     stamps and [stamps[at] for at in indexes],
                 )
-            ctx.send_batched(node, request, ctx.config.replica_timeout_s, self.on_reply)
+            ctx.send_batched(node, message, ctx.config.replica_timeout_s, self.on_reply)
         return self
 
     def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
@@ -349,11 +339,11 @@ class _SentBatch:
         for at in indexes:
             left[at] -= 1
             if not left[at]:
-                key_request, route = self.key_requests[at]
-                key_request.account = partial(
+                request, route = self.requests[at]
+                request.account = partial(
                     untraced_account, ctx.me, self._sent_s, route.slots, {}, self._replies
                 )
-                met.append(key_request)
+                met.append(request)
         if met:
             self._batches.accept(met)
 
@@ -366,12 +356,14 @@ class _SentBatch:
         if self._writes:
             return
         self._batches.ctx.deadlines.remove(self)
-        for (key_request, route), left in zip(self.key_requests, self._acks_left, strict=True):
-            write = self._batches.attempt(key_request, route)
-            write.take_over(key_request.written, self._sent_s, self._replies, key_request.stamp)
+        for (request, route), left in zip(self.requests, self._acks_left, strict=True):
+            write = self._batches.new_write(request, route)
+            write.take_over(
+                request.attempt.written, self._sent_s, self._replies, request.attempt.stamp
+            )
             self._writes.append(write)
             if left > 0:
-                key_request.writing = write
-                self._batches.fall_back(key_request, why)
+                request.phase = Writing(write)
+                self._batches.fall_back(request, why)
             else:
                 write.done.set_result(None)

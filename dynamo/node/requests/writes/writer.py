@@ -28,6 +28,7 @@ from dynamo.errors import (
 from dynamo.node.context import NodeContext
 from dynamo.node.ordering.terms import CannotCoordinate
 from dynamo.node.requests.key_request import AnyKeyRequest
+from dynamo.node.requests.phases import QUEUED, ROUTED, Forwarded, Writing
 from dynamo.node.requests.reads.reader import Reader
 from dynamo.node.requests.reads.session_search import home_of
 from dynamo.node.requests.tracing import Trace
@@ -61,7 +62,7 @@ class Writer:
         if request.forwarded is None:
             await self._forward_or_coordinate(request)
             return
-        if request.route is None:  # the epoch may have changed since the message arrived
+        if request.phase is QUEUED:  # the epoch may have changed since the message arrived
             self._ctx.epochs.check(request.forwarded[1])
         try:
             if (sender := relayed_for(request)) is not None:
@@ -97,8 +98,8 @@ class Writer:
 
     async def _forward(self, request: AnyKeyRequest) -> bool:
         """Returns whether another node has coordinated the write."""
-        ctx, change, route = self._ctx, request.change, request.route
-        if route is None:
+        ctx, change, phase = self._ctx, request.change, request.phase
+        if phase is QUEUED:
             route, bytes_max = self._batches.route_of(request), ctx.config.siblings_bytes_max
             is_for_here = route.is_coordinator(ctx.me) and not request.is_ordered
             if isinstance(change, Store):
@@ -111,7 +112,9 @@ class Writer:
                 raise BadRequest(f"the update has {size} bytes, the most is {bytes_max}")
             if is_for_here:
                 return False
-        elif request.answer is None:  # a batch has begun to coordinate it
+        elif isinstance(phase, Forwarded):
+            route = phase.route
+        else:  # a batch has begun to coordinate it
             return False
         if not await self._forwarder.forward(request, route):
             would_outbid = (
@@ -120,24 +123,27 @@ class Writer:
             return would_outbid and await self._forwarder.detour(
                 request, self._batches.route_of(request)
             )
-        if request.return_state and not request.written:  # the reply could not hold the state
+        if (
+            request.return_state and not request.attempt.written
+        ):  # the reply could not hold the state
             n, sloppy = request.write.n, request.write.sloppy
             read = ReadQuorum(n=n, r=n - request.write.needed + 1, sloppy=sloppy)
             try:
                 request.state = await updater.read_again(request, read, request.deadline_s)
             except DynamoError as error:
-                raise _outcome_unknown(
+                raise _unknown_outcome(
                     request, "the write is stored, but its key cannot be read"
                 ) from error
         return True
 
     async def _coordinate(self, request: AnyKeyRequest) -> None:
+        attempt = request.attempt
         try:
             await self._read_and_store(request)
         except DynamoError as error:
-            error.definite |= not isinstance(request.change, Store) and request.minted_by is None
+            error.definite |= not isinstance(request.change, Store) and attempt.minted_by is None
             raise
-        if request.updated is not None and request.updated.has_won:
+        if attempt.updated is not None and attempt.updated.has_won:
             await updater.confirm(self._ctx, request, self._store)
 
     async def _read_and_store(self, request: AnyKeyRequest) -> None:
@@ -146,7 +152,7 @@ class Writer:
                 request.error = None
             if request.error is not None:  # set by a batch that had only this key request
                 request.result()
-            if request.writing is None:
+            if not isinstance(request.phase, Writing):
                 await self._prepare(request)
             await self._store(request)
         except ordered.Unreplicated as unreplicated:
@@ -160,13 +166,14 @@ class Writer:
             change.context = await self.whole(
                 request.encoded, change.context, request.write, request.deadline_s
             )
-            request.sends_until_s = math.inf
+            request.phase, request.attempt.sends_until_s = ROUTED, math.inf
             return
-        if not request.sends_until_s:
+        if request.phase is QUEUED:
             self._check_route(request.encoded, request.write, request.trace)
             await ordered.await_ballot(ctx, request)
             updater.begin_read(ctx, request)
-        until_s = min(request.deadline_s, request.sends_until_s)
+            request.phase = ROUTED
+        until_s = min(request.deadline_s, request.attempt.sends_until_s)
         await self._reader.read(request, until_s)
         await updater.read_before(ctx, request, until_s)
         if updater.may_settle(ctx, request):
@@ -174,9 +181,10 @@ class Writer:
 
     async def _store(self, request: AnyKeyRequest) -> None:
         """Begin a write unless a batch has, and wait for its quorum."""
+        attempt = request.attempt
         ctx, fetcher, is_detached = self._ctx, self._ctx.replica.fetcher, False
-        while request.writing is None:
-            until_s = min(request.deadline_s, request.sends_until_s)
+        while not isinstance(request.phase, Writing):
+            until_s = min(request.deadline_s, attempt.sends_until_s)
             if ctx.replica.space.is_near:
                 await ctx.replica.space.waited(stored_bytes(request), until_s)
             # The own copy is read off the loop if it is cold or large, just before it is changed.
@@ -184,17 +192,17 @@ class Writer:
                 [request.encoded], until_s
             ):
                 raise DeadlineExceeded(definite=True)
-            request.sends_until_s = min(
-                request.sends_until_s, ctx.loop.time() + ctx.cluster.stragglers_s_max
+            attempt.sends_until_s = min(
+                attempt.sends_until_s, ctx.loop.time() + ctx.cluster.stragglers_s_max
             )
             try:
                 self._batches.begin_slow_path(request, is_detached=is_detached)
                 break
             except (ChunksMissing, Unfinished) as obstacle:
-                request.updated = request.minted_by = None
+                attempt.updated = attempt.minted_by = None
                 is_detached = await self._prepare_retry(request, obstacle, until_s)
                 if is_detached:
-                    request.pauses_left = 0
+                    request.attempt.pauses_left = 0
         await self._batches.until_met(request)
 
     async def _prepare_retry(
@@ -203,7 +211,7 @@ class Writer:
         """Prepare the next attempt on a large collection. Returns whether it must be detached."""
         forests, key, roots = self._ctx.forests, request.encoded, roots_in(request.state)
         if isinstance(obstacle, Unfinished):
-            request.pauses_left -= obstacle.forest.has_paused
+            request.attempt.pauses_left -= obstacle.forest.has_paused
             await forests.finish(key, obstacle, until_s)
             return False
         can_spare = self._batches.can_spare_own_copy(request)
@@ -215,21 +223,22 @@ class Writer:
 
     def conclude(self, request: AnyKeyRequest) -> None:
         """The last step of a write that has met its quorum, on the fast or the slow path."""
-        if (updated := request.updated) is not None:
-            request.results, request.clock = updated.results, clock_of(request.written)
+        attempt = request.attempt
+        if (updated := attempt.updated) is not None:
+            request.results, request.clock = updated.results, clock_of(attempt.written)
             if updated.due_ms is not None and self._ctx.time.now_ms() > updated.due_ms:
-                request.error = _outcome_unknown(
+                request.error = _unknown_outcome(
                     request,
                     "it was stored too late: the old expiry had passed, or a claim took 3 s",
                 )
                 return
-        if request.return_state and request.written:
+        if request.return_state and attempt.written:
             try:
-                request.state = decode_siblings(request.written)
+                request.state = decode_siblings(attempt.written)
                 for _, value in request.state.dots():
                     decode_value(value)
             except CodecError:  # raising it would tell the client that nothing was stored
-                request.error = _outcome_unknown(
+                request.error = _unknown_outcome(
                     request, "the write is stored, but the state after it makes no sense"
                 )
                 return
@@ -285,7 +294,7 @@ class Writer:
         return await self._contexts.whole(key, context, slots, timeout_s)
 
 
-def _outcome_unknown(request: AnyKeyRequest, reason: str) -> OutcomeUnknown:
-    unknown = OutcomeUnknown(reason)
-    unknown.acks = request.acks
-    return unknown
+def _unknown_outcome(request: AnyKeyRequest, reason: str) -> OutcomeUnknown:
+    error = OutcomeUnknown(reason)
+    error.acks = request.acks
+    return error

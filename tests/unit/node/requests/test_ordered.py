@@ -20,7 +20,7 @@ async def test_a_merging_write_that_arrives_after_the_read_is_never_taken_for_re
         coordinator, key = node.coordinator, Key(*DATABASES[0], b"k")
         delete = coordinator.update(key, Update((Delete(),)), *quorums, timeout_s=5)
         await ordered.await_ballot(coordinator._ctx, delete)
-        delete.route, delete.holders = node.view.route(delete.encoded, 1, sloppy=False), 1
+        delete.attempt.route, delete.holders = node.view.route(delete.encoded, 1, sloppy=False), 1
         for _ in range(2):
             with pytest.raises(ordered.Unreplicated):
                 ordered.stamping(coordinator._ctx, delete, arrived)
