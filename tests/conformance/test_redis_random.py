@@ -10,6 +10,7 @@ from random import Random
 import pytest
 
 from dynamo.core.chunks import forest
+from dynamo.core.datatypes import bulk
 from tests.conformance.redis.real_server import needs_redis, redis_server
 from tests.search import SEARCH, sized
 from tests.unit.resp.talk import connected, door
@@ -203,6 +204,7 @@ async def replies(talk, batch):
 @pytest.mark.parametrize("leaf_bytes", [forest.LEAF_BYTES, 32])
 async def test_replies_are_those_of_redis(tmp_path, monkeypatch, protocol, leaf_bytes):
     monkeypatch.setattr(forest, "LEAF_BYTES", leaf_bytes)
+    monkeypatch.setattr(bulk, "AT_ONCE_MAX", 1 if protocol == 3 else bulk.AT_ONCE_MAX)
     with redis_server(tmp_path) as port:
         async with door() as at, connected(port) as redis:
             for subject, forms in FORMS.items():

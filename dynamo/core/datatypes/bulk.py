@@ -40,10 +40,11 @@ def in_bulk(draft: Draft, update: op.Update) -> Iterator[Result | None]:
     Raises `Unfinished`, and what `Draft.apply` raises.
     """
     for (kind, removes), group in groupby(update.operations, lambda one: _group_of(one, update)):
-        operations, results = [*group], None
+        operations = [*group]
         if kind is not None and _is_bulk(draft, kind, operations, removes=removes):
-            results = _applied(draft, kind, operations, update)
-        yield from results or [None] * len(operations)
+            yield from _applied(draft, kind, operations, update)
+        else:
+            yield from [None] * len(operations)
 
 
 def may_be_bulk(draft: Draft, update: op.Update) -> bool:
@@ -185,7 +186,7 @@ class _SplitOperations:
     def __call__(self, name: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
         draft, (node,), parts = self._draft, nodes, self._parts.get(name, ())
         old_bytes = len(pack(node))
-        draft.content = node and Content(self._base.kind, ContentNode((), {name: node}))
+        draft.content = Content(self._base.kind, ContentNode((), {name: node})) if node else None
         draft.is_changed = False
         for number, (at, part) in enumerate(parts):
             self._results[at, name, number] = draft.apply(part)

@@ -208,8 +208,8 @@ def _parts(scheme: str, front: str) -> tuple[str, Address | str, list[tuple[str,
         if not (at or path.startswith("/")) or _OPTION_IN_PATH.search(path):
             raise ValueError
         return login, unquote(f"/{path}" if at else path), []
-    login, _, address = front.rpartition("@")
-    parts = urlsplit(f"//{address}")
+    login, _, location = front.rpartition("@")
+    parts = urlsplit(f"//{location}")
     if not (parts.hostname and _HOST.fullmatch(unquote(parts.hostname))):
         raise ValueError
     address = Address(unquote(parts.hostname), parts.port or _PORTS[scheme])
