@@ -20,7 +20,7 @@ class ObjectChange(msgspec.Struct, gc=False):
         before: the encoded state until now; b"" if there is none, or `UNREAD`.
         after: the encoded state from now on; b"" if there is none.
         before_digest: the digest of the old state, or 0. Required if `before` is `UNREAD`.
-        is_collected: the old state is dead, and all its replicas remove it.
+        is_collected: the old state is dead and durable, and all its replicas remove it.
     """
 
     storage_key: bytes

@@ -370,7 +370,8 @@ class ObjectStore(ObjectReader):
             if state and not is_agreed(key, state):
                 kept.append(key)
                 continue
-            batch.append(ObjectChange(storage_key, key, state, b"", state_digest(key, state), True))
+            digest, is_durable = state_digest(key, state), storage_key not in self._pending
+            batch.append(ObjectChange(storage_key, key, state, b"", digest, is_durable))
             held_bytes += len(state)
             if held_bytes > bytes_max:
                 self._queue_collected(batch, awaited)

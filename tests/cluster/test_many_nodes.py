@@ -2,11 +2,15 @@
 
     pytest tests/cluster/test_many_nodes.py --thorough -s --nodes 100
 
-Each node needs about 100 MB of memory. With `-s` it prints what each step takes.
+Each node needs about 100 MB of memory. With `-s` it prints what each step takes. Fifty nodes at
+rest fill a core, so on a machine with few cores they get slower heartbeats and gossip.
 """
 
 import asyncio
+import os
 import time
+from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -26,6 +30,19 @@ MOVE_S_MAX = 600.0
 REQUESTS_PER_S_MAX = 55
 """Of a node at rest, for up to 128 nodes."""
 
+HEARTBEATS_PER_S_MAX = 32
+
+NODES_PER_CORE_MAX = 25
+CROWDED_SLOWDOWN = 6
+
+
+def slowed(factor, config):
+    return replace(
+        config,
+        heartbeat_interval_s=factor * config.heartbeat_interval_s,
+        gossip_interval_s=factor * config.gossip_interval_s,
+    )
+
 
 async def requests_to_peers(node):
     async with Client([node.url]) as client:
@@ -35,7 +52,7 @@ async def requests_to_peers(node):
 async def rest(cluster):
     """Returns the requests a second of a node that does not steer."""
     pids, node = [one.pid for one in cluster.nodes.values()], cluster.nodes["n9"]
-    await asyncio.sleep(REST_S)  # for the first comparisons of clocks and marks
+    await asyncio.sleep(REST_S)  # for the first comparisons of clocks and lineages
     began_s, sent, used_s = time.monotonic(), await requests_to_peers(node), cpu_s(pids)
     await asyncio.sleep(REST_S)
     used_s, sent = cpu_s(pids) - used_s, await requests_to_peers(node) - sent
@@ -70,13 +87,17 @@ async def test_many_nodes_lose_five_and_take_five_more(tmp_path, pytestconfig):
     nodes, began_s = pytestconfig.option.nodes, time.monotonic()
     assert nodes >= 2 * REPLACED, "--nodes is too small"
     witnesses, base_port = Witnesses("b", keys=2000, pause_s=0.1), free_base_port(nodes + REPLACED)
+    slowdown = CROWDED_SLOWDOWN if nodes > NODES_PER_CORE_MAX * os.cpu_count() else 1
+    adjust, saved_per_s = partial(slowed, slowdown), HEARTBEATS_PER_S_MAX * (1 - 1 / slowdown)
     async with (
-        LocalCluster(tmp_path, nodes=nodes, base_port=base_port, serves_redis=True) as cluster,
+        LocalCluster(
+            tmp_path, nodes=nodes, base_port=base_port, adjust=adjust, serves_redis=True
+        ) as cluster,
         Client(cluster.urls[:1], timeout_s=60) as client,
     ):
         tell(f"{nodes} nodes serve after {time.monotonic() - began_s:.0f} s")
-        assert await rest(cluster) <= REQUESTS_PER_S_MAX
-        await witnesses.write_all(urls := cluster.urls[:CLIENTS])
+        assert await rest(cluster) <= REQUESTS_PER_S_MAX - saved_per_s
+        await witnesses.write_all(urls := cluster.urls[:CLIENTS], timeout_s=60)
         async with witnesses.asking(urls):
             # In a small cluster most nodes have keys in common, so they are lost in several turns.
             while left := len(cluster.nodes) - (nodes - REPLACED):

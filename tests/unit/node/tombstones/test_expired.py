@@ -7,8 +7,10 @@ import pytest
 from dynamo.core.codec import encode_siblings, encode_value
 from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
+from dynamo.node.calls import committed
+from dynamo.node.tombstones import expired, watch
 from tests.planted import expiry_bugs
-from tests.unit.node.tombstone_cluster import LIVE, A, C, Cluster
+from tests.unit.node.tombstone_cluster import LIVE, A, C, Cluster, key_named
 
 VALUE = encode_value(Value(body=b"v", expires_at_ms=100))
 EXPIRING = encode_siblings(EMPTY.write(A, VALUE, {C: 1}, 0))
@@ -65,3 +67,30 @@ async def test_a_key_is_in_the_list_that_its_state_belongs_in():
         await owner.store(cluster.key, encode_siblings(state))
         counts.append((owner.list.held, owner.list.expiring.held))
     assert counts == [(0, 1), (1, 0), (0, 1), (0, 0)]
+
+
+async def test_collecting_a_key_delays_no_key_in_the_same_slot(monkeypatch):
+    monkeypatch.setattr(watch, "SLOTS", 1)
+    cluster = Cluster()
+    await store(cluster, EXPIRING)
+    await cluster.owner.store(other := key_named(b"other"), EXPIRING)
+    await cluster.settle()
+    await committed(
+        lambda done: cluster.owner.objects.collect_batch([other], lambda *_: True, done)
+    )
+    assert await holders_after_a_look(cluster, 100) == 0
+
+
+async def test_a_key_that_is_collected_before_it_is_durable_leaves_no_entry():
+    node, key = Cluster().owner, key_named(b"k")
+    node.objects.merge(key, EXPIRING, lambda _: None)
+    await committed(lambda done: node.objects.collect_batch([key], lambda *_: True, done))
+    assert (node.objects.get(key), node.expired.held) == (None, 0)
+
+
+async def test_the_keys_that_wait_in_a_long_list_are_estimated(monkeypatch):
+    monkeypatch.setattr(expired, "COUNTED_ENTRIES", 300)
+    cluster, states = Cluster(), [(key_named(b"%d" % n), EXPIRING) for n in range(800)]
+    await committed(lambda done: cluster.owner.objects.merge_batch(states, done))
+    await holders_after_a_look(cluster, 100)
+    assert cluster.owner.expired.waiting.keys == pytest.approx(800, rel=0.15)
