@@ -87,7 +87,7 @@ from dynamo.storage.disk.lineage import LineageStore, begin
 
 
 class Assembly(ABC):
-    """The parts of a node. `Node` starts and stops them, and describes the arguments.
+    """The parts of a node. The subclass `Node` starts and stops them, and documents the arguments.
 
     Attributes:
         ctx: what the parts share.
@@ -95,7 +95,7 @@ class Assembly(ABC):
         config: the settings of this node.
         rng: the source of all randomness.
         wall_ms: the wall clock in milliseconds. Its time stamps are shown to clients, and order
-            writes in buckets that want this.
+            writes in buckets that resolve conflicts by time.
         cluster_ms: the time by which values expire; a majority corrects a wrong wall clock.
         stopwatch_s: an exact clock in seconds, for latencies.
         coordinator: coordinates reads and writes.
@@ -112,8 +112,8 @@ class Assembly(ABC):
         bucket_properties: changes the properties of buckets.
         bucket_types: creates and activates bucket types.
         metrics: the metrics of all parts and front ends.
-        statistics: takes the metrics of the front ends, and reports all.
-        reports: about this node and about the cluster, for operators.
+        statistics: collects the metrics of the parts and front ends, and reports them.
+        reports: builds the reports on this node and on the cluster for operators.
         request_log: logs single requests.
         user_publisher: publishes changes of users.
         removal: removes other nodes.
@@ -198,7 +198,8 @@ class Assembly(ABC):
         properties = PropertyRegistry(
             ctx.cluster.types,
             ctx.cluster.bucket_defaults,
-            # Types in the settings need the same claimant on all nodes, like all their facts.
+            # All nodes must derive identical facts from the bucket types in the settings, so they
+            # name the same claimant: the lowest id.
             claimant=min([ctx.me, *(seed.node_id for seed in ctx.config.seeds)]),
             shows_built_in=bool(ctx.config.redis_port),
         )
@@ -246,7 +247,8 @@ class Assembly(ABC):
         self.dispatch: Dispatch = Dispatch(
             ctx, self._transfer, self._own, self._restore, self._guard
         )
-        # Each layer wraps the `send` below it. Only the parts that are built later send states.
+        # Each layer wraps the previous `ctx.send`. The parts built above keep the unwrapped one,
+        # which is enough because they send no object states.
         ctx.send = self.dispatch.send
         self.chunks = ctx.chunks = ChunkCopier(ctx)
         ctx.send = ChunkedPuts(ctx).send
@@ -334,7 +336,7 @@ class Assembly(ABC):
         )
 
     def _all_parts(self) -> list[Part]:
-        """The parts built so far, and those that no other part uses."""
+        """List all parts, and build those that no other part refers to."""
         ctx = self.ctx
         parts = [
             ctx.tasks,

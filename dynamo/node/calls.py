@@ -75,7 +75,7 @@ def held_clock(data: bytes) -> Clock:
 
 
 async def has(send: Send, node: NodeId, key: bytes, clock: bytes, timeout_s: float) -> bool:
-    """Whether a node's own copy of a key, on disk, includes everything that a clock covers.
+    """Whether `node` has stored every write of `key` that the encoded `clock` covers.
 
     Raises:
         DynamoError: the node did not answer.
@@ -106,8 +106,8 @@ def fan_out(
 ) -> asyncio.Future[list[R | DynamoError]]:
     """Send requests at once. The future gets their replies or errors, in the same order.
 
-    `is_enough` is shown each reply as it comes. If it returns True, the future gets only the
-    replies so far.
+    `is_enough` is called with each reply as it arrives. If it returns True, the future completes
+    early, with the replies received so far.
     """
     replies: dict[int, R | DynamoError] = {}
     done: asyncio.Future[list[R | DynamoError]] = asyncio.get_running_loop().create_future()

@@ -2,7 +2,7 @@
 
 `Node` makes the context from its arguments. `assembly.py` then builds the services from the bottom
 up, and adds each to the context. So a constructor finds only the services that were built before
-it. A part that only its neighbours use is no service, and is passed to them as an argument.
+it. A part with only a few users is not in the context, and is passed to them as an argument.
 """
 
 from __future__ import annotations
@@ -47,14 +47,17 @@ if TYPE_CHECKING:
     from dynamo.node.stores import Stores
 
 TASKS_MAX: Final = 10_000
-"""Limits the work that peers can cause at the same time, mostly forwarded writes."""
+"""The most background tasks at a time.
+
+It bounds the work that peers cause, mostly by forwarding.
+"""
 
 
 @dataclass(kw_only=True, slots=True, repr=False, eq=False)
 class NodeContext:
     """The settings, clocks, disk, network and services of one node.
 
-    `Node` describes the fields that are its arguments.
+    The fields that come from the arguments of `Node` are documented there.
 
     Attributes:
         is_serving: whether the node has joined and accepts requests.

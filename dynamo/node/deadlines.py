@@ -36,7 +36,7 @@ class Deadlines:
             self._earliest = self._loop.call_at(until_s, self._set_timers)
 
     def remove(self, request: TimedRequest) -> None:
-        """A request has ended, in time or not."""
+        """Cancel the deadline of a request that has ended, whether in time or not."""
         if self._until_s.pop(request, None) is None:
             self._timers.pop(request).cancel()
 

@@ -39,7 +39,7 @@ from dynamo.node.sync.refiller import Refiller
 log = logging.getLogger(__name__)
 
 FOUNDING_TRIES: Final = 20
-"""How often the founder asks for nodes that are not ready, before it begins without them."""
+"""How often the founder polls nodes that are not ready, before it goes ahead without them."""
 
 
 class Elasticity:
@@ -129,7 +129,7 @@ class Elasticity:
         )
 
     def _obstacle(self) -> str:
-        """Why this node's part in a change is stuck; "" if nothing has failed."""
+        """Why this node cannot make progress in a membership change; "" if nothing has failed."""
         if self.decommissioner.is_dismissed:
             return self._orphans.obstacle or self.decommissioner.obstacle
         if self._awaits_level and self._view.me not in self._view.ring.nodes:
@@ -162,7 +162,8 @@ class Elasticity:
             for node, said in ready.items()
             if node not in awaiting
         }
-        # Nodes that await the level report their machine and weight only after it is raised.
+        # A node whose machine or weight needs a higher cluster level reports these settings only
+        # after the level is raised, so wait for its next report.
         if awaiting and not is_late:
             return
         if view.me in awaiting or not any(seat.takes_partitions for seat in members.values()):

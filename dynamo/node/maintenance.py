@@ -53,10 +53,14 @@ class Maintenance:
     """
 
     def __init__(self, ctx: NodeContext, versions: VersionGenerator) -> None:
-        """Create the jobs without starting them. `versions` has the detached writes."""
+        """Create the jobs without starting them.
+
+        `versions` remembers the writes that this node has versioned without storing them
+        (*detached* writes), which tombstone collection must allow for.
+        """
         view, stores, config = ctx.view, ctx.stores, ctx.config
         keep_moved_s = window_s(ctx.cluster.stragglers_s_max)
-        # After this time, nothing that was begun or sent can have an effect any more.
+        # After this time, no earlier request or message can still take effect.
         settle_s = 3 * ctx.cluster.stragglers_s_max + HANDSHAKE_S_MAX
         self.pacer = ctx.pacer
         self.pulling = StatePuller(ctx)

@@ -78,7 +78,8 @@ class Node(Assembly):
                 resolution of milliseconds.
             frame_bytes_max: maximum size of a message between nodes, the same on all nodes.
                 Simulations use a small one, so that small values count as large.
-            level_max: the highest level that it knows. Simulations lower it for an older program.
+            level_max: the highest level that the node supports. Simulations lower it for an older
+                program.
             backup: the backup from which the disk was restored, if any.
             planner: computes placements; None to do that on the event loop.
             region_wire: the network to other regions; None for `wire`, without TLS.
@@ -111,7 +112,8 @@ class Node(Assembly):
 
         Raises:
             OSError: the address for peers cannot be used.
-            StartupError: it was removed or shut out, or it runs at another address.
+            StartupError: this node was removed, its data directory is refused, or it already runs
+                at another address.
             StorageError: the disk cannot be read.
         """
         if self._own.displaced:
@@ -198,6 +200,7 @@ class Node(Assembly):
         return self._serves and not self._decommissioner.is_closed and self._unfit() is None
 
     def _unfit(self) -> str | None:
+        """Why this node can no longer serve; None if it can."""
         if self._own.removed:
             return (
                 "it has left the cluster or was removed, and its name cannot be used again; to"
@@ -225,7 +228,10 @@ class Node(Assembly):
             await asyncio.sleep(CHECK_S)
 
     async def drain(self) -> None:
-        """Serve no more, and let forwarded writes end: `stop` would leave their outcome unknown."""
+        """Stop accepting requests, and wait for the writes that peers have forwarded.
+
+        `stop` alone would leave their outcome unknown.
+        """
         self._serves = False
         until_s = self.ctx.clock_s() + DRAIN_S_MAX
         while self.forwarded.at_work and self.ctx.clock_s() < until_s:  # noqa: ASYNC110
@@ -244,7 +250,7 @@ class Node(Assembly):
     def _on_fact(self, fact: Fact) -> None:
         if fact.name[:1] == MEMBER:
             self.links.keep()
-        # By name, because another callback may have replaced `fact` by a newer one already.
+        # Save by name, because another callback may already have replaced `fact` by a newer one.
         self.ctx.facts.save(fact.name)
         if fact.name[:1] in (PROPERTIES, TYPE):
             self.stores.trees.properties_changed()

@@ -11,8 +11,9 @@ second is adapted after every window, so that 1 % of the requests take longer th
     light traffic                  the maximum rate, because it leaves the node nearly idle
     no background work             less, down to the initial rate: overload would be noticed late
 
-Light traffic has too few requests for a percentile. It ends at once, with the initial rate, when a
-window has enough of them, or when one takes longer than the highest target.
+Light traffic has too few requests for a percentile. As soon as a window has enough requests, or one
+request takes longer than the highest target, traffic no longer counts as light and the rate drops
+to its initial value.
 
 The target is 1.5 times the 99th percentile without background work, within limits. That percentile
 differs by a factor of 100 between machines and loads, so it is measured, in a *lull*: one second in
@@ -58,33 +59,40 @@ high after about eight seconds."""
 GROWTH = 1.2
 
 TARGET_FACTOR = 1.5
-"""A much lower factor would be within a percentile's noise, and keep the rate near its minimum."""
+"""Background work may raise the 99th percentile of latencies by this factor.
+
+A much lower factor would be within a percentile's noise, and keep the rate near its minimum.
+"""
 
 MOVING_TARGET_FACTOR = 2.5
-"""The factor while partitions move.
+"""Replaces `TARGET_FACTOR` while partitions move.
 
 A request that waits behind a page of a partition copy is delayed by about the 99th percentile. With
 a lower factor, only one request in a hundred could meet a page, however idle the node is.
 """
 
 _MOVING_S = 10.0
-"""How long that factor and the rate are kept after a page, since a source pauses between waves."""
+"""How long after the last copied page a partition move still counts as running.
+
+This keeps `MOVING_TARGET_FACTOR` and the current rate across the pauses between a move's waves.
+"""
 
 TARGET_S_MIN = 0.003
-"""Shorter latencies only show how the machine schedules processes."""
+"""The lowest latency target. Shorter latencies only show how the machine schedules processes."""
 
 CYCLE_WINDOWS = 11
 LULL_WINDOWS = 2
-"""The first windows of each cycle are a lull.
+"""The first windows of each cycle are a *lull*: background work slows to measure base latency.
 
 A lull is long compared with the errors of clocks. The cycle is a prime number, so that a load with
 a round period does not always fall into the lull.
 """
 
 LULL_SAMPLES_MIN = 100
-"""Lulls with fewer requests are added up, because fewer samples underestimate the percentile."""
+"""Lulls are pooled until they have this many requests; fewer underestimate the percentile."""
 
-_LULLS_KEPT = 5  # their median counts, so that a stall of the disk does not raise the target
+# The base latency is the median of this many lulls, so one disk stall does not raise the target.
+_LULLS_KEPT = 5
 _SLOW_FRACTION = 0.01
 _SLOWDOWN_MAX = 4
 _SAMPLES_MAX = 20_000
@@ -129,12 +137,14 @@ class Pacer(Part):
         self._window_s = self._window_units = 0.0
         self._units_before = 0.0
         self._is_light = False
-        self._requests = 0  # in this window; a very slow one counts as `LIGHT_REQUESTS_MAX`
+        # Client requests in this window. A very slow one counts as `LIGHT_REQUESTS_MAX` requests.
+        self._requests = 0
         self._recent_requests: deque[int] = deque(maxlen=LIGHT_WINDOWS)
         self._lull_latencies_s: list[float] = []
         self._lull_until_s = 0.0
         self._is_lull = False
         self._lull_p99s_s: deque[float] = deque(maxlen=_LULLS_KEPT)
+        # When the work admitted so far is paid for: at the adaptive rate, and at each minimum rate.
         self._next_s = clock_s()
         self._guaranteed_s = {"copies": self._next_s, "other": self._next_s}
         self._moving_until_s = -math.inf
@@ -177,7 +187,7 @@ class Pacer(Part):
         return self._is_light
 
     def burst(self, rate_min: float = 0.0) -> float:
-        """The units that may be done at once."""
+        """How many units of background work may be done without a pause."""
         return max(self.rate, rate_min) * _BURST_S
 
     def observe(self, latency_s: float) -> None:
@@ -299,6 +309,7 @@ class Pacer(Part):
             self.rate = min(max(factor * self.rate, RATE_MIN), RATE_MAX)
 
     def _learn_quiet(self, p99_s: float) -> None:
+        """Add a measurement of the 99th percentile without background work."""
         self._lull_p99s_s.append(p99_s)
         self.quiet_p99_s = statistics.median_low(self._lull_p99s_s)
 
@@ -308,10 +319,11 @@ def _p99_s(sorted_s: Sequence[float]) -> float:
 
 
 class Allowance:
-    """A minimum rate for work that clients cause: each event permits some units.
+    """A minimum rate for background work that clients cause, such as collecting their deletes.
 
-    In an incremental garbage collector, each allocation pays for a part of the collection. In the
-    same way, this work keeps up with its causes, however slow requests are, and is limited by them.
+    Each event earns some units of work, as each allocation pays for a part of an incremental
+    garbage collection. So the work keeps up with the events however slow requests are, and stays in
+    proportion to them.
     """
 
     def __init__(

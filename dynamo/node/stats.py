@@ -184,7 +184,7 @@ class Distribution:
     def recent(self) -> dict[str, int]:
         """Mean and percentiles of the last minute; zeros without values."""
         self._flush()
-        # The values are as coarse as in an HDR histogram already, which would take 7 ms to fill.
+        # Not an HDR histogram: it would take 7 ms to fill, and the values are already as coarse.
         counts = sorted((self._previous + self._current).items())
         total = sum(times for _, times in counts)
         if not total:
@@ -204,7 +204,7 @@ class Distribution:
 
 
 class RecentLatency(Distribution):
-    """Latencies of requests in seconds; those of the last minute in microseconds."""
+    """Latencies of requests. They are added in seconds, and `recent` returns microseconds."""
 
     def __init__(self, clock_s: Callable[[], float]) -> None:
         super().__init__(clock_s, LATENCY_BUCKETS_S, unit=1e-6)

@@ -143,7 +143,7 @@ class Stores(Part):
         ]
 
     def of(self, key: bytes) -> tuple[bytes | None, dict[NodeId, bytes]]:
-        """The own copy of an encoded key, and its hints by target.
+        """This node's own copy of an encoded key, and its hints for that key by target node.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -156,7 +156,7 @@ class Stores(Part):
         return self.objects.get(key), hints
 
     def known(self, key: bytes) -> Siblings:
-        """The merge of the own copy and all hints; empty if the disk cannot be read."""
+        """The merge of this node's copy of a key and its hints for it; empty on a disk error."""
         try:
             copy, hints = self.of(key)
         except StorageError:

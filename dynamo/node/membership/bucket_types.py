@@ -89,7 +89,7 @@ class BucketTypes(Part):
             await self._wait_for_confirmations(fact)
 
     async def _wait_for_confirmations(self, fact: Fact) -> None:
-        """Wait until no node can activate an older version than this one."""
+        """Wait until no node can activate an older version of the bucket type than `fact`."""
         unconfirmed = await self._unconfirmed(fact)
         if unconfirmed and not self._is_activated_meanwhile(fact):
             unknown = OutcomeUnknown(
@@ -120,7 +120,8 @@ class BucketTypes(Part):
                 f" {_listed(unconfirmed)}."
                 " Start these nodes, or remove those that are gone for good"
             )
-        # Stored before it is used: after a crash, a used type could be created again differently.
+        # Store the activation before the type is used. Otherwise a crash could forget it, and a
+        # type that already has keys could be created again with other properties.
         activation = registry.activation_fact(name, self._view.me)
         self._activating.add(fact.name)
         try:
@@ -206,7 +207,7 @@ class BucketTypes(Part):
         return all(self._view.facts.get(name) is not None for name in members)
 
     async def confirm(self, asked: ConfirmType, respond: Respond) -> None:
-        """Answer a node that asks for a confirmation."""
+        """Store the bucket type that a peer has sent, and confirm it to that peer."""
         try:
             respond(await self._confirmed(decode_fact(asked.fact)))
         except DynamoError as error:

@@ -30,7 +30,7 @@ FOUNDER_WAIT_S = 3.0
 """How long the founder waits for the other seeds."""
 
 DIALLED_S_MAX = 1.25 * REDIAL_S_MAX
-"""How long a founder that is the only seed waits for nodes that know it."""
+"""How long a sole seed waits for nodes of an existing cluster to dial it, before it founds one."""
 
 QUIET_S = 0.25
 """The founder makes the first placement once no new node has appeared for this long."""
@@ -41,7 +41,7 @@ CONTACT_S = 2.0
 CHECK_S = 0.05
 
 NO_PEER_S = 2.0
-"""After this long without a connection, no peer is up: a lost one is dialled again sooner."""
+"""After this long without a connection, all peers count as down. Redialling takes less time."""
 
 LOG_PAUSE_S = 10.0
 
@@ -109,7 +109,7 @@ class ClusterJoiner:
             await self._pause()
 
     def _knows_cluster(self) -> bool:
-        """Whether there is a placement, and another of its members to ask for the other facts."""
+        """Whether this node knows a placement, and the record of another member if there is one."""
         placement = self._view.ring.placement
         if placement is None:
             return False
@@ -171,7 +171,7 @@ class ClusterJoiner:
             await self._ask_one_of(self._informed_peers())
 
     def _has_heard(self) -> bool:
-        """Whether a node told all its facts: a member, if any is connected."""
+        """Whether a full gossip exchange has succeeded: with a member, if any is connected."""
         heard, holders = self._gossip.heard, self._other_holders()
         return bool(heard & holders) or (bool(heard) and holders.isdisjoint(self._peers.connected))
 
@@ -211,7 +211,10 @@ class ClusterJoiner:
             await self._exchange_with_one_of(lambda: knowing)
 
     async def _exchange_with_one_of(self, nodes: Callable[[], Set[NodeId]]) -> None:
-        """Return after a complete exchange with one, or if none is connected for a while."""
+        """Retry until a gossip exchange with one of `nodes` is complete.
+
+        Gives up if none of them is connected for `NO_PEER_S`.
+        """
         no_peer_s = 0.0
         logged_s = -math.inf
         while no_peer_s < NO_PEER_S:
@@ -230,8 +233,8 @@ class ClusterJoiner:
     async def _contact_all(self) -> None:
         """Dial all other nodes once, and exchange facts with one that answers.
 
-        A node that served earlier would replace nodes that it has not dialled yet by stand-ins, and
-        a node that was away would use an old ring.
+        Without this, the node would begin to serve with stand-ins for peers that it has just not
+        dialled yet, and after a downtime with an old ring.
         """
         if await self._dial_all() and not self._has_heard():
             await self._exchange_with_one_of(self._informed_peers)

@@ -27,10 +27,16 @@ CHECK_S: Final = 1.0
 
 INTERVAL_S: Final = 5.0
 PEERS_AT_ONCE: Final = 8
-"""In a cluster of more than 40 nodes, each peer is asked less often than once per interval."""
+"""The most peers asked for their time per check.
+
+In a cluster of more than 40 nodes, each peer is therefore asked less than once per `INTERVAL_S`.
+"""
 
 KEPT_S: Final = 3600.0
-"""How long the offset of a silent peer counts. Monotonic clocks drift by about 0.2 s meanwhile."""
+"""How long the last clock offset of a silent peer is used.
+
+Clocks drift by about 0.2 s meanwhile.
+"""
 
 REPAIR_S: Final = 60.0
 """How long hints and repair are given to arrive after a node has returned."""
@@ -38,7 +44,7 @@ REPAIR_S: Final = 60.0
 JUMP_MS: Final = 1000
 TIE_MS_MAX: Final = 2000
 
-_DRIFT_MS_PER_S: Final = 1.0  # NTP slews a clock by at most 0.5
+_DRIFT_MS_PER_S: Final = 1.0  # NTP slews a clock by at most 0.5 ms per second
 _VOTES_ENOUGH: Final = 3  # to outvote one wrong clock
 
 
@@ -93,13 +99,13 @@ class ClusterTime(Part):
         ]
 
     def now_ms(self) -> int:
-        """The best guess, for reports and background work."""
+        """The best estimate of the cluster time, for reports and background work. Never raises."""
         low_ms, high_ms = self._agreed.offset
         clock_ms = 1000 * self._stopwatch_s()
         return int(min(max(self._wall_ms(), clock_ms + low_ms), clock_ms + high_ms))
 
     def passed_ms(self) -> int:
-        """An instant that a majority of all machines has passed; 0 if too few are heard."""
+        """An instant that the clocks of a majority of machines have passed; 0 if too few answer."""
         if self._is_alone:
             return self._wall_ms()
         return int(max(1000 * self._stopwatch_s() + self._agreed.passed_ms, 0))
@@ -132,13 +138,16 @@ class ClusterTime(Part):
         return self.now_ms()
 
     async def step(self) -> None:
-        """Compare clocks, then wait for `CHECK_S`, a returning node, a new placement or a jump."""
+        """Compare clocks, then sleep for `CHECK_S`.
+
+        A returning node, a new placement or a jump of the wall clock ends the sleep early.
+        """
         await self.compare()
         self._wake.clear()
         await woken(self._wake, CHECK_S)
 
     async def compare(self) -> None:
-        """Ask the peers that are due, first those whose answers are oldest."""
+        """Ask the peers that are due for their time, stalest first, and update the cluster time."""
         asked: set[NodeId] = set()
         while len(asked) < PEERS_AT_ONCE and (due := self._due(asked)):
             asked.update(due)
@@ -176,14 +185,15 @@ class ClusterTime(Part):
         came_s = self._stopwatch_s()
         if self._has_jumped(own_ms):  # the answer may be from before a suspend
             return
-        # One more millisecond on each side, since all clocks count whole ones.
+        # Widen the range by a millisecond on each side, since clocks count whole milliseconds.
         offset = ClockOffset(clock.wall_ms - 1000 * came_s - 1, clock.wall_ms - 1000 * sent_s + 1)
         before = self._heard.get(node)
         has_moved = before is not None and offset.gap_ms(before.offset) > JUMP_MS
         has_jumped = self._has_jumped(self._own_ms)
         if has_jumped and (has_moved or before is None):
             self._heard.clear()
-        elif has_moved:  # this machine may have been paused with both its clocks
+        # This machine may have been paused, with its wall and monotonic clocks both stopped.
+        elif has_moved:
             self._ask_again = self._heard.keys() - {node}
         elif before is not None:
             offset = offset.narrowed(before.offset, _DRIFT_MS_PER_S * (came_s - before.at_s))

@@ -60,7 +60,7 @@ to take the facts of all others. Otherwise they would never become equal.
 
 MEMBERS_MIN = 1024 + NAMES_MAX + 2 * FLUSHED_BUCKETS_MAX
 MEMBERS_BYTES_MIN = 8 * 2**20 + ALL_BYTES_MAX
-"""Reserved for members, users and flushes, which must be known however many other facts exist."""
+"""The part of the limits on facts that is reserved for members, users and flushes."""
 
 
 class ClusterView:
@@ -160,7 +160,10 @@ class ClusterView:
         return True
 
     def require(self, feature: Feature, title: str = "") -> None:
-        """Raise `LevelTooLow` unless the cluster has a feature. `title` may name a part of it."""
+        """Raise `LevelTooLow` unless the cluster's level allows a feature.
+
+        `title` replaces the feature's name in the error.
+        """
         if self.level < feature.level:
             self.require_level(feature.level, title or feature.title)
 
@@ -213,7 +216,7 @@ class ClusterView:
         )
 
     def _follow_tokens(self) -> None:
-        """Use the placement of old member records, as long as no other was decided."""
+        """Derive the placement from the tokens in old-format member records, until one is voted."""
         now = self.ring.placement
         if now is not None and not now.born_ms and not now.is_of_tokens:
             return
@@ -287,7 +290,7 @@ class ClusterView:
                 returned()
 
     def say(self, record: MemberRecord) -> None:
-        """Learn a record that this node made."""
+        """Apply a member record that this node has made. Gossip then spreads it."""
         self.learn(record.to_fact())
 
     @property
@@ -315,7 +318,7 @@ class ClusterView:
         return record is not None and record.state is MemberState.REMOVED
 
     def removed_members(self) -> frozenset[NodeId]:
-        """The members of the placement that will not return."""
+        """The members of the placement that have left or were removed."""
         placement = self.placement
         return placement.gone.union(filter(self.is_removed, placement.members))
 

@@ -55,7 +55,8 @@ def _without_starts(facts: Iterable[Fact]) -> Iterable[Fact]:
             if fact.name[:1] == MEMBER:
                 record = decode_member(fact)
                 yield replace(record, start=forget_start(record.start)).to_fact()
-            elif fact.name == REGION_CONFIG:  # otherwise other regions take it for its original
+            # otherwise other regions mistake the clone for its original
+            elif fact.name == REGION_CONFIG:
                 yield RegionConfig().to_fact()
 
 

@@ -29,7 +29,8 @@ class FactStore(Part):
     def __init__(self, engine: Engine, registry: FactRegistry) -> None:
         self._engine = engine
         self._registry = registry
-        # Facts that could not be stored. Gossip does not bring them again. A dict keeps the order.
+        # Names of the facts that could not be stored, as an ordered set. They must be retried here,
+        # because gossip does not resend a fact that is already known in memory.
         self._unsaved: dict[bytes, None] = {}
         self._failed = asyncio.Event()
         self.on_stored: list[Callable[[Fact], None]] = []
@@ -70,7 +71,7 @@ class FactStore(Part):
         self._failed.set()
 
     async def step(self) -> None:
-        """Wait until facts could not be stored, pause, and store them again."""
+        """Wait until storing a fact has failed, pause, and retry all unsaved facts."""
         await self._failed.wait()
         await asyncio.sleep(RETRY_S)
         self._failed.clear()
@@ -88,7 +89,7 @@ class FactStore(Part):
         await self.write(self._newest(name))
 
     async def write(self, fact: Fact) -> None:
-        """Store a fact, which need not be learnt yet, and wait until it is on disk.
+        """Store a fact, which need not be in the cluster view yet, and wait until it is on disk.
 
         Raises:
             StorageError: it could not be stored.

@@ -44,8 +44,9 @@ It waits because a side that restarts is small at first.
 """
 
 STRANGER_SHOWN_S: Final = 10.0
+# Rivals are two sides of a network split that have removed each other's nodes.
 RIVAL_SHOWN_S: Final = 3600.0
-"""How long strangers and rivals are reported after their last handshake.
+"""How long nodes of other clusters, and rivals, are reported after their last handshake.
 
 Rivals stop, but their data still has to be recovered.
 """
@@ -59,7 +60,7 @@ _RIVALS: Final = (
 
 
 class MembershipGate(Part):
-    """Judges the other end of each handshake.
+    """Decides in each handshake whether to accept the peer, and whether this node must stop.
 
     Attributes:
         answers: the statement of each peer when it last accepted a connection of this node.
@@ -80,7 +81,8 @@ class MembershipGate(Part):
         self._refill = ctx.stores.refill
         self._clock_s = ctx.clock_s
         self._disk = disk
-        self._listed_in: int | None = None  # the `born_ms` of a cluster that has listed the disk
+        # The `born_ms` of the cluster whose placement has listed this node's disk, if any.
+        self._listed_in: int | None = None
         self._strangers_s: dict[NodeId, float] = {}
         self._rivals_s: dict[NodeId, float] = {}
         self._smaller_since_s = self._smaller_s = -math.inf
@@ -112,7 +114,7 @@ class MembershipGate(Part):
 
     @property
     def rivals(self) -> list[NodeId]:
-        """The nodes that were met on the other side after removals on both sides."""
+        """The nodes met recently on the other side of a split in which both sides removed nodes."""
         return self._recent(self._rivals_s, RIVAL_SHOWN_S)
 
     def _recent(self, met_s: dict[NodeId, float], within_s: float) -> list[NodeId]:
@@ -160,7 +162,8 @@ class MembershipGate(Part):
         return placement.born_ms if placement and has_identity else None
 
     def _was_listed(self, placement: Placement) -> bool:
-        # An operator who detaches directories has chosen them, whatever their placements say.
+        """Whether a placement of the same cluster has listed this node's current disk."""
+        # After `dynamo detach` the operator has chosen this disk, whichever a placement lists.
         is_chosen = self._tracker.lineage.is_just_detached
         return self._listed_in == placement.born_ms and not is_chosen
 
@@ -195,7 +198,7 @@ class MembershipGate(Part):
     # -- others ----------------------------------------------------------------------------------
 
     def is_refused(self, peer: NodeId, theirs: MembershipStatement | None) -> bool:
-        """Whether to close a connection that was accepted with this statement.
+        """Whether to close an open connection, given what the peer stated in its handshake.
 
         A node of release 0.1.0 sends no statement. It stays connected, because only gossip can tell
         it of its removal.
@@ -213,7 +216,8 @@ class MembershipGate(Part):
         me, mine = self._view.me, self.standing(peer)
         relation = relation_of(mine, theirs)
         if relation is Relation.STRANGERS:
-            # A node without an identity has nothing to lose by believing a hello.
+            # An incoming hello is trusted only by a node that belongs to no cluster yet, since that
+            # node has nothing to lose.
             return self._refuse_stranger(peer, is_believed=is_answer or mine.born_ms is None)
         if is_replaced(mine, theirs) or self._is_behind(theirs):
             refusal = f"{peer} knows {me} by newer data than {me} has"
@@ -271,6 +275,7 @@ class MembershipGate(Part):
         return refusal
 
     def _yield_if_smaller(self, peer: NodeId, *, is_smaller: bool) -> None:
+        """Stop this node once its side of a split has been the smaller one for `YIELD_S`."""
         now_s = self._clock_s()
         if now_s - self._smaller_s > YIELD_S:
             self._smaller_since_s = now_s

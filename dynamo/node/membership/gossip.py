@@ -35,23 +35,23 @@ from dynamo.rpc.messages.membership import GossipDigest, GossipExchange, GossipF
 log = logging.getLogger(__name__)
 
 FANOUT = 2
-"""Number of peers in a round after new facts; one in other rounds."""
+"""The number of peers in a gossip round that follows a new fact. Other rounds use one peer."""
 
 NEWS_PAUSE_S = 0.02
-"""Wait for further new facts, to send them together."""
+"""How long gossip waits after a new fact for further ones, to send them together."""
 
 EXCHANGE_S_MAX = 10.0
-"""Time limit for all pieces. If it is exceeded, the next exchange brings the missing facts."""
+"""Time limit for a whole gossip exchange. If it is exceeded, the next one brings the rest."""
 
 PIECE_S_MAX = 5.0
-"""Time limit for one piece in each direction, enough at 2 Mbit/s."""
+"""Time limit for one request with facts (a *piece*) and its reply, enough at 2 Mbit/s."""
 
 
 class Gossip(Part):
     """Exchanges facts with other nodes.
 
     Attributes:
-        heard: nodes that have told all their facts since the start.
+        heard: the nodes with which a full exchange has succeeded since this process started.
     """
 
     def __init__(self, ctx: NodeContext, *, candidates: Callable[[], Iterable[NodeId]]) -> None:
@@ -108,7 +108,10 @@ class Gossip(Part):
         self.heard.add(node)
 
     async def _exchange_pieces(self, node: NodeId, digest: GossipDigest, deadline_s: float) -> None:
-        """Exchange pieces. Each sends facts or brings wanted ones, which limits their number."""
+        """Exchange the facts that differ, a limited number (a *piece*) per message.
+
+        The loop ends because each piece either sends facts or fetches wanted ones.
+        """
         trade = FactExchange(self._view.facts, digest.names, digest.versions)
         overflow: Overloaded | None = None
         while any(piece := trade.next_piece()):
@@ -132,7 +135,7 @@ class Gossip(Part):
         return max(1.0, 2 * self._interval_s)
 
     def on_offer(self, offer: GossipOffer) -> GossipDigest:
-        """Answer the offer of a peer."""
+        """Answer a peer's hash of its facts with a digest of ours; empty if the hashes match."""
         facts = self._view.facts
         if offer.view_hash == facts.hash:
             return GossipDigest([], [])

@@ -25,7 +25,7 @@ from dynamo.rpc.messages.membership import Heartbeat
 log = logging.getLogger(__name__)
 
 CHECKS_PER_INTERVAL = 5
-"""How often silence is checked per interval, so that it is noticed sooner."""
+"""How often per heartbeat interval the peers are checked, so that a failure is noticed sooner."""
 
 PEERS_PER_INTERVAL = 16
 TURN_INTERVALS_MAX = 8
@@ -49,7 +49,8 @@ class Heartbeats(Part):
         self._clock_s = ctx.clock_s
         self._interval_s = ctx.config.heartbeat_interval_s
         self._opinions: dict[NodeId, Opinion] = {}
-        self._resting: set[NodeId] = set()  # peers that have answered and await their turn
+        # Peers that have answered their last heartbeat, and get none until their next turn.
+        self._resting: set[NodeId] = set()
         self._intervals = 0
         ctx.view.on_change.append(self._on_fact)
 
@@ -62,7 +63,7 @@ class Heartbeats(Part):
         return min(math.ceil(len(self._view.peers()) / PEERS_PER_INTERVAL), TURN_INTERVALS_MAX) or 1
 
     def watch(self, node: NodeId) -> None:
-        """Send a peer heartbeats until it answers; its silence counts from now."""
+        """Send a peer heartbeats until it answers. The failure detector times it from now."""
         if node in self._resting:
             self._resting.remove(node)
             self._detector.heard(node, self._clock_s())
@@ -102,7 +103,10 @@ class Heartbeats(Part):
         self._update(node)
 
     def _on_fact(self, _fact: Fact) -> None:
-        """A seed is connected before it is known as a member."""
+        """Mark connected peers as reachable once their member records arrive.
+
+        This is needed for seeds, which are connected before they are known as members.
+        """
         for node in sorted(self._view.peers() - self._view.reachable):
             if node in self._peers.connected:
                 self._update(node)
@@ -114,17 +118,17 @@ class Heartbeats(Part):
         self._update(node)
 
     def check(self) -> None:
-        """Update the opinion of every peer."""
+        """Update the failure detector's verdict on every peer that owes a heartbeat reply."""
         for node in sorted(self._view.peers() - self._resting):
             self._update(node)
 
     def phi(self, node: NodeId) -> float:
-        """The improbability of a node's silence; 0.0 if it owes no answer."""
+        """The phi of the accrual failure detector for a node; 0.0 if it owes no reply."""
         owes = node != self._view.me and node not in self._resting
         return self._detector.phi(node, self._clock_s()) if owes else 0.0
 
     def opinion(self, node: NodeId) -> Opinion:
-        """The current opinion of a node."""
+        """Whether this node considers `node` up, suspect or down."""
         if node == self._view.me or node in self._resting:
             return Opinion.UP
         opinion = self._detector.opinion(node, self._clock_s())

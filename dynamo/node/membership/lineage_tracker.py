@@ -1,4 +1,4 @@
-"""Advances the lineage of this node's directory, sends peers its last point, and keeps theirs.
+"""Records the history (*lineage*) of this data directory, and exchanges its last point with peers.
 
 A point is a start of the node and a count of ticks. It lets peers detect a directory that was
 rolled back or cloned (`core/cluster/lineage.py`). No request waits for a point, and an idle node
@@ -33,7 +33,7 @@ class LineageTracker(Part):
 
     Attributes:
         lineage: as it is on disk.
-        seen: the last point that each other node has shown; on disk after the next tick.
+        seen: the last point that each other node has sent; on disk after the next tick.
     """
 
     def __init__(
@@ -44,7 +44,10 @@ class LineageTracker(Part):
         *,
         is_accepted: Callable[[], bool],
     ) -> None:
-        """No point is sent until a backup `is_accepted`, so a wrong one can still be replaced."""
+        """`is_accepted` says whether the backup that the node started on, if any, was accepted.
+
+        Until then peers are sent no lineage point, so a wrong backup can still be replaced.
+        """
         self.lineage = lineage
         self.seen = dict(lineage.seen)
         self._view = ctx.view
@@ -74,7 +77,7 @@ class LineageTracker(Part):
         self._store.write(lineage)
 
     async def step(self) -> None:
-        """Wait for a tick, store what has changed, and show the point to those that lack it."""
+        """Wait for a tick, store the lineage, and send its last point to the peers that lack it."""
         await asyncio.sleep(TICK_S * (1 + len(self._view.peers()) // PEERS_PER_TICK))
         with contextlib.suppress(StorageError):  # a full disk: the last point stays
             await self._tick()
@@ -89,7 +92,7 @@ class LineageTracker(Part):
         after = replace(before if batches == self._batches else before.after_tick(), seen=seen)
         if after != before:
             await self._store.save(after)
-            if self.lineage is before:  # or else it was rewritten meanwhile
+            if self.lineage is before:  # otherwise `rewrite` has replaced it meanwhile
                 self.lineage, self._batches = after, batches
 
     def _was_shown(self, point: LineagePoint, node: NodeId, reply: Reply | DynamoError) -> None:

@@ -31,7 +31,7 @@ log = logging.getLogger(__name__)
 
 CORRECTION_PAUSE_S_MIN = 0.1
 CORRECTION_PAUSE_S_MAX = 60.0
-"""Pause between two corrections of other records under this node's name; doubles each time."""
+"""Pause before this node again overrides a foreign record under its name; doubles each time."""
 
 LOG_PAUSE_S = 60.0
 
@@ -99,13 +99,13 @@ class OwnRecord(Part):
 
     @property
     def now(self) -> MemberRecord:
-        """The record that the cluster has now."""
+        """This node's member record as gossip has it, which another process may have published."""
         mine = self._view.my_record
         assert mine is not None, "announce comes first"
         return mine
 
     def announce(self) -> None:
-        """Publish the record on disk again, or a new one that is joining.
+        """Publish this node's stored member record again, or a new one in the state `JOINING`.
 
         Raises:
             StartupError: an operator removed this node.
@@ -117,7 +117,7 @@ class OwnRecord(Part):
                 " to serve again it needs a new node_id and an empty directory"
             )
         self._publish(known or self._new_record())
-        # A setting at its default was probably never set, so it contradicts no plan.
+        # Do not warn about a weight or zone at its default value: it was probably never set.
         seat = self._seat()
         if self._weight not in (1, seat.weight) or self._zone not in ("", seat.zone):
             log.warning(
@@ -157,7 +157,7 @@ class OwnRecord(Part):
         self._displaced = f"{_joined(refusals)}; give this machine a node_id of its own"
 
     def _follow_placement(self) -> None:
-        """Publish what the placement says of this node."""
+        """Republish the member record if the placement has changed its state, weight or zone."""
         if (
             self._published is not None
             and self.now == self._published
@@ -166,13 +166,13 @@ class OwnRecord(Part):
             self._publish(self.now)
 
     def _seat(self) -> Seat:
-        """This node's seat in the placement, or else one from its settings, with state `GONE`."""
+        """This node's entry in the placement, or else one from its settings, with state `GONE`."""
         placement = self._view.ring.placement
         of_settings = Seat(self._weight, self._zone, state=SeatState.GONE)
         return placement.members.get(self._view.me, of_settings) if placement else of_settings
 
     def _seated(self, record: MemberRecord) -> MemberRecord:
-        """The record with state, weight and zone of the seat."""
+        """`record` with the state, weight and zone that the placement gives this node."""
         seat = self._seat()
         state = _STATES.get(seat.state, record.state)
         return replace(record, state=state, weight=max(seat.weight, 1), zone=seat.zone)
@@ -215,7 +215,7 @@ class OwnRecord(Part):
         self._view.say(self._published)
 
     def _on_change(self, fact: Fact) -> None:
-        """Correct other records of this node."""
+        """Override a member record under this node's name that this process has not published."""
         if self._published is None or self.removed or self.now == self._published:
             return
         if fact.name == member_name(self._view.me) and self.now.state is MemberState.MEMBER:

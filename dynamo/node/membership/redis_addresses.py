@@ -22,7 +22,7 @@ INTERVAL_S: Final = 1.0
 """The pause between polls, and the time limit for an answer."""
 
 PEERS_AT_ONCE: Final = 16
-"""In a larger cluster the peers take turns."""
+"""The most peers polled in one round. In a larger cluster the peers take turns."""
 
 STEADY_AT_ONCE: Final = 2
 """How many steady peers are asked per round in a larger cluster.
@@ -36,7 +36,7 @@ class RedisAddresses(Part):
     """The nodes that take Redis clients, as far as this node knows.
 
     Attributes:
-        is_ready: tells whether this node takes them; `api/readiness.py` sets it.
+        is_ready: whether this node accepts Redis clients; `api/readiness.py` sets it.
     """
 
     def __init__(self, ctx: NodeContext) -> None:

@@ -82,7 +82,7 @@ class Refill:
         return len(self._uncompared)
 
     def disk_was_lost(self) -> None:
-        """The cluster has a newer record of this node than its disk."""
+        """Begin a refill: the cluster knows a newer state of this node than its disk has."""
         if not self._has_anti_entropy:
             return
         self._uncompared = {_ALL_OTHERS}
@@ -98,7 +98,7 @@ class Refill:
         self.disk_was_lost()
 
     def joined(self) -> None:
-        """This node has joined, so it knows the nodes that hold partitions.
+        """List the sources of a pending refill, now that this node has joined and knows its peers.
 
         Raises:
             Overloaded: too many writes wait for the disk.
@@ -126,7 +126,7 @@ class Refill:
         return view.ring.shared(view.me, N_MAX).get(source, ())
 
     def compared(self, node: NodeId) -> None:
-        """All that was missing was copied from a node."""
+        """Record that everything this node lacked has been copied from `node`."""
         if node not in self._uncompared:
             return
         self._uncompared.discard(node)
@@ -168,4 +168,4 @@ class Refill:
 
 
 def _ignore(error: StorageError | None) -> None:
-    """The node itself handles a failed disk."""
+    """Ignore the result of a commit. `Node` notices a failed disk by itself."""

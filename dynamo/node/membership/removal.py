@@ -45,7 +45,10 @@ class Removal(Part):
         return {"removed nodes": self._probe}
 
     async def _probe(self) -> None:
-        """Dial the next removed node, and the next rival. The gate judges their answers."""
+        """Dial the removed nodes in turn, to detect those that still run as a separate cluster.
+
+        Known rivals are dialled more often. `MembershipGate` evaluates the handshakes.
+        """
         await asyncio.sleep(PROBE_S)
         view = self._view
         in_use = {record.rpc for record in view.membership.present()}

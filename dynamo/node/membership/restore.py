@@ -43,12 +43,16 @@ class BackupCheck:
         self._placement: Placement | None = None
 
     def announce(self) -> None:
-        """Begin, once the facts on disk are loaded."""
+        """Publish this node's backup as a fact, and start the checks.
+
+        Needs the stored facts loaded.
+        """
         if self._backup is None:
             return
         view, backup = self._view, self._backup
         self._placement = view.ring.placement
-        view.on_placement.insert(0, self._check_copies)  # before `copied` follows the placement
+        # Runs first, because another callback resets `copied` for the new placement.
+        view.on_placement.insert(0, self._check_copies)
         view.on_change.append(lambda _fact: self._check_age(backup))
         view.learn(backup.to_fact())
         self._check_age(backup)
@@ -79,6 +83,7 @@ class BackupCheck:
             )
 
     def _check_copies(self) -> None:
+        """Begin a refill if a new placement has moved a partition that this node has not copied."""
         before, now = self._placement, self._view.placement
         self._placement, copied = now, {*self._copied()}
         if any(

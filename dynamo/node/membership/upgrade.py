@@ -127,7 +127,10 @@ class Upgrade(Part):
         await self._publisher.publish(level_fact(self.level_max), peers_max=FACTS_MAX)
 
     async def _prepare_all(self) -> dict[NodeId, str]:
-        """Ask all members, and the members that they name. Returns those that failed."""
+        """Prepare all members, and those that they name, for the new level.
+
+        Returns the failures.
+        """
         view, prepared = self._view, set[NodeId]()
         named = {view.me, *view.peers()}
         while waiting := sorted(node for node in named - prepared if not view.is_removed(node)):
@@ -146,7 +149,7 @@ class Upgrade(Part):
     # -- a new cluster ---------------------------------------------------------------------------
 
     async def found(self, born_ms: int, is_needed: bool) -> None:
-        """This node founds a cluster, which gets the highest level once all seeds are in it.
+        """Raise a cluster that this node founds to the highest level, once all seeds are in it.
 
         Until then this may be a founder that lost its disk and is cut off from an older cluster.
         If the settings of a node need the level (`is_needed`), a second seed is enough.
@@ -159,13 +162,13 @@ class Upgrade(Part):
 
     async def _run_if_all_seeds_are_in(self, members: Set[NodeId]) -> None:
         if any(one and one.can < self.level_max for one in self.programs().values()):
-            self._founded_ms = 0  # it has older programs, so the switch is the operator's decision
+            self._founded_ms = 0  # some nodes run an older version, so the operator must decide
         elif self._seeds <= members:
             with suppress(LevelTooLow, OutcomeUnknown):  # `_step` tries again
                 await self.run()
 
     async def _step(self) -> None:
-        """Repeat what is left to do: the lock after a failed write, the level of a new cluster."""
+        """Retry what has failed: locking older versions out, or raising a new cluster's level."""
         await self._is_due.wait()
         self._is_due.clear()
         await asyncio.sleep(RETRY_S)
@@ -194,7 +197,7 @@ class Upgrade(Part):
             self._follow(self._view.level)
 
     def _follow(self, level: int) -> None:
-        """Prepare for a level that others are prepared for."""
+        """Lock out the versions that lack `level`, because other nodes have already done so."""
         try:
             self._prepare(min(level, self.level_max))
         except StorageError as error:

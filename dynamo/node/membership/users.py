@@ -12,7 +12,10 @@ CONFIRM_S_MAX = 2.0
 
 
 class UserPublisher:
-    """Tells all nodes at once: an administrator must know where a revoked password still works."""
+    """Sends each change of a user to all nodes at once, without waiting for gossip.
+
+    An administrator must know on which nodes a revoked password still works.
+    """
 
     def __init__(self, ctx: NodeContext) -> None:
         self._view = ctx.view

@@ -28,7 +28,7 @@ from dynamo.rpc.messages.base import ANY_EPOCH, Awaits, Request
 
 
 class Witnesses:
-    """Counts the witnesses of this process.
+    """Counts the peers (*witnesses*) that confirm that this node's disk was not rolled back.
 
     Attributes:
         are_enough: this node has enough witnesses. It stays true unless the node joins another
@@ -61,15 +61,15 @@ class Witnesses:
         self._born_ms, self.are_enough = placement.born_ms, False
         mine, answers = self._gate.standing(view.me), self._gate.answers
         if mine.epoch == placement.epoch:  # the newest placement is on disk
-            # Release 0.1.0 sends no membership statement, but refuses a start that it does not
-            # know.
+            # Release 0.1.0 sends no membership statement. Such a peer still counts as a witness,
+            # because it refuses a node with a start that it does not know.
             met = (view.reachable | answers.keys()) - self._witnesses
             self._witnesses |= {n for n in met if has_caught_up(mine, answers.get(n, mine))}
         awaited = self.awaited
         self.are_enough = not awaited or 2 * (len(awaited) + 1) <= len(placement.voters)
 
     def holds_back(self, request: Request[Any], *, is_taken: bool) -> bool:
-        """Whether a request may bring old data to an empty disk, so that it needs witnesses.
+        """Whether a request must wait for witnesses, as it may bring old data to an empty disk.
 
         Args:
             request: from this node or to it.
@@ -85,6 +85,6 @@ class Witnesses:
         return (is_repair or request.awaits is Awaits.WITNESSES) and not self._refill.is_over
 
     def refusal(self) -> NotReady:
-        """The answer to a request that is held back."""
+        """The error for a request that is refused until this node has enough witnesses."""
         awaited = list_nodes(self.awaited or ["its cluster"])
         return NotReady(f"{self._view.me} is not refilled before it has reached {awaited}")

@@ -1,4 +1,4 @@
-"""A replica's side of the ordering: it makes promises, and refuses what would break them."""
+"""The Paxos acceptor of a replica: makes promises, and refuses requests that would break them."""
 
 import asyncio
 from collections.abc import Mapping, Sequence
@@ -36,7 +36,7 @@ class Acceptor(Part):
         self._send = ctx.send
         self._fetched_promises: set[tuple[int, NodeId]] = (
             set()
-        )  # whose promises were fetched in a refill
+        )  # the partitions and nodes whose promises this refill has fetched
 
     def handlers(self) -> Handlers:
         return {ReadPromises: answered_by(lambda request: self.promised(request.partitions))}
@@ -82,7 +82,7 @@ class Acceptor(Part):
             raise NotReady(f"{self._view.me} has lost its disk, and is being refilled")
 
     def knows_promises(self, key: bytes) -> bool:
-        """Whether this node knows all that it has ever promised for a key."""
+        """Whether this node has all its Paxos promises for a key, even if it has lost its disk."""
         if not self._refill.may_lack(key):
             return True
         view, partition = self._view, self._partition_of(key)
@@ -92,7 +92,7 @@ class Acceptor(Part):
     # -- the promises of others ------------------------------------------------------------------
 
     def promised(self, partitions: Sequence[int]) -> Promised:
-        """What this node has promised.
+        """The terms that this node has promised for these partitions, and its floor for SETs.
 
         Raises:
             BadRequest: a partition does not exist.

@@ -86,8 +86,9 @@ class UpdateModes:
             and view.regions.region_config.share_of(encode_bucket(database)) is None
         }
         if before.keys() - self.strict.keys():
-            # A database is no longer strict. Under the old actor, an increment could continue the
-            # run of increments of an ordered update that then loses.
+            # A database is no longer strict, so write under a new actor. With the old one, a merged
+            # increment could build on those of an ordered update that later loses to a higher
+            # stamp.
             self._renew_actor()
 
 

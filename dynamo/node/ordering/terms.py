@@ -23,7 +23,10 @@ from dynamo.node.part import Asked, Handlers, Part
 from dynamo.rpc.messages.ordering import EndTerm, Promised
 
 FLOOR_LAG_US: Final = 10_000_000
-"""The floor rises in steps of this size, and lags the cluster's time by one or two steps."""
+"""The step by which the floor rises: the instant up to which replicas refuse plain SETs.
+
+The floor lags the cluster time by one or two steps.
+"""
 
 HANDOVER_S_MAX: Final = 0.5
 
@@ -51,11 +54,11 @@ class Term:
         self._on_idle: dict[NodeId, Callable[[], None]] = {}
 
     def enter(self, key: bytes) -> None:
-        """An update begins its read."""
+        """Count an update of `key` as running in this term, from the start of its read."""
         self._running_updates[key] = self._running_updates.get(key, 0) + 1
 
     def leave(self, key: bytes) -> None:
-        """An update has ended."""
+        """Count an update of `key` as ended. After the last one, call the callbacks of `end`."""
         if others := self._running_updates.pop(key) - 1:
             self._running_updates[key] = others
             return
@@ -64,7 +67,7 @@ class Term:
             self._on_idle.popitem()[1]()
 
     def end(self, successor: NodeId, on_idle: Callable[[], None]) -> None:
-        """Stamp nothing more, and call `on_idle` when all updates have ended."""
+        """End this term for new updates, and call `on_idle` when the running ones have ended."""
         self.is_over = True
         if given_up := self._on_idle.pop(successor, None):
             given_up()
@@ -75,7 +78,7 @@ class Term:
 
 
 class Terms(Part):
-    """The terms of one process. Keys are encoded."""
+    """The terms in which this process coordinates ordered updates. Keys are encoded."""
 
     def __init__(self, ctx: NodeContext, acceptor: Acceptor) -> None:
         self.acceptor = acceptor

@@ -1,7 +1,7 @@
 """Holds a request back until its objects are fetched from the disk, or space is freed for them.
 
-The request then passes all checks, and is refused if its time is up. So to everything else it is a
-request that took longer on the network, for which the proofs of moves and tombstones allow.
+The usual checks run after the wait, and the request is refused if its time is up. So the wait looks
+like a network delay, which moves and tombstone collection already tolerate.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ from dynamo.storage.free_space import FreeSpace
 
 
 def _own_keys(request: Request[Any]) -> Sequence[bytes]:
-    """The keys of the receiver's own copies that a request names."""
+    """The keys that a request accesses in this node's object store; none if it is about hints."""
     if getattr(request, "stands_in_for", ""):
         return []
     return [request.key] if hasattr(request, "key") else getattr(request, "keys", ())
@@ -41,7 +41,10 @@ def holds_back(
     *,
     is_own: bool = False,
 ) -> bool:
-    """Whether a request has to wait. If so, `handle` is called later, or it is answered here."""
+    """Whether a request must wait for its objects to be read from the disk.
+
+    If so, this function takes the request over: it calls `handle` later, or answers by itself.
+    """
     if request.awaits not in (Awaits.CLOCKS, Awaits.STATES):
         return False
     clock_only = request.awaits is Awaits.CLOCKS or getattr(request, "version_only", False)
@@ -60,7 +63,7 @@ def holds_back(
 
 
 def waits_for_space(space: FreeSpace, request: Request[Any], asked: Asked, handle: Handler) -> bool:
-    """As `holds_back`, for a write of values while space is being freed."""
+    """Whether a write must wait until disk space is freed. If so, `handle` is called later."""
     size_bytes = _stored_bytes(request)
     if not (size_bytes and space.would_wait(size_bytes)):
         return False

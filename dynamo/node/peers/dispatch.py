@@ -32,7 +32,10 @@ from dynamo.rpc.messages.replicas import ReplicaGet
 from dynamo.rpc.server import Respond
 
 _FOR_REMOVED: Final = frozenset({Heartbeat, GossipOffer, GossipExchange})
-"""A removed node of release 0.1.0 passes the gate, and needs these to hear of its removal."""
+"""The messages still accepted from a removed node.
+
+One of release 0.1.0 is not refused in the handshake, and learns of its removal only by gossip.
+"""
 
 
 class Dispatch:

@@ -56,10 +56,13 @@ Once is too few, because the request may first wait for the transfer of an older
 """
 
 BEHIND_REQUESTS_MAX = 8192
-"""Requests that may wait for one node to learn the placement. Further ones fail at once."""
+"""The most requests that may wait for one peer to learn the placement.
+
+Further ones fail at once.
+"""
 
 READINGS_MAX = 3
-"""Nodes whose placement is read at the same time, so that a silent one delays nothing."""
+"""The most peers asked for a newer placement at once. Several, so a silent one causes no delay."""
 
 
 def _resolve_future(future: asyncio.Future[_T], result: _T) -> None:
@@ -79,13 +82,13 @@ class Epochs(Part):
     """Sends requests that name an epoch, and checks those of others."""
 
     def __init__(self, view: ClusterView, memory: FactStore, peers: Peers) -> None:
-        """`memory` reports which placement is on disk."""
+        """`memory` is the store of facts, which calls back when a placement is on disk."""
         self._view = view
         self._peers = peers
         self._clock_s = asyncio.get_running_loop().time
         self._reading_from: set[NodeId] = set()
         self._peers_behind: dict[NodeId, list[Callable[[DynamoError | None], object]]] = {}
-        # The waiters for an epoch to reach the disk: peers that sent it, and requests of this node.
+        # Who waits for a placement to reach the disk: peers that sent it, and local requests.
         self._waiting_senders: dict[NodeId, tuple[int, Respond]] = {}
         self._epoch_waiters: dict[asyncio.Future[None], int] = {}
         memory.on_stored.append(self.stored)
@@ -142,7 +145,7 @@ class Epochs(Part):
     # -- what is on disk -------------------------------------------------------------------------
 
     def stored(self, fact: Fact) -> None:
-        """A fact is on disk, so this node uses it if it is a placement."""
+        """Called when a fact is on disk. If it is a placement, this node begins to use it."""
         if fact.name[:1] == PLACEMENT:
             self._view.placement_is_stored(decode_placement(fact))
 
@@ -176,7 +179,7 @@ class Epochs(Part):
         """Wait until a request that was refused because of its epoch can be retried.
 
         Raises:
-            DeadlineExceeded: `until_s` came first; definite.
+            DeadlineExceeded: `until_s` came first. The request had no effect (`definite`).
         """
         clock_s = asyncio.get_running_loop().time
         again_s = clock_s() + CATCH_UP_S
@@ -239,7 +242,7 @@ class Epochs(Part):
             on_reply(node, error or PlacementAhead(f"{node} learnt the placement too late"))
 
     async def call(self, node: NodeId, request: Request[R], timeout_s: float) -> R:
-        """Like `send`, and wait for the reply, and for a dial in progress.
+        """Like `send`, but return the reply. If the node is being dialled, wait for that first.
 
         Raises:
             PlacementAhead: the node did not learn the placement in time.

@@ -46,7 +46,7 @@ BYTES_PER_S_MIN = 10 * 2**20
 """Minimum speed expected of a link. A large state gets more time accordingly."""
 
 INCOMING_BYTES_MAX = 256 * 2**20
-"""Memory for states of which parts are missing. A larger state is received alone."""
+"""Memory for states that are still arriving in parts. A single state may exceed it."""
 
 STATE_BYTES_MAX = 2**30
 """The largest state that is received in parts."""

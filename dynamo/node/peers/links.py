@@ -26,13 +26,13 @@ from dynamo.rpc.peers import Peers
 from dynamo.rpc.server import Handle, RpcServer, ServerLimits
 
 PAUSE_S = 1.0
-"""A shorter silence can come from a busy machine or a pause of the interpreter."""
+"""The silence of a peer that is tolerated, as a busy machine or the interpreter can cause it."""
 
 TLS_S_MAX = 3.0
 """The extra time that a dial with TLS may take."""
 
 HEARTBEATS_MISSED_MAX = 4
-"""A process that missed more heartbeats loses its name to the next process that claims it."""
+"""After a process has missed more heartbeats than this, another one may take over its node id."""
 
 
 class Links(Part):

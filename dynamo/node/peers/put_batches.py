@@ -41,15 +41,15 @@ class _PutBatch:
         for on_reply, own in zip(self.callbacks, replies, strict=True):
             try:
                 on_reply(node, own)
-            except Exception:  # the other writes must still be told
+            except Exception:  # the other writes of the batch must still get their replies
                 log.exception("a reply could not be handled", extra={"peer": node})
 
 
 class PutBatches:
-    """Collects writes to the own copies of peers, and passes other requests on."""
+    """Batches the replica writes to each peer. Hints and other requests are sent unchanged."""
 
     def __init__(self, me: NodeId, send: Send, *, state_bytes_max: int) -> None:
-        """`state_bytes_max` is what fits into a message."""
+        """`state_bytes_max` is the size of the largest state that fits into one message."""
         self._me = me
         self._send = send
         self._bytes_max = min(state_bytes_max, BATCH_BYTES_MAX)

@@ -1,1 +1,1 @@
-"""Where partitions are: agreeing on it, moving them, and requests in the meantime."""
+"""The placement of partitions on nodes: agreeing on it, changing it, and decommissioning."""

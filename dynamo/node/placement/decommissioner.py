@@ -30,11 +30,11 @@ CHECK_S: Final = 0.25
 HINTS_AT_ONCE: Final = 16
 
 KEEPERS: Final = 2
-"""A hint goes to this many nodes, because one of them may have the only other copy of its write."""
+"""A leaving node hands a hint to this many nodes, as one may hold the write's only other copy."""
 
 
 class Decommissioner(Part):
-    """Hands over what is left on this node.
+    """Hands over the remaining data of this node when it leaves the cluster.
 
     Attributes:
         is_dismissed: this node leaves and is no replica any more, so it must store nothing new.
@@ -75,7 +75,7 @@ class Decommissioner(Part):
             self.is_closed = self.is_empty = False
 
     async def step(self) -> None:
-        """If this node is dismissed, hand over its hints, and look whether anything is left."""
+        """Once this leaving node has no partition, hand over its hints and check for leftovers."""
         await self._dismissed.wait()
         await asyncio.sleep(CHECK_S)
         try:

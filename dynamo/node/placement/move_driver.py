@@ -28,28 +28,31 @@ log = logging.getLogger(__name__)
 
 BUSY_S: Final = 0.25
 BUSY_S_PER_NODE: Final = 0.01
-"""Pause between two surveys while something is under way: at most 100 answers a second."""
+"""Pause between polls of all nodes during a change. It allows at most 100 answers a second."""
 
 IDLE_S: Final = 10.0
-"""Pause between surveys when idle. The first deputy waits twice as long, the second 4 times."""
+"""Pause between polls of all nodes when idle.
+
+The second voter waits twice as long, the third 4 times.
+"""
 
 DEPUTIES: Final = 2
 
 QUIET_S: Final = 1.0
-"""New nodes are taken in together once no other came for this long."""
+"""Joining nodes are admitted together, once no further one has appeared for this long."""
 
 SWITCH_S: Final = 10.0
-"""Time between two epochs that switch only some of the partitions that move."""
+"""The least time between two placements that complete only some of the running moves."""
 
 JOINER_AWAY_S_MAX: Final = 600.0
-"""The move to a node that serves nothing yet is given up if it is away for longer."""
+"""Moves to a joining node that serves no partition yet are aborted if it is down for longer."""
 
 
 class MoveDriver(Part):
-    """Proposes what is due, if this node is the one to do so.
+    """Proposes the next placement when one is due and it is this node's turn.
 
     Attributes:
-        obstacle: why what is due could not be decided; "" if nothing failed.
+        obstacle: why the vote on the next placement failed; "" if it did not.
     """
 
     def __init__(
@@ -102,7 +105,10 @@ class MoveDriver(Part):
         return self._is_driving or idle_s >= first.index(self._view.me) * 2 * IDLE_S
 
     async def _propose_due_placement(self, survey: Survey) -> bool:
-        """Propose what is due by this survey. Returns whether more will be due soon."""
+        """Propose the placement that the nodes' progress calls for.
+
+        Returns whether to poll again soon.
+        """
         if not survey.can_decide:
             return False
         now_s = self._clock_s()

@@ -20,7 +20,7 @@ class Planner:
         self._executor = executor
 
     async def run(self, compute: Callable[[], _T]) -> _T:
-        """The result of a pure function."""
+        """Run the pure function `compute`, in a thread if there is an executor."""
         if self._executor is None:
             return compute()
         return await asyncio.get_running_loop().run_in_executor(self._executor, compute)

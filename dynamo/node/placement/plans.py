@@ -63,7 +63,7 @@ class Plans(Part):
         return status_of(survey, resize_due=lacks_counts(survey.placement, self._view.n_vals))
 
     async def plan(self, changes: Changes) -> Preview:
-        """Plan changes. Nothing happens yet.
+        """Preview membership changes, and remember the plan for `commit`.
 
         Raises:
             BadRequest: they cannot be done, or would cost data.
@@ -78,7 +78,7 @@ class Plans(Part):
         return preview
 
     async def commit(self, plan: str) -> Preview:
-        """Begin a plan that any node has made.
+        """Start to carry out the plan with this id, whichever node has made it.
 
         Raises:
             BadRequest: there is no such plan, or the cluster has changed since.
@@ -93,7 +93,7 @@ class Plans(Part):
         return preview
 
     async def abort(self) -> MoveStatus:
-        """Let the partitions that still move stay where they are. Returns the cluster afterwards.
+        """Abort the unfinished moves of partitions. Returns the status afterwards.
 
         Raises:
             BadRequest: nothing moves, or no majority answers.
@@ -107,7 +107,7 @@ class Plans(Part):
         return await self.status()
 
     async def _compute_plan(self, changes: Changes, survey: Survey) -> tuple[Placement, Preview]:
-        """The placement in which the changes begin, and what they will do."""
+        """The placement that starts the membership changes, and a preview of their effect."""
 
         def compute() -> tuple[Placement, Preview]:
             after = planned_placement(changes, survey)

@@ -21,7 +21,7 @@ log = logging.getLogger(__name__)
 VOTE_S_MAX: Final = 2.0
 
 TRIES: Final = 5
-"""How often a proposal is made if those of other nodes outbid it."""
+"""How often a placement is proposed while other proposers have higher ballots."""
 
 PAUSE_S_MAX: Final = 0.2
 """The longest pause between two tries. It is random, so that one proposer gets through."""
@@ -65,7 +65,7 @@ class Proposer:
         for _ in range(TRIES):
             number, me = self._voter.promises.next_ballot(view.me, outbid)
             ballot = Ballot(number + self._rng.randrange(_STEP_MAX), me)
-            # Nodes that a plan declares dead are not awaited as witnesses either (`voter.py`).
+            # The vote does not wait for nodes that the proposed placement itself declares dead.
             dead = view.removed_members() | wanted.gone
             proposal = Proposal(wanted.epoch, ballot, value, now.voters, dead)
             await self._ask_all(now, proposal)
@@ -89,7 +89,7 @@ class Proposer:
         )
 
     async def _ask_all(self, now: Placement, proposal: Proposal) -> None:
-        """One phase: vote here, then ask the others until they decide or all have answered."""
+        """Run one Paxos phase: vote locally, then ask the others until the outcome is known."""
         request, me = proposal.request, self._view.me
         own = self._voter.vote(request)
         await committed(self._voter.store)

@@ -1,4 +1,4 @@
-"""Polls all nodes for the progress of their moves, which therefore causes no gossip."""
+"""Polls all nodes for the progress of their moves, so that progress need not be gossiped."""
 
 import logging
 from collections.abc import Callable, Mapping, Set
@@ -21,7 +21,7 @@ ANSWER_S_MAX: Final = 2.0
 
 
 class Surveys(Part):
-    """Asks others for their progress, and tells them this node's."""
+    """Asks other nodes for the progress of their partition moves, and reports this node's."""
 
     def __init__(
         self, ctx: NodeContext, own: Callable[[], MoveProgress], seeds: Set[NodeId]

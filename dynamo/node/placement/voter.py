@@ -65,16 +65,19 @@ class Voter(Part):
 
     @property
     def is_undecided(self) -> bool:
-        """Whether a next placement was accepted here."""
+        """Whether this node has accepted a proposal for the next epoch that is not in use yet."""
         return bool(self.promises.value) and self.promises.epoch == self._view.ring.epoch + 1
 
     @property
     def vouched_id(self) -> bytes:
-        """The id that goes with a vote; b"" while earlier votes may have been forgotten."""
+        """The disk id to send with a vote; b"" while earlier votes may have been forgotten."""
         return self._drawn if self._witnesses.are_enough else b""
 
     def store_id(self) -> None:
-        """Begin to store the id, unless it is on disk. The next call retries after a failure."""
+        """Begin to store the disk's id unless it is stored.
+
+        After a failure, the next call retries.
+        """
         if not self.id:
             with contextlib.suppress(Overloaded, StorageError):
                 self.store(lambda _error: None)
@@ -91,7 +94,7 @@ class Voter(Part):
         self.store(lambda error: asked.respond(given if error is None else error))
 
     def vote(self, request: VoteRequest) -> Vote:
-        """Vote. The vote counts after `store`.
+        """Vote on a proposed placement. The vote counts only once `store` has made it durable.
 
         Raises:
             PlacementPassed: the request is not about the next placement of this cluster.

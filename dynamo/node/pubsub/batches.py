@@ -1,4 +1,4 @@
-"""Sends the messages of one turn of the loop, as one request to each node that needs some."""
+"""Sends the messages published in one turn of the loop, in one request per subscribed node."""
 
 import asyncio
 from collections import defaultdict
@@ -19,11 +19,12 @@ class MessageBatch:
     """Messages that were published together at one node.
 
     Attributes:
-        source: identifies the publishing process, whose batches `sequence` numbers (`Deliver`).
+        source: identifies the publishing process, which numbers its batches by `sequence`.
         messages: pairs of channel and message.
         by_node: the messages that each peer gets.
-        steps: the work of matching them, which each of these peers has too.
-        ended: set once each of these peers has confirmed or failed.
+        steps: the cost of matching the messages against patterns, which each receiving peer
+            repeats.
+        ended: set once each receiving peer has confirmed or failed.
     """
 
     def __init__(self, source: bytes, sequence: int) -> None:
@@ -36,7 +37,7 @@ class MessageBatch:
 
 
 class BatchSender:
-    """Sends each batch once, and counts what becomes of its messages, once for each peer.
+    """Sends each batch of published messages once. Its counters count a message once per peer.
 
     Attributes:
         forwarded: messages that a peer has confirmed.

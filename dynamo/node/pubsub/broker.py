@@ -37,7 +37,10 @@ BATCH_STEPS_MAX: Final = 2**14
 """A batch is sent as soon as it reaches one of these limits."""
 
 UNCONFIRMED_BYTES_MAX = 32 * 2**20
-"""Half of what may wait on the connection to a peer, so that reads and writes still pass."""
+"""Limit for published messages that peers have not confirmed yet.
+
+It is half of what a connection may queue, which leaves space for reads and writes.
+"""
 
 _SOURCES_MAX: Final = 8192
 _RECEIVERS_PER_STEP: Final = 4
@@ -58,7 +61,7 @@ class Delivery:
 
 
 Subscriber: TypeAlias = Callable[[Delivery], None]
-"""Takes a message. It must not wait, raise, or change a subscription."""
+"""The callback that receives a published message. It must not wait, raise, or (un)subscribe."""
 
 
 class PublishResult(NamedTuple):
@@ -79,7 +82,7 @@ class Broker(Part):
     def __init__(
         self, ctx: NodeContext, source: bytes, connected: Callable[[], Set[NodeId]]
     ) -> None:
-        """`source` differs for each process. For `connected` see `SubscriptionFeed`."""
+        """`source` identifies this process. `connected` returns the connected peers."""
         self.table = SubscriptionTable(ctx.view.reachable)
         self.feed = SubscriptionFeed(ctx.view.me, self.table, connected)
         self.polls = SubscriptionPolls(ctx.view, self.table, ctx.send)
@@ -120,7 +123,7 @@ class Broker(Part):
         ]
 
     def audience(self) -> Audience:
-        """The subscriptions of the cluster. Raises `LevelTooLow` if it has no channels yet."""
+        """The subscriptions of the cluster. Raises `LevelTooLow` if its level has no pub/sub."""
         self._view.require(Feature.PUBSUB)
         self.polls.start()
         return self.table
@@ -128,7 +131,10 @@ class Broker(Part):
     # -- subscribers -----------------------------------------------------------------------------
 
     def subscribe(self, subscriber: Subscriber, topics: Collection[Topic]) -> None:
-        """Add new subscriptions, or none and raise `BadRequest`. `feed.confirmed` must follow."""
+        """Subscribe to all `topics`, or raise `BadRequest` and subscribe to none.
+
+        The caller must await `feed.confirmed` before it confirms this to the client.
+        """
         self.table.require_space(topics)
         self._subscriptions += len(topics)
         for topic in topics:
@@ -152,7 +158,7 @@ class Broker(Part):
             raise Overloaded("too many messages are on their way to other nodes")
 
     def publish(self, channel: bytes, message: bytes) -> PublishResult:
-        """Hand a message to the subscribers here, and send it on at the end of this turn."""
+        """Deliver a message to local subscribers, and to peers at the end of this loop turn."""
         batch = self._batch
         if not batch.messages:
             self._loop.call_soon(self._flush)

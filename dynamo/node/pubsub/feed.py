@@ -29,7 +29,7 @@ CHANGES_MAX = 512
 
 
 class _Follower:
-    """A peer that polls.
+    """A peer that polls this node for changes of its subscriptions.
 
     Attributes:
         changed: the topics that the peer has not been told of, oldest first.
@@ -60,7 +60,7 @@ class _Follower:
 
 
 class SubscriptionFeed(Part):
-    """The answering side of `PollSubscriptions`."""
+    """Answers the polls of peers for changes of this node's subscriptions."""
 
     def __init__(
         self, me: NodeId, table: SubscriptionTable, connected: Callable[[], Set[NodeId]]

@@ -20,7 +20,7 @@ PAUSE_S: Final = 0.25
 
 
 class SubscriptionPolls(Part):
-    """The asking side of `PollSubscriptions`. It sends nothing before `start`."""
+    """Polls the peers for their subscriptions. It sends nothing before `start`."""
 
     def __init__(self, view: ClusterView, table: SubscriptionTable, send: Send) -> None:
         self._view = view
@@ -69,7 +69,7 @@ class SubscriptionPolls(Part):
     def _on_reply(self, node: NodeId, changes: SubscriptionChanges | DynamoError) -> None:
         self._up_to_date_nodes.discard(node)
         if isinstance(changes, DynamoError):
-            # Its subscriptions stay in the table, so that the messages which it misses are counted.
+            # Keep the peer's subscriptions, so that the messages it misses count as dropped.
             self._polled_nodes.remove(node)
             self._has_failed.set()
             return

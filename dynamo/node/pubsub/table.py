@@ -43,7 +43,7 @@ class SubscriptionTable:
         self._size_bytes = self._pattern_steps = 0
 
     def require_space(self, topics: Collection[Topic]) -> None:
-        """Raise `BadRequest` unless one more subscription to each of these is within the limits."""
+        """Raise `BadRequest` if one more subscription to each topic would exceed the limits."""
         if topics and self._size_bytes + sum(map(_size_bytes, topics)) > SIZE_BYTES_MAX:
             raise BadRequest(
                 f"the cluster has too many subscriptions: each counts {SUBSCRIPTION_BYTES} bytes"
@@ -114,15 +114,15 @@ class SubscriptionTable:
         return self._topics.get(node, ())
 
     def subscribers(self, topic: Topic) -> int:
-        """See `Audience`."""
+        """The number of subscribers of a topic on reachable nodes."""
         return sum([count for node, count in self.counts(topic).items() if node in self._reachable])
 
     def receivers(self, channel: bytes) -> int:
-        """See `Audience`."""
+        """The number of subscriptions that a message on `channel` reaches, patterns included."""
         return sum(map(self.subscribers, self.matching(channel)))
 
     def names(self, *, of_patterns: bool, prefix: bytes = b"") -> list[bytes]:
-        """See `Audience`."""
+        """The subscribed channels, or patterns, that begin with `prefix`, on reachable nodes."""
         topics = self._patterns if of_patterns else self._counts
         self.work.steps += len(topics)
         return [

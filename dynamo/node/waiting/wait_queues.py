@@ -28,7 +28,10 @@ from dynamo.storage.companions import ObjectChange
 from dynamo.storage.engine import Operation
 
 RENEWAL_S: Final = 1.0
-"""How often a node renews the lease of its tickets. Also the time limit for an answer."""
+"""How often a node renews the registrations (*tickets*) of its blocked clients at the primaries.
+
+It is also the time limit for an answer.
+"""
 
 LEASE_S: Final = 3 * RENEWAL_S
 
@@ -38,9 +41,10 @@ TICKETS_BYTES_MAX: Final = 64 * 2**20
 A node issues only half as much, since withdrawals may arrive after new tickets.
 """
 
-_TICKET_BYTES: Final = 512  # in memory, besides its key
+_TICKET_BYTES: Final = 512  # the memory of a ticket, not counting its key
 _KEYS_AT_ONCE: Final = 64
-_WOKEN_MAX: Final = 256  # per key at a time; their pops change the key, which wakes the next
+# The most clients woken per key at a time. Their pops change the key, which wakes the next ones.
+_WOKEN_MAX: Final = 256
 
 
 def ticket_bytes(key: bytes) -> int:
@@ -49,7 +53,7 @@ def ticket_bytes(key: bytes) -> int:
 
 
 class _QueuedTicket(NamedTuple):
-    """A ticket in the order of its queue."""
+    """A blocked client's entry in the queue of a key. The longest-waiting client sorts first."""
 
     since_ms: int
     node: NodeId
@@ -59,7 +63,10 @@ class _QueuedTicket(NamedTuple):
 
 @dataclass(slots=True)
 class _WaitQueue:
-    """The tickets for one key, and those that were woken since its copy has had this clock."""
+    """The clients that wait for one key.
+
+    `woken` has those that were woken for the key's current version, which is `clock`.
+    """
 
     turns: list[_QueuedTicket] = field(default_factory=list)
     woken: set[_QueuedTicket] = field(default_factory=set)
@@ -68,7 +75,7 @@ class _WaitQueue:
 
 @dataclass(slots=True)
 class _TicketLease:
-    """The tickets of one node, by their numbers."""
+    """The tickets of one node's blocked clients, by number. They expire together at `until_s`."""
 
     tickets: dict[int, Ticket] = field(default_factory=dict)
     size_bytes: int = 0
@@ -76,7 +83,10 @@ class _TicketLease:
 
 
 class WaitQueues(Part):
-    """Keeps tickets in memory, and follows the own copies as a `Companion`."""
+    """Queues blocked clients by key, and wakes them when the local copy of the key changes.
+
+    The object store reports the changes through the `Companion` interface.
+    """
 
     def __init__(self, ctx: NodeContext) -> None:
         self._objects = ctx.stores.objects
@@ -101,9 +111,9 @@ class WaitQueues(Part):
     # -- the own copies --------------------------------------------------------------------------
 
     def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
-        """Wake waiters before the commit ends.
+        """Wake the clients that wait for the changed keys, without waiting for the commit.
 
-        A pop builds on it, and itself waits for the disk.
+        This is safe, because a pop builds on the queued state and then waits for its own commit.
         """
         for change in changes if self._queues else ():
             if change.key in self._queues:
@@ -111,7 +121,7 @@ class WaitQueues(Part):
         return lambda: None
 
     def remembers(self, key: bytes) -> bool:
-        """Tickets say nothing about objects."""
+        """Always False: a waiting client is no evidence that its key was ever stored."""
         return False
 
     def in_doubt(self, storage_key: bytes) -> None:
@@ -198,7 +208,7 @@ class WaitQueues(Part):
             if (clock := state and clock_of(state)) != queue.clock:
                 queue.clock, queue.woken = clock, set()
             content = content_now(values_of(decode_siblings(state)), self._ctx.time.now_ms)
-        except DynamoError:  # the copy is damaged, and a pop asks the others
+        except DynamoError:  # the local copy is damaged; a pop can read the other replicas
             first = queue.turns[:1]
         else:
             if content is None:

@@ -1,4 +1,4 @@
-"""The clients of this node that wait for an element, and their tickets at the primaries.
+"""The clients of this node that are blocked in a pop, and their registrations (*tickets*).
 
 A waiter is only woken, and then pops as any client does. So this code cannot lose an element, and a
 wrong wake-up costs one empty pop. No wake-up is missed, for these reasons:
@@ -67,7 +67,7 @@ class _IssuedTicket(NamedTuple):
 
 @dataclass(slots=True)
 class _TicketFeed:
-    """The tickets for one primary. One message is under way at a time.
+    """The tickets of blocked clients that one primary must hold. Sent one message at a time.
 
     Attributes:
         unsent: the numbers of the tickets added or removed since the last message.
@@ -94,7 +94,7 @@ class _TicketFeed:
 
 
 class Waiters(Part):
-    """Issues tickets, keeps them at the right primaries, and takes their wake-ups."""
+    """Registers blocked clients at the primaries of their keys, and receives their wake-ups."""
 
     def __init__(self, ctx: NodeContext) -> None:
         self._view = ctx.view
@@ -158,7 +158,10 @@ class Waiters(Part):
     # -- where the tickets are -------------------------------------------------------------------
 
     def _route(self, issued: _IssuedTicket) -> None:
-        """Give a ticket to the primaries that should have it now. A flush changes its key."""
+        """Move a ticket to the primaries that should hold it now.
+
+        The key is encoded again, because a flush of its bucket changes the encoding.
+        """
         ticket = replace(issued.ticket, key=self._view.generations.encode(issued.key))
         routed = issued._replace(
             ticket=ticket, holders=self._ticket_holders(issued.key, ticket.key)
@@ -210,7 +213,10 @@ class Waiters(Part):
     # -- sending ---------------------------------------------------------------------------------
 
     def _feed_to_change(self, node: NodeId, number: int) -> _TicketFeed:
-        """The feed in which the caller adds or removes a ticket."""
+        """Schedule a change of ticket `number` to be sent to `node`.
+
+        Returns that node's feed, in which the caller then adds or removes the ticket.
+        """
         feed = self._feeds.get(node) or self._feeds.setdefault(node, _TicketFeed())
         feed.unsent.add(number)
         self._send_soon(node, feed)
