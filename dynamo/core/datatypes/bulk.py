@@ -136,7 +136,8 @@ def _rewrite(
     base = in_chunks(children, kind, forest)
     if not base:
         base = ChunkedMembers(kind, replace(base.tries, origin=draft.dot), forest)
-    key = forest.progress_key(id_of(pack((operations, update.context, draft.dot))))
+    work = operations, update.context, draft.dot, base.tries.origin
+    key = forest.progress_key(id_of(pack(work)))
     rule = _SplitOperations(draft, base)
     earlier = forest.progress.get(key)
     if earlier and earlier.is_done and isinstance(earlier.notes, _SplitOperations):

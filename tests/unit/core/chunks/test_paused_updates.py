@@ -1,0 +1,34 @@
+"""An update of a large collection whose key changes while the update is paused."""
+
+import pytest
+
+from dynamo.core.chunks.forest import ChunksInMemory, Forest, Unfinished
+from dynamo.core.datatypes import join, updates
+from dynamo.core.datatypes import operations as op
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.members.chunked import first_dot
+from dynamo.core.siblings import EMPTY
+from tests.unit.core.chunks.twins import finished
+
+ACTOR = b"replica0"
+
+
+def adding(numbers):
+    return op.Add(Kind.SET, tuple(b"m%d" % number for number in numbers))
+
+
+def test_it_does_not_continue_from_the_members_of_a_key_that_has_expired_meanwhile():
+    forest = Forest(ChunksInMemory())
+
+    def after(state, now_ms, *operations):
+        moment = updates.Moment(now_ms, now_ms, 0, 3, is_ordered=True, forest=forest)
+        update = op.Update(operations)
+        return updates.state_after_update(state, ACTOR, 0, update, moment, 2**20).state
+
+    old = finished(forest, lambda: after(EMPTY, 0, adding(range(500, 3000)), op.Touch(100)))
+    with pytest.raises(Unfinished) as paused:
+        after(old, 99, adding(range(500)))
+    list(paused.value.slices)
+    new = finished(forest, lambda: after(old, 101, adding(range(500))))
+    root = join.content_of(join.values_of(new), 101, forest).root
+    assert (len(root.children), first_dot(root)) == (500, (ACTOR, 2))
