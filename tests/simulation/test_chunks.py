@@ -192,7 +192,10 @@ def test_an_expired_incarnation_keeps_its_chunks_for_a_late_extension():
         assert await redis(world, "n1", "HLEN h") == [FIELDS + 1]
 
 
-def test_scrubbing_frees_siblings_that_have_emptied_each_other():
+@pytest.mark.parametrize("slice_steps", [4000, 10**6], ids=["long join", "short join"])
+def test_scrubbing_frees_siblings_that_have_emptied_each_other(monkeypatch, slice_steps):
+    monkeypatch.setattr("dynamo.core.chunks.forest.SLICE_STEPS", slice_steps)
+
     @story()
     async def _(world):
         await change(world, r=1, w=1, dw=1)

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from mmh3 import hash64
 
+from dynamo.core.chunks.heads import roots_in
 from dynamo.core.codec import encode_value
 from dynamo.core.datatypes.bulk import in_bulk, may_be_bulk
 from dynamo.core.datatypes.content import Content, Ending, Kind
@@ -151,8 +152,12 @@ def state_after_update(
         context = None if is_covered else context  # then no member has to be visited
     old_count = len(old.root.children) if old else 0
     draft = Draft(old, found.expired, dot, moment, context, found.ending)
-    # A join that took long is stored, so that the next request need not repeat it.
-    draft.is_changed = len(values) > 1 and moment.forest is not None and moment.forest.has_paused
+    # A long join is stored so that no request repeats it, and an empty one to free its chunks.
+    draft.is_changed = (
+        len(values) > 1
+        and moment.forest is not None
+        and (moment.forest.has_paused or (not (old or update.operations) and bool(roots_in(state))))
+    )
     draft.version = found.version
     results = _results(draft, update, bytes_max, run_script)
     if results and results[-1].refusal is not None and _ends(update, results[-1]):

@@ -53,6 +53,6 @@ class EmptiedKeys(Part):
             (request := self._coordinator.get(key, read, timeout_s=JOIN_S_MAX)).queries = ()
             await request
             if request.seen is not None and request.seen.found is None:
-                # An update stores a long join. Without operations, it removes no concurrent write.
+                # An update stores the join. Without operations, it removes no concurrent write.
                 timeout_s = ctx.config.request_timeout_s
                 await self._coordinator.update(key, Update(()), read, write, timeout_s=timeout_s)
