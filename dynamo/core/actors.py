@@ -27,7 +27,7 @@ _CHECKSUM_BYTES: Final = 2
 
 
 def actor_of_region(drawn: bytes, region: str) -> Actor:
-    """An actor of a region: the random bytes, with their end replaced by the checksum."""
+    """Make a region's actor from random bytes, by ending them in a checksum of the region's id."""
     start = drawn[:-_CHECKSUM_BYTES]
     return Actor(start + blake2s(start + region.encode(), digest_size=_CHECKSUM_BYTES).digest())
 
@@ -52,13 +52,15 @@ class Minter:
         self.renew()
 
     def enter_region(self, region: str) -> None:
-        """Use only actors of the region with this id from now on."""
+        """From now on, mint dots only with actors that are marked with this region id."""
         if region != self._region:
             self._region = region
             self.renew()
 
     def mint(self) -> tuple[Actor, int]:
-        """The actor for one write, and how many dots it minted before, as `Siblings.write` needs.
+        """Count one write.
+
+        Returns the actor and its number of earlier dots, which is the `floor` of `Siblings.write`.
 
         A write that then fails leaves a harmless gap.
         """
@@ -67,10 +69,10 @@ class Minter:
         return self.actor, floor
 
     def has_minted(self, context: Context) -> bool:
-        """Whether this actor can have minted all of its dots in `context`.
+        """Whether the current actor's counter in `context` is one that it may have issued.
 
-        If not, a client made them up. A write minted without a copy of the key could get a dot that
-        such a context covers, and count as replaced.
+        If not, a client forged the context. A write minted without a copy of the key could get a
+        dot that such a context covers, and count as replaced.
         """
         return context.get(self.actor, 0) <= self._minted_count
 

@@ -1,4 +1,4 @@
-"""Which backups of single nodes belong together, and so restore a whole cluster.
+"""Decides whether the backups of single nodes are close enough in time to restore a cluster.
 
 Between the backups of two nodes, a key may move from the later one to the earlier one, or be
 deleted and its tombstone collected. Restored together, they would lose the key or bring it back. So
@@ -15,14 +15,17 @@ import msgspec
 from dynamo.core.cluster.facts import BACKUP, Fact
 
 NAME: Final = BACKUP + b"ackup"
-"""The name of the only fact of this kind."""
+"""The name of the gossiped fact that tells when the newest restored backup's data last changed."""
 
 _Instant = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
 _INSTANT_BYTES: Final = 8
 
 
 def window_s(stragglers_s_max: float) -> float:
-    """How far apart the backups of a cluster may be: one wait of `tombstones/collector.py`."""
+    """The longest allowed time between the backups of a cluster's nodes.
+
+    It equals one waiting period of the tombstone collector (`node/tombstones/collector.py`).
+    """
     return 3 * stragglers_s_max
 
 
@@ -42,5 +45,5 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
         return Fact(NAME, self.changed_at_ms.to_bytes(_INSTANT_BYTES, "big"), b"")
 
     def behind_s(self, newest: Fact) -> float:
-        """How long after this backup the data of another one changed."""
+        """Seconds from the start of this backup to the last write in the `newest` backup."""
         return (int.from_bytes(newest.version[:_INSTANT_BYTES], "big") - self.made_at_ms) / 1000

@@ -45,7 +45,7 @@ _Fields = tuple[
     list[tuple[str, str]] | None,
     list[tuple[str, str, str]] | None,
 ]
-"""From `value` to `links`, as `ValueItem` and `BulkSibling` have them."""
+"""The fields from `value` to `links` of `ValueItem` and `BulkSibling`, in their order."""
 
 
 class Item(Struct, omit_defaults=True, forbid_unknown_fields=True, gc=False):
@@ -60,13 +60,13 @@ class Item(Struct, omit_defaults=True, forbid_unknown_fields=True, gc=False):
 
 
 class DeleteItem(Item):
-    """A key to delete, and what its client has seen of it."""
+    """A key to delete, with the causal context from the client's last read."""
 
     context: bytes | None = None
 
 
 class ValueItem(Item):
-    """A key with a value. The fields that describe it are those of `BulkSibling`."""
+    """A key with a value and its metadata, in the same fields as `BulkSibling`."""
 
     value: str | None = None
     value_base64: bytes | None = None
@@ -79,7 +79,7 @@ class ValueItem(Item):
 
 
 class PutItem(ValueItem):
-    """A value to store, and what its client has seen of the key."""
+    """A value to store, with the causal context from the client's last read."""
 
     context: bytes | None = None
 
@@ -106,11 +106,11 @@ class BulkSibling(Struct, omit_defaults=True, gc=False):
 
 
 class BulkResult(Struct, omit_defaults=True, gc=False):
-    """What became of one key. Status and fields are those of the answer to a single request.
+    """The result for one key, with the status and fields that a single request would return.
 
     Attributes:
-        primaries: 0 if only stand-ins answered a read.
-        ttl_s: of a value that was stored.
+        primaries: how many primaries answered a read; 0 if only stand-ins did.
+        ttl_s: the TTL of the value that a write stored.
         definite: whether a failed request surely had no effect.
     """
 
@@ -151,7 +151,7 @@ def sibling_of(value: Value, left_ms: int | None = None) -> BulkSibling:
 
 
 def fields_of(value: Value) -> _Fields:
-    """A live value, as arguments of a `BulkSibling` or, after the key, of an item."""
+    """A live value's body and metadata, in the field order of `BulkSibling` and `ValueItem`."""
     return (
         *text_or_binary(value.body),
         value.content_type,
@@ -225,7 +225,7 @@ def _entries_text(value: Value) -> str:
             raise BadRequest(f"the index {name!r:.80} must end in _bin, or in _int for an integer")
     if not all(map(all, value.links)):
         raise BadRequest("a link needs a bucket, a key and a tag")
-    # A header has each byte of a link as up to three characters.
+    # In a header, percent-encoding may turn each byte of a link into three characters.
     return "".join(map("".join, entries)) + "%XX" * sum(map(len, map(b"".join, value.links)))
 
 
@@ -259,7 +259,7 @@ def _link_names(link: tuple[str, str, str]) -> Link:
 
 
 def to_json(document: object) -> bytes:
-    """One of these structs as JSON."""
+    """Encode the body of a bulk request or answer as JSON."""
     try:
         return msgspec.json.encode(document)
     except UnicodeEncodeError:

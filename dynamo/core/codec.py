@@ -47,18 +47,24 @@ above its counters. This limit keeps such dots far from overflowing 64 bits. Onl
 that way suffers: its contexts are refused from then on. """
 
 CONTEXT_ACTORS_MAX = 4096
-"""More actors than any genuine context has: large contexts name only the actors of live values."""
+"""The most actors in a context.
+
+Real contexts have fewer, because a large one lists only the actors of live values.
+"""
 
 STATE_ENTRIES_MAX = 2**21
 """The most actors and values of a state together: twice the highest `siblings_max`."""
 
-_STATE_OF_LEVEL_4: Final = 0x95  # the state's first byte (`datatypes/versions.py`)
+_STATE_OF_LEVEL_4: Final = 0x95  # first byte of a level 4 data type state (`datatypes/versions.py`)
 
 STAMPED: Final = 0xC4
 """The first byte of a stamped data type state. The stamp's length and the stamp follow."""
 
 UNDECIDED: Final = -1
-"""From `written_death_ms`: siblings may change each other's expiry, so they must be decoded."""
+"""Returned by `written_death_ms` if siblings may change each other's expiry.
+
+The caller must then decode the siblings.
+"""
 
 VIEWED_BYTES_MIN: Final = 2**20
 """A value of at least this size is decoded as a view. Copying 40 MB would take 30 ms."""
@@ -66,7 +72,7 @@ VIEWED_BYTES_MIN: Final = 2**20
 _MAY_END_OTHERS: Final = (_STATE_OF_LEVEL_4, STAMPED)
 _TIME_MS_MAX = 2**53  # 285,000 years
 _COUNTER_MAX = 2**63  # in states from peers: half of the 64-bit range stays free for new dots
-_WHOLE, _HEADS = b"\x01", b"\x02"  # versions of contexts
+_WHOLE, _HEADS = b"\x01", b"\x02"  # a context's version byte: all actors, or only live ones
 _CHECKSUM_BYTES = 4
 _HEAD_ITEMS_MAX = 16 * VALUE_ENTRIES_MAX  # a link is 4 items, a pair 3
 
@@ -77,7 +83,7 @@ _U32_BYTES = _U32.size
 _CLOCK_ENTRY = struct.Struct(f">{ACTOR_BYTES}sQI")
 _CONTEXT_ENTRY = struct.Struct(f">{ACTOR_BYTES}sQ")
 
-# Most states have one actor and one value. All that precedes the value is then one struct.
+# Most states have one actor and one value. This struct unpacks all that precedes that value.
 _LONE = struct.Struct(f">I{ACTOR_BYTES}sQII")
 _LONE_BYTES = _LONE.size
 _ENTRY_BYTES = _CLOCK_ENTRY.size
@@ -92,10 +98,11 @@ _HEAD_TYPES = (
     (str, str, tuple, tuple, tuple, int, type(None), int, bool),
 )
 _SHORT_FIELDS = 7
-_LONG = 0x99  # the first byte of a head of 9 fields
+_LONG = 0x99  # msgpack's tag for a head of 9 fields, which has an expiry and a state length
 # One Packer for all values: creating one costs more than packing a head.
 _pack_head = msgpack.Packer(unicode_errors=_TEXT_ERRORS).pack
-# Most heads have valid UTF-8 and no entries. msgspec decodes and checks these in one call.
+# Most value heads are valid UTF-8 and have no metadata, links or indexes. msgspec decodes and
+# validates such a head in one call.
 _Number = Annotated[int, msgspec.Meta(ge=0, le=_TIME_MS_MAX)]
 _decode_plain_short: Callable[[bytes], _ShortHead] = msgspec.msgpack.Decoder(
     tuple[str, str, tuple[()], tuple[()], tuple[()], _Number, bool]
@@ -247,9 +254,10 @@ def decode_clock(clock: bytes) -> Clock:
 
 
 def supersedes(newer: bytes, held: bytes) -> bool:
-    """Whether `newer` decodes, differs from the valid state `held`, and is the merge of both.
+    """Whether the encoded state `newer` is valid and strictly newer than the valid state `held`.
 
-    A shortcut for the usual write, which copies nothing: False also if their actors differ.
+    If so, `newer` equals the merge of both. This is a fast path that copies nothing, and it also
+    returns False if the two states have different actors.
     """
     is_ahead, values = False, 0
     try:
@@ -283,7 +291,7 @@ def has_one_sibling(encoded: bytes) -> bool:
 
 
 def split_lone(encoded: bytes) -> tuple[bytes, bytes]:
-    """For one actor and one value: a state that has only seen the value, and the value."""
+    """Split an encoded state of one value into (the state with that value removed, the value)."""
     return encoded[:_ENTRY_BYTES] + _U32.pack(0), encoded[_LONE_BYTES:]
 
 
@@ -294,10 +302,11 @@ def with_first_value(seen: bytes, actor: Actor, value: bytes) -> bytes:
 
 
 def written_death_ms(encoded: bytes) -> int | None:
-    """The latest instant of expiry that encoded siblings were written with, or `UNDECIDED`.
+    """The latest expiry time stored in the encoded siblings. Never raises.
 
-    0 if all are tombstones. None if one never expires or is malformed, or if there is none. This
-    runs for every stored state, so only heads of level 2 are decoded. Never raises.
+    Returns 0 if all are tombstones, and `UNDECIDED` if siblings may change each other's expiry.
+    Returns None if a sibling never expires or is malformed, or if there are no siblings. This runs
+    for every stored state, so it decodes only the heads that have an expiry field.
     """
     if usual := _lone_stamped(encoded):
         return None if usual[1] is None else max(int.from_bytes(usual[1]), 1)
@@ -329,7 +338,8 @@ def written_death_ms(encoded: bytes) -> int | None:
         return None
     if at != end:
         return None
-    if may_end and count > 1 and (is_lasting or latest_ms):  # one may have ended the others
+    # One sibling may record a delete that cancels the other siblings.
+    if may_end and count > 1 and (is_lasting or latest_ms):
         return UNDECIDED
     return (UNDECIDED if is_typed else None) if is_lasting else latest_ms
 
@@ -351,7 +361,7 @@ def are_all_stamped(encoded: bytes) -> bool:
 
 
 def stamps_in(encoded: bytes) -> list[bytes]:
-    """The `stamp_of` each value in encoded siblings. Never raises."""
+    """The ordering stamp of each encoded sibling, or b"" where it has none. Never raises."""
     found, end = [], len(encoded)
     try:
         at: int = _U32_BYTES + _length_at(encoded)[0] if encoded else 0
@@ -370,7 +380,8 @@ def stamp_of(value: Encoded, at: int = 0) -> bytes:
         state: int = head + _length_at(value, at)[0]
         if value[head] != _LONG or value[state] != STAMPED:
             return b""
-        # The head's last number is the length of the state. If that is 0, these bytes are a body.
+        # The head's last number is the length of the data type state. If it is 0, the byte that
+        # looked like `STAMPED` belongs to the body.
         if not (value[state - 2] or _decode_head(bytes(value[head:state]))[-2]):
             return b""
         return bytes(value[state + 2 : state + 2 + value[state + 1]])
@@ -493,7 +504,8 @@ def encode_value(value: Value) -> bytes:
     state = value.datatype_state
     if state or value.expires_at_ms is not None:
         head = (*head[:-1], value.expires_at_ms, len(state), value.deleted)
-    # Without the body: msgpack's buffer never shrinks, so it would keep the size of the largest.
+    # The body is appended, not packed: msgpack's buffer never shrinks, so it would stay as large as
+    # the largest body.
     packed: bytes = _pack_head(head)
     return b"".join((_U32.pack(len(packed)), packed, state, value.body))
 
@@ -543,9 +555,10 @@ def decode_value(data: Encoded) -> Value:
 
 
 def lone_death_ms(encoded: bytes) -> int | None:
-    """`written_death_ms` for the usual dead state: one value with no record of a winning delete.
+    """Fast path of `written_death_ms` for a single value: its expiry time, or 0 for a tombstone.
 
-    None for all other bytes. Never raises.
+    Returns None for any other state, and if the value may record a delete that cancels concurrent
+    writes. Never raises.
     """
     try:
         if usual := _lone_stamped(encoded):

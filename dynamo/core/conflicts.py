@@ -70,7 +70,9 @@ def state_after_write(
 def apply_policy(
     held: Siblings, value: bytes, context: Context, conflicts: Conflicts
 ) -> tuple[bytes, Context]:
-    """The value to store and the context of all that it replaces, if the coordinator holds `held`.
+    """Apply a conflict policy to a write whose coordinator holds the siblings `held`.
+
+    Returns the value to store, and a context that covers the siblings which it replaces.
 
     Raises:
         CodecError: a stored value is malformed.
@@ -120,7 +122,7 @@ class Liveness(enum.Enum):
     """A read returns no value, unless another replica holds one."""
 
     UNSETTLED = "unsettled"
-    """The answer depends on which of these values other replicas know to be gone."""
+    """A read's result depends on which of the siblings other replicas have seen replaced."""
 
 
 def liveness(encoded: bytes, conflicts: Conflicts, now_ms: int) -> Liveness:
@@ -128,7 +130,8 @@ def liveness(encoded: bytes, conflicts: Conflicts, now_ms: int) -> Liveness:
 
     Unsettled if reads return only the newest value and the siblings hold both a live and a dead
     one: a write with a slow wall clock may have replaced the newest one on another replica.
-    Unsettled too are siblings of a data type, which may have removed all of each other.
+    Siblings of a data type are unsettled too, since each may have removed all entries of the
+    others.
 
     Listing calls this for every key, so values are decoded only if there are several.
 

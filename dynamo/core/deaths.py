@@ -30,10 +30,12 @@ def death_ms(encoded: bytes) -> int | None:
         values = values_of(decode_siblings(encoded))
         instants = [value.expires_at_ms for value in values if not value.deleted]
         if any(stamps_in(encoded)):
-            instants.append(1)  # a tombstone may outrank a value
+            # A tombstone with a higher stamp may hide a value, so do not report "all tombstones"
+            # (0).
+            instants.append(1)
         may_have_no_say = None in instants and any(level_of(value) >= 3 for value in values)
         if may_have_no_say or (instants and any(map(ended_by, values))):
-            # A sibling without an expiry may adopt another's, or a delete may have ended it.
+            # A sibling without an expiry may adopt another's, or a delete may have cancelled it.
             instants = [
                 incarnation.expires_at_ms
                 for incarnation in incarnations_of(versions_of(values), NEVER_MS)
@@ -73,10 +75,12 @@ def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
     It has the time of the newest sibling. So in a bucket that shows the newest value, it hides
     exactly the concurrent values that the siblings hid. A data type's tombstone has seen all
     entries of the siblings, present or removed, so a concurrent update revives none. It also keeps
-    their stamps, and the origins that deletes have ended (`datatypes/merging/deletes.py`).
+    their stamps, and their record of the writes that deletes have cancelled
+    (`datatypes/merging/deletes.py`).
 
     With `wins`, which needs level 4, it also cancels concurrent versions of a data type, unless
-    they recreated the key later. Without that, an older text that it has not seen would show.
+    they recreated the key later. Without that, an older string that the tombstone has not seen
+    would become visible.
 
     Raises:
         CodecError: a stored value is malformed.

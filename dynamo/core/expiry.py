@@ -68,7 +68,7 @@ def _with_expiry(value: Value, at_ms: int) -> Value:
 
 
 def expired_dots(state: Siblings, cluster_ms: Callable[[], int]) -> Context:
-    """The context that covers as many expired values as possible, and nothing else that is live.
+    """A context that covers as many expired values as it can without covering any other sibling.
 
     Values of a data type are left out: they still record which entries were removed.
 
@@ -93,7 +93,7 @@ def expired_dots(state: Siblings, cluster_ms: Callable[[], int]) -> Context:
 
 
 def encode_instants(instants: Mapping[Dot, int]) -> bytes:
-    """The body of a touch."""
+    """Encode the new expiry time of each dot as the body of a touch (a TTL change)."""
     return b"".join(_INSTANT.pack(*dot, at_ms) for dot, at_ms in sorted(instants.items()))
 
 

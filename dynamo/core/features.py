@@ -1,6 +1,6 @@
-"""The features that need a level of the cluster (`cluster/levels.py`).
+"""The features that need a minimum cluster level (`cluster/levels.py`).
 
-A message names its level where it is declared, and so does a stored form.
+The levels of messages and storage formats are declared with them, not here.
 """
 
 import enum
@@ -12,7 +12,7 @@ class Feature(enum.Enum):
 
     DATA_TYPES = 2, "a data type"
     EXPIRY = 2, "expiry"
-    MACHINES = 2, "a weight of 0"  # and several nodes on one machine
+    MACHINES = 2, "a weight of 0"  # this feature also covers several nodes on one machine
     REDIS = 2, "the Redis protocol"
     SESSION_TOKENS = 2, "a session token"
     USERS = 2, "a user"

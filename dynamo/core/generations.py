@@ -60,14 +60,18 @@ _VERSION: Final = struct.Struct(">IQ")
 
 
 class Generation(NamedTuple):
-    """A generation of an encoded bucket. Only its number is in keys, and crosses links."""
+    """A bucket's generation, which each flush advances.
+
+    `bucket` is encoded. Only `number` is stored in keys and sent to other regions; `era` is local
+    to this region.
+    """
 
     bucket: bytes
     era: int
     number: int
 
     def to_fact(self) -> Fact:
-        """The generation for gossip."""
+        """Encode the generation as a fact to gossip."""
         return Fact(GENERATION + self.bucket, _VERSION.pack(self.era, self.number), b"")
 
 
@@ -94,7 +98,9 @@ class Generations:
         self.known: dict[bytes, Generation] = {}
         self._stored: dict[bytes, Generation] = {}
         self._regions = regions
-        self._last_tagged: tuple[bytes, ...] = ()  # a current prefix: most keys repeat the bucket
+        # Caches the last bucket prefix and current tag that `is_current` saw, since most keys
+        # repeat it.
+        self._last_tagged: tuple[bytes, ...] = ()
 
     # -- facts -----------------------------------------------------------------------------------
 
@@ -119,12 +125,12 @@ class Generations:
         return self.known.get(bucket) or self._first_generation(bucket)
 
     def after(self, generation: Generation) -> Generation:
-        """The generation that follows another.
+        """The generation that the next flush after `generation` begins.
 
-        In a shared bucket, the low bytes of the number are the share's origin. So the number
-        differs from those used before a region joined, under which a write concurrent with the join
-        may have left a key. After sharing ends, the low bytes are all ones, so that no earlier
-        failed flush has a higher number.
+        In a shared bucket, the low bytes of the number come from the share's `origin` id. So the
+        number differs from those used before a region joined, under which a write concurrent with
+        the join may have left a key. After sharing ends, the low bytes are all ones, so that no
+        earlier failed flush has a higher number.
         """
         region_config, origin, bits = self._regions.region_config, b"", 8 * _ORIGIN_BYTES
         if share := region_config.share_of(generation.bucket):
@@ -144,12 +150,12 @@ class Generations:
         return Generation(bucket, era, 0)
 
     def next_era(self) -> int:
-        """The era for a share that this region joins."""
+        """A new era, so that a shared bucket which this region joins restarts at generation 0."""
         eras = [one.era for one in self._regions.region_config.entries.values()]
         return 1 + max([0, *eras, *(one.era for one in self.known.values())])
 
     def restarts(self) -> Iterator[Fact]:
-        """The facts that end the generations of past eras."""
+        """Facts that reset each bucket to generation 0 if its generation is from an earlier era."""
         for known in [*self.known.values()]:
             if (first := self._first_generation(known.bucket)) > known:
                 yield first.to_fact()
@@ -168,7 +174,7 @@ class Generations:
         return known.bucket + generation_tag(known.number) + plain[len(known.bucket) :]
 
     def is_current(self, key: bytes) -> bool:
-        """Whether a key, or a prefix with all of its bucket, is of the current generation."""
+        """Whether a key, or a prefix that includes the bucket name, has the current generation."""
         if key.startswith(self._last_tagged):
             return True
         bucket, number = generation_of(key)
@@ -178,12 +184,12 @@ class Generations:
         return number == (known.number if known else 0)
 
     def flushed_below(self, bucket: bytes) -> int:
-        """The keys of generations below this number may be dropped."""
+        """The generation number below which the bucket's keys are flushed and may be dropped."""
         stored = self._stored.get(bucket)
         return stored.number if stored and stored.era == self.of(bucket).era else 0
 
     def is_flushed(self, key: bytes) -> bool:
-        """Whether a key may be dropped."""
+        """Whether a key belongs to a flushed generation, and so may be dropped from disk."""
         if not self.known or self.is_current(key):
             return False
         bucket, number = generation_of(key)

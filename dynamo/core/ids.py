@@ -18,8 +18,10 @@ NodeId = NewType("NodeId", str)
 """A node's name, unique in its cluster: lower-case letters, digits, `.`, `_`, `-`, at most 64."""
 
 Actor = NewType("Actor", bytes)
-"""The writer that a dot names: 8 random bytes. A node draws new ones at every start and after every
-loss of data."""
+"""The writer id in a dot: 8 random bytes.
+
+A node draws a new actor at every start and after every loss of data.
+"""
 
 ACTOR_BYTES = 8
 
@@ -37,7 +39,10 @@ TAG_START = bytes.fromhex("f7c1d09a5e83b46c")
 """The prefix of a generation tag, which no key name may have. Random bytes, invalid as UTF-8."""
 
 TAG_BYTE = TAG_START[0]
-"""An encoded key without this byte has no tag. Testing for it is ten times as fast as parsing."""
+"""An encoded key without this byte has no generation tag.
+
+Testing for the byte is ten times as fast as parsing.
+"""
 
 _NUMBER_BYTES = 8
 _TAG_BYTES = len(TAG_START) + _NUMBER_BYTES
@@ -159,7 +164,10 @@ def untagged(encoded_key: bytes) -> bytes:
 
 
 def check_key(name: bytes) -> bytes:
-    """The name of a key. Raises `BadRequest` if it is empty, too long or reserved."""
+    """Validate and return a key's name.
+
+    Raises `BadRequest` if it is empty, too long or reserved.
+    """
     if not 0 < len(name) <= KEY_BYTES_MAX:
         raise BadRequest(f"a key has 1 to {KEY_BYTES_MAX} bytes, got {len(name)}")
     if name.startswith(TAG_START):
@@ -175,7 +183,7 @@ def encode_key(key: Key) -> bytes:
     """
     bucket_type, bucket, name = key
     if not 0 < len(name) <= KEY_BYTES_MAX or name[0] == TAG_BYTE:
-        check_key(name)  # a call for every key would show in a profile
+        check_key(name)  # called only for suspect names, to keep the hot path fast
     return _prefix(bucket_type, bucket) + name
 
 

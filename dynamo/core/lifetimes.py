@@ -21,7 +21,10 @@ class Lifetime(NamedTuple):
     jitter: float = 0
 
     def expires_at_ms(self, now_ms: int, fraction: float) -> int | None:
-        """The instant for a write at `now_ms`, given a random `fraction` from 0 to 1."""
+        """The expiry time of a write at `now_ms`.
+
+        `fraction` is a random number from 0 to 1, which picks the jitter.
+        """
         if not self.ttl_s:
             return None
         return now_ms + max(round(1000 * self.ttl_s * (1 + self.jitter * (2 * fraction - 1))), 1)
@@ -50,7 +53,7 @@ _CHECKS: Final[Mapping[str, Callable[[object], bool]]] = {"ttl_s": is_ttl, "ttl_
 
 
 def lifetime_errors(given: Mapping[str, object]) -> dict[str, str]:
-    """Errors by name in the `ttl_s` and `ttl_jitter` that a client gives."""
+    """Validate a client's `ttl_s` and `ttl_jitter`. Returns a message for each invalid one."""
     return {
         name: f"must be {ALLOWED[name]}"
         for name, is_valid in _CHECKS.items()
@@ -59,7 +62,7 @@ def lifetime_errors(given: Mapping[str, object]) -> dict[str, str]:
 
 
 def lifetime_of(properties: Mapping[str, object]) -> Lifetime:
-    """The lifetime that stored bucket properties give.
+    """The TTL and jitter in a bucket's stored properties.
 
     Programs of level 1 stored these properties unchecked, so invalid values are ignored.
     """

@@ -36,8 +36,11 @@ ROOT = 1
 POSITION_BITS = 32
 
 LEAVES_IN_ALL = 2**18
-"""Leaves of all partitions together, 8 bytes each. With 100,000 keys every third leaf has a key;
-more keys only make the lists of differing leaves longer."""
+"""The number of hash tree leaves in all partitions together. Each takes 8 bytes.
+
+With 100,000 keys, every third leaf has a key. More keys only lengthen the key list that is sent for
+a differing leaf.
+"""
 
 _LEAVES_MIN = 4
 _DIGEST_BYTES = 8
@@ -81,7 +84,7 @@ class HashTree:
         self.root ^= digest
 
     def digest(self, first: int, leaves: int) -> int:
-        """The digest of the leaves from `first` on; their number is a power of two."""
+        """The XOR of `leaves` leaves, starting at index `first`. `leaves` is a power of two."""
         # Folds one large integer in half until one leaf is left: 20 times as fast as a loop.
         folded = int.from_bytes(self._leaves[first : first + leaves].tobytes(), "little")
         bits = leaves * _DIGEST_BITS
@@ -104,7 +107,7 @@ class Span(NamedTuple):
 
 
 class SharedTree:
-    """The trees of several partitions as one.
+    """The hash trees of the partitions that two replicas share, combined into one tree.
 
     Node 1 is the root; node i has the children 2i and 2i + 1.
 
@@ -193,7 +196,7 @@ class TreeDescent:
             self._compare_node(parents, 2 * node + 1, our ^ our_left, their ^ their_left)
         if len(parents) > self._breadth_max:
             start = self._turn % len(parents)
-            self._turn >>= 1  # a different start on every level
+            self._turn >>= 1  # so that each tree level skips different nodes
             parents = (parents[start:] + parents[:start])[: self._breadth_max]
         self._parents = parents
         self.asked = [2 * node for node, _, _ in parents]

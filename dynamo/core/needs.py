@@ -1,4 +1,4 @@
-"""A quorum as a list of needs, each a number of answers from a set of nodes or machines.
+"""A quorum as a list of requirements (`Need`): so many answers from certain nodes or machines.
 
 `Need.got` is where answers are counted: for requests (`tally.py`), lists, queries and regions.
 
@@ -42,7 +42,7 @@ _NO_STAND_INS: Final[StandIns] = {}
 
 
 class Need(Struct, frozen=True, eq=False):
-    """One requirement of a request.
+    """One requirement of a quorum, such as R or PW.
 
     Attributes:
         what: its name in an error.
@@ -59,7 +59,7 @@ class Need(Struct, frozen=True, eq=False):
     machines: Mapping[NodeId, str] | None = None
 
     def got(self, nodes: Set[NodeId], stands_in_for: StandIns = _NO_STAND_INS) -> int:
-        """How many answers of these nodes count."""
+        """How many answers from `nodes` count towards this requirement."""
         if self.among is not None:
             nodes = {node for node in nodes if (stands_in_for.get(node) or node) in self.among}
         if self.of_primaries:
@@ -78,7 +78,7 @@ class Shortfall(NamedTuple):
 def first_unmet(
     needs: Iterable[Need], nodes: Set[NodeId], stands_in_for: StandIns = _NO_STAND_INS
 ) -> Shortfall | None:
-    """The first need for which these nodes are too few; None if they are a quorum."""
+    """The first requirement that answers from `nodes` do not meet; None if they are a quorum."""
     for need in needs:
         if (got := need.got(nodes, stands_in_for)) < need.count:
             return Shortfall(need.what, need.count, got)
@@ -86,7 +86,7 @@ def first_unmet(
 
 
 def choose(needs: Iterable[Need], primaries: Sequence[NodeId]) -> list[NodeId]:
-    """The first of these primaries, as many as the needs ask for."""
+    """Choose the primaries to ask: for each requirement, the first ones that satisfy it."""
     chosen: list[NodeId] = []
     for need in needs:
         chosen += [node for node in primaries if need.got({node})][: need.count]
@@ -96,7 +96,11 @@ def choose(needs: Iterable[Need], primaries: Sequence[NodeId]) -> list[NodeId]:
 def needs_of(
     quorum: ReadQuorum | WriteQuorum, slots: Slots, sets: Sets, machines: Mapping[NodeId, str]
 ) -> Sequence[Need]:
-    """All that a request to these slots needs: in each set, in all together, and of machines."""
+    """All quorum requirements of a request to the nodes in `slots`.
+
+    During a move, they apply in each replica set and to both sets together. `node_confirms` also
+    counts distinct machines.
+    """
     needs = _needs(quorum)
     if sets:
         is_sloppy = quorum.sloppy and not any(need.of_primaries for need in needs)
@@ -107,7 +111,11 @@ def needs_of(
 
 
 def in_each_set(needs: Sequence[Need], n: int, sets: Sets, sloppy_slots: Slots = ()) -> list[Need]:
-    """Needs out of `n` replicas, scaled to each set. A sloppy quorum gives its slots."""
+    """Scale requirements that are given for `n` replicas to each replica set.
+
+    For a sloppy quorum, a set needs no more answers than it has nodes or stand-ins in
+    `sloppy_slots`.
+    """
     return [
         replace(one, count=min(scaled_quorum(one.count, len(nodes), n), most), among=nodes)
         for nodes, most in (_counted(sets, sloppy_slots) if sets else ())
@@ -116,7 +124,7 @@ def in_each_set(needs: Sequence[Need], n: int, sets: Sets, sloppy_slots: Slots =
 
 
 def majorities(sets: Sets, w: int = 0, n: int = 1) -> list[Need]:
-    """A majority of the primaries in each set, or `w` out of `n` if that is more."""
+    """Require a majority of the primaries in each replica set, or `w` of `n` if that is more."""
     return [
         Need("PW", max(majority(len(nodes)), scaled_quorum(w, len(nodes), n)), True, nodes)
         for nodes in sets
@@ -124,9 +132,10 @@ def majorities(sets: Sets, w: int = 0, n: int = 1) -> list[Need]:
 
 
 def fewest(needs: Iterable[Need]) -> tuple[int, Set[NodeId] | None] | None:
-    """For batches: how many primaries meet all needs, and from which set (None: any).
+    """Reduce the requirements to (count, nodes), for the batched fast path.
 
-    None if machines are counted, which takes a tally.
+    Any `count` primaries among `nodes` meet them all; `nodes` is None if every primary counts.
+    Returns None if distinct machines are required, which only a `Tally` can count.
     """
     count, among = 0, None
     for need in needs:
@@ -158,7 +167,7 @@ def _needs(quorum: ReadQuorum | WriteQuorum) -> tuple[Need, ...]:
 
 
 def _counted(sets: Sets, sloppy_slots: Slots) -> list[tuple[Set[NodeId], int]]:
-    """The sets that need a quorum, each with the most answers that it can ask for."""
+    """The replica sets that need a quorum, each with the most answers that it can supply."""
     filled = {stands_in_for or node for node, stands_in_for in sloppy_slots}
     if not filled:
         return [(nodes, len(nodes)) for nodes in sets]

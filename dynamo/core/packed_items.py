@@ -15,7 +15,9 @@ _MAPS: Final = frozenset({*range(0x80, 0x90), 0xDE, 0xDF})
 
 
 def items_in(packed: bytes, items_max: int) -> int:
-    """The items at all depths, or as many as the headers claim. Counting stops above `items_max`.
+    """Count the items at all depths, or the items that the headers declare if those are more.
+
+    Counting stops above `items_max`.
 
     Raises:
         CodecError: the bytes are not MessagePack.

@@ -78,7 +78,7 @@ class ReadQuorum:
 
 
 def majority(count: int) -> int:
-    """The fewest that are more than half of `count`."""
+    """The smallest number that is more than half of `count`."""
     return count // 2 + 1
 
 

@@ -24,7 +24,7 @@ RECEIPT_CHARS_MAX = 64 * 1024
 
 REASON_CHARS_MAX = 120
 
-_ANSWERS_MAX = 256  # in one list; more than the nodes that one request asks
+_ANSWERS_MAX = 256  # per list in a receipt; no request asks this many nodes
 _VERSION_CHARS_MAX = 16
 _MS_MAX = 10**9
 

@@ -1,4 +1,4 @@
-"""Session tokens: what a client has read and written of its last keys.
+"""Session tokens: the versions that a client has read and written, for its most recent keys.
 
 With loose quorums a read may miss the client's own write. A token names the dots that the client
 knows, so any node can tell whether an answer is too old: read-your-writes and monotonic reads
@@ -8,7 +8,8 @@ nothing across keys. The client carries it, so neither nodes nor application ser
     token    base64url of: version (1 byte) | number of keys (1 byte) | entries, oldest first
     entry    hash of the key (8 bytes) | primaries (1 byte) | u16 length | context (`codec.py`)
 
-In version 2 each entry ends with its home (4 bytes). Only a cluster at level 4 sets homes.
+In version 2 each entry ends with a prefix of its home region's id (4 bytes). Only a cluster at
+level 4 sets it.
 """
 
 import base64
@@ -32,7 +33,7 @@ Above it the oldest keys are left out, but never the newest.
 """
 
 WHOLE_ACTORS_MAX: Final = 4
-"""Longer contexts are kept as `Heads`, so that 16 keys fit."""
+"""A context with more actors keeps only those of live values (`Heads`), so 16 keys fit a token."""
 
 ACTORS_MAX: Final = 1024
 """The most actors of one key in all tokens of a request. Genuine tokens have one per sibling."""
@@ -60,7 +61,7 @@ class SessionEntry(NamedTuple):
     home: bytes = b""
 
     def join(self, other: "SessionEntry") -> "SessionEntry":
-        """The entry of a session that knows both."""
+        """Merge two entries for the same key into one that covers the dots of both."""
         if self.context == other.context:
             if self.home != other.home:
                 return self if self.home else other
@@ -74,7 +75,7 @@ class SessionEntry(NamedTuple):
 
 
 class SessionState:
-    """The entries of one client, which its requests bring up to date. Keys are encoded."""
+    """A decoded session token: an entry for each encoded key, updated by the client's requests."""
 
     def __init__(self) -> None:
         self._entries: dict[bytes, SessionEntry] = {}

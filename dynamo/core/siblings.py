@@ -27,8 +27,10 @@ Context = Mapping[Actor, int]
 """The dots that a client has seen: per actor, all up to and including this counter."""
 
 WHOLE_CONTEXT_ACTORS_MAX = 256
-"""A client gets a context of more actors as `Heads`. 256 actors take 5.5 KB in a header, and many
-clients and proxies accept at most 8 KiB."""
+"""The most actors in a full context. Above this, a client gets the shorter `Heads` form.
+
+256 actors take 5.5 KB in a header, and many clients and proxies accept at most 8 KiB.
+"""
 
 
 class Heads(dict[Actor, int]):
@@ -50,7 +52,7 @@ Entry = tuple[int, tuple[Encoded, ...]]
 _UNSEEN: Entry = (0, ())
 
 
-class Siblings(Struct, frozen=True, gc=False):  # made five times as fast as a frozen dataclass
+class Siblings(Struct, frozen=True, gc=False):  # constructed 5 times as fast as a frozen dataclass
     """The state of one key on one replica. Immutable; the values are opaque here.
 
     `len()` is the number of live values. A state without any may still know dots that are gone, so
@@ -84,7 +86,7 @@ class Siblings(Struct, frozen=True, gc=False):  # made five times as fast as a f
         return not self.entries
 
     def seen(self) -> Context:
-        """All dots seen, live and gone."""
+        """The version vector of all dots seen, whether their values are live or replaced."""
         return {actor: counter for actor, (counter, _) in self.entries.items()}
 
     def context(self) -> Context:
@@ -238,7 +240,7 @@ def join_contexts(one: Context, other: Context) -> Context:
 
 
 def _join(ours: Entry, theirs: Entry) -> Entry:
-    """The join of two entries of one actor: the larger counter, and the values live in both or new.
+    """Merge two entries of one actor: the larger counter, and the values that neither has dropped.
 
     Returns the same object if one of the entries dominates.
     """

@@ -37,10 +37,11 @@ _INSTANT_END: Final = _CLUSTER_BYTES + _INSTANT_BYTES
 _ROOT_BYTES: Final = _INSTANT_END + _SERIAL_BYTES
 
 TERM_BYTES: Final = _NUMBER_BYTES + _SERIAL_BYTES
-"""A term is a number, and the first serial of the process that has begun it."""
+"""A term (a Paxos round) is its number, then the first serial of the process that began it."""
 
 _TERM_END: Final = _ROOT_BYTES + TERM_BYTES
-_INHERITED_BYTES: Final = _TERM_END + _SERIAL_BYTES + 1  # each is padded with zeros
+# The size to which each inherited stamp is padded with zeros.
+_INHERITED_BYTES: Final = _TERM_END + _SERIAL_BYTES + 1
 _INHERITED_MAX: Final = 255 // _INHERITED_BYTES
 _LAST_SERIAL: Final = b"\xff" * _SERIAL_BYTES
 
@@ -52,9 +53,10 @@ class OrderPosition(Struct, gc=False):
 
     Attributes:
         stamp: the stamp for the value that the update writes.
-        base: the highest stamp that it read; b"" if any sibling has no stamp of this cluster.
-        is_agreed: a majority holds exactly the state that it has found.
-        is_blind: it is a plain SET over stamped values, which it need not decode.
+        base: the highest stamp that the update read; b"" if any sibling has no stamp of this
+            cluster.
+        is_agreed: a majority holds exactly the state that the update read.
+        is_blind: the update is a plain SET over stamped values, which it need not decode.
     """
 
     stamp: bytes
@@ -63,11 +65,12 @@ class OrderPosition(Struct, gc=False):
     is_blind: bool = False
 
     def can_keep_base(self, *, deletes: bool) -> bool:
-        """Whether an update that changes nothing may answer without a new stamp.
+        """Whether an update that changes nothing may answer without writing a new stamp.
 
-        A write of an earlier term may be stranded on one replica. If it could still replace the
-        base without being built on it, the answer would be wrong. A delete also has to outrank
-        those that are built on the base, and stranded SETs up to the floor.
+        A failed write of an earlier term may remain on one replica. If that write could still
+        replace the value that was read (`base`) without being derived from it, the answer would be
+        wrong. A delete must also outrank failed writes derived from `base`, and failed SETs up to
+        the floor.
         """
         has_same_root = self.base[:_ROOT_BYTES] == self.stamp[:_ROOT_BYTES]
         if term := term_of(self.base):
@@ -77,7 +80,7 @@ class OrderPosition(Struct, gc=False):
 
 @lru_cache(maxsize=16)
 def cluster_tag(name: str, born_ms: int) -> bytes:
-    """The beginning of all stamps of a cluster."""
+    """The 4-byte prefix that identifies a cluster in its stamps."""
     return zlib.crc32(f"{name} {born_ms}".encode()).to_bytes(_CLUSTER_BYTES)
 
 
@@ -87,7 +90,7 @@ def first_serial(drawn: bytes) -> int:
 
 
 def term_after(term: bytes, process: int) -> bytes:
-    """The next term of a process; b"" is below all terms."""
+    """The term that `process` begins in order to outrank `term`; b"" is below all terms."""
     number = int.from_bytes(term[:_NUMBER_BYTES]) + 1
     return number.to_bytes(_NUMBER_BYTES) + process.to_bytes(_SERIAL_BYTES)
 
@@ -98,17 +101,20 @@ def term_number(term: bytes) -> int:
 
 
 def set_ballot(cluster: bytes, instant_us: int) -> bytes:
-    """The ballot of a plain SET."""
+    """The ballot (lowest allowed stamp) of a plain SET at `instant_us`."""
     return cluster + instant_us.to_bytes(_INSTANT_BYTES)
 
 
 def term_ballot(cluster: bytes, floor_us: int, term: bytes) -> bytes:
-    """The ballot of an ordered update."""
+    """The ballot (lowest allowed stamp) of an ordered update, above all SETs up to `floor_us`."""
     return set_ballot(cluster, floor_us) + _LAST_SERIAL + term
 
 
 def stamp_after(base: bytes, ballot: bytes, serial: int) -> bytes:
-    """The stamp of a write with this ballot, if the highest that it has read is `base`."""
+    """The stamp for a write with this ballot.
+
+    `base` is the highest stamp that the write has read.
+    """
     if len(ballot) > _ROOT_BYTES:
         ballot = max(base, ballot)[:_ROOT_BYTES] + ballot[_ROOT_BYTES:]
     elif base >= ballot:
@@ -122,7 +128,7 @@ def cluster_of(stamp: bytes) -> bytes:
 
 
 def instant_of(stamp: bytes) -> int:
-    """The instant of a stamp or ballot; 0 for b""."""
+    """The timestamp in a stamp or ballot, in microseconds; 0 for b""."""
     return int.from_bytes(stamp[_CLUSTER_BYTES:_INSTANT_END])
 
 
@@ -137,7 +143,7 @@ def is_own(stamp: bytes) -> bool:
 
 
 def highest_stamps(stamps: Iterable[bytes]) -> dict[bytes, bytes]:
-    """By cluster, the highest of the own and inherited stamps of some values."""
+    """The highest stamp of each cluster, by cluster tag. Inherited stamps count too."""
     size = _INHERITED_BYTES
     single = [stamp[at : at + size] for stamp in stamps for at in range(0, len(stamp), size)]
     return {cluster_of(stamp): stamp for stamp in sorted(single)}
@@ -151,7 +157,10 @@ def latest_instant(stamps: Collection[bytes]) -> int:
 
 
 def inherited_stamps(stamps: Iterable[bytes]) -> bytes:
-    """What a merging value keeps of the stamps of the values that it replaces."""
+    """The stamps that an unordered write inherits from the values which it replaces.
+
+    These are the highest stamp of each cluster, padded and concatenated.
+    """
     newest = sorted(highest_stamps(stamps).values(), key=instant_of)[-_INHERITED_MAX:]
     return b"".join([stamp.ljust(_INHERITED_BYTES, b"\0") for stamp in newest])
 

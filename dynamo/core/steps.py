@@ -11,7 +11,7 @@ DECODED_BYTES_PER_STEP: Final = 32
 
 
 class Steps:
-    """The work for one client, request or script.
+    """Counts the work done for one client, request or script, in steps of about a microsecond.
 
     Attributes:
         steps: the total so far. Any code that does work adds to it.

@@ -1,4 +1,4 @@
-"""Counts the replies to a request against its needs (`needs.py`).
+"""Counts the replies to a request against its quorum requirements (`needs.py`).
 
 A verdict is *pending*, *met* or *lost*. A request is lost as soon as success from every silent node
 would still be too few, so it fails at once and not at its deadline.
@@ -13,7 +13,7 @@ from dynamo.core.quorum import ReadQuorum, WriteQuorum
 
 
 class QuorumVerdict(enum.Enum):
-    """What the replies so far decide."""
+    """Whether a quorum is still pending, is met, or can no longer be met."""
 
     PENDING = "pending"
     MET = "met"
@@ -21,7 +21,7 @@ class QuorumVerdict(enum.Enum):
 
 
 class Tally:
-    """Counts the nodes that have done what a request asked. Each is reported once.
+    """Counts the replicas' successes and failures for one request. Report each node once.
 
     Attributes:
         good: the nodes that have succeeded.
@@ -46,7 +46,7 @@ class Tally:
         self._waiting.add(stand_in)
 
     def succeeded(self, node: NodeId) -> None:
-        """A node has the write on disk; or holds a state of the key, which may be a tombstone."""
+        """Record a success: the node stored the write, or a read found a value or tombstone."""
         self._waiting.discard(node)
         self.good.add(node)
 
@@ -62,11 +62,11 @@ class Tally:
 
     @property
     def verdict(self) -> QuorumVerdict:
-        """What the replies so far decide."""
+        """Whether the quorum is pending, met or lost, given the replies so far."""
         return self._verdict(self._needs)
 
     def shortfall(self, *, before_sending: bool = False) -> Shortfall:
-        """The first unmet need in the replica set that has lost its quorum.
+        """The first unmet requirement in the replica set that has lost its quorum.
 
         Args:
             before_sending: nothing was sent yet, so count the nodes that could be asked.
@@ -135,7 +135,7 @@ class ReadTally(Tally):
         self._failed: set[NodeId] = set()
 
     def missing(self, node: NodeId) -> None:
-        """A node holds nothing of the key."""
+        """Record that a node answered "not found"."""
         self._waiting.discard(node)
         self._missing.add(node)
 
@@ -145,7 +145,7 @@ class ReadTally(Tally):
 
     @property
     def verdict(self) -> QuorumVerdict:
-        """What the replies so far decide."""
+        """Whether the read quorum is pending, met or lost, given the replies so far."""
         judged, others = self._verdict(self._of_judges), self._verdict(self._others)
         if judged is QuorumVerdict.PENDING and self._quorum.basic_quorum:
             against = self._not_found() | self._in(self._judges, self._failed)
@@ -157,16 +157,19 @@ class ReadTally(Tally):
 
     @property
     def may_be_not_found(self) -> bool:
-        """Whether a lost read means "not found" if the nodes with the key hold only tombstones."""
+        """Whether a read that missed its quorum may answer "not found" instead of an error.
+
+        The caller must still check that the nodes with the key hold only tombstones.
+        """
         return self._is_denied() and self._verdict(self._others) is QuorumVerdict.MET
 
     @property
     def only_not_found(self) -> bool:
-        """Whether `may_be_not_found`, and no node holds the key."""
+        """Whether the read missed its quorum only because no node that answered has the key."""
         return not self.good and self.may_be_not_found
 
     def _not_found(self) -> Set[NodeId]:
-        """The judges that lack the key and do not count."""
+        """The replicas whose "not found" does not count as an answer, as `notfound_ok` is off."""
         return frozenset() if self._quorum.notfound_ok else self._in(self._judges, self._missing)
 
     def _is_denied(self) -> bool:

@@ -29,13 +29,16 @@ _ACTORS = 256**ACTOR_BYTES
 
 
 def touch_until(expires_at_ms: int | None) -> Value:
-    """What to write to touch a key; its coordinator fills in the dots. None: no expiry."""
+    """The marker value that sets a key's expiry, or clears it if given None.
+
+    The coordinator adds the dots of the affected values.
+    """
     at_ms = NEVER_MS if expires_at_ms is None else expires_at_ms
     return Value(body=b"", content_type=TOUCH_TYPE, expires_at_ms=at_ms, deleted=True)
 
 
 def is_touch(value: bytes) -> bool:
-    """Whether an encoded value is a touch."""
+    """Whether an encoded value is a touch: a marker that changes the expiry of its siblings."""
     return is_of_level_2(value) and is_tombstone(value) and decode_value(value).is_touch
 
 
@@ -48,7 +51,7 @@ def state_after_touch(
     conflicts: Conflicts,
     now_ms: int,
 ) -> Siblings:
-    """The state after a touch of the values that a read of `state` shows now.
+    """The state after changing the expiry of the values that a read of `state` returns now.
 
     Args:
         state: what the coordinator holds.
@@ -80,7 +83,10 @@ def state_after_touch(
 
 
 def _touch_actor(state: Siblings, actor: Actor, floor: int) -> Actor:
-    """This process's actor for touching a key: its own actor plus its first touch's counter."""
+    """The separate actor with which this process writes the touches (TTL changes) of a key.
+
+    As a number, it is `actor` plus the counter of the process's first touch of the key.
+    """
     own = int.from_bytes(actor)
     for known in state.entries:
         if 0 < (int.from_bytes(known) - own) % _ACTORS <= floor:

@@ -1,4 +1,4 @@
-"""What `dynamo import` and `dynamo export` exchange with a node, and the console for Redis keys."""
+"""Request and answer bodies for `dynamo import`, `dynamo export` and the console's Redis keys."""
 
 import math
 from typing import Annotated, Final, TypeAlias, cast
@@ -32,11 +32,15 @@ _MEMBERS = Meta(min_length=1, max_length=MEMBERS_MAX)  # checked before the memb
 _REMOVED_FROM = {"field": Kind.HASH, "remove": Kind.SET, "member": Kind.ZSET}
 
 RedisValue: TypeAlias = bytes | list[bytes] | dict[bytes, bytes | float]
-"""A string or counter; a set, or as `Elements` a list; a hash, or with scores a sorted set."""
+"""The value of a Redis key.
+
+`bytes` is a string or counter, `list` a set, and `Elements` a list. `dict` is a hash, or a sorted
+set if its values are floats.
+"""
 
 
 class Elements(list[bytes]):
-    """A list. It travels as a set does, with the flag `is_list`."""
+    """The elements of a Redis list. They are sent as an array, like a set, with `is_list` true."""
 
 
 class Limits(Struct, frozen=True):
@@ -130,7 +134,7 @@ class RedisEdit(Struct, frozen=True, forbid_unknown_fields=True):
 
     Attributes:
         set: the text of a string that exists, or of `field`.
-        field: of a hash; without `set` it is removed.
+        field: a field of a hash; without `set` it is removed.
         add, remove: a member of a set.
         member: a member of a sorted set; without `score` it is removed.
         append: an element for the end of a list.
@@ -177,12 +181,12 @@ class RedisPage(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def is_sorted_set(value: RedisValue) -> bool:
-    """Whether a value has scores."""
+    """Whether a value is a sorted set: a dict whose values are float scores."""
     return isinstance(value, dict) and isinstance(next(iter(value.values()), None), float)
 
 
 def redis_value_of(content: Content) -> RedisValue | None:
-    """What Redis clients read of a key; None if it is of another kind."""
+    """A key's content as a `RedisValue`; None if Redis has no such data type."""
     children = content.root.children
     match content.kind:
         case Kind.STRING:

@@ -58,7 +58,7 @@ class Value:
         return None if self.expires_at_ms is None else max(self.expires_at_ms - now_ms, 0)
 
     def has_expired(self, now_ms: int) -> bool:
-        """Whether this is neither a tombstone nor alive."""
+        """Whether the value's TTL has run out. False for a tombstone."""
         return not self.deleted and not self.is_alive(now_ms)
 
     @property
@@ -83,7 +83,7 @@ def make_value(
     datatype_state: bytes = b"",
     deleted: bool = False,
 ) -> Value:
-    """`Value(...)` at a fifth of its cost: a frozen dataclass sets each field by a call."""
+    """Construct a `Value` five times as fast, by bypassing the frozen dataclass's `__init__`."""
     value: Any = _Unfrozen()
     value.body, value.content_type, value.content_encoding = body, content_type, content_encoding
     value.meta, value.links, value.indexes = meta, links, indexes

@@ -27,7 +27,7 @@ class Ref(Struct, frozen=True, array_like=True, gc=False):
 
 
 class LeafChunk(Struct, frozen=True, array_like=True, tag=0, gc=False):
-    """Items, in the order of their keys."""
+    """A leaf of the trie: its items, sorted by key."""
 
     items: Annotated[dict[bytes, bytes], Meta(min_length=1)]
 
@@ -44,7 +44,7 @@ class InnerChunk(Struct, frozen=True, array_like=True, tag=1, gc=False):
     slots: Annotated[dict[str, Ref], Meta(min_length=2, max_length=17)]
 
     def towards(self, path: str) -> Ref | None:
-        """The only child that can have this path."""
+        """The child under which `path` belongs; None if there is no such child."""
         at = len(self.path)
         return self.slots.get(path[at : at + 1])
 
@@ -57,12 +57,12 @@ _LEAF_START: Final = encode_chunk(LeafChunk({}))[:2]
 
 
 def path_of(key: bytes) -> str:
-    """The digits of a key, and an end mark that sorts before all digits."""
+    """A key's path in the trie: its hex digits, and a "." that sorts before all digits."""
     return key.hex() + "."
 
 
 def id_of(data: bytes) -> ChunkId:
-    """The name of an encoded chunk."""
+    """The id of an encoded chunk: the hash of its bytes."""
     return blake2b(data, digest_size=CHUNK_ID_BYTES).digest()
 
 

@@ -19,7 +19,7 @@ _Slots: TypeAlias = dict[str, Trie]
 
 
 def edited(forest: Forest, trie: Trie, changes: Mapping[bytes, bytes | None]) -> Trie:
-    """The trie with these keys and values; None removes a key. Raises as `Forest.load`."""
+    """A new trie with `changes` applied; None removes a key. Raises what `Forest.load` raises."""
     steps = edit_steps(forest, trie, changes)
     try:
         while True:
@@ -31,7 +31,7 @@ def edited(forest: Forest, trie: Trie, changes: Mapping[bytes, bytes | None]) ->
 def edit_steps(
     forest: Forest, trie: Trie, changes: Mapping[bytes, bytes | None]
 ) -> Generator[None, None, Trie]:
-    """As `edited`, but yields before each chunk."""
+    """The generator behind `edited`. It yields before each chunk, so that the caller can pause."""
     if not changes:
         return trie
     top: _Slots = {"": trie}

@@ -1,4 +1,4 @@
-"""The chunks of one key as a request sees them: those that are stored, and those that it has made.
+"""The chunks of one key as a request sees them: the stored ones, and the request's new ones.
 
 Most requests read a few chunks. One that has to visit many members, as a join after a long split
 does, raises `Unfinished` before it has had any effect. Its caller runs the rest in slices, and
@@ -25,10 +25,13 @@ from dynamo.core.ids import Actor
 from dynamo.errors import ChunksMissing, NotReady
 
 LEAF_BYTES: Final = 2048
-"""The size limit of a leaf with several items. A key of twice this size is chunked."""
+"""The size limit of a leaf with several items.
+
+A collection above twice this size is stored in chunks.
+"""
 
 SLICE_STEPS: Final = 4000
-"""The work between two pauses (`core/steps.py`)."""
+"""The steps of work (`core/steps.py`) in one slice, after which long work pauses."""
 
 _T = TypeVar("_T")
 _UNUSED_MAX: Final = 4
@@ -55,10 +58,10 @@ class ChunksInMemory(dict[ChunkId, bytes]):
 
 
 class Unfinished(NotReady):
-    """A request needs more than one slice of work, and has had no effect.
+    """Raised if a request needs more than one slice of work. The request has had no effect.
 
     Attributes:
-        forest: has the progress so far.
+        forest: holds the saved progress, for the retry.
         slices: each `next` does a slice, and may raise `ChunksMissing` or `CodecError`.
     """
 
@@ -105,8 +108,10 @@ class Forest:
         has_paused: whether any work has raised `Unfinished`.
         has_resumed: whether this attempt has reused earlier progress.
         is_editing: paused work needs chunks in `made` that no root reaches yet.
-        pauses_commands: whether work may pause that is of use only to this update, under its dot.
-        minted: the actor and floor of that dot, and the loop time until which it may be used.
+        pauses_commands: whether an update's own operations may pause. Their progress is useful only
+            to a retry with the same dot.
+        minted: the actor and floor of the update's dot, and the loop time until which it may be
+            used.
     """
 
     is_editing = False
@@ -141,7 +146,7 @@ class Forest:
         return Ref(chunk_id, count, size_bytes)
 
     def made_under(self, roots: Iterable[ChunkId]) -> dict[ChunkId, bytes]:
-        """The new chunks that these roots reach, parents first."""
+        """The newly made chunks that are reachable from `roots`, encoded, parents first."""
         found: dict[ChunkId, bytes] = {}
         waiting = list(roots)
         while waiting:
@@ -152,7 +157,10 @@ class Forest:
         return found
 
     def take_made(self, roots: Iterable[ChunkId]) -> Iterator[bytes]:
-        """As `made_under`, but one by one. It empties `made`, unless an edit is under way."""
+        """Yield the newly made chunks that are reachable from `roots`, encoded, parents first.
+
+        This empties `made`, unless an edit is under way.
+        """
         made, waiting = self.made.copy() if self.is_editing else self.made, list(roots)
         while waiting:
             if found := made.pop(waiting.pop(), None):
@@ -162,7 +170,7 @@ class Forest:
         made.clear()
 
     def begin_attempt(self) -> None:
-        """Start a request again."""
+        """Reset the per-attempt counters before a request is retried. Saved progress is kept."""
         self._calls, self._long_steps = None, 0
 
     def progress_key(self, work: Hashable) -> Hashable:
@@ -173,19 +181,22 @@ class Forest:
         return work, self._calls[work]
 
     def roots_in_progress(self) -> list[ChunkId]:
-        """The roots that long work still needs."""
+        """The trie roots that saved progress refers to, whose chunks a retry still needs."""
         used = [(*one.inputs, *one.earlier, one.result) for one in self.progress.values()]
         return sorted({ref.id for some in used for tries in some for ref in tries.refs})
 
     @property
     def is_slice_over(self) -> bool:
-        """Whether it is time for a pause."""
+        """Whether the current slice has used up its steps, so that the work should pause."""
         return self.steps > SLICE_STEPS
 
     def run(
         self, work: Iterator[None], progress: RewriteProgress, *, may_pause: bool = True
     ) -> None:
-        """Exhaust `work`, which yields wherever it can pause, or else raise `Unfinished`."""
+        """Run `work` to its end, or raise `Unfinished` once it exceeds its budget of steps.
+
+        `work` yields wherever it can pause.
+        """
         # The budget doubles every second pause, so the work ends even if its inputs keep changing.
         start = self.steps - self._long_steps
         steps_max = start + (SLICE_STEPS << progress.pauses // 2) if may_pause else math.inf
@@ -198,7 +209,11 @@ class Forest:
         self._long_steps = self.steps - start
 
     def collected(self, name: Hashable, inputs: Sequence[Tries], items: Iterator[_T]) -> list[_T]:
-        """All `items`, which must follow from `name` and `inputs`. Raises `Unfinished`."""
+        """Collect `items` into a list, as work that can pause by raising `Unfinished`.
+
+        A retry with the same `name` and `inputs` reuses the list, so the items must depend on
+        nothing else.
+        """
         earlier = self.progress.get(key := self.progress_key(name))
         if earlier is not None and earlier.is_done and earlier.inputs == inputs:
             return cast(list[_T], earlier.notes)
@@ -216,7 +231,10 @@ class Forest:
         return found
 
     def _drop_unused_progress(self) -> None:
-        """Of the results that this attempt has not used, keep a few that no request has used."""
+        """Drop saved progress that this attempt did not use.
+
+        The last few entries of paused work are kept, since a retry may need them.
+        """
         calls = (self._calls or Counter()).items()
         used = {(work, at + 1) for work, count in calls for at in range(count)}
         awaited = [key for key, one in self.progress.items() if one.pauses and key not in used]

@@ -20,15 +20,17 @@ from dynamo.errors import CodecError
 
 CHUNKED: Final = "chunked"
 
-_TYPE_TAG: Final = b"\x99" + msgspec.msgpack.encode(CHUNKED)  # follows a value's first length
+# The bytes that mark an encoded value as chunked, after its 4-byte length prefix.
+_TYPE_TAG: Final = b"\x99" + msgspec.msgpack.encode(CHUNKED)
 _TYPE_TAG_AT: Final = slice(4, 4 + len(_TYPE_TAG))
 _length_at = struct.Struct(">I").unpack_from
 
 
 class Tries(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The roots of one collection: its members, and an index that follows from them.
+    """The trie roots of one collection: its members, and an index derived from the members.
 
-    `origin` is the dot of its first entry when it was chunked (`datatypes/merging/deletes.py`).
+    `origin` is the dot of the collection's first entry when it was chunked
+    (`datatypes/merging/deletes.py`).
     """
 
     members: Ref | None = None
@@ -45,7 +47,7 @@ _decode_body = msgspec.msgpack.Decoder(tuple[list[Tries | None], msgspec.Raw]).d
 
 
 def head_body(tries: Sequence[Tries | None], rest: bytes) -> bytes:
-    """The body of a head. `rest` is MessagePack."""
+    """Encode the body of a large collection's value: its trie roots, and the MessagePack `rest`."""
     return msgspec.msgpack.encode((tries, msgspec.Raw(rest)))
 
 
@@ -59,12 +61,15 @@ def split_head(body: bytes) -> tuple[list[Tries | None], bytes]:
 
 
 def is_head(value: Value) -> bool:
-    """Whether a value refers to chunks. No client can write the state of a data type."""
+    """Whether a value refers to chunks.
+
+    Clients cannot forge this, since they cannot write `datatype_state`.
+    """
     return value.content_type == CHUNKED and bool(value.datatype_state) and not value.deleted
 
 
 def roots_of(encoded: bytes) -> list[ChunkId]:
-    """`roots_in` for encoded siblings. It decodes them only if one looks like a head."""
+    """The trie roots in encoded siblings, which are decoded only if one is marked as chunked."""
     try:
         at, end = 4 + _length_at(encoded)[0], len(encoded)
         while at < end:
@@ -87,7 +92,7 @@ def roots_in(state: Siblings) -> list[ChunkId]:
 
 
 def chunked_bytes(state: Siblings) -> int:
-    """Estimates the size of a state's chunks by its largest sibling, since siblings share most."""
+    """Estimate the size of a key's chunks from its largest sibling; siblings share most chunks."""
     values = (value for _, live in state.entries.values() for value in live)
     heads = (value for value in values if value[_TYPE_TAG_AT] == _TYPE_TAG)
     return max((sum(ref.size_bytes for ref in _refs_of(head)) for head in heads), default=0)

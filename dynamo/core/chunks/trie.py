@@ -27,7 +27,7 @@ def value_at(forest: Forest, trie: Trie, key: bytes) -> bytes | None:
 
 
 class TrieCursor:
-    """Looks up many keys. It keeps the last leaf, which is quick if they come in order."""
+    """Looks up keys in a trie, and caches the last leaf, so that lookups in key order are fast."""
 
     def __init__(self, forest: Forest, trie: Trie) -> None:
         self._forest = forest
@@ -56,7 +56,7 @@ def count_below(forest: Forest, trie: Trie, key: bytes) -> int:
 
 
 def items_from(forest: Forest, trie: Trie, rank: int = 0) -> Iterator[_Pair]:
-    """The keys and values in order, without the first `rank`."""
+    """Yield the trie's (key, value) pairs in order, skipping the first `rank` pairs."""
     waiting = [trie] if trie else []
     while waiting:
         if rank >= (ref := waiting.pop()).count:
@@ -96,7 +96,10 @@ def differing_keys(forest: Forest, one: Trie, other: Trie) -> Iterator[bytes]:
 
 
 def reaches(source: ChunkSource, root: ChunkId, chunk_id: ChunkId, path: str) -> bool:
-    """Whether a trie has the chunk with this id and `path`. It reads only the chunks above it."""
+    """Whether the trie under `root` contains the chunk at `path`.
+
+    Loads only the chunk's ancestors.
+    """
     while root != chunk_id:
         above = source.load(root)
         if isinstance(above, LeafChunk) or (child := above.towards(path)) is None:
@@ -115,7 +118,7 @@ def _leaf_for(forest: Forest, trie: Trie, key: bytes) -> dict[bytes, bytes]:
 
 
 def _rest(forest: Forest, left: Ref, right: Ref) -> tuple[list[_Pair], list[_Pair]] | None:
-    """`_parts` of two leaves without the items that both have; None for any other chunks."""
+    """The items unique to each of two leaves, in descending order; None unless both are leaves."""
     one, other = forest.load(left.id), forest.load(right.id)
     if not (isinstance(one, LeafChunk) and isinstance(other, LeafChunk)):
         return None

@@ -14,13 +14,13 @@ from typing import NamedTuple
 
 
 class ClockOffset(NamedTuple):
-    """The least and the most by which a time is ahead of this node's monotonic clock."""
+    """Lower and upper bounds on how far a wall clock is ahead of this node's monotonic clock."""
 
     low_ms: float
     high_ms: float
 
     def gap_ms(self, other: "ClockOffset") -> float:
-        """The least by which two times differ."""
+        """The smallest possible difference between two clocks; 0 if their bounds overlap."""
         return max(self.low_ms - other.high_ms, other.low_ms - self.high_ms, 0)
 
     def narrowed(self, earlier: "ClockOffset", drift_ms: float) -> "ClockOffset":
@@ -31,7 +31,9 @@ class ClockOffset(NamedTuple):
 
 
 class ClockAgreement(NamedTuple):
-    """What the votes say. The defaults are for a node that knows no other clock.
+    """What the machines' clocks agree on, with one vote each.
+
+    The defaults are for a node that knows no other clock.
 
     Attributes:
         offset: the range of offsets that no majority of the votes contradicts.
@@ -45,7 +47,7 @@ class ClockAgreement(NamedTuple):
 
 
 def agreement(votes: Collection[ClockOffset], machines: int) -> ClockAgreement:
-    """What the votes agree on. `machines` is the total, including those that did not vote."""
+    """Combine the clock offsets in `votes`. `machines` also counts those whose clock is unknown."""
     if not votes:
         return ClockAgreement()
     lows = sorted((one.low_ms for one in votes), reverse=True)

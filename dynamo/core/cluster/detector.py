@@ -19,14 +19,16 @@ from dynamo.core.ids import NodeId
 INTERVALS_MAX = 100  # 50 s of heartbeats with the default settings
 
 INTERVAL_FRACTION_MAX = 1.5
-"""The most that one interval counts, as a multiple of the expected one. Otherwise a single long
-pause would delay the detection of the next failure by seconds."""
+"""The cap on a recorded heartbeat interval, as a multiple of the expected interval.
+
+Without it, a single long pause would delay the detection of the next failure by seconds.
+"""
 
 DEVIATION_S_MIN = 0.1  # less would make any network delay look like a failure
 
 
 class Opinion(enum.StrEnum):
-    """One node's opinion of another."""
+    """Whether this node considers a peer reachable."""
 
     UP = "up"
     SUSPECT = "suspect"

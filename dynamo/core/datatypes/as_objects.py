@@ -1,4 +1,4 @@
-"""A data type where an object is expected: under `/keys/`, in lists, in the console."""
+"""Presents a data type as a plain object: under `/keys/`, in listings and in the console."""
 
 import json
 import math
@@ -28,7 +28,7 @@ def joined_values(
 
     The joined value is the newest of those siblings, with the expiry of the join; its body means
     nothing until it is `rendered`. If nothing is left of the data type, it is expired or a
-    tombstone. `seen` has the join of a large collection.
+    tombstone. For a large collection, `seen` supplies the content, already joined.
 
     Raises:
         CodecError: a value is malformed.
@@ -55,7 +55,7 @@ def joined_values(
 
 
 def rendered(value: Value, content: Content) -> Value:
-    """A value of a data type with a body for clients: a string as it is, any other as JSON.
+    """Give a data type's value a body for clients: raw bytes for a string, JSON for other kinds.
 
     For a large collection whose members were not read, the body has the kind and member count.
     """
@@ -74,7 +74,7 @@ def to_json(document: object) -> bytes:
 
 
 def as_texts(value: Shown) -> object:
-    """A value for `to_json`. Bytes that are not UTF-8 are shown as escapes."""
+    """Convert a data type's value for JSON. Bytes that are not UTF-8 become backslash escapes."""
     if isinstance(value, bytes):
         return value.decode("utf-8", "backslashreplace")
     if isinstance(value, float):

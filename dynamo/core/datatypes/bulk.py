@@ -1,8 +1,8 @@
 """Applies operations that name many members of a large collection, in work that can pause.
 
 What such an operation does to a member depends only on that member. So it is split into one
-operation for each, and these are the rule of a `Rewrite`. Consecutive operations of a pipeline or
-MULTI share one rewrite.
+operation per member, and a `Rewrite` applies those. Consecutive operations of a pipeline or MULTI
+share one rewrite.
 """
 
 from collections.abc import Iterator, Sequence
@@ -24,10 +24,13 @@ from dynamo.core.datatypes.operations import Operation, Result
 from dynamo.core.datatypes.versions import pack
 
 AT_ONCE_MAX: Final = 24
-"""The most members that are changed without a rewrite. Each costs a path of new chunks."""
+"""The most members that an update changes directly; more take a `Rewrite`, which can pause.
+
+Each direct change makes new chunks from the leaf up to the root.
+"""
 
 PLAIN_AT_ONCE_MAX: Final = 400
-"""The same for the members that one operation adds to a key without chunks."""
+"""The most members that one operation adds to an unchunked key without a `Rewrite`."""
 
 _SPLIT_STEPS: Final = 4
 _APPLY_STEPS: Final = 10
@@ -35,7 +38,9 @@ _BYTES_PER_STEP: Final = 256
 
 
 def in_bulk(draft: Draft, update: op.Update) -> Iterator[Result | None]:
-    """For each operation its result, or None if the caller must apply it before the next.
+    """Apply the operations that qualify in bulk, and yield one result per operation.
+
+    None means that the caller must apply that operation itself before it takes the next result.
 
     Raises `Unfinished`, and what `Draft.apply` raises.
     """
@@ -53,7 +58,9 @@ def may_be_bulk(draft: Draft, update: op.Update) -> bool:
 
 
 def _group_of(operation: Operation, update: op.Update) -> tuple[Kind | None, bool]:
-    """The kind of key for an operation that can be split, and whether the operation removes.
+    """The key by which consecutive operations are grouped: (data type, whether it removes).
+
+    The data type is None if the operation cannot be split by member.
 
     Removals are kept apart, since a key that becomes empty loses its expiry.
     """
@@ -72,7 +79,7 @@ def _group_of(operation: Operation, update: op.Update) -> tuple[Kind | None, boo
 
 
 def _count(operation: Operation) -> int:
-    """How many children of the key's root an operation names."""
+    """How many top-level members or fields an operation refers to."""
     if type(operation) is op.AddScores:
         return len(operation.scores)
     if type(operation) is op.Add and not operation.path:
@@ -85,7 +92,7 @@ def _count(operation: Operation) -> int:
 
 
 def _split(operation: Operation) -> Iterator[tuple[bytes, Operation]]:
-    """The name of each member, with the part of the operation that concerns it."""
+    """Split an operation into pairs of (member name, operation on only that member)."""
     if path := getattr(operation, "path", ()):
         return iter([(path[0], operation)])
     match operation:
@@ -107,7 +114,7 @@ def _is_bulk(draft: Draft, kind: Kind, operations: Sequence[Operation], *, remov
         return False
     if not can_name(sum(counts), len(content.root.children) if content else 0):
         return False
-    if kind is Kind.LIST:  # pushed elements share their chunks
+    if kind is Kind.LIST:  # pushed elements are adjacent, so they touch few chunks
         return draft.moment.is_ordered and not forest.refusal and max(counts) > PLAIN_AT_ONCE_MAX
     if content is not None and is_chunked(content.root):
         return sum(counts) > AT_ONCE_MAX
@@ -155,7 +162,7 @@ class _SplitOperations:
 
     Attributes:
         changed: the names of the members that it has changed.
-        grown: see `ChunkedMembers`.
+        grown: the largest member that has grown, encoded, for the size check.
     """
 
     def __init__(self, draft: Draft, base: ChunkedMembers) -> None:
@@ -163,15 +170,19 @@ class _SplitOperations:
         self.grown = b""
         self._draft, self._base = copy(draft), base
         self._parts: dict[bytes, list[tuple[int, Operation]]] = {}
-        self._results: dict[tuple[int, bytes, int], Result] = {}  # by operation, name and part
+        # Keyed by (index of the operation, member name, index among that member's operations).
+        self._results: dict[tuple[int, bytes, int], Result] = {}
 
     def resume(self, earlier: "_SplitOperations") -> None:
-        """Continue from a finished attempt, which stays unchanged."""
+        """Take over the results of an earlier, finished attempt, without modifying that attempt."""
         self._parts, self._results = earlier._parts, earlier._results.copy()
         self.changed, self.grown = earlier.changed.copy(), earlier.grown
 
     def split(self, operations: Sequence[Operation]) -> Iterator[bytes | None]:
-        """Sort the operations by member. Yields None meanwhile, and then the keys to visit."""
+        """Group the operations by member, then yield the members' trie keys in order.
+
+        While grouping, it yields None wherever the work can pause.
+        """
         by_first_byte: dict[bytes, list[bytes]] = {}
         for at, operation in enumerate(operations):
             for name, part in _split(operation):
@@ -199,7 +210,7 @@ class _SplitOperations:
         return node
 
     def results(self, count: int) -> list[Result]:
-        """The result of each operation: the sum of its parts, unless one has more to tell."""
+        """Each operation's result: the sum over its members, or a member's data or refusal."""
         numbers, others = [0] * count, {}
         for (at, _, _), result in self._results.items():
             numbers[at] += result.number

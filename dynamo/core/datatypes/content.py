@@ -31,10 +31,10 @@ NUMBERS = range(-(2**63), 2**63)
 """The range of a counter: signed 64-bit integers."""
 
 POSITION_BYTES = 8
-"""The length of a list element's position, which is its name."""
+"""The length of a list element's position, which serves as the element's member name."""
 
 ENABLED = b""
-"""The member of an enabled flag."""
+"""A flag is stored as a set, which has this one member while the flag is enabled."""
 
 _NUMBER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 _Finite = Annotated[float, Meta(ge=-sys.float_info.max, le=sys.float_info.max)]
@@ -55,7 +55,7 @@ class Kind(enum.StrEnum):
     ZSET = "zset"
     """A sorted set. It needs level 3."""
     LIST = "list"
-    """Only ordered updates change it, so it needs level 4."""
+    """A Redis list. Only ordered (linearizable) updates change it, so it needs cluster level 4."""
     OBJECT = "object"
     """A plain object, which was written without operations."""
 
@@ -73,11 +73,11 @@ class _Entry(Struct, frozen=True, array_like=True, gc=False):
 
 
 class Presence(_Entry, frozen=True, tag=0):
-    """Says that its node exists."""
+    """An entry without data, which marks a set member or an empty container as existing."""
 
 
 class Text(_Entry, frozen=True, tag=1):
-    """An assignment. Of concurrent ones, the latest is shown."""
+    """An assigned string value. Among concurrent assignments, the latest wins."""
 
     time_ms: int
     text: bytes
@@ -93,10 +93,11 @@ class Claim(Text, frozen=True, tag=4):
 
 
 class Run(_Entry, frozen=True, tag=2):
-    """The increments of one actor. No other actor changes this entry.
+    """The running total of one actor's increments to a counter. No other actor changes it.
 
-    It keeps the dot of its first increment. With a new dot for each, an increment would bring back
-    the earlier ones that a concurrent delete had removed. `merging/resets.py` subtracts only those.
+    It keeps the dot of its first increment. If each increment had a new dot, it would bring back
+    the earlier ones that a concurrent delete had removed. `merging/resets.py` subtracts only the
+    increments that the delete had seen.
     """
 
     changes: int
@@ -104,7 +105,10 @@ class Run(_Entry, frozen=True, tag=2):
 
 
 class Sketch(_Entry, frozen=True, tag=3):
-    """The registers of a HyperLogLog. Any actor raises them; it keeps its dot as a `Run` does."""
+    """The registers of a HyperLogLog.
+
+    Any actor may raise them, and the entry keeps its first dot.
+    """
 
     registers: bytes
 
@@ -121,10 +125,11 @@ class Score(_Entry, frozen=True, tag=5):
 
 
 class FloatRun(_Entry, frozen=True, tag=6):
-    """A `Run` of increments to a score. Its total is the exact sum of `parts`."""
+    """One actor's increments to a sorted set score. Their total is the exact sum of `parts`."""
 
     changes: int
-    parts: Annotated[tuple[_Finite, ...], Meta(max_length=64)]  # 40 cover all exponents
+    # 40 floats suffice for an exact sum over the whole range of exponents.
+    parts: Annotated[tuple[_Finite, ...], Meta(max_length=64)]
 
 
 Entry: TypeAlias = Presence | Text | Claim | Run | Sketch | Score | FloatRun
@@ -132,7 +137,10 @@ Entry: TypeAlias = Presence | Text | Claim | Run | Sketch | Score | FloatRun
 Dots: TypeAlias = Container[tuple[Actor, int]]
 
 Ending: TypeAlias = Callable[[tuple[bytes, ...]], Dots]
-"""Returns the dots of a path's entries that expire before the key (`merging/overlay.py`)."""
+"""A function from a field's path to the dots of its entries that expire before the key does.
+
+See `merging/overlay.py`.
+"""
 
 Shown: TypeAlias = "bytes | int | float | bool | list[bytes] | dict[bytes, Shown]"
 
@@ -141,7 +149,7 @@ Children: TypeAlias = MutableMapping[bytes, "ContentNode"]
 
 
 class ContentNode(Struct, array_like=True, omit_defaults=True, gc=False):
-    """A key, a field or a member."""
+    """A node in a data type's tree: the whole key, a field or a member."""
 
     entries: tuple[Entry, ...] = ()
     children: Children = {}
@@ -153,7 +161,7 @@ class ContentNode(Struct, array_like=True, omit_defaults=True, gc=False):
 
     @property
     def text(self) -> bytes:
-        """A string or register. Increments count only on top of a text that is a number."""
+        """The value of a string or register, plus its increments if the text is a number."""
         if len(self.entries) == 1 and isinstance(self.entries[0], Text):
             return self.entries[0].text
         number = self.number if any(type(entry) is Run for entry in self.entries) else None
@@ -179,7 +187,7 @@ class ContentNode(Struct, array_like=True, omit_defaults=True, gc=False):
 
     @property
     def score_terms(self) -> list[float]:
-        """The assigned score that counts, and all increments."""
+        """The terms that add up to a member's score: the winning assignment and all increments."""
         scores = [entry for entry in self.entries if type(entry) is Score]
         best = min if all(one.prefers_lower for one in scores) else max
         parts = (part for one in self.entries if type(one) is FloatRun for part in one.parts)
@@ -212,7 +220,10 @@ class ContentNode(Struct, array_like=True, omit_defaults=True, gc=False):
                 yield from child.below()
 
     def shown(self, kind: Kind) -> Shown:
-        """The value that clients see. Members and fields are in the order of rank or bytes."""
+        """The value that clients see.
+
+        Sorted sets and lists are in rank order; other members and fields are sorted by name.
+        """
         match kind:
             case Kind.COUNTER:
                 return self.number or 0
@@ -261,7 +272,7 @@ class Content(Struct, array_like=True, gc=False):
 
     @property
     def end_ms(self) -> float:
-        """`expires_at_ms` for comparisons."""
+        """The expiry time, or infinity if the content never expires."""
         return math.inf if self.expires_at_ms is None else self.expires_at_ms
 
     @property

@@ -1,4 +1,4 @@
-"""Applies operations to what a key holds. An operation that is refused has changed nothing."""
+"""Applies operations to a key's content. A refused operation changes nothing."""
 
 import math
 from collections.abc import Callable
@@ -60,7 +60,7 @@ from dynamo.errors import BadRequest
 
 
 class Draft(ListEditor):
-    """An `Editor` that takes operations.
+    """The working copy of a key during an update, to which operations are applied one by one.
 
     Attributes:
         version: returns the key's version before the update, for `CheckVersion`.
@@ -69,7 +69,7 @@ class Draft(ListEditor):
     version: Callable[[], int] = int
 
     def saved(self) -> Callable[[], None]:
-        """A function that undoes all later operations."""
+        """Take a snapshot of the draft, and return a function that rolls back to it."""
         before = self.content, list(self.expired)
         flags = self.is_changed, self.has_deleted, self.has_claims
         incarnations = [
@@ -207,7 +207,11 @@ class Draft(ListEditor):
         return Result(1, packed)
 
     def _add_float(self, adding: AddFloat) -> bytes:
-        """The update is ordered, so the sum is simply assigned."""
+        """Add a float, and store the sum as text.
+
+        That is safe because the update is linearizable, so no concurrent increment has to be
+        merged.
+        """
         node = self._find(adding.kind, adding.path)
         old = node.text if node.exists else b"0"
         if not (float_texts.is_float(old) and float_texts.is_float(adding.by)):
@@ -242,7 +246,10 @@ class Draft(ListEditor):
         self._expire(self._begin(kind, root), expires_at_ms)
 
     def _touch(self, touch: Touch) -> Result:
-        """Entries keep their dots, so a touch undoes no concurrent delete or assignment."""
+        """Change the key's expiry.
+
+        Entries keep their dots, so this undoes no concurrent delete or assignment.
+        """
         packed = self._packed_string() if touch.returns_old else b""
         if self.content is None:
             return Result()
@@ -274,9 +281,10 @@ class Draft(ListEditor):
             self._delete()
 
     def _confirm(self, won: Confirm) -> None:
-        """Mark a claim as won, and drop its rivals and the expired incarnations before it.
+        """Mark a conditional write (`Claim`) as the winner, and drop the competing claims.
 
-        Expired incarnations are kept until now because a late extension could revive them.
+        Also drop the incarnations that expired before it. They were kept until now because a
+        delayed TTL extension could revive them.
         """
         incarnations, dot = [*filter(None, (*self.expired, self.content))], (won.actor, won.counter)
         for incarnation in incarnations:
@@ -291,7 +299,7 @@ class Draft(ListEditor):
                 node.entries, self.is_changed = (replace(claim, is_confirmed=True), *others), True
                 naming = incarnation.named_by
                 if name is None and naming and (naming.actor, naming.counter) in claims:
-                    # A rival's expiry may have replaced the winner's.
+                    # A losing claim's expiry may have replaced the winner's, so restore it.
                     incarnation.expires_at_ms = won.expires_at_ms
                     if (naming.actor, naming.counter) != dot:
                         incarnation.named_by = ExpiryDot(*self.dot, incarnation.created_at_ms)
@@ -304,7 +312,7 @@ class Draft(ListEditor):
             self.content = None
 
     def _drop_rivals(self, incarnation: Content, name: bytes | None, winner: Content) -> None:
-        """Remove this region's pending claims from a key or field.
+        """Remove this region's unconfirmed conditional writes from a key or field.
 
         If the incarnation expired before the winner began, remove all of that key or field.
         """
@@ -322,5 +330,5 @@ class Draft(ListEditor):
             incarnation.root.children.pop(name, None)
 
     def is_own_claim(self, entry: Entry) -> TypeGuard[Claim]:
-        """Whether an entry is a claim that was made in this region."""
+        """Whether an entry is a conditional write that was made in this region."""
         return type(entry) is Claim and not self.moment.is_remote(entry.actor)

@@ -1,4 +1,4 @@
-"""Changes the entries of a key under the dot of one update. `draft.py` has the key as a whole."""
+"""Edits a key's entries during one update. Operations on the whole key are in `draft.py`."""
 
 from collections.abc import Collection, Iterable
 from itertools import islice
@@ -56,10 +56,11 @@ class Editor:
         dot: the update's dot, which every new entry gets.
         moment: the update's time and rules.
         is_changed: whether there is anything to store.
-        has_deleted: whether it has deleted the key.
-        has_claims: whether it has made a `Claim`.
-        claims_texts: each text is a claim, because it depends on what a script has read.
-        ranked: how many members its operations have compared by their scores, or drawn from.
+        has_deleted: whether the update has deleted the key.
+        has_claims: whether the update has made a conditional write (`Claim`).
+        claims_texts: store each assignment as a `Claim`, because it depends on what a script has
+            read.
+        ranked: how many members the update has sorted or picked from, to limit its work.
     """
 
     def __init__(
@@ -71,7 +72,7 @@ class Editor:
         context: Context | None = None,
         ending: Ending | None = None,
     ) -> None:
-        """Begin with `content` and `expired`, which are changed in place.
+        """Start editing `content` and the `expired` incarnations, which are changed in place.
 
         `context` comes from the `Update`, and `ending` from the `ContentOverlay`.
         """
@@ -90,7 +91,10 @@ class Editor:
         return not self.expired and self._ending is _nothing_ends
 
     def replace_members(self, kind: Kind, members: ChunkedMembers) -> None:
-        """Give the key these members. It is created if it is missing, and ends if it is empty."""
+        """Replace all members.
+
+        A missing key is created, and a key that ends up empty is removed.
+        """
         (root := self._make(kind)).children = members
         if not root.exists:
             self.content = None
@@ -104,7 +108,8 @@ class Editor:
             raise OperationRefused(
                 Refusal.NOT_A_NUMBER, "the value is not a whole number of 64 bits"
             )
-        # A run can span twice the range of a value, so a full one is followed by a new one.
+        # One actor's total can overflow 64 bits while the counter does not. A new `Run` then takes
+        # the increment.
         lasting = self._lasting(node, path)
         runs = [one for one in lasting if type(one) is Run and one.actor == self.dot.actor]
         if all(one.counter != self.dot.counter for one in runs):
@@ -128,22 +133,24 @@ class Editor:
             for name, text in assign.texts.items()
             if not (is_claim and name in old)
         }
-        if not (is_claim or self.claims_texts):  # a claim replaces them when it is confirmed
+        # A conditional write removes the expired copies of these fields only once it is confirmed.
+        if not (is_claim or self.claims_texts):
             self._remove_expired(assign.kind, assign.path, fields)
         return self._put(assign.kind, assign.path, fields)
 
     def _text(self, text: bytes, old: ContentNode, *, is_claim: bool = False) -> Text:
-        """A new text, timestamped after the old one so that it outranks all that the old did."""
+        """A new `Text` entry, dated after the texts in `old` so that it wins wherever they won."""
         times_ms = [entry.time_ms + 1 for entry in old.entries if isinstance(entry, Text)]
         is_claim = (is_claim or self.claims_texts) and not self.moment.is_ordered
         made = Claim if is_claim and self.moment.level >= 3 else Text
         self.has_claims |= made is Claim
-        # A claim dates from its read. A loser that was delayed then outranks no later claim.
+        # A conditional write gets the time of its read, so that a delayed loser cannot outrank a
+        # later conditional write.
         at_ms = self.moment.read_at_ms if made is Claim else self.moment.now_ms
         return made(*self.dot, max([at_ms, *times_ms]), text)
 
     def _put(self, kind: Kind, path: Path, new: dict[bytes, ContentNode]) -> int:
-        """Replace children. Returns how many did not exist."""
+        """Add or replace children of the node at `path`. Returns how many are new."""
         old = self._find(kind, path).children
         count = sum(name not in old for name in new)
         if new:
@@ -159,7 +166,7 @@ class Editor:
         node.entries = (replace(first, registers=registers), *others)
 
     def _lasting(self, node: ContentNode, path: Path = ()) -> list[Entry]:
-        """The entries that an update may continue, since they last as long as the key does."""
+        """The node's entries that last as long as the key. An update may add only to these."""
         ending = self._ending(path)
         return [one for one in node.entries if (one.actor, one.counter) not in ending]
 
@@ -178,7 +185,7 @@ class Editor:
         return sum(name not in children for name in present)
 
     def _remove_expired(self, kind: Kind, path: Path, names: Collection[bytes]) -> None:
-        """Remove children from expired incarnations, so that no late extension revives them."""
+        """Remove children from expired incarnations, so that no late TTL change revives them."""
         for incarnation in self.expired:
             if incarnation.kind is kind:
                 self._remove_from(incarnation.root, path, names)
@@ -199,7 +206,10 @@ class Editor:
                     del node.children[name]
 
     def _spares(self, node: ContentNode) -> bool:
-        """Remove from a node what the context covers. Returns whether anything must be left."""
+        """Remove the entries that the client's context covers, and return whether any remain.
+
+        Without a context, return False, so that the caller removes the whole node.
+        """
         return self._context is not None and _spare(node, self._context)
 
     # -- sorted sets, and pops -------------------------------------------------------------------
@@ -207,7 +217,8 @@ class Editor:
     def _add_scores(self, adding: AddScores) -> Result:
         members = self._find(Kind.ZSET).children
         new, result = sorted_sets.with_scores(members, adding, self.dot, self._ending)
-        if not adding.increments:  # an old score would be concurrent if its incarnation is extended
+        # Remove expired scores too: a late TTL extension would revive them as concurrent writes.
+        if not adding.increments:
             self._remove_expired(Kind.ZSET, (), new)
         self._put(Kind.ZSET, (), new)
         return result
@@ -223,7 +234,8 @@ class Editor:
 
     def _pop(self, pop: Pop) -> Result:
         order = self._order(root := self._find(pop.kind), pop.kind)
-        if pop.kind is Kind.SET and not is_chunked(root):  # its order is not random
+        # A small set is sorted by name, so a range of its ranks would not be a random choice.
+        if pop.kind is Kind.SET and not is_chunked(root):
             names = sorted_sets.drawn(root, pop.count, self.dot)
             packed = sorted_sets.packed(pop.kind, {name: root.children[name] for name in names})
             return Result(self._remove(Remove(pop.kind, tuple(names))), packed)
@@ -253,7 +265,10 @@ class Editor:
         return len(ranks)
 
     def _cut(self, root: ContentNode, order: MemberOrder, ranks: range) -> bool:
-        """Remove a long span of a large collection in bulk. Returns False if it is not one."""
+        """Remove a long range of ranks from a chunked collection in bulk.
+
+        Returns False, with nothing changed, if the caller must remove the members one by one.
+        """
         if (
             len(ranks) <= BATCH_MEMBERS
             or type(order) is not ChunkedOrder
@@ -281,7 +296,7 @@ class Editor:
         return node
 
     def _begin(self, kind: Kind, root: ContentNode) -> Content:
-        """Begin an incarnation, dated after the current one began and the expired ones ended."""
+        """Create the key anew, dated after its last creation and after all earlier expiries."""
         after_ms = [incarnation.expires_at_ms or 0 for incarnation in self.expired]
         if self.content is not None:
             after_ms.append(self.content.created_at_ms + 1)

@@ -20,7 +20,7 @@ _RANK_BITS = 64 - PRECISION_MAX
 
 
 def added(registers: bytes, members: Iterable[bytes], precision: int) -> bytes:
-    """A sketch (b"": a new one) with these members, and at most this precision."""
+    """Add members to a sketch (b"" for a new one), first reducing it to at most `precision`."""
     size = 2**precision
     raised = bytearray(_folded(registers, size) or size)
     for member in members:
@@ -31,7 +31,7 @@ def added(registers: bytes, members: Iterable[bytes], precision: int) -> bytes:
 
 
 def union(sketches: Sequence[bytes]) -> bytes:
-    """The sketch of the members of all, with the lowest precision among them."""
+    """Merge sketches into one, at the lowest precision among them."""
     size = min(map(len, sketches))
     distinct = {_folded(sketch, size) for sketch in sketches}
     return distinct.pop() if len(distinct) == 1 else bytes(map(max, *distinct))

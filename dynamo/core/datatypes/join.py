@@ -15,11 +15,11 @@ b has seen a:1 and lacks x, so it has removed x. It has not seen a:2, so y survi
 Replicas merge `Siblings` as for any key, and the join is a function of the merged state. So it is
 commutative, associative and idempotent because that merge is. Its steps are in `merging/`:
 
-    deletes.py        turns the versions that a winning delete has ended into tombstones
+    deletes.py        turns the versions that a winning delete has cancelled into tombstones
     resets.py         subtracts from each counter what a reset has seen of it
     incarnations.py   finds the incarnations of the key, and when each expires
     trees.py          joins the entries of each incarnation
-    overlay.py        shows the incarnations that have not ended, as one
+    overlay.py        combines the unexpired incarnations into the visible value
 
 An *incarnation* is a key's content from its creation to its expiry. Only the last step uses the
 current time, so the join hides expired data without dropping it. An update that finds its key
@@ -46,7 +46,7 @@ from dynamo.core.values import Value
 
 
 def values_of(state: Siblings) -> list[Value]:
-    """The siblings of a key.
+    """The decoded siblings of a key, with TTL changes (touches) applied.
 
     Raises:
         CodecError: a sibling is malformed.
@@ -79,7 +79,7 @@ def versions_of(values: Sequence[Value], forest: Forest | None = None) -> list[V
 def content_of(
     values: Sequence[Value], now_ms: int, forest: Forest | None = None
 ) -> Content | None:
-    """What a key with these siblings holds, as the caller's own copy; None if nothing.
+    """Join a key's siblings into content that the caller may modify; None if the key is missing.
 
     Plain objects count only if there is no data type beside them.
 
@@ -114,7 +114,7 @@ def object_in(values: Sequence[Value], now_ms: int) -> Content | None:
 
 
 def join(versions: Sequence[Version], now_ms: int) -> Content | None:
-    """The content that concurrent versions add up to at this time; None if nothing is left."""
+    """Merge concurrent versions into the content visible at `now_ms`; None if nothing is left."""
     return as_one(shown_of(incarnations_of(versions, now_ms), now_ms, now_ms))
 
 

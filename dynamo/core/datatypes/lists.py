@@ -1,7 +1,8 @@
-"""Changes lists. Elements are the children of the root, and their names sort in their order.
+"""Edits Redis lists. Elements are children of the root, whose names sort in list order.
 
-A name is a number of `POSITION_BYTES`, and a push takes the next one outwards. An element that is
-inserted between two others gets a fraction as further bytes, so no element is ever renamed.
+A name is a number of `POSITION_BYTES`, and a push takes the next number beyond that end of the
+list. An element that is inserted between two others gets a fraction as further bytes, so no element
+is ever renamed.
 
 Concurrent pushes would take the same name, and concurrent pops the same element. So only an ordered
 update may change a list. Any update can read, expire or delete it.
@@ -33,7 +34,8 @@ from dynamo.errors import BadRequest
 NAME_BYTES_MAX: Final = 1024
 
 _POSITIONS: Final = range(256**POSITION_BYTES)
-FIRST_POSITION: Final = 0x8888_8888_8888_8888  # its neighbours on both sides share their chunks
+# Each hex digit is mid-range, so positions on both sides share a prefix, and thus chunks.
+FIRST_POSITION: Final = 0x8888_8888_8888_8888
 _HALF: Final = b"\x80\0\0"
 _STRIDE: Final = 256
 
@@ -73,7 +75,7 @@ class ListEditor(Editor):
         return length + self._store(named)
 
     def positioned(self, texts: Sequence[bytes], *, at_end: bool) -> tuple[int, dict[bytes, bytes]]:
-        """The length of the list, and the texts by the names that a push gives them."""
+        """The list's current length, and a map from new position to text for a push of `texts`."""
         order, step, first = self._list_order(), 1 if at_end else -1, FIRST_POSITION
         if order:
             first = int.from_bytes(_name_at(order, -1 if at_end else 0)[:POSITION_BYTES]) + step
@@ -83,7 +85,10 @@ class ListEditor(Editor):
         return len(order), dict(zip(names, texts, strict=True))
 
     def _rotate(self, rotate: Rotate) -> Result:
-        """It pushes first, so that a list of one element keeps its expiry."""
+        """Pop an element and push it to the same list.
+
+        The push comes first, so that a list of one element is never empty, and keeps its expiry.
+        """
         name = _name_at(self._list_order(), -1 if rotate.from_end else 0)
         element = self._find(Kind.LIST).children[name]
         self._push([element.text], at_end=rotate.to_end)
@@ -122,10 +127,10 @@ def _name_at(order: MemberOrder, index: int) -> bytes:
 
 
 def between(low: bytes, high: bytes) -> bytes:
-    """A name between two others.
+    """A list position that sorts between `low` and `high`.
 
-    It stays near the longer one, which was inserted later. So a run of insertions in one direction
-    needs three more bytes only every 32,768 times.
+    It stays near the longer of the two, which was inserted later. So a run of insertions in one
+    direction needs three more bytes only every 32,768 times.
 
     Raises:
         BadRequest: thousands of insertions have each gone between the last two.

@@ -14,12 +14,13 @@ class Moment(NamedTuple):
     Attributes:
         now_ms: TTLs count from here. It stands still during the update.
         read_at_ms: when the read before the update began. A key that has expired since then counts
-            as alive, because that read may have missed an extension.
-        settled_ms: incarnations that expired by then are settled (`updates.py`).
+            as alive, because that read may have missed a TTL extension.
+        settled_ms: incarnations that expired by then can no longer have their TTL extended
+            (`updates.py`).
         level: the level whose rules apply. It is the cluster's level, but at most 3 where each
             update reads all acknowledged updates, since the records of level 4 are not needed
             there.
-        deletes_win: a delete also ends concurrent updates of its key (`merging/deletes.py`).
+        deletes_win: a delete also cancels concurrent updates of its key (`merging/deletes.py`).
         is_remote: whether an actor is in another region, whose claims do not compete with ours.
         is_space_short: a delete must free space, so it records no reset (`merging/resets.py`).
         is_ordered: the update is linearizable for its key, so no concurrent one is merged with it.

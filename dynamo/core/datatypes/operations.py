@@ -25,7 +25,8 @@ NEEDS_ORDER: Final = (
     "needs a database that has strict majority quorums and is not shared with another region"
 )
 
-_SELECTED_START: Final = b"\x91"  # no packed content is an array of one
+# Marks a query result: msgpack's array of one, which no `Content` is.
+_SELECTED_START: Final = b"\x91"
 _unpack_selected = unpacker(tuple[tuple[bytes, Selected]], "members of a collection")
 
 
@@ -34,10 +35,10 @@ class _Operation(Struct, frozen=True, array_like=True, tag=True):
 
 
 class Look(_Operation, frozen=True):
-    """Reads the key. Result: its content after the earlier operations, and the time.
+    """Reads the key. Result: its content after the earlier operations, and the cluster time.
 
-    Of a large collection, `found` is only the outline, and the result has the answer to `query`.
-    Nodes below level 4 have no such keys, and ignore that field.
+    For a large collection, `Result.found` has no readable members, and the result carries the
+    answer to `query`. Nodes below level 4 have no large collections, and ignore `query`.
     """
 
     query: MemberQuery | None = None
@@ -52,7 +53,7 @@ class SetText(_Operation, frozen=True):
     Attributes:
         only_if: the key must be missing, or present. If several clients find it missing, one wins.
         expires_at_ms: by the cluster's time; None if never.
-        keeps_expiry: the expiry of the replaced key counts instead.
+        keeps_expiry: keep the key's current expiry (KEEPTTL).
         returns_old: the key must be a string or missing, and the result has it in `found`.
         ttl_ms: see `Touch`.
     """
@@ -81,9 +82,9 @@ class AddFloat(_Operation, frozen=True):
 
 
 class CheckVersion(_Operation, frozen=True):
-    """Changes nothing. Result: a number that changes whenever the key is written or expires.
+    """Checks the key's version, for WATCH. If it is not `expected`, the whole update is refused.
 
-    If that is not `expected`, the whole update is refused.
+    Result: the version, a number that changes whenever the key is written or expires.
     """
 
     expected: int | None = None
@@ -100,7 +101,10 @@ class Take(_Operation, frozen=True):
 
 
 class Delete(_Operation, frozen=True):
-    """Deletes the key, of any kind, as far as the context covers it. Result: 1 if it existed."""
+    """Deletes a key of any kind, except writes outside the update's context.
+
+    Result: 1 if the key existed.
+    """
 
 
 class Touch(_Operation, frozen=True):
@@ -108,7 +112,7 @@ class Touch(_Operation, frozen=True):
 
     Attributes:
         expires_at_ms: by the cluster's time; None if never.
-        only_if: all must hold. The key has no expiry, or has one; the new one is later, or sooner.
+        only_if: conditions that must all hold; in order, they are EXPIRE's NX, XX, GT and LT.
         returns_old: the key must be a string or missing, and the result has it in `found`.
         ttl_ms: if given, the key expires so long after the update takes effect. Nodes of release
             0.2.0 ignore it, so `expires_at_ms` has the instant by the sender's time.
@@ -121,7 +125,7 @@ class Touch(_Operation, frozen=True):
 
 
 class Restore(_Operation, frozen=True):
-    """Replaces the key by a copy of what another one holds, with its expiry."""
+    """Replaces the key by a copy of another key's content, including its expiry."""
 
     content: Content
 
@@ -172,7 +176,8 @@ class AddScores(_Operation, frozen=True):
     """Gives members of a sorted set their scores, one by one. Result: how many are new.
 
     Attributes:
-        only_if: a member must be missing, or present. Of clients that find one missing, one wins.
+        only_if: a member must be missing, or present. If several clients find a member missing,
+            only one adds it.
         only_to: the score of a member that is present may move only this way.
         increments: the scores are added, and the result has the changed members in `found`.
         counts_changed: the result also counts the members that get another score.
@@ -186,13 +191,13 @@ class AddScores(_Operation, frozen=True):
 
 
 class Trim(_Operation, frozen=True):
-    """Removes a span of a sorted set. Result: how many members."""
+    """Removes a range of ranks or scores from a sorted set. Result: how many were removed."""
 
     span: Ranks | Scores
 
 
 class Pop(_Operation, frozen=True):
-    """Removes any members of a set, or the first of a sorted set or list.
+    """Removes random members of a set, or members from one end of a sorted set or list.
 
     Result: the count, and the members in `found`. Each member goes to only one client.
     """
@@ -203,7 +208,10 @@ class Pop(_Operation, frozen=True):
 
 
 class ListOperation(_Operation, frozen=True):
-    """Changes a list (`lists.py`). Like its `Pop`, it is refused unless its update is ordered."""
+    """The base of list operations (`lists.py`).
+
+    Like a `Pop` from a list, they are refused unless the update is ordered (linearizable).
+    """
 
 
 class PushElements(ListOperation, frozen=True):
@@ -237,7 +245,7 @@ class RemoveElements(ListOperation, frozen=True):
 
 
 class KeepElements(ListOperation, frozen=True):
-    """Removes all elements outside of a span."""
+    """Removes all list elements outside of a range of indexes (LTRIM)."""
 
     span: Ranks
 
@@ -264,7 +272,7 @@ class Observe(_Operation, frozen=True):
 
 
 class Confirm(_Operation, frozen=True):
-    """Marks the claims of the update with this dot as won, and drops their rivals.
+    """Marks the conditional writes of the update with this dot as won, and drops competing ones.
 
     Attributes:
         expires_at_ms: the expiry that the winning update set, which replaces a rival's.
@@ -276,9 +284,10 @@ class Confirm(_Operation, frozen=True):
 
 
 class Script(_Operation, frozen=True):
-    """Runs Lua, whose commands are further operations. It needs level 3.
+    """Runs a Lua script, whose Redis commands are applied as operations. It needs level 3.
 
-    Result: 1 if it must have one winner, and in `packed` the bytes of its reply.
+    Result: 1 if the script counts as a conditional write that only one client may win, and in
+    `packed` the bytes of its reply.
 
     Attributes:
         keys: the name of the key, any number of times.
@@ -335,8 +344,9 @@ class Update(Struct, frozen=True, array_like=True):
         context: the dots that the client has seen; `Remove` and `Delete` spare all others.
             None: they spare nothing.
         is_atomic: if one operation is refused, none has an effect.
-        confirms: a winner makes sure that it is the only one. Otherwise several may be told that
-            they have won, and their claims stay pending, so any concurrent assignment prevails.
+        confirms: a successful conditional write verifies that no concurrent one succeeded.
+            Otherwise several clients may be told that they have won, and their claims stay pending,
+            so any concurrent assignment prevails.
     """
 
     operations: tuple[Operation, ...]
@@ -361,11 +371,11 @@ class Result(Struct, frozen=True, array_like=True):
     """What one operation did.
 
     Attributes:
-        number: see each operation.
+        number: the numeric result, as each operation's docstring defines it.
         packed: `found`, encoded.
         refusal: None if the operation was applied.
         reason: the refusal as a sentence.
-        messages: what a script has published, each with its channel before it.
+        messages: the (channel, message) pairs that a script has published.
     """
 
     number: int = 0
@@ -382,21 +392,27 @@ class Result(Struct, frozen=True, array_like=True):
         return unpack_content(self.packed) if self.packed else None
 
     def answer_to(self, _query: MemberQuery) -> Selected | None:
-        """A large collection's answer to the `Look`; None if the caller must query `found`."""
+        """The members that the query selected from a large collection.
+
+        None for a small key, where the caller runs the query on `found`.
+        """
         return _unpack_selected(self.packed)[0][1] if self.packed[:1] == _SELECTED_START else None
 
 
 class Seen(Struct, frozen=True):
-    """The result of a `LOOK` by a read. It is a `Result` whose content needs no decoding."""
+    """The result of reading a key. It is like a `Result`, but its content is already decoded."""
 
     found: Content | None
     number: int = 0
     refusal: None = None
     answers: Mapping[MemberQuery, Selected] | None = None
-    size_bytes: int = 0  # of the answers, encoded
+    size_bytes: int = 0  # the encoded size of `answers`
 
     def answer_to(self, query: MemberQuery) -> Selected | None:
-        """A large collection's answer to the query; None if the caller must query `found`."""
+        """The members that the query selected from a large collection.
+
+        None for a small key, where the caller runs the query on `found`.
+        """
         return None if self.answers is None else self.answers.get(query)
 
 
@@ -404,7 +420,7 @@ Outcome: TypeAlias = Result | Seen
 
 
 def pack_selected(outline: Content, selected: Selected) -> bytes:
-    """`Result.packed` for a query that a large collection has answered."""
+    """Encode a large collection's outline and the members a query selected, for `Result.packed`."""
     return pack([(pack_content(outline), selected)])
 
 
@@ -431,7 +447,7 @@ def only_overwrites(operation: Operation) -> bool:
 
 
 def makes_no_members(operation: Operation) -> bool:
-    """Whether this is one of the usual operations on strings and counters."""
+    """Whether the operation sets a string or increments a whole key, and so adds no members."""
     return type(operation) is SetText or (type(operation) is AddInteger and not operation.path)
 
 
@@ -451,9 +467,9 @@ def announces(operation: Operation) -> bool:
 
 
 def is_claim(operation: Operation, level: int) -> bool:
-    """Whether this is a conditional write, which only the region that decides claims may run.
+    """Whether this is a conditional write, which only the region that decides those may run.
 
-    From level 4, a script's coordinator judges it by what it has done.
+    From level 4 this is False for a script: its coordinator decides from the commands that it ran.
     """
     if type(operation) is Script:
         return level < 4 and not operation.is_read_only
@@ -461,7 +477,10 @@ def is_claim(operation: Operation, level: int) -> bool:
 
 
 def ordered_feature(operation: Operation) -> str | None:
-    """The name of what needs an ordered update, and so level 4; None for any other operation."""
+    """The feature's name for error messages, if the operation needs an ordered update; else None.
+
+    Ordered updates need level 4.
+    """
     match operation:
         case ListOperation() | Pop(kind=Kind.LIST) | Restore(Content(kind=Kind.LIST)):
             return "a change of a list"
@@ -475,7 +494,7 @@ def ordered_feature(operation: Operation) -> str | None:
 
 
 def feature_of_level_3(operation: Operation) -> str | None:
-    """The name of what a client may ask only from level 3 on; None for any other operation."""
+    """The feature's name for error messages, if the operation needs cluster level 3; else None."""
     match operation:
         case Pop(kind=Kind.SET):
             return "SPOP"

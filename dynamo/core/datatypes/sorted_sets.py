@@ -1,4 +1,4 @@
-"""Scores and ranks of sorted sets, and which members an operation changes. `draft.py` stores them.
+"""Computes the members and scores that sorted set operations change. `draft.py` stores them.
 
 A member's score is an assigned `Score` plus the `FloatRun` of each actor, as a counter's value is a
 text plus runs. So concurrent increments all count. Redis rounds after each increment, so a run
@@ -34,7 +34,11 @@ from dynamo.core.ids import Dot
 def with_scores(
     members: Mapping[bytes, ContentNode], adding: AddScores, dot: Dot, ending: Ending
 ) -> tuple[dict[bytes, ContentNode], Result]:
-    """The members that ZADD adds or changes, and its result. Runs in `ending` are not continued."""
+    """The members that ZADD adds or changes, and its result.
+
+    An increment is never added to an entry that expires before the key; `ending` names those
+    entries.
+    """
     new: dict[bytes, ContentNode] = {}
     count = 0
     for name, given in adding.scores:
@@ -42,7 +46,8 @@ def with_scores(
         before = None if old is None else old.score
         if adding.only_if == ("present" if before is None else "missing"):
             continue
-        score = given + (before if adding.increments and before is not None else 0.0)  # never -0
+        # Adding 0.0 turns -0 into 0.
+        score = given + (before if adding.increments and before is not None else 0.0)
         if math.isnan(score):
             return {}, Result(refusal=Refusal.NOT_A_SCORE, reason="the score would be no number")
         if before is not None and not _may_move(before, score, adding):
@@ -59,7 +64,9 @@ def to_pop(size: int, pop: Pop, dot: Dot) -> range:
     """The ranks that a pop takes from a sorted set, or from a set in the order of its hashes."""
     count = min(pop.count, size)
     first = size - count if pop.takes_highest else 0
-    if pop.kind is Kind.SET:  # long work must be the same when it is repeated, under another dot
+    # A large pop may be retried under another dot and must pick the same members, so its seed is
+    # the set's size.
+    if pop.kind is Kind.SET:
         seed = dot if count <= BATCH_MEMBERS else size
         first = mmh3.hash(repr(seed), signed=False) % (size - count + 1)
     return range(first, first + count)
@@ -72,7 +79,7 @@ def drawn(root: ContentNode, count: int, dot: Dot) -> list[bytes]:
 
 
 def packed(kind: Kind, members: dict[bytes, ContentNode]) -> bytes:
-    """Some members for `Result.packed`."""
+    """Encode popped or changed members for `Result.packed`; b"" if there are none."""
     return pack(Content(kind, ContentNode((), members))) if members else b""
 
 

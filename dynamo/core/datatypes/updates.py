@@ -3,7 +3,7 @@
 That value replaces exactly the siblings that were joined. A client's context only selects the
 entries to remove: given to `Siblings.write`, it would drop siblings whose entries nobody joined.
 
-The value keeps an expired incarnation until it is *settled*: no update that extends it can be
+The value keeps an expired incarnation until it is *settled*: no update that extends its TTL can be
 acknowledged any more. To drop it sooner would let one node's view of the time delete it for all.
 
 1. An update that extends an incarnation is acknowledged only until `LATE_MS` after its old expiry.
@@ -78,28 +78,32 @@ RANKED_MAX = 2**19
 
 LATE_MS: Final = 500
 SETTLED_MS: Final = 1000
-"""Exceeds `LATE_MS` by the clock skew that is tolerated between two nodes."""
+"""How long after its expiry an incarnation is settled: its TTL can no longer be extended.
+
+This is `LATE_MS` plus the tolerated clock skew between two nodes.
+"""
 
 CLAIMED_MS: Final = 3000
-"""The deadline for acknowledging a claim, counted from the start of its read.
+"""The deadline for acknowledging a conditional write (claim), counted from the start of its read.
 
 A claim that a read still finds pending `SETTLED_MS` after the deadline has lost.
 """
 
-_FEW_MEMBERS_BYTES: Final = 4 * MEMBERS_MAX  # no member is encoded in less than 4
+# A smaller value cannot exceed `MEMBERS_MAX`, since each member takes at least 4 bytes.
+_FEW_MEMBERS_BYTES: Final = 4 * MEMBERS_MAX
 
 
 RunScript: TypeAlias = Callable[[Script, Draft, Steps], Result]
 
 
 class Updated(NamedTuple):
-    """What an update made of a state.
+    """The outcome of applying an update to a key's state.
 
     Attributes:
         state: the same object as before if nothing changed.
         results: one for each operation.
-        has_won: an operation with one winner succeeded, as far as this state can tell.
-        confirm: what to write if it has really won; None if it has made no claim.
+        has_won: a conditional operation, such as SET NX, succeeded, as far as this state can tell.
+        confirm: the operation to apply once the win is verified; None if there is no `Claim`.
         due_ms: the deadline for acknowledging an update that extends a TTL or makes a claim.
         is_changed: whether the content changed; a new stamp alone does not count.
         is_stamped: the state has the stamp of this update.
@@ -142,14 +146,16 @@ def state_after_update(
     replaced, context = state.seen(), update.context
     found = _Found(values, update, moment)
     if context and moment.deletes_win and update.operations == (Delete(),):
-        # A winning delete removes everything, even writes in its context that have yet to arrive.
+        # Under delete-wins, a delete removes everything, even writes in its context that have not
+        # reached this replica yet.
         found.named, replaced, context = context, join_contexts(replaced, context), None
     dot = Dot(actor, max(replaced.get(actor, 0), floor) + 1)
     old, moment = found.content, found.moment
     old_at_ms = old.expires_at_ms if old else None
     if context and old and is_chunked(old.root) and update.operations == (Delete(),):
         is_covered = all(context.get(one, 0) >= counter for one, counter in replaced.items())
-        context = None if is_covered else context  # then no member has to be visited
+        # If the context covers every write, delete the whole key without visiting its members.
+        context = None if is_covered else context
     old_count = len(old.root.children) if old else 0
     draft = Draft(old, found.expired, dot, moment, context, found.ending)
     # A long join is stored so that no request repeats it, and an empty one to free its chunks.
@@ -193,14 +199,14 @@ def state_after_update(
 
 
 class _Found:
-    """What an update finds in its key.
+    """The joined state of a key before an update, which also builds the value that replaces it.
 
     Attributes:
         moment: the update's `Moment`, raised to the level whose rules the key follows.
-        content: what is shown; the update changes it in place.
-        ending: see `ContentOverlay`.
+        content: the visible content; the update changes it in place.
+        ending: finds the entries that expire before the key (`ContentOverlay.ending`).
         expired: all other incarnations.
-        named: the context of a delete that wins.
+        named: the client's context, if the update is a delete under delete-wins.
     """
 
     ending: Ending | None = None
@@ -225,7 +231,7 @@ class _Found:
         if len(shown) > 1 and Confirm in map(type, update.operations):
             del shown[:-1]  # `Confirm` changes each incarnation separately
         self.expired = []
-        # No late extension can follow an ordered update, so it drops expired incarnations.
+        # No late TTL extension can follow an ordered update, so it drops expired incarnations.
         if moment.is_ordered:
             self._has_expired = len(incarnations) > len(shown)
         elif len(incarnations) > len(shown):
@@ -244,17 +250,20 @@ class _Found:
 
     @property
     def seen(self) -> Context:
-        """The dots up to the last change of the key. A new stamp for the same content adds none."""
+        """The version vector at the last change of the content.
+
+        A write that only renews the stamp does not advance it.
+        """
         return reduce(join_contexts, [one.seen for one in self._versions], dict[Actor, int]())
 
     def version(self) -> int:
-        """A hash of `seen`, and of whether the key has expired."""
+        """The key's version for WATCH: a hash of its version vector and of whether it expired."""
         return hash64(pack((sorted(self.seen.items()), self.content is None)))[0]
 
     def is_written_anyway(self, draft: Draft, update: Update) -> bool:
         """Whether an update that has changed nothing writes a value."""
         if (stamping := self.moment.stamping) is None:
-            # A delete always leaves a tombstone, also of values of which nothing is shown.
+            # A delete always leaves a tombstone, even if the stored values are no longer visible.
             return Delete() in update.operations and not all(one.deleted for one in self._values)
         if self.content is not None and self.content.kind is Kind.OBJECT:
             return False
@@ -264,7 +273,10 @@ class _Found:
         return self._has_expired or not stamping.can_keep_base(deletes=deletes)
 
     def replacement(self, draft: Draft, seen: Context, bytes_max: int) -> Value:
-        """The value that replaces all siblings. If it is too large, it has only what is shown."""
+        """The value that replaces all siblings.
+
+        If it is too large, expired incarnations and optional counter resets are left out.
+        """
         moment, level = self.moment, self.moment.level
         shown = [] if draft.content is None else [draft.content]
         if self._overlay is not None:
@@ -276,7 +288,8 @@ class _Found:
         whole = least = Version(seen, shown, level, stamp=stamp)
         if draft.expired and level >= 3 and (kept := _unsettled(draft.expired, moment.settled_ms)):
             surplus = max(len(kept) + len(shown) - INCARNATIONS_MAX, 0)
-            del kept[1 : 1 + surplus]  # the other side of a split has the oldest too
+            # Keep the oldest incarnation, which nodes across a network split also hold.
+            del kept[1 : 1 + surplus]
             whole = least._replace(incarnations=sorted(kept + shown, key=attrgetter("end_ms")))
         if self._resetting is not None:
             left = [*draft.expired, *shown]
@@ -305,7 +318,10 @@ class _Found:
 def _results(
     draft: Draft, update: Update, bytes_max: int, run_script: RunScript | None
 ) -> list[Result]:
-    """Apply the operations; those of an atomic update only until one is refused."""
+    """Apply the operations and return their results.
+
+    An atomic update stops at the first refusal.
+    """
     results, told_bytes, copied_bytes, work = [], 0, 0, Steps()
     bulk = in_bulk(draft, update) if may_be_bulk(draft, update) else None
     for operation in update.operations:
@@ -346,7 +362,9 @@ def expires_by(state: Siblings, at_ms: float) -> bool:
 
 
 def can_shrink(state: Siblings, settled_ms: int) -> bool:
-    """Whether an update could drop something from a state, if all is settled up to this instant.
+    """Whether an update could drop expired data or old counter resets from a state.
+
+    Data that expired by `settled_ms` can no longer be revived, and may be dropped.
 
     Raises:
         CodecError: a stored value is malformed.
@@ -367,7 +385,10 @@ def _size_bytes(value: Value) -> int:
 def _check_size(
     value: Value, content: Content | None, before: Sequence[Value], moment: Moment, bytes_max: int
 ) -> None:
-    """Concurrent updates can exceed a limit together. Such a key may change, but not grow."""
+    """Raise `BadRequest` if the value grows beyond the limit on bytes or members.
+
+    Concurrent updates can exceed a limit together. Such a key may change, but not grow.
+    """
     if len(value.body) + len(value.datatype_state) <= min(bytes_max, _FEW_MEMBERS_BYTES):
         return
     size = _size_bytes(value)
@@ -390,7 +411,7 @@ def _check_growth(before: int, after: int, moment: Moment) -> None:
 
 
 def _check_member(encoded: bytes, bytes_max: int) -> None:
-    """A member of a large collection has the limits of a small key."""
+    """Check one member of a large collection against the size limits of a whole unchunked key."""
     if len(encoded) > bytes_max:
         raise BadRequest(f"a member would have {len(encoded)} bytes, the most is {bytes_max}")
     is_long = len(encoded) > _FEW_MEMBERS_BYTES

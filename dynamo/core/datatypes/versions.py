@@ -1,4 +1,4 @@
-"""A data type as one sibling of a key: an ordinary `Value`, so replication need not know of it.
+"""Encodes a data type as an ordinary sibling `Value`, so replication needs no special case.
 
     level   datatype_state                                         body
     2       the dots that its writer had seen, by actor            the `Content`
@@ -32,14 +32,14 @@ from dynamo.core.values import Value, make_value
 from dynamo.errors import CodecError
 
 INCARNATIONS_MAX: Final = 9
-"""The most incarnations in one version, including expired ones that may still be extended."""
+"""The most incarnations in one version, including expired ones whose TTL may yet be extended."""
 
 DEPTH_MAX: Final = 32
 """The deepest nesting of maps."""
 
-_HEAD_START: Final = b"\x92"  # a `Content` has more than two fields
+_HEAD_START: Final = b"\x92"  # msgpack's array of two marks a chunked body; a `Content` is longer
 _T = TypeVar("_T")
-_LEVEL_BY_FIRST_BYTE: Final = {b"\x92": 3, b"\x95": 4}  # arrays of two and five items
+_LEVEL_BY_FIRST_BYTE: Final = {b"\x92": 3, b"\x95": 4}  # msgpack's arrays of 2 and 5 items
 
 pack = msgspec.msgpack.Encoder().encode
 
@@ -58,7 +58,10 @@ def unpacker(shape: type[_T], what: str) -> Callable[[bytes], _T]:
 
 
 class Reset(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A run as the update that removed it had seen it (`merging/resets.py`)."""
+    """A counter reset: one actor's increments, as seen by the update that removed them.
+
+    See `merging/resets.py`.
+    """
 
     path: Annotated[tuple[bytes, ...], msgspec.Meta(max_length=DEPTH_MAX + 1)]
     run: Run | FloatRun
@@ -68,7 +71,8 @@ class Reset(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Origins(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The updates that created a key, and the earliest of their times (`merging/deletes.py`).
 
-    As `Version.ended`, it holds each actor's last ended dot, and the latest ended time or -1.
+    As `Version.ended`, it describes the creations that deletes have cancelled: up to which dot of
+    each actor, and up to which time (-1 for none).
     """
 
     dots: list[tuple[Actor, int]]
@@ -89,7 +93,7 @@ _unpack_incarnations: Callable[[bytes], list[Content]] = unpacker(
 
 
 class Version(NamedTuple):
-    """One sibling.
+    """One decoded sibling of a data type.
 
     Attributes:
         seen: the key's clock at the write. An entry that the clock covers and the version lacks has
@@ -98,7 +102,7 @@ class Version(NamedTuple):
         level: the level whose rules the writer followed.
         written_at_ms: the time of the write; `to_value` takes it as an argument.
         origins: the updates that created the key; None below level 4, and in a tombstone.
-        ended: the origins that deletes have ended.
+        ended: the origins that deletes have cancelled.
         resets: the resets of runs that another replica may have continued (`merging/resets.py`).
         stamp: its position in the key's order; for an unordered write, the inherited stamps.
     """
@@ -114,7 +118,7 @@ class Version(NamedTuple):
 
 
 def to_value(version: Version, now_ms: int) -> Value:
-    """The value to store."""
+    """Encode a version as the `Value` to store, with the write time `now_ms`."""
     seen, incarnations, level, _, origins, ended, resets, stamp = version
     first_ms = last_ms = incarnations[0].expires_at_ms if incarnations else None
     if len(incarnations) > 1:
@@ -138,7 +142,9 @@ def to_value(version: Version, now_ms: int) -> Value:
 
 
 def to_version(value: Value, forest: Forest | None = None) -> Version:
-    """The inverse of `to_value`. Without the forest of its key, a large collection is an outline.
+    """The inverse of `to_value`.
+
+    Without `forest`, the members of a large collection cannot be read.
 
     Raises:
         CodecError: the value is not a valid data type.
@@ -153,7 +159,7 @@ def to_version(value: Value, forest: Forest | None = None) -> Version:
                 _unpack_incarnations(value.body) if level >= 3 else [_unpack_content(value.body)]
             )
         last = incarnations[0] if len(incarnations) == 1 else max(incarnations, key=_end_ms)
-        last.expires_at_ms = value.expires_at_ms  # a touch of the object may have moved it
+        last.expires_at_ms = value.expires_at_ms  # a touch may have changed the value's expiry
     if level >= 4:
         seen, _, origins, ended, resets = _unpack_state_of_level_4(state)
         return Version(seen, incarnations, level, at_ms, origins, ended, resets, stamp)
@@ -162,7 +168,7 @@ def to_version(value: Value, forest: Forest | None = None) -> Version:
 
 
 def _parts_of(value: Value) -> tuple[bytes, int, bytes]:
-    """The stamp of a value, the level of its state, and that state."""
+    """Split a value's `datatype_state` into (stamp, format level, encoded state)."""
     stamp, state = b"", value.datatype_state
     if len(state) > 1 and state[0] == STAMPED:
         end = 2 + state[1]
@@ -171,7 +177,7 @@ def _parts_of(value: Value) -> tuple[bytes, int, bytes]:
 
 
 def level_of(value: Value) -> int:
-    """The level of a cluster that can store this value of a data type."""
+    """The lowest cluster level that can store this value of a data type."""
     stamp, level, _ = _parts_of(value)
     return 4 if stamp else level
 
@@ -189,7 +195,7 @@ def first_expiry_ms(value: Value) -> int | None:
 
 
 def ended_by(value: Value) -> Origins | None:
-    """The origins that a value has ended. Decodes no body.
+    """The value's record of the key creations that deletes have cancelled. Decodes no body.
 
     Raises:
         CodecError: the value is malformed.
@@ -209,7 +215,7 @@ def resets_of(value: Value) -> Sequence[Reset]:
 
 
 def pack_content(content: Content) -> bytes:
-    """Encode a key's content for a result; for a large collection, only its outline."""
+    """Encode a key's content for a result; for a large collection, without the members."""
     return _pack_head([content]) if type(content.root.children) is ChunkedMembers else pack(content)
 
 

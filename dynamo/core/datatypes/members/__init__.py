@@ -1,1 +1,1 @@
-"""The members of a collection, in its value or in chunks: their order, and queries on them."""
+"""The members of a collection, stored inline or in chunks: their order, and queries on them."""

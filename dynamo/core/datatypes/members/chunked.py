@@ -7,7 +7,7 @@
               hash          the dot of a pending claim, and the name
                             `_CONTESTED` and the name, if it has several
 
-The hash keeps the trie balanced, and makes the cursor of a scan a number. The index follows from
+The hash keeps the trie balanced, and makes the cursor of a scan a number. The index is derived from
 the members, so it is never joined.
 """
 
@@ -31,7 +31,10 @@ from dynamo.errors import BadRequest, ChunksMissing, CodecError
 
 HASHED_KINDS: Final = frozenset({Kind.HASH, Kind.SET, Kind.GSET, Kind.MAP, Kind.ZSET})
 HASH_BYTES: Final = 6
-"""Short enough that a scan cursor is exact as a double, the number type of Lua and JavaScript."""
+"""The length of the hash of a member's name, which is also the scan cursor.
+
+Six bytes are exact as a double, the number type of Lua and JavaScript.
+"""
 
 SCORE_BYTES: Final = 8
 NAMED_MAX: Final = 30_000
@@ -64,11 +67,12 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         self._forest = forest
         self._count = trie.count_of(tries.members)
         self._open: dict[bytes, ContentNode | None] = {}
-        self._stored: dict[bytes, tuple[bytes, bytes | None]] = {}  # key and value of the open ones
+        # The trie key and stored value of each member that was looked up.
+        self._stored: dict[bytes, tuple[bytes, bytes | None]] = {}
 
     @property
     def is_outline(self) -> bool:
-        """Whether there is no forest to read the chunks from."""
+        """Whether only the member count is known, as there is no `Forest` to load chunks from."""
         return self._forest is None
 
     @property
@@ -80,7 +84,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
 
     @property
     def tries(self) -> Tries:
-        """The roots, with all changes so far."""
+        """The trie roots, after writing all pending changes to new chunks."""
         if self._open:
             for _ in self.flush_steps():
                 pass
@@ -130,16 +134,16 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         return key[HASH_BYTES:] if self.kind in HASHED_KINDS else key
 
     def trie_keys(self, rank: int = 0) -> Iterator[bytes]:
-        """The keys of the members, without the first `rank`."""
+        """Yield the members' trie keys in order, skipping the first `rank` members."""
         return (key for key, _ in trie.items_from(self.forest, self.tries.members, rank))
 
     def members_from(self, rank: int) -> Iterator[tuple[bytes, ContentNode]]:
-        """Names and copies of the members in the order of their keys, without the first `rank`."""
+        """Yield (name, copy of the member) in trie order, skipping the first `rank` members."""
         for key, value in trie.items_from(self.forest, self.tries.members, rank):
             yield self.name_in(key), decode_member(value)
 
     def indexed(self, prefix: bytes) -> list[bytes]:
-        """The names that follow this prefix in the index."""
+        """The member names in the index keys that start with `prefix`."""
         forest, index = self.forest, self.tries.index
         items = trie.items_from(forest, index, trie.count_below(forest, index, prefix))
         found = takewhile(lambda item: item[0].startswith(prefix), items)
@@ -198,7 +202,11 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
 
 
 def can_name(count: int, size: int) -> bool:
-    """Whether `count` names are within the limit. If not, a key of a large `size` refuses them."""
+    """Whether a request that names `count` members is within `NAMED_MAX`.
+
+    If it is not, and the key's member count `size` exceeds `SELECTED_MAX`, this raises
+    `BadRequest`.
+    """
     if count > NAMED_MAX and size > SELECTED_MAX:
         raise _too_many_names()
     return count <= NAMED_MAX
@@ -237,7 +245,10 @@ def first_dot(root: ContentNode) -> tuple[Actor, int] | None:
 def maybe_claimed(
     root: ContentNode, dot: tuple[Actor, int] | None = None
 ) -> Mapping[bytes, ContentNode]:
-    """A superset of the children with this dot's pending claim, or with several if it is None."""
+    """The children that may hold an unconfirmed conditional write (`Claim`) with this dot.
+
+    If `dot` is None, the children that may hold several. The result may include other children too.
+    """
     if type(members := root.children) is not ChunkedMembers:
         return members
     prefix = _claim_prefix(*dot) if dot else _CONTESTED
@@ -246,7 +257,7 @@ def maybe_claimed(
 
 
 def decode_member(value: bytes) -> ContentNode:
-    """The node in a leaf. It raises only `CodecError`."""
+    """Decode a member stored in a leaf chunk. It raises only `CodecError`."""
     try:
         return _decode(value)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:

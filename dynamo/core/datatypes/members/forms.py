@@ -13,11 +13,11 @@ CHUNKED_MEMBERS_MAX: Final = 10_000_000
 
 
 def choose_form(incarnation: Content, forest: Forest, members_max: int, bytes_max: int) -> None:
-    """Chunk an incarnation that exceeds two leaves, and inline it again once it fits in one.
+    """Chunk a collection that exceeds two leaf chunks, and inline it again once it fits in one.
 
-    The gap keeps a key from changing its form with every update. Where chunks are refused, an
-    incarnation is inlined as soon as it is within these limits, so that stand-ins can hold it
-    again.
+    The gap keeps a key from changing its form with every update. Where chunks are refused, a
+    collection is inlined as soon as it is within `members_max` and `bytes_max`, so that stand-ins
+    can hold it again.
     """
     children = incarnation.root.children
     if type(children) is ChunkedMembers:

@@ -43,7 +43,7 @@ class MemberOrder(ABC):
 
     @abstractmethod
     def members_from(self, rank: int) -> Iterator[tuple[bytes, ContentNode]]:
-        """The names and members in order, without the first `rank`. They must not be changed."""
+        """Yield (name, member) in order, starting at `rank`. Do not modify the members."""
 
     @abstractmethod
     def rank(self, name: bytes) -> int:
@@ -104,7 +104,10 @@ class PlainOrder(MemberOrder):
         return bisect_left(self._ranking, (score, b""))
 
     def page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, ContentNode]]]:
-        """One page has everything, as for a small key of Redis. A list repeats no element."""
+        """Return all members in one page, as Redis does for a small key.
+
+        A list starts at the cursor, so that no element is returned twice.
+        """
         del count
         first = self.below_name(cursor.to_bytes(POSITION_BYTES)) if self._is_list else 0
         return 0, list(self.members_from(first))
@@ -150,8 +153,8 @@ class ChunkedOrder(MemberOrder):
 
     def without(self, ranks: range) -> Children:
         """The members without those at `ranks`, which must exist. Raises `Unfinished`."""
-        # The span of a sliding window grows a little between attempts. Removing a rounded count
-        # first lets the next attempt reuse that work, and leaves at most a quarter to do.
+        # The range that a sliding window removes grows a little between retries. So a rounded-down
+        # count is removed first: a retry can reuse that work, and at most a quarter is left to do.
         rest = len(ranks) % (1 << max(len(ranks).bit_length() - 3, 0))
         if not rest or 2 * len(ranks) > len(self):
             return self._without(ranks)

@@ -34,7 +34,7 @@ class Ranks(Struct, frozen=True, array_like=True, tag=True):
 
 
 class Scores(Struct, frozen=True, array_like=True, tag=True):
-    """The scores between two ends."""
+    """A range of scores. `has_low` and `has_high` say whether each bound is inclusive."""
 
     low: float
     high: float
@@ -53,7 +53,7 @@ MemberSpan: TypeAlias = Ranks | Scores | NameSpan
 
 
 class _MemberQuery(Struct, frozen=True, array_like=True, tag=True, gc=False):
-    """`kind` is the kind that the key must have; None for any."""
+    """The base of all member queries. `kind` is the data type the key must have; None for any."""
 
     kind: Kind | None
 
@@ -104,7 +104,7 @@ class AtRandom(_MemberQuery, frozen=True):
 
 
 class EqualTo(_MemberQuery, frozen=True):
-    """The ranks of the first `count` elements of a list that have this text; None for all.
+    """Finds the indexes of the first `count` list elements equal to `text` (all, if None).
 
     Attributes:
         is_reversed: it searches from the end.
@@ -127,10 +127,11 @@ class Selected(Struct, array_like=True, gc=False):
 
     Attributes:
         size: how many members the key has.
-        number: see each query.
+        number: the size of the span for `InRange`, or the rank for `RankOf`.
         members: pairs of name and node. For a sorted set, a node may hold only the score.
-        is_too_large: it would pass `SELECTED_MAX` or `SELECTED_BYTES_MAX`, and has no members.
-        ranks: see `EqualTo`.
+        is_too_large: the answer would exceed `SELECTED_MAX` or `SELECTED_BYTES_MAX`, and has no
+            members.
+        ranks: the indexes that `EqualTo` found.
         cursor: the next cursor after a `FromCursor`; 0 at the end of the scan.
     """
 

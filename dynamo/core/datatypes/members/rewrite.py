@@ -20,9 +20,10 @@ from dynamo.core.datatypes.content import ContentNode
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, decode_member, in_chunks
 
 BATCH_MEMBERS: Final = 16
-"""So many members are changed in about one slice."""
+"""About how many members can be changed in one slice of work, between two pauses."""
 
-_BATCHES_PER_FLUSH: Final = 128  # a flush makes each chunk on its members' paths once
+# Flushing rarely is cheaper: a flush rebuilds each affected chunk only once.
+_BATCHES_PER_FLUSH: Final = 128
 _SAMPLES: Final = 8
 _MEMBER_STEPS: Final = 15
 
@@ -31,16 +32,16 @@ MemberRule: TypeAlias = Callable[[bytes, list[ContentNode | None]], ContentNode 
 
 
 class Rewrite(NamedTuple):
-    """How to make a collection.
+    """Describes how to build a large collection from others, member by member.
 
     Attributes:
         name: identifies the rule, so that paused work can resume.
         rule: computes each member of the result.
         inputs: the source collections, which must not change.
         base: the input from which the result starts.
-        changed: at least the keys in which the result differs from `base`. A None among them
-            allows a pause.
-        kept: at least the keys of the result; None if it must begin as `base`.
+        changed: a superset of the trie keys in which the result differs from `base`. A None among
+            them allows a pause.
+        kept: a superset of the result's trie keys; None if the result must begin as `base`.
     """
 
     name: Hashable
@@ -59,7 +60,7 @@ def rewritten(rewrite: Rewrite) -> ChunkedMembers:
 def run_rewrite(
     rewrite: Rewrite, key: Hashable, *, notes: object = None, may_pause: bool = True
 ) -> ChunkedMembers:
-    """As `rewritten`, for a caller that keeps `notes` in the progress with this key."""
+    """Run or resume a rewrite, saving its progress and `notes` in `Forest.progress[key]`."""
     forest, kind = rewrite.base.forest, rewrite.base.kind
     inputs = [one.tries for one in rewrite.inputs]
     earlier, member_at = forest.progress.get(key), _member_finder(rewrite)
@@ -78,7 +79,10 @@ def run_rewrite(
 
 
 def as_inputs(roots: Sequence[ContentNode]) -> list[ChunkedMembers]:
-    """The children of roots of one kind, of which at least one is chunked."""
+    """The members of each root in chunked form, as inputs of a `Rewrite`.
+
+    The roots must be of one kind, and at least one must be chunked.
+    """
     first = next(root.children for root in roots if type(root.children) is ChunkedMembers)
     return [in_chunks(root.children, first.kind, first.forest) for root in roots]
 
@@ -117,7 +121,10 @@ def _member_finder(rewrite: Rewrite) -> Callable[[bytes], ContentNode | None]:
 def _start(
     rewrite: Rewrite, member_at: Callable[[bytes], ContentNode | None]
 ) -> tuple[Tries, Iterable[bytes | None]]:
-    """What the result begins as, and the keys to visit."""
+    """Choose whether the result starts from `base` or empty.
+
+    Returns the starting tries and the keys to visit.
+    """
     base, changed = rewrite.base, iter(rewrite.changed)
     if rewrite.kept is None:
         return base.tries, changed

@@ -48,7 +48,7 @@ def equal_elements(root: ContentNode, query: EqualTo) -> list[ElementAt]:
 
 
 class _TrieSearch:
-    """One attempt, which visits the leaves with these ranks until it has found enough."""
+    """One attempt to find `count` elements equal to `text` within `ranks` of a chunked list."""
 
     def __init__(self, forest: Forest, text: bytes, ranks: range, count: int) -> None:
         self.found: list[ElementAt] = []
@@ -60,9 +60,13 @@ class _TrieSearch:
         self._has_match = forest.searched.setdefault(text, {})
 
     def walk(self, root: Ref) -> Iterator[None]:
-        """Yields after each leaf that no earlier attempt has read."""
+        """Search the trie.
+
+        Yields a chance to pause after each leaf that no earlier attempt has read.
+        """
         has_match = self._has_match
-        # An inner chunk comes again after its children, with the number of matches before them.
+        # An inner chunk is revisited after its children, as (id, matches found before it), to
+        # record whether its subtree had a match.
         waiting: list[Ref | tuple[ChunkId, int]] = [root]
         while waiting and self._passed < len(self._ranks) and len(self.found) < self._count:
             if not isinstance(ref := waiting.pop(), Ref):

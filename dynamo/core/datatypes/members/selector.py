@@ -30,9 +30,9 @@ _BYTES_PER_STEP: Final = 256
 
 
 def select(root: ContentNode, kind: Kind, query: MemberQuery) -> Selected:
-    """The whole answer. Raises what `Forest.load` raises."""
+    """Answer a query on a collection in one go. Raises what `Forest.load` raises."""
     children = root.children
-    if type(children) is dict and type(query) is ByName:  # most reads
+    if type(children) is dict and type(query) is ByName:  # fast path for the most common read
         found = [(name, children[name]) for name in query.names if name in children]
         return Selected(len(children), 0, found)
     if type(children) is dict and type(query) is InRange:

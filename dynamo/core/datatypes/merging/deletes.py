@@ -22,12 +22,15 @@ from dynamo.core.siblings import Context, join_contexts
 
 
 def with_origins(versions: Sequence[Version]) -> list[Version]:
-    """The versions with explicit origins, which later changes to their entries cannot alter."""
+    """Fill in each version's `origins` (the updates that created the key).
+
+    Below level 4, origins are derived from the entries, which an update is about to change.
+    """
     return [one._replace(origins=_origins_of(one)) if one.incarnations else one for one in versions]
 
 
 def without_ended(versions: Sequence[Version]) -> Sequence[Version]:
-    """The versions, with a tombstone in place of each version whose origin a delete has ended."""
+    """The versions, with a tombstone in place of each one that a delete has cancelled."""
     if (ended := ended_in(versions)) is None:
         return versions
     counters = dict(ended.dots)
@@ -43,12 +46,16 @@ def without_ended(versions: Sequence[Version]) -> Sequence[Version]:
 
 
 def ended_in(versions: Iterable[Version]) -> Origins | None:
-    """All origins that these versions record as ended by a delete."""
+    """Merge the versions' records of the key creations that deletes have cancelled."""
     return _highest([one.ended for one in versions if one.ended])
 
 
 def ending(versions: Sequence[Version], context: Context, until_ms: int) -> Origins | None:
-    """The origins ended after a delete: the versions', the context's, and all up to `until_ms`."""
+    """The record of cancelled key creations (`Version.ended`) that a new delete writes.
+
+    It covers the earlier records, the origins of `versions`, the dots in `context`, and every
+    creation up to `until_ms`.
+    """
     found = [Origins(_origins_of(one).dots, -1) for one in versions if one.incarnations]
     before = [one.ended for one in versions if one.ended]
     return _highest([*before, *found, Origins([*context.items()], until_ms)])
@@ -57,20 +64,27 @@ def ending(versions: Sequence[Version], context: Context, until_ms: int) -> Orig
 def origins_after(
     versions: Sequence[Version], dot: Dot, moment: Moment, ended: Origins | None, *, is_new: bool
 ) -> Origins:
-    """The origins of the version that replaces these. `is_new`: the update created the key."""
+    """The `origins` (the updates that created the key) for the version that replaces `versions`.
+
+    `is_new` means that the current update created the key.
+    """
     found = [] if is_new else [one for one in without_ended(versions) if one.incarnations]
     if not found:
         return Origins([dot], max(moment.now_ms, ended.at_ms + 1 if ended else 0))
     alive = [one for one in found if moment.read_at_ms < one.incarnations[-1].end_ms]
     all_origins = [*map(_origins_of, alive or found)]
-    # Two origins per actor suffice: deletes end the first soonest, and ending the last ends all.
+    # Keep only each actor's first and last origin: a delete that cancels any of them cancels the
+    # first, and one that cancels the last cancels all.
     dots = sorted({dot for origins in all_origins for dot in origins.dots})
     kept = {*dict(dots).items(), *dict(reversed(dots)).items()}
     return Origins(sorted(kept), min(origins.at_ms for origins in all_origins))
 
 
 def _origins_of(version: Version) -> Origins:
-    """Below level 4, a version's first entry stands for its origin."""
+    """The updates that created a version's key.
+
+    Below level 4 they are not stored, so the version's first entry is used instead.
+    """
     if version.origins is not None:
         return version.origins
     incarnation = version.incarnations[-1]

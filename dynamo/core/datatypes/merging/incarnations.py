@@ -56,13 +56,13 @@ class _ExpiryRank(enum.IntEnum):
 
     REPLACED = 0  # another version has overwritten this expiry
     NONE = 1  # no update has set an expiry
-    INHERITED = 2  # from level 2
+    INHERITED = 2  # the expiry was set at level 2, which did not record the update that set it
     NAMED = 3
 
 
 @dataclass(slots=True)
 class _Group:
-    """The incarnations of several versions that count as one.
+    """Incarnations from concurrent versions that are merged into one, with one expiry.
 
     Attributes:
         incarnation: holds the group's kind, creation time and expiry.
@@ -78,7 +78,10 @@ class _Group:
 
 
 class Incarnations:
-    """The incarnations of concurrent versions. An incarnation is named by its index."""
+    """Joins the incarnations of a key (creation to expiry) across its concurrent versions.
+
+    Methods refer to an incarnation by its index.
+    """
 
     def __init__(self, versions: Sequence[Version]) -> None:
         # A canonical order, so that every replica breaks ties the same way.
@@ -90,7 +93,8 @@ class Incarnations:
         ]
         self._incarnations = [incarnation for incarnation, _ in owned]
         self._versions = [versions[at] for _, at in owned]
-        # A version does not remove a run for which it has a reset.
+        # Add each version's counter resets as a further tree. Otherwise the join would take a reset
+        # run for removed, and drop its later increments.
         trees = [(incarnation.root, at) for incarnation, at in owned]
         trees += [(resets.tree_of(one.resets), at) for at, one in enumerate(versions) if one.resets]
         self._dots = cache(partial(_dots_of, self._incarnations))
@@ -137,7 +141,7 @@ class Incarnations:
         )
 
     def as_at_level_2(self, now_ms: int) -> Content | None:
-        """The join of level 2: one content of the newest kind, without its expired entries."""
+        """Join by the rules of level 2: one content of the newest kind, without expired entries."""
         incarnations = self._incarnations
         for kind in dict.fromkeys(
             incarnation.kind for incarnation in sorted(incarnations, key=_rank, reverse=True)
@@ -157,7 +161,10 @@ class Incarnations:
         return None
 
     def _groups(self) -> list[_Group]:
-        """Apply rules 2 to 4. A group's first member has the highest rank and longest expiry."""
+        """Group the incarnations that share an expiry, by rules 2 to 4 of the module docstring.
+
+        A group's first member has the highest `_ExpiryRank` and the latest expiry.
+        """
         groups: list[_Group] = []
         ranked = [
             (self._expiry_rank(at), _order(incarnation), at)
@@ -187,7 +194,7 @@ class Incarnations:
             return True
         if expiry_rank is _ExpiryRank.NAMED:
             return False
-        # A visible value never adopts the expiry of a claim that may have lost.
+        # A visible value never adopts the expiry of a conditional write that may have lost.
         if hides(incarnation.root, first.root) and _is_pending_expiry(first):
             return False
         if incarnation.created_at_ms == first.created_at_ms:
@@ -235,7 +242,7 @@ def _dots_of(incarnations: Sequence[Content], at: int) -> set[tuple[Actor, int]]
 
 
 def _is_pending_expiry(incarnation: Content) -> bool:
-    """Whether the expiry of an incarnation was named by a claim that may still lose."""
+    """Whether an incarnation's expiry was set by a conditional write that is not yet confirmed."""
     naming = incarnation.named_by
     text = _texts(incarnation).get((naming.actor, naming.counter)) if naming else None
     return text is not None and is_pending(text)
@@ -252,14 +259,21 @@ def _overlap(one: Content, other: Content) -> bool:
 
 
 def _distance(incarnation: Content, home: _Group) -> tuple[int, bool, bool, float]:
-    """Sort key of candidate groups: highest rank, then a copy of itself, then earliest expiry."""
+    """Sort key of the groups that an incarnation may join.
+
+    It prefers the highest expiry rank, then a copy of the same incarnation, then the earliest
+    expiry.
+    """
     first = home.incarnation
     is_another = incarnation.created_at_ms != first.created_at_ms
     return -home.expiry_rank, not _is_copy(incarnation, first), is_another, first.end_ms
 
 
 def _hide(incarnation: Content, whole: Content, other: Content) -> None:
-    """Apply rule 5 to the kind and the expiry. `whole` is `incarnation` before any hiding."""
+    """Empty `incarnation` if `other` has a newer kind, or cap its expiry if `other`'s text wins.
+
+    This is rule 5 of the module docstring. `whole` is `incarnation` before any such change.
+    """
     if whole.kind is not other.kind:
         is_known = not (is_outline(whole.root) or is_outline(other.root))
         incarnation.root = (
@@ -285,7 +299,9 @@ def _order(
 
 
 def _rank(incarnation: Content) -> tuple[bool, int, Kind]:
-    """Decides which kind wins: the newest, but one with only pending claims ranks lowest.
+    """Sort key that picks among concurrent data types of one key.
+
+    The newest wins, but an incarnation with only unconfirmed conditional writes ranks lowest.
 
     For a large collection, only the first members are examined.
     """

@@ -1,8 +1,8 @@
 """Applies the rules of `trees.py` to large collections, and visits only members that may change.
 
 Each function takes roots, at least one of them chunked, and the rule for one member. Without the
-chunks it returns an outline, which is non-empty whenever the true result may be. So a live key is
-never mistaken for a deleted one.
+chunks it returns an outline (a placeholder without readable members), which is non-empty whenever
+the true result may be. So a live key is never mistaken for a deleted one.
 """
 
 from collections.abc import Callable, Hashable, Sequence
@@ -31,10 +31,11 @@ def joined_children(
     *,
     is_of_all: bool,
 ) -> Children:
-    """The join of the chosen roots. `is_of_all` means that every sibling has a chosen root.
+    """Join the members of the roots whose indexes are in `chosen`.
 
-    Only then can a subtree common to all roots be kept without reading it. A sibling without a
-    chosen root, such as a tombstone, may have removed any member.
+    `is_of_all` means that every sibling has a chosen root. Only then can a subtree common to all
+    roots be kept without reading it. A sibling without a chosen root, such as a tombstone, may have
+    removed any member.
     """
     if any(map(is_outline, roots.values())):
         return _outline([roots[tree] for tree in chosen])
@@ -105,11 +106,11 @@ def mapped_children(
 
 
 def share_an_entry(one: ContentNode, other: ContentNode) -> bool:
-    """Whether two roots, or their members of some name, have entries of the same update."""
+    """Whether two collections have entries with the same dot, at the root or in the same member."""
     if _shared(b"", [ContentNode(one.entries), ContentNode(other.entries)]):
         return True
     if is_outline(one) or is_outline(other):
-        return True  # the safe guess: it leads to the later expiry
+        return True  # the members are unreadable; True is safe, as it leads to the later expiry
     small, large = sorted(as_inputs([one, other]), key=len)
     first = islice(small.members_from(0), BATCH_MEMBERS)
     if any(_shared(name, [node, large.get(name)]) for name, node in first):

@@ -1,4 +1,4 @@
-"""What a key shows at one time: all of its incarnations that have not ended, as one content.
+"""Combines all unexpired incarnations of a key into the one content that clients see.
 
 Usually there is one incarnation. There are several if they began independently (`incarnations.py`),
 or if a node with a faster clock began a new one while the previous one is still alive by this

@@ -44,20 +44,26 @@ from dynamo.core.ids import Actor
 from dynamo.core.siblings import Context
 
 KEPT_MS: Final = 86_400_000
-"""How long the reset of a spent run is kept. It allows for a link that works only one way."""
+"""How long a counter reset is kept if no increment follows it.
+
+A day allows for a link between regions that works only one way.
+"""
 
 LARGE_SPENT_MAX: Final = 500
 
 AnyRun: TypeAlias = Run | FloatRun
 RunId: TypeAlias = tuple[tuple[bytes, ...], Actor, int, type[AnyRun]]
-"""The path of a run's node, its dot, and its type."""
+"""Identifies a run (one actor's increments): the path of its node, its dot, and its class."""
 
 _RUNS: Final = Run, FloatRun
 _WITHOUT_RUNS: Final = Kind.SET, Kind.GSET
 
 
 def runs_in(incarnations: Iterable[Content], names: Sequence[bytes] = ()) -> dict[RunId, AnyRun]:
-    """All runs in the incarnations. In a large collection, only the named members are searched."""
+    """All runs (per-actor increment totals) in the incarnations.
+
+    In a large collection, only the members in `names` are searched.
+    """
     roots = [
         _part(incarnation.root, names)
         for incarnation in incarnations
@@ -67,21 +73,21 @@ def runs_in(incarnations: Iterable[Content], names: Sequence[bytes] = ()) -> dic
 
 
 def latest(versions: Iterable[Version]) -> dict[RunId, Reset]:
-    """For each run that was reset, the reset that has seen the most of it."""
+    """For each counter run that was reset, the reset that covers the most increments."""
     resets = (reset for version in versions for reset in version.resets)
     ordered = sorted(resets, key=lambda reset: (reset.run.changes, reset.at_ms))
     return {_id(reset.path, reset.run): reset for reset in ordered}
 
 
 def rebased(versions: Sequence[Version]) -> Sequence[Version]:
-    """The versions, with the latest reset in any of them subtracted from each run."""
+    """Rebase all versions on the same counter resets: subtract each run's latest known reset."""
     if len(versions) < 2 or not (newest := latest(versions)):
         return versions
     return [_rebased(version, newest) for version in versions]
 
 
 def tree_of(resets: Iterable[Reset]) -> ContentNode:
-    """The runs as these resets have seen them, each at its path."""
+    """Build a content tree that holds the run recorded in each reset, at the reset's path."""
     root = ContentNode()
     for reset in resets:
         node = root
@@ -92,7 +98,7 @@ def tree_of(resets: Iterable[Reset]) -> ContentNode:
 
 
 class ResetFinder:
-    """Finds the resets for the version that an update writes."""
+    """Finds the counter resets that an update must store, by comparing runs before and after it."""
 
     def __init__(self, versions: Sequence[Version], joined: Sequence[Content]) -> None:
         """Note the runs and resets of a key, before the update changes its incarnations."""
@@ -116,7 +122,10 @@ class ResetFinder:
     def after(
         self, left: Sequence[Content], stored: Sequence[Content], actor: Actor, moment: Moment
     ) -> tuple[list[Reset], list[Reset]]:
-        """The resets to store, in two lists: for runs that continue, and for spent runs.
+        """The counter resets to store, as two lists.
+
+        The first is for runs that were incremented since their reset, the second for runs that were
+        not (spent runs).
 
         Args:
             left: the incarnations as the update has left them.
@@ -145,7 +154,8 @@ class ResetFinder:
         ]
         if is_large:
             spent = sorted(spent, key=lambda reset: reset.at_ms)[-LARGE_SPENT_MAX:]
-        now_ms = moment.now_ms  # a reset ages only while its run is spent
+        # Renew the resets of runs that are still in use, so that only unused resets age.
+        now_ms = moment.now_ms
         needed = [
             replace(reset, at_ms=now_ms) for name, reset in resets.items() if name in going_on
         ]
@@ -163,14 +173,16 @@ def _names_of(runs: Iterable[RunId]) -> list[bytes]:
 
 
 def _part(root: ContentNode, names: Iterable[bytes]) -> ContentNode:
-    """All of a small key, or these members of a large one."""
+    """`root` itself if it is not chunked; otherwise a node with only the members in `names`."""
     if type(children := root.children) is not ChunkedMembers:
         return root
     return ContentNode(root.entries, {name: children[name] for name in names if name in children})
 
 
 def _removed_runs(before: Content, left: Sequence[Content]) -> list[dict[RunId, AnyRun]]:
-    """The runs that an update may have removed from each of the first members that it has changed.
+    """The counter runs that an update may have removed from a large collection, per member.
+
+    Only the first `LARGE_SPENT_MAX` changed members are examined.
 
     Raises `Unfinished`.
     """
@@ -195,7 +207,7 @@ def _removed_runs(before: Content, left: Sequence[Content]) -> list[dict[RunId, 
 def _is_complete(
     reset: Reset, seen: Context, runs: Mapping[RunId, AnyRun], resets: Container[RunId]
 ) -> bool:
-    """Whether a reset covers all that a version knows of its run.
+    """Whether a counter reset covers every increment of its run that one version has seen.
 
     If it does not, keeping the reset would revive later increments that expired or were removed.
     """
@@ -224,7 +236,8 @@ def _rebased(version: Version, newest: Mapping[RunId, Reset]) -> Version:
         if (reset := newest.get(name := _id(path, run))) is None:
             return run
         if run.changes <= reset.run.changes:
-            own[name] = reset  # so this version does not remove what another has added since
+            # Adopt the reset, so that the join keeps other versions' later increments.
+            own[name] = reset
             return None
         return _moved(run, own.get(name), reset)
 

@@ -1,4 +1,4 @@
-"""The one join of all trees: an entry survives unless a sibling has seen its dot and lacks it.
+"""Joins content trees: an entry survives unless a sibling has seen its dot and lacks it.
 
 This is the observed-remove rule (Bieniusa et al., "An optimized conflict-free replicated set",
 2012). A removal needs no record of its own, and an add that it has not seen survives it. The rule
@@ -43,7 +43,7 @@ class Joined(NamedTuple):
 
 
 class SiblingTrees:
-    """All trees of a key's siblings. A tree is named by its index in the lists."""
+    """Joins the content trees of a key's siblings. Methods refer to a tree by its index."""
 
     def __init__(
         self,
@@ -66,7 +66,7 @@ class SiblingTrees:
         self._kinds = kinds
 
     def survives(self, entry: Entry | ExpiryDot, holders: Collection[int]) -> bool:
-        """Whether no sibling has removed an entry that these trees have."""
+        """Whether an entry of the trees in `holders` was removed by none of the other siblings."""
         having = {self._owners[tree] for tree in holders}
         return not any(
             has_removed(seen, entry) for at, seen in enumerate(self._seen) if at not in having
@@ -78,7 +78,7 @@ class SiblingTrees:
         Entries found only in `hidden` trees are left out, but after the winning text is chosen. So
         leaving out a text never uncovers an older one.
         """
-        if len(self._seen) == len(chosen) == 1 and not hidden:  # already joined by its writer
+        if len(self._seen) == len(chosen) == 1 and not hidden:  # a single sibling: nothing to join
             return Joined(self._roots[chosen[0]], {*chosen})
         holders: set[int] = set()
         is_of_all = len({self._owners[tree] for tree in chosen}) == len(self._seen)
@@ -91,7 +91,8 @@ class SiblingTrees:
             """Join the nodes at one path. `nodes` maps each tree to its node there, if any."""
             own = [nodes[tree] for tree in chosen if tree in nodes]
             is_same = is_of_all and len(own) == len(chosen) == len(nodes)
-            if is_same and own.count(own[0]) == len(own):  # most members of a large set
+            # Fast path for a node that is equal in all trees, as most members of a large set are.
+            if is_same and own.count(own[0]) == len(own):
                 return own[0] if is_shown(chosen) else _NOTHING
             children = {}
             for name in dict.fromkeys(name for node in own for name in node.children):
@@ -109,7 +110,7 @@ class SiblingTrees:
         if not any(map(is_chunked, self._roots)):
             return Joined(joined(roots), holders)
         entries = joined({tree: ContentNode(root.entries) for tree, root in roots.items()}).entries
-        # An entry never passes from one kind to another.
+        # Trees of another data type cannot hold the same entries, so leave them out.
         kinds = self._kinds[chosen[0]], None
         roots = {tree: root for tree, root in roots.items() if self._kinds[tree] in kinds}
         if not any(map(is_chunked, roots.values())):
@@ -135,7 +136,7 @@ class SiblingTrees:
     ) -> list[tuple[Entry, list[int]]]:
         """The surviving entries of the chosen trees, each with the trees that hold it.
 
-        All incarnations get an entry's latest copy, so that no actor continues a stale run.
+        All incarnations get an entry's latest copy, so that no actor adds to a stale counter total.
         """
         copies: dict[tuple[bytes, int, str], dict[int, Entry]] = {}
         for tree in filter(nodes.__contains__, chosen):
@@ -157,7 +158,7 @@ class SiblingTrees:
 
 
 def overlaid(one: ContentNode, other: ContentNode) -> ContentNode:
-    """Two joined trees in one. Of several texts, the one that is shown comes first."""
+    """The union of two joined trees. If a node gets several texts, the winning one comes first."""
     entries = dict.fromkeys((*one.entries, *other.entries))
     texts = sorted((entry for entry in entries if isinstance(entry, Text)), key=_rank, reverse=True)
     if is_chunked(one) or is_chunked(other):
@@ -194,13 +195,13 @@ def without(node: ContentNode, other: ContentNode) -> ContentNode:
 
 
 def hides(node: ContentNode, other: ContentNode) -> bool:
-    """Whether a node has a text that is no pending claim, and outranks the texts of another."""
+    """Whether `node`'s text wins over `other`'s, and is not an unconfirmed conditional write."""
     ours, theirs = _shown_text(node), _shown_text(other)
     return bool(ours and theirs and not is_pending(ours) and _rank(ours) > _rank(theirs))
 
 
 def shown_texts(node: ContentNode, path: _Path = ()) -> dict[_Path, Text]:
-    """The texts that a joined tree shows, by the paths of their nodes."""
+    """The winning text of each node in a joined tree, by the node's path."""
     texts = {path: text} if (text := _shown_text(node)) else {}
     for name, child in node.children.items():
         if child.children or _shown_text(child):
@@ -211,7 +212,10 @@ def shown_texts(node: ContentNode, path: _Path = ()) -> dict[_Path, Text]:
 def without_hidden(
     root: ContentNode, own: dict[_Path, Text], others: Iterable[dict[_Path, Text]]
 ) -> ContentNode:
-    """A tree without the texts that others outrank. `own` and `others` are from `shown_texts`."""
+    """`root` without the texts that lose to a text at the same path in another tree.
+
+    `own` and `others` are the `shown_texts` of `root` and of the other trees.
+    """
     best: dict[_Path, Text] = {}
     for texts in others:
         for path in own.keys() & texts.keys():
@@ -229,7 +233,7 @@ def without_hidden(
 
 
 def without_hidden_by(node: ContentNode, other: ContentNode) -> ContentNode:
-    """`without_hidden` for one other tree. Either may be a large collection."""
+    """`node` without the texts that lose to those in `other`. Either may be a large collection."""
     if is_chunked(node) or is_chunked(other):
         return ContentNode(node.entries, large.reduced_children(node, other, without_hidden_by))
     return without_hidden(node, shown_texts(node), [shown_texts(other)])
@@ -241,7 +245,7 @@ def has_removed(seen: Context, entry: Entry | ExpiryDot) -> bool:
 
 
 def is_pending(entry: Entry) -> TypeGuard[Claim]:
-    """Whether an entry is a claim that may still win or lose."""
+    """Whether an entry is a conditional write (`Claim`) that is not yet confirmed."""
     return type(entry) is Claim and not entry.is_confirmed
 
 
@@ -276,9 +280,9 @@ def _without_outranked_texts(
 
 
 def _is_beaten(entry: Entry, shown: Text) -> bool:
-    """Whether an entry is a text that can never be shown instead of this one.
+    """Whether `entry` is a text that has lost to the visible text `shown` for good.
 
-    A pending claim may still be confirmed, also beside one that another region has confirmed.
+    A pending claim may still be confirmed, even if another region has confirmed a claim of its own.
     """
     if not isinstance(entry, Text) or (is_pending(entry) and type(shown) is Claim):
         return False
@@ -293,5 +297,8 @@ def _shown_text(node: ContentNode) -> Text | None:
 
 
 def _rank(text: Text) -> tuple[bool, bool, int, bytes, int]:
-    """Sort key of texts. A claim found no value, so any concurrent assignment outranks it."""
+    """Sort key of concurrent texts; the highest wins.
+
+    A `Claim` required a missing value, so any unconditional assignment outranks it.
+    """
     return type(text) is Text, not is_pending(text), text.time_ms, text.actor, text.counter
