@@ -22,7 +22,6 @@ from dynamo.core.datatypes.updates import Moment, state_after_update
 from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.ids import Dot
 from dynamo.core.siblings import EMPTY
-from dynamo.node.requests.collections.forests import MADE_MAX
 from dynamo.serve import GARBAGE_OBJECTS_MIN
 from dynamo.storage.chunks.key_chunks import SLICE_CHUNKS
 from tests.benchmarks.figures import tell
@@ -70,7 +69,7 @@ class MeasuredKey:
                 times_s.append(thread_time())
                 for _ in unfinished.slices:
                     times_s.append(thread_time())
-                    if len(forest.made) > MADE_MAX and not forest.is_editing:
+                    if forest.made and not forest.is_editing:
                         self._spill(forest, times_s)
                 self._spill(forest, times_s)
             times_s.append(thread_time())

@@ -9,7 +9,6 @@ from dynamo.core.chunks import forest
 from dynamo.core.datatypes.members import rewrite
 from dynamo.core.metrics import values_by_name
 from dynamo.node.chunks import copier
-from dynamo.node.requests.collections import forests
 from tests.simulation.support.chunks import wrong_chunks
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.world import Options, until
@@ -38,7 +37,7 @@ def adding(numbers):
 def test_every_node_shows_the_join_and_no_chunk_of_it_is_left_over(monkeypatch, one, other, left):
     monkeypatch.setattr(forest, "LEAF_BYTES", 128)
     monkeypatch.setattr(forest, "SLICE_STEPS", 500)
-    monkeypatch.setattr(forests, "MADE_MAX", 20)
+    monkeypatch.setattr(rewrite, "_BATCHES_PER_FLUSH", 2)
 
     @story(Options(nodes=4), level=4)
     async def _(world, first, second, _third):
@@ -80,7 +79,6 @@ def test_a_write_waits_for_chunks_that_take_longer_than_one_message_may(monkeypa
 @pytest.mark.parametrize("properties", [{}, {"r": 1, "w": 1, "dw": 1}], ids=["strict", "merging"])
 def test_a_command_with_many_members_runs_in_slices_beside_other_writes(monkeypatch, properties):
     monkeypatch.setattr(forest, "LEAF_BYTES", 256)
-    monkeypatch.setattr(forests, "MADE_MAX", 20)
     monkeypatch.setattr(rewrite, "BATCH_MEMBERS", 2)
     made_in_a_turn, make = [0], forest.Forest.make
 

@@ -240,6 +240,7 @@ class Forest:
         awaited = [key for key, one in self.progress.items() if one.pauses and key not in used]
         kept = {*used, *awaited[-_UNUSED_MAX:]}
         self.progress = {key: one for key, one in self.progress.items() if key in kept}
+        self.searched = dict([*self.searched.items()][-len(kept) :])
 
     def _slices(self, work: Iterator[None]) -> Iterator[None]:
         for _ in work:

@@ -7,9 +7,11 @@ share one rewrite.
 
 from collections.abc import Iterator, Sequence
 from copy import copy
+from functools import partial
 from itertools import groupby
 from typing import Final
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from dynamo.core.chunks.chunk import id_of
@@ -34,7 +36,6 @@ PLAIN_AT_ONCE_MAX: Final = 400
 
 _SPLIT_STEPS: Final = 4
 _APPLY_STEPS: Final = 10
-_BYTES_PER_STEP: Final = 256
 
 
 def in_bulk(draft: Draft, update: op.Update) -> Iterator[Result | None]:
@@ -145,40 +146,36 @@ def _rewrite(
         base = ChunkedMembers(kind, replace(base.tries, origin=draft.dot), forest)
     work = operations, update.context, draft.dot, base.tries.origin
     key = forest.progress_key(id_of(pack(work)))
-    rule = _SplitOperations(draft, base)
-    earlier = forest.progress.get(key)
-    if earlier and earlier.is_done and isinstance(earlier.notes, _SplitOperations):
-        rule.resume(earlier.notes)
-    rewrite = Rewrite(key, rule, [base], base, rule.split(operations), None)
-    members = run_rewrite(rewrite, key, notes=rule, may_pause=forest.pauses_commands)
-    if rule.changed:
-        members.grown = max(rule.grown, getattr(children, "grown", b""), key=len)
+    earlier, parts = forest.progress.get(key), _MemberParts()
+    if earlier and earlier.is_done and isinstance(done := earlier.notes, _MemberParts):
+        parts = replace(done, results=done.results.copy(), changed=done.changed.copy())
+    keys, rule = parts.split(operations, base), partial(parts.apply, copy(draft), base)
+    rewrite = Rewrite(key, rule, [base], base, keys, None)
+    members = run_rewrite(rewrite, key, notes=parts, may_pause=forest.pauses_commands)
+    if parts.changed:
+        members.grown = max(parts.grown, getattr(children, "grown", b""), key=len)
         draft.replace_members(kind, members)
-    return rule.results(len(operations))
+    return parts.totals(len(operations))
 
 
-class _SplitOperations:
-    """A `MemberRule` that applies the operations on each member, and keeps their results.
+class _MemberParts(Struct):
+    """Operations that are split by member, and what their parts have done so far.
 
     Attributes:
-        changed: the names of the members that it has changed.
+        by_name: each member's parts, with the indexes of their operations.
+        results: by the operation's index, the member's name and the part's index.
+        changed: the names of the members that have changed.
         grown: the largest member that has grown, encoded, for the size check.
     """
 
-    def __init__(self, draft: Draft, base: ChunkedMembers) -> None:
-        self.changed: set[bytes] = set()
-        self.grown = b""
-        self._draft, self._base = copy(draft), base
-        self._parts: dict[bytes, list[tuple[int, Operation]]] = {}
-        # Keyed by (index of the operation, member name, index among that member's operations).
-        self._results: dict[tuple[int, bytes, int], Result] = {}
+    by_name: dict[bytes, list[tuple[int, Operation]]] = {}
+    results: dict[tuple[int, bytes, int], Result] = {}
+    changed: set[bytes] = set()
+    grown: bytes = b""
 
-    def resume(self, earlier: "_SplitOperations") -> None:
-        """Take over the results of an earlier, finished attempt, without modifying that attempt."""
-        self._parts, self._results = earlier._parts, earlier._results.copy()
-        self.changed, self.grown = earlier.changed.copy(), earlier.grown
-
-    def split(self, operations: Sequence[Operation]) -> Iterator[bytes | None]:
+    def split(
+        self, operations: Sequence[Operation], base: ChunkedMembers
+    ) -> Iterator[bytes | None]:
         """Group the operations by member, then yield the members' trie keys in order.
 
         While grouping, it yields None wherever the work can pause.
@@ -186,33 +183,36 @@ class _SplitOperations:
         by_first_byte: dict[bytes, list[bytes]] = {}
         for at, operation in enumerate(operations):
             for name, part in _split(operation):
-                if name not in self._parts:
-                    key = self._base.key_of(name)
+                if name not in self.by_name:
+                    key = base.key_of(name)
                     by_first_byte.setdefault(key[:1], []).append(key)
-                self._parts.setdefault(name, []).append((at, part))
-                self._base.forest.steps += _SPLIT_STEPS
+                self.by_name.setdefault(name, []).append((at, part))
+                base.forest.steps += _SPLIT_STEPS
                 yield None
         for _, keys in sorted(by_first_byte.items()):
             yield from sorted(keys)
 
-    def __call__(self, name: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
-        draft, (node,), parts = self._draft, nodes, self._parts.get(name, ())
+    def apply(
+        self, draft: Draft, base: ChunkedMembers, name: bytes, nodes: list[ContentNode | None]
+    ) -> ContentNode | None:
+        """A `MemberRule`. It applies a member's parts to a draft that has only this member."""
+        (node,), parts = nodes, self.by_name.get(name, ())
         old_bytes = len(pack(node))
-        draft.content = Content(self._base.kind, ContentNode((), {name: node})) if node else None
+        draft.content = Content(base.kind, ContentNode((), {name: node})) if node else None
         draft.is_changed = False
         for number, (at, part) in enumerate(parts):
-            self._results[at, name, number] = draft.apply(part)
+            self.results[at, name, number] = draft.apply(part)
         (self.changed.add if draft.is_changed else self.changed.discard)(name)
         node = draft.content.root.children.get(name) if draft.content else None
         if len(new := pack(node)) > max(old_bytes, len(self.grown)):
             self.grown = new
-        self._base.forest.steps += _APPLY_STEPS * len(parts) + len(new) // _BYTES_PER_STEP
+        base.forest.steps += _APPLY_STEPS * len(parts)
         return node
 
-    def results(self, count: int) -> list[Result]:
+    def totals(self, count: int) -> list[Result]:
         """Each operation's result: the sum over its members, or a member's data or refusal."""
         numbers, others = [0] * count, {}
-        for (at, _, _), result in self._results.items():
+        for (at, _, _), result in self.results.items():
             numbers[at] += result.number
             if result.packed or result.refusal:
                 others[at] = result

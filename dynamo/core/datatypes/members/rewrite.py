@@ -18,12 +18,15 @@ from dynamo.core.chunks.forest import RewriteProgress
 from dynamo.core.chunks.heads import Tries
 from dynamo.core.datatypes.content import ContentNode
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, decode_member, in_chunks
+from dynamo.core.datatypes.versions import pack
 
 BATCH_MEMBERS: Final = 16
 """About how many members can be changed in one slice of work, between two pauses."""
 
 # Flushing rarely is cheaper: a flush rebuilds each affected chunk only once.
 _BATCHES_PER_FLUSH: Final = 128
+_FLUSH_BYTES: Final = 2**22
+_BYTES_PER_STEP: Final = 256
 _SAMPLES: Final = 8
 _MEMBER_STEPS: Final = 15
 
@@ -147,16 +150,19 @@ def _visit(
         yield from result.flush_steps()
         progress.result, result.forest.is_editing = result.tries, False
 
-    count = 0
+    count = size_bytes = 0
     for key in keys:
         yield
         if key is None:
             continue
         if (node := member_at(key)) is not None:
             result[result.name_in(key)] = node
+            size_bytes += (its_bytes := len(pack(node)))
+            result.forest.steps += its_bytes // _BYTES_PER_STEP
         elif result:
             result.pop(result.name_in(key), None)
-        if (count := count + 1) % (BATCH_MEMBERS * _BATCHES_PER_FLUSH) == 0:
+        if (count := count + 1) >= BATCH_MEMBERS * _BATCHES_PER_FLUSH or size_bytes > _FLUSH_BYTES:
+            count = size_bytes = 0
             yield from flush()
     yield from flush()
     progress.is_done = True

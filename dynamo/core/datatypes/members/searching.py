@@ -57,7 +57,7 @@ class _TrieSearch:
         self._ranks = ranks
         self._count = count
         self._passed = 0
-        self._has_match = forest.searched.setdefault(text, {})
+        self._has_match = forest.searched[text] = forest.searched.pop(text, {})  # now the newest
 
     def walk(self, root: Ref) -> Iterator[None]:
         """Search the trie.

@@ -21,9 +21,6 @@ from dynamo.node.part import Part
 from dynamo.node.tasks import Tasks, woken
 from dynamo.storage.chunks.key_chunks import RECEIVED_MAX
 
-MADE_MAX: Final = 1000
-"""How many new chunks long work may keep in memory before they are written to disk."""
-
 _RETRY_S: Final = 0.005
 _KEPT_FACTOR: Final = 10  # a result is kept for this multiple of the time that it took
 
@@ -169,7 +166,7 @@ class KeyForests(Part):
                 work.kept_s = min(max(work.kept_s, _KEPT_FACTOR * took_s), PIN_S_MAX)
                 self._store.of(key).pin(work.roots, work.kept_s, awaits_head=False)
                 await self.next_slice()
-                if len(forest.made) > MADE_MAX and not forest.is_editing:
+                if forest.made and not forest.is_editing:
                     await self._spill(key, work, forest)
             await self._spill(key, work, forest)
             self._keep(key, work)
