@@ -125,13 +125,15 @@ class ChunkCopier(Part):
         chunks: list[bytes] = []
         unpaused_until_s = self._clock_s() + UNPAUSED_S
         for pages in count():
-            began_s, is_long = self._clock_s(), pages >= SHORT_PAGES
+            began_s = self._clock_s()
+            # Each pin makes the key's writes dearer, so a copy that ends soon leaves a short one.
+            is_long = pages >= SHORT_PAGES and began_s > unpaused_until_s
             pin_s = PIN_S_MAX if is_long else PIN_S_MIN
             wanted = await fill(FillTries(key, [*roots], chunks, pin_s))
             self.copied += len(chunks)
             if wanted.is_complete:
                 return
-            if is_long and began_s > unpaused_until_s:
+            if is_long:
                 await asyncio.sleep(min(self._clock_s() - began_s, PAUSE_S_MAX))
             # Most keys fit one page, and need no pin at their source.
             pin_s = pin_s if pages else 0
