@@ -107,7 +107,10 @@ class BulkReplicaClient:
     async def _read_batched(
         self, keys: Iterable[bytes], nodes_of: _NodesOf, epoch: int, *, version_only: bool
     ) -> dict[NodeId, dict[bytes, bytes]]:
-        """The answers of each node by key, without those that it failed at or skipped."""
+        """Each node's clocks or states by key.
+
+        Keys that it skipped or failed to read are left out.
+        """
         by_node: dict[NodeId, list[bytes]] = defaultdict(list)
         for key in keys:
             for node in nodes_of(key):

@@ -100,7 +100,8 @@ class DumpReader:
             is_full = len(page.keys) >= scans.PAGE_KEYS or size_bytes >= PAGE_BYTES
             if is_full or fill_a_page(page.pieces) or self._clock_s() >= until_s:
                 break
-        # A dump has no generations, so it can be restored into any.
+        # Strip the flush generation from the keys, so that a dump can be restored into any
+        # generation.
         current = [*map(self._view.generations.is_current, page.keys)]
         keys, states = map(untagged, compress(page.keys, current)), compress(page.states, current)
         pieces = [replace(piece, key=untagged(piece.key)) for piece in page.pieces]
@@ -117,13 +118,13 @@ class DumpReader:
 
     def _copies_min(self, wanted: PageWanted) -> int:
         """The lowest W among the wanted buckets."""
-        if self._view.overrides.is_changing:  # writes were counted by another n_val
+        if self._view.overrides.is_changing:  # earlier writes met their quorums under another n_val
             return 1
         buckets = selected_buckets(self._view.properties, wanted.selection)
         return min(map(_w_of, buckets.values()), default=1)
 
     async def _part(self, wanted: PageWanted, cursor: DumpCursor, needed: int) -> DumpPage:
-        """The keys of one partition, as far as all nodes have listed them with one message."""
+        """The next keys of one partition, up to the end of the nodes' shortest page."""
         ring, generations = self._view.ring, self._view.generations
         prefix = generations.tagged(wanted.selection.encoded())
         listings = await self._listings(cursor, prefix)
@@ -144,7 +145,7 @@ class DumpReader:
         if len(found) < len(keys):
             until = found[-1].key
         unheard = {*wanted.behind, *self._keepers().difference(listings)}
-        # A record may be damaged on one node, and that of another key on another.
+        # Count the missing answers per key: different keys may be damaged on different nodes.
         gaps = ({*holders} - {*one.clocks} for one in found if len(one.clocks) < len(holders))
         worst = max((unheard | gap for gap in gaps), key=len, default=unheard)
         may_lack = len(worst) >= needed
@@ -185,7 +186,7 @@ class DumpReader:
 
 
 def _held(reports: Mapping[NodeId, Hints | None]) -> set[tuple[NodeId, NodeId]]:
-    """Who holds hints for whom."""
+    """The pairs of a node that holds hints and the target of those hints."""
     return {
         (holder, kept.target)
         for holder, report in reports.items()

@@ -29,7 +29,7 @@ PAGE_S: Final = 5.0
 
 
 class _RestoreGroup(NamedTuple):
-    """What the keys of one bucket in one partition have in common."""
+    """The conflict policy, quorum and replicas of the keys of one bucket in one partition."""
 
     conflicts: Conflicts
     quorum: WriteQuorum
@@ -51,7 +51,9 @@ class DumpRestorer:
     async def page(
         self, states: Mapping[bytes, DumpedState], *, is_own: bool, undelete: bool
     ) -> Counter[Outcome]:
-        """Restore a leading part of these encoded keys, at least one. For the flags see `restored`.
+        """Restore the first of these encoded keys: as many as time allows, and at least one.
+
+        The flags are those of `restored` in `core/dumps/states.py`.
 
         It can be repeated after any error.
 
@@ -72,7 +74,7 @@ class DumpRestorer:
             for copies in found:
                 key, group = copies.key, groups[copies.key]
                 _require_quorum(group, copies.clocks, {})
-                # The actors of a dump of another region may still write a shared key.
+                # In a shared bucket, the actors in the dump may still be writing in another region.
                 may_run = is_own or self._view.regions.region_config.share_of(key) is not None
                 outcome, state = states[key].restored(
                     copies.state, group.conflicts, now_ms, is_own=may_run, undelete=undelete
@@ -139,7 +141,7 @@ class DumpRestorer:
 
 
 def _put(keys: list[bytes], states: Mapping[bytes, bytes], epoch: int) -> ReplicaPut | ReplicaPuts:
-    if len(keys) == 1:  # it may have to travel in parts
+    if len(keys) == 1:  # a single state may be large, and only `ReplicaPut` can be split into parts
         return ReplicaPut(keys[0], states[keys[0]], "", epoch)
     return ReplicaPuts(keys, [states[key] for key in keys], epoch)
 

@@ -31,7 +31,7 @@ RETRY_S: Final = 5.0
 
 
 class IndexBuilder(Part):
-    """Makes the index of this node complete, and keeps it so."""
+    """Builds the secondary index for this node's older values, and repairs wrong entries."""
 
     def __init__(self, ctx: NodeContext) -> None:
         self._view = ctx.view
@@ -71,9 +71,10 @@ class IndexBuilder(Part):
             if self._lock.level < FindRows.level:
                 raise NotReady("older programs are not locked out of the data yet")
             self._terms.is_kept = True
-            await committed(partial(self._terms.put_right, ()))  # earlier changes are on disk now
+            # wait until all earlier changes are on disk
+            await committed(partial(self._terms.put_right, ()))
             await self._index_all()
-            while self._objects.has_lost:  # their terms are unknown until they are repaired
+            while self._objects.has_lost:  # the index terms of damaged records are unknown
                 log.warning("the index waits for damaged records to be replaced")
                 await asyncio.sleep(12 * RETRY_S)
             await committed(self._terms.mark_complete)
@@ -100,7 +101,7 @@ class IndexBuilder(Part):
             await asyncio.sleep(0)
 
     async def check(self, key: bytes, state: bytes | None) -> None:
-        """Correct the entries of a key, unless they match this durable state.
+        """Correct the index entries of a key, unless they match its stored `state`.
 
         Raises:
             StorageError: the disk failed.

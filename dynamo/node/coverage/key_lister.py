@@ -50,7 +50,7 @@ LOOK_AHEAD = 4
 """The partitions whose first pages are requested ahead, which saves as many round trips."""
 
 BATCH_KEYS = 100
-"""Names are gathered across partitions until there are this many to send."""
+"""Key names are gathered across partitions until there are this many to send to the client."""
 
 LISTINGS_MAX = 64
 """The most concurrent listings.
@@ -300,7 +300,7 @@ class KeyLister(Part):
         )
 
     def _scans(self, coverage: Coverage, partitions: range | None = None) -> Iterator[Scan]:
-        """A scan for each partition; the next few have begun already."""
+        """Yield a scan for each partition, with the next `LOOK_AHEAD` scans already started."""
         begun: deque[Scan] = deque()
         for partition in range(self._view.ring.partitions) if partitions is None else partitions:
             scan = Scan(partition, coverage)
@@ -330,7 +330,7 @@ class KeyLister(Part):
     async def _read_starts(
         self, coverage: Coverage, field: bytes, bucket: bytes, name: bytes
     ) -> set[bytes]:
-        """`shown_starts` of a key in an encoded bucket, which is read through a quorum."""
+        """Read a key through a quorum, and return its index terms (`visible_row_starts`)."""
         key, timeout_s = bucket + name, coverage.remaining_s
         if timeout_s <= 0:
             raise DeadlineExceeded(definite=True)

@@ -32,7 +32,7 @@ from dynamo.rpc.messages.coverage import PARTITIONS_MAX, ROWS_MAX, UNSURE, FindR
 READS_AT_ONCE: Final = 16
 
 ReadStarts = Callable[[bytes], Awaitable[set[bytes]]]
-"""Reads the key with this name through a quorum, and returns its `shown_starts`."""
+"""Reads the named key through a quorum, and returns its index terms (`visible_row_starts`)."""
 
 
 def is_agreed(digests: Sequence[int], replicas: int) -> bool:
@@ -154,7 +154,10 @@ class IndexSearch:
     async def _decide(
         self, replicas: Mapping[int, int], pages: Iterable[RowsPage], until: bytes
     ) -> list[bytes]:
-        """The results before `until`, in order."""
+        """The matching rows before `until`, sorted.
+
+        A quorum read decides where replicas disagree.
+        """
         said: dict[bytes, list[int]] = defaultdict(list)
         for page in pages:
             for row, digest in zip(page.rows, page.digests, strict=True):

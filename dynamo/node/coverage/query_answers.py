@@ -1,4 +1,4 @@
-"""Answers a query from this node's own copies: it reads the state of each candidate."""
+"""Answers range and index queries from this node's copies, checking each hit against its object."""
 
 import asyncio
 from collections.abc import Iterator
@@ -36,7 +36,10 @@ CANDIDATES_MAX: Final = 2 * ROWS_MAX
 
 ALIKE_MAX: Final = 2000
 ALIKE_BYTES_MAX: Final = 64 * 2**20
-"""Limits on the objects whose rows share a stem, as all are read in one turn of the loop."""
+"""Limits on the index rows that are equal once truncated to the length of a storage key.
+
+To sort such rows, all their objects are read in one turn of the event loop.
+"""
 
 _ROWS_BYTES_MAX: Final = 2**19
 
@@ -105,7 +108,7 @@ class QueryAnswers(Part):
                 break
             page.add(alike)
         if page.surplus:
-            with suppress(Overloaded):  # the next query meets them again
+            with suppress(Overloaded):  # the next query finds these stale entries again
                 self._terms.strike(page.surplus)
         return page.reply(until)
 
@@ -117,7 +120,10 @@ class _LocalRows(NamedTuple):
     digest: int
 
     def digest_of(self, start: bytes) -> int | None:
-        """The digest to report for one of its rows, or `UNSURE`; None if the object is dead."""
+        """The digest to report for the index row with this term; None if the object is dead.
+
+        It is `UNSURE` if only a quorum read can tell whether the row is visible.
+        """
         held, shown = self.rows
         if shown is None:
             return None
@@ -125,7 +131,7 @@ class _LocalRows(NamedTuple):
 
 
 class _QueryPage:
-    """Builds the answer to one request.
+    """Builds one page of this node's answer to a range or index query.
 
     Attributes:
         surplus: the storage keys of index entries that their objects do not have.
@@ -142,7 +148,7 @@ class _QueryPage:
         self._digests: dict[bytes, int] = {}
         self._candidates = self._read_bytes = 0
         self._prefix = field_prefix(request.bucket, request.field)
-        # A value may have thousands of terms, and is read once.
+        # Cached, so that a value with thousands of index terms is read only once.
         self._rows_by_key: dict[bytes, _LocalRows | None] = {}
         self._starts: dict[tuple[bytes, bytes], dict[bytes, bytes]] = {}
 
@@ -155,7 +161,7 @@ class _QueryPage:
         )
 
     def add(self, alike: Iterator[Candidate]) -> None:
-        """Add all candidates of one stem."""
+        """Check and add index entries that are equal in their truncated form (their `stem`)."""
         for count, candidate in enumerate(alike):
             if count == ALIKE_MAX or (count and self._read_bytes > ALIKE_BYTES_MAX):
                 raise BadRequest(
@@ -194,7 +200,7 @@ class _QueryPage:
             self.surplus.append(candidate.storage_key)
 
     def _start_of_cut(self, candidate: Candidate, key: bytes) -> bytes | None:
-        """Recover the row start of a truncated entry; None if the object has no such row."""
+        """Recover the full term of a truncated index entry; None if its object has no such term."""
         if (said := self._rows_by_key[key]) is None:
             raise Corrupted("a record is damaged, and its long term is lost with it")
         head, name = start_in(candidate.stem), key[len(self._query.bucket) :]
@@ -207,7 +213,7 @@ class _QueryPage:
         return self._starts[key, head].get(candidate.storage_key)
 
     def _read(self, key: bytes) -> _LocalRows | None:
-        """Returns None if the record is lost."""
+        """The index rows and digest of the local copy of a key; None if its record is damaged."""
         if (state := self._objects.get(key)) is None:
             return None if self._objects.is_lost(key) else _LocalRows(NO_ROWS, UNSURE)
         self._read_bytes += len(state)

@@ -49,7 +49,7 @@ class ReplicaScan:
     )
 
     def __init__(self, slot: Slot, begin: bytes) -> None:
-        """Keys up to `begin` are not wanted."""
+        """Start the scan after the encoded key `begin`."""
         self.slot = slot
         self.after = begin if slot.stands_in_for is None else b""
         self.is_asked = False
@@ -64,7 +64,7 @@ class ReplicaScan:
     def add_reply(
         self, reply: KeysPage | DynamoError, is_valid: Callable[[KeysPage], bool]
     ) -> None:
-        """Process a reply.
+        """Buffer a page of keys from the replica, or mark the replica as failed.
 
         A page that does not advance past the previous one counts as a failure.
         """
@@ -81,12 +81,12 @@ class ReplicaScan:
         return not page.last or self._storage_key(page.last) > self._storage_key(self.after)
 
     def _storage_key(self, key: bytes) -> bytes:
-        """What this replica's listing is ordered by."""
+        """The sort key of `key` in this replica's listing, which differs for hints."""
         target = self.slot.stands_in_for
         return merge_order(key) if target is None else hint_storage_key(target, 0, key)
 
     def _gather_hints(self, page: KeysPage) -> None:
-        """Add a page of hints to those before it."""
+        """Buffer a page of keys from a stand-in's hints. They are sorted after the last page."""
         self._live_keys += page.keys
         self._dead_keys += page.dead
         self._hinted_bytes += sum(map(len, page.keys)) + sum(map(len, page.dead))

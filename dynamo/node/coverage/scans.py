@@ -40,7 +40,7 @@ from dynamo.rpc.messages.coverage import KeysPage, ListKeys
 PAGE_KEYS: Final = 500
 
 CATCH_UP_S: Final = 0.02
-"""The pause before a refused scan asks again with the same placement."""
+"""The pause before a scan that was refused for an old placement is retried, if none newer came."""
 
 
 class MergedKeys(NamedTuple):
@@ -196,7 +196,7 @@ class Scan:
     """
 
     def __init__(self, partition: int, coverage: Coverage) -> None:
-        """Nothing is sent yet."""
+        """Prepare the scan. `begin` sends the first requests."""
         self.partition = partition
         self.coverage = coverage
         self.ended = False
@@ -212,7 +212,7 @@ class Scan:
         """Request the next page from each replica that has no page buffered or requested.
 
         Raises:
-            QuorumError: too few replicas can be asked; definite.
+            QuorumError: too few replicas can be asked. The request had no effect (`definite`).
             DeadlineExceeded: no time is left.
         """
         coverage = self.coverage
@@ -234,7 +234,7 @@ class Scan:
         """The next keys, none of which was returned before.
 
         Raises:
-            QuorumError: too few replicas answer; definite.
+            QuorumError: too few replicas answer. The request had no effect (`definite`).
             DeadlineExceeded: not in time.
         """
         while not self._is_ready:
@@ -272,7 +272,7 @@ class Scan:
             raise coverage.quorum_error(*shortfall)
 
     def _shortfall(self, need: Need, sloppy_slots: Sequence[Slot] = ()) -> Shortfall | None:
-        """What the scanning replicas lack, in all or in a replica set; None if they are enough."""
+        """By how much the scanning replicas miss the quorum `need`; None if they meet it."""
         scanning = dict(replica.slot for replica in self._replicas)
         in_sets = in_each_set([need], self.coverage.quorum.n, self._preference.sets, sloppy_slots)
         return first_unmet([need, *in_sets], scanning.keys(), scanning)

@@ -22,14 +22,14 @@ CACHE_BYTES_MAX: Final = 32 * 2**20
 UNUSED_S_MAX: Final = 30.0
 
 _CACHED_TERMS_MIN: Final = 4
-_ENTRY_BYTES: Final = 700  # besides its key and its starts
+_ENTRY_BYTES: Final = 700  # the memory of a cache entry, not counting its key and its terms
 
 _BETWEEN: Final = b"\0\2"
 """A separator that no row start contains: there, 00 precedes 01 or ends the term (`rows.py`)."""
 
 
 class RowStarts:
-    """A set of the starts of rows, in little more memory than their bytes."""
+    """A compact set of encoded index terms. A term is the *start* of a row, and the key its end."""
 
     __slots__ = ("_joined_starts",)
 
@@ -41,11 +41,11 @@ class RowStarts:
 
     @property
     def size_bytes(self) -> int:
-        """The total size of the starts."""
+        """The total size of the encoded terms, with their separators."""
         return len(self._joined_starts)
 
     def beginning_with(self, head: bytes) -> Iterator[bytes]:
-        """The starts that begin with `head`, which must not be empty."""
+        """The encoded terms that begin with `head`, which must not be empty."""
         joined, end = self._joined_starts, 0
         while (at := joined.find(_BETWEEN + head, end)) >= 0:
             end = joined.index(_BETWEEN, at + len(_BETWEEN))
@@ -53,7 +53,7 @@ class RowStarts:
 
 
 class ValueRows(NamedTuple):
-    """The rows of one state.
+    """The rows that one stored object has in a secondary index.
 
     Attributes:
         held: all rows that the index has entries for.
@@ -68,7 +68,10 @@ NO_ROWS: Final = ValueRows(RowStarts(()), None)
 
 
 class _CachedRows(NamedTuple):
-    """`expired` says which of `expiries_ms` had passed, since time changes what is shown."""
+    """The cached index rows of one state.
+
+    `expired` says which of `expiries_ms` had passed. The entry is stale once another one passes.
+    """
 
     rows: ValueRows
     state_hash: int
@@ -79,7 +82,7 @@ class _CachedRows(NamedTuple):
 
 
 class RowsCache:
-    """Decodes states, and remembers those with several terms.
+    """Decodes the index terms of states, and caches them for states that have several.
 
     A query visits its values cyclically, so LRU would evict each just before it is needed. Instead,
     a full cache admits nothing until an entry has gone unused for `UNUSED_S_MAX`.
@@ -115,7 +118,8 @@ class RowsCache:
                 expiries_ms += filter(None, (one.expires_at_ms for one in values_of(siblings)))
                 expired += self._expired(expiries_ms[len(expired) :])
                 shown = RowStarts(visible_row_starts(field, siblings, conflicts, self._now_ms))
-                if field == KEYS and roots_in(siblings):  # only its chunks show if it is empty
+                # only a large collection's chunks show whether it is empty
+                if field == KEYS and roots_in(siblings):
                     shown = NO_ROWS.held
         except (NotReady, CodecError):  # the coordinator reads the key, and tells the client why
             return ValueRows(held, NO_ROWS.held)
@@ -129,7 +133,7 @@ class RowsCache:
         return rows
 
     def drop_unused(self) -> None:
-        """Make space for the values of new queries."""
+        """Drop the cache entries that were not used for `UNUSED_S_MAX`."""
         since_s = self._clock_s() - UNUSED_S_MAX
         while self._entries and next(iter(self._entries.values())).used_at_s < since_s:
             self._size_bytes -= self._entries.popitem(last=False)[1].size_bytes

@@ -1,1 +1,1 @@
-"""The link to other regions, and what crosses it (`docs/design/regions.md`)."""
+"""Replication between regions (`docs/design/regions.md`)."""

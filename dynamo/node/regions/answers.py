@@ -35,14 +35,17 @@ from dynamo.rpc.messages.replicas import CopyHeld
 from dynamo.rpc.messages.sync import DigestsHeld
 
 FRESH_S: Final = 1.0
-"""How long the nodes' answers about their outboxes are cached."""
+"""How long this node caches what its peers report about their lag towards another region."""
 
 _DIFFERENT: Final = 1
-"""The digest sent when nodes disagree. It matches the caller's as rarely as any other value."""
+"""The digest sent when local replicas disagree, so that the other region sees a difference.
+
+It equals the caller's digest as rarely as any other value would.
+"""
 
 
 class RegionAnswers(Part):
-    """The answers to other regions. As a `Part`, it answers what contacts pass on to this node."""
+    """Answers requests of other regions, also those that a local peer relays to this node."""
 
     def __init__(
         self,
@@ -99,7 +102,7 @@ class RegionAnswers(Part):
         }
 
     def _only_for_shared_keys(self, handler: Handler) -> Handler:
-        """Wrap a handler in `may_cross`.
+        """Wrap a handler so that it refuses keys that are not shared with the calling region.
 
         The check is repeated at the reply, because the region config may change meanwhile.
         """

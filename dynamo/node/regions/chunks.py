@@ -33,7 +33,9 @@ from dynamo.storage.chunks.key_chunks import Roots
 
 
 class CollectionTransfer:
-    """One attempt to send a head that was read in this turn of the loop, after its chunks.
+    """One attempt to send a large collection to another region: its chunks, then its head.
+
+    The head must have been read in the current turn of the event loop.
 
     Attributes:
         arrived_bytes: the size of the chunks that the other region has accepted, including earlier
@@ -53,7 +55,7 @@ class CollectionTransfer:
         ctx.stores.watch.removed_key(head.keys[0])
 
     async def run(self, *, is_paced: bool) -> None:
-        """Send what the region lacks, until a quorum has the head. Raises `DynamoError`."""
+        """Send the chunks that the other region lacks, then the head. Raises `DynamoError`."""
         ctx, [key], roots = self._ctx, self._head.keys, roots_of(self._head.states[0])
         sources = ctx.chunks.sources(key)
 
@@ -99,7 +101,7 @@ async def answer_fill(ctx: NodeContext, request: RegionFill) -> ChunksWanted:
 
 
 async def _fill_here(ctx: NodeContext, page: FillTries) -> ChunksWanted:
-    """Hand a page to the first primary that takes it."""
+    """Store a page of chunks on the first primary in this region that accepts it."""
     problem, primaries = (
         str(too_few(ctx.region.config.name)),
         quorum_of(ctx.view, page.key).primaries,

@@ -31,12 +31,15 @@ from dynamo.rpc.server import Respond, RpcServer, ServerLimits
 from dynamo.settings import parse_address
 
 CALL_S_MAX: Final = 15.0
-"""The timeout of a request without states. The contact may have to ask its nodes several times."""
+"""Timeout of a request to another region that carries no object states.
+
+The node that receives it may have to ask its peers several times.
+"""
 
 PINGS_APART_MAX: Final = 5
-"""After this many pings, a contact on the minority side of a network split is replaced.
+"""After this many pings to a remote node that is cut off from its region, another is dialled.
 
-It is still used if there is no other.
+The same node is used again if the region has no other address.
 """
 
 PING_S_MAX: Final = 3.0
@@ -114,7 +117,7 @@ class RegionLink:
 
     @property
     def bytes_out(self) -> int:
-        """All that was sent to other regions."""
+        """The bytes sent to other regions, in requests and replies."""
         return self._peers.bytes_out + self._server.bytes_out
 
     def reconnect(self) -> None:
@@ -130,7 +133,7 @@ class RegionLink:
         self, peer: NodeId, request: Request[Any], until_s: float, respond: Respond
     ) -> None:
         region, node = region_and_node(peer)
-        # the region config may be newer than the hello
+        # Check again, because the region config may have changed since the handshake.
         if refusal := self._greeter.refusal(region, node):
             raise NotReady(refusal)
         if type(request) not in self.handlers:
@@ -140,7 +143,10 @@ class RegionLink:
     # -- calling ---------------------------------------------------------------------------------
 
     def contact(self, region: RegionId) -> RegionContact:
-        """The contact for a region. This region's nodes start at different addresses."""
+        """The state of the connection to a region.
+
+        Each local node first dials a different address.
+        """
         if region not in self._contacts:
             slot = sum(one < self._view.me for one in self._view.peers())
             self._contacts[region] = RegionContact(slot, self._stragglers_s_max)
@@ -188,7 +194,7 @@ class RegionLink:
     async def call_in_window(
         self, region: RegionId, request: Request[R], lane: TrafficLane, size_bytes: int
     ) -> R:
-        """`call` for a request that the window has admitted.
+        """Like `call`, for a request that the congestion window has admitted. Updates the window.
 
         Writes time out at `stragglers_s_max`.
         """
@@ -203,7 +209,8 @@ class RegionLink:
         finally:
             contact.window.on_ended(flight)
         contact.carried += 1
-        there_s = getattr(reply, "took_ms", 0) / 1000  # a slow disk is no reason to send less
+        # Subtract the receiver's own time: a slow disk there is no congestion of the link.
+        there_s = getattr(reply, "took_ms", 0) / 1000
         contact.window.on_arrived(flight, self._clock_s() - sent_s - there_s)
         return reply
 

@@ -1,4 +1,4 @@
-"""This node's region: its config, questions to all its nodes, and the states that it sends."""
+"""This node's own region: its config, requests to all its nodes, and sending to other regions."""
 
 import asyncio
 from collections import Counter
@@ -30,7 +30,7 @@ REGION_CONFIG_BYTES_MAX: Final = 200_000
 
 @dataclass(slots=True)
 class LinkCounters:
-    """What has crossed the link since the node started. `received` is by share."""
+    """Counts of keys sent to and received from other regions. `received` is by shared bucket."""
 
     keys_sent: int = 0
     pages_failed: int = 0
@@ -38,7 +38,7 @@ class LinkCounters:
 
 
 class LocalRegion:
-    """What all parts of `regions/` do on behalf of this region."""
+    """Helpers for `regions/`: read the region config, ask local nodes, send states to regions."""
 
     def __init__(self, ctx: NodeContext) -> None:
         self.counts = LinkCounters()
@@ -67,7 +67,7 @@ class LocalRegion:
         return tuple(sorted(filter(self._view.is_removed, names)))
 
     def terms(self, share: Share) -> bytes:
-        """See `RegionConfig.terms`."""
+        """A hash of the settings of a shared bucket that all its regions must agree on."""
         return self.config.terms(share, self.gone)
 
     async def prefetch(self, keys: Sequence[bytes]) -> None:
@@ -92,7 +92,9 @@ class LocalRegion:
     async def put(
         self, region: RegionId, page: RegionPut, lane: TrafficLane, *, is_paced: bool
     ) -> list[bytes]:
-        """Send states that were read in this turn of the loop, until their quorums have them.
+        """Send states to another region, and wait until a write quorum there has each.
+
+        The states must have been read in the current turn of the event loop.
 
         Returns:
             The keys that were not stored, because the region lacks some of their chunks.
@@ -126,7 +128,7 @@ class LocalRegion:
         )
 
     async def ask_each(self, requests: Mapping[NodeId, Request[R]]) -> dict[NodeId, R]:
-        """The replies of some nodes of this region.
+        """Send each given node of this region its request, and return the replies by node.
 
         Raises:
             NotReady: one has not answered.
@@ -148,7 +150,7 @@ class LocalRegion:
             await self._ctx.publisher.publish(fact, peers_max=FACTS_MAX)
 
     async def publish_config(self, region_config: RegionConfig) -> None:
-        """Publish what an operator has changed.
+        """Publish a region config that an operator has changed.
 
         Raises:
             BadRequest: the region config is too large.

@@ -23,11 +23,14 @@ from dynamo.node.regions.proof import SharedRounds
 SILENCE_S: Final = 10.0
 
 RENEWAL_S_MIN: Final = 300.0
-"""Each actor costs 20 bytes in the keys that it writes, so a flapping link must not draw many."""
+"""The least time between two actor renewals for outages of other regions.
+
+Each actor adds 20 bytes to the keys that it writes, so a flapping link must not create many.
+"""
 
 
 class ActorRenewer:
-    """Renews the actor of this node."""
+    """Gives this node a new actor, its id in version vectors, when a region is down or paused."""
 
     def __init__(self, ctx: NodeContext) -> None:
         self._ctx = ctx
@@ -35,11 +38,11 @@ class ActorRenewer:
         self._heard_s: dict[str, float] = {}
 
     def on_region_answer(self, region: str) -> None:
-        """A region has answered."""
+        """Record the time at which a region has answered a ping."""
         self._heard_s[region] = self._ctx.clock_s()
 
     def renew(self) -> None:
-        """Use an actor of this region.
+        """Make sure that this node writes under an actor id that names its region.
 
         Below level 4, renew it for each outage of another region.
         """
@@ -61,7 +64,11 @@ class ActorRenewer:
             ctx.stores.objects.minter.renew()
 
     async def seal(self, rounds: Iterable[SharedRounds]) -> None:
-        """Take an inner actor, unless the current one has the seals of all paused shares."""
+        """While a region is paused, switch to a new actor whose writes cannot have reached it.
+
+        The actor is published with the config hashes (*seals*) of the paused shares. Does nothing
+        if the current actor already has these.
+        """
         ctx, view = self._ctx, self._ctx.view
         seals = tuple(sorted(one.seal for one in rounds if one.paused))
         inner, minter = (

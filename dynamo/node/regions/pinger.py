@@ -32,8 +32,8 @@ class RemoteRegionStatus:
     """The status that a region last reported.
 
     Attributes:
-        terms: of its shares with this region, by origin.
-        shares: those shares, likewise.
+        terms: by share id (`origin`), a hash of how it shares a bucket with this region.
+        shares: the buckets that it shares with this region, by the same ids.
         fetched_for: the hash of its offer and the version of its card when `shares` was fetched.
         clock_ahead_ms: its time is ahead of this region's by at least so much; behind if negative.
     """
@@ -81,14 +81,15 @@ class RegionPinger:
                 "refuses" if reason else "accepts",
                 extra={"reason": reason, "region": ctx.region.config.name_of(region)},
             )
-            with suppress(Overloaded):  # the next dial is refused too
+            with suppress(Overloaded):  # the next refused dial leads to another try
                 await ctx.region.publish(facts.fences.refused(region, reason))
 
     async def _take_up(self, region: RegionId, pong: Pong, took_ms: int) -> None:
         ctx, facts, heard = self._ctx, self._ctx.view.regions, self.remote_statuses[region]
         self._on_answer(region)
         heard.terms = dict(zip(pong.origins, pong.terms, strict=False))
-        # Its clock was read at some time during the ping, so a slow link shows no difference.
+        # The remote clock was read at some time during the ping. Take the smallest skew that fits,
+        # so that a slow link does not look like a wrong clock.
         least_ms = pong.now_ms - ctx.time.now_ms()
         heard.clock_ahead_ms = min(max(least_ms, 0), least_ms + took_ms) if pong.now_ms else None
         facts.clock_ahead_ms[region] = heard.clock_ahead_ms or 0

@@ -44,7 +44,7 @@ _T = TypeVar("_T")
 
 
 def settle_s(stragglers_s_max: float) -> float:
-    """How long the proof waits for messages in flight: 3 S + 2 H."""
+    """How long tombstone collection waits for messages in flight between regions to expire."""
     return 3 * stragglers_s_max + 2 * HANDSHAKE_S_MAX
 
 
@@ -60,7 +60,7 @@ async def _gather_answers(asked: Mapping[RegionId, Awaitable[_T]]) -> dict[Regio
 
 
 class SharedRounds(ClockRounds):
-    """The rounds that read the clocks of all nodes in the regions of one share.
+    """Polls the clocks of all nodes in all regions that share a bucket, to collect its tombstones.
 
     Attributes:
         paused: the names of its regions that the last whole round has left out.
@@ -88,7 +88,7 @@ class SharedRounds(ClockRounds):
         self._on_round = on_round
 
     async def ask(self) -> None:
-        """Make one round of all linked regions."""
+        """Poll the clocks of all nodes in the linked regions once."""
         ctx, region_config = self._ctx, self._ctx.region.config
         if self.origin not in region_config.shares:
             return
@@ -137,7 +137,10 @@ class SharedRounds(ClockRounds):
         return own + [actor for answer in theirs.values() for actor in answer.actors]
 
     def _combine_rounds(self, answers: Mapping[RegionId, Clocks]) -> Round:
-        """One round, in which the nodes of other regions are called `REGION/NODE`."""
+        """Merge the regions' clock readings into one round.
+
+        Remote nodes are named `REGION/NODE`.
+        """
         clocks = {}
         for region, one in answers.items():
             prefix = "" if region == self._ctx.region.config.me else f"{region}/"
@@ -147,12 +150,12 @@ class SharedRounds(ClockRounds):
         return Round(msgspec.msgpack.encode(members), clocks)
 
     def questions(self, _partitions: Sequence[int], settled: Round) -> "SharedQuestions":
-        """The questions that follow from the settled round."""
+        """The checks that all regions must pass before dead keys are collected."""
         return SharedQuestions(self._ctx, self._relay, self, settled)
 
 
 class SharedQuestions:
-    """Collects dead keys of a share, if all its regions confirm that this is possible."""
+    """Collects deleted and expired keys of a shared bucket, once all its regions agree."""
 
     def __init__(
         self, ctx: NodeContext, relay: TombstoneRelay, rounds: SharedRounds, settled: Round
@@ -172,8 +175,9 @@ class SharedQuestions:
             self._clocks[RegionId(region)][node] = since
 
     def obstacle(self, state: bytes) -> str:
-        """Why a dead state cannot be collected, whatever the nodes hold; "" if it can."""
-        # A delete that wins by its time also concerns values whose actors are not in the clock.
+        """Why a paused region prevents collecting this deleted or expired key; "" if none does."""
+        # A delete that wins by timestamp also removes values that its clock does not name, and the
+        # paused region may hold those.
         if self._paused_regions and (
             ends_until_ms(state) >= 0
             or not are_inner(decode_clock(clock_of(state)).entries, self._inner_actors)
@@ -182,7 +186,7 @@ class SharedQuestions:
         return ""
 
     async def collect(self, collectable: Sequence[Collectable]) -> dict[bytes, str]:
-        """Collect what is possible. Returns the other keys with the reasons why they must wait."""
+        """Collect the keys that all regions agree on. Returns the others, each with its reason."""
         waits: dict[bytes, str] = {}
         try:
             for more in (

@@ -46,7 +46,7 @@ def _quorum(preference: PreferenceList, w: int, n: int) -> Quorum:
 
 
 def too_few(region: str) -> NotReady:
-    """The error for a key without its quorum."""
+    """The error for a key that too few of its primaries in `region` have stored."""
     return NotReady(f"too few primaries in {region} store a key: see `dynamo status` there")
 
 

@@ -56,14 +56,15 @@ def receive(ctx: NodeContext, page: RegionPut, asked: Asked) -> None:
     timeout_s, epoch = asked.deadline_s - began_s, view.ring.epoch
     for node, those in positions.items():
         keys, states = [page.keys[at] for at in those], [page.states[at] for at in those]
-        if len(those) == 1:  # it may be large
+        # a single state may be large, and only `ReplicaPut` can be split into parts
+        if len(those) == 1:
             ctx.send(node, ReplicaPut(keys[0], states[0], "", epoch), timeout_s, storing.on_reply)
         else:
             ctx.send(node, ReplicaPuts(keys, states, epoch), timeout_s, storing.on_reply)
 
 
 class _Confirmations:
-    """Collects the confirmations of a page, until each key has its quorum."""
+    """Counts the acknowledgements of states from another region, until each has its quorum."""
 
     def __init__(
         self,

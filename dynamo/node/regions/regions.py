@@ -91,7 +91,7 @@ class RegionReplication:
         ]
 
     async def start(self) -> None:
-        """Begin, once the facts on disk are loaded.
+        """Start the jobs and listen for other regions. The stored facts must be loaded first.
 
         Raises:
             OSError: the address for other regions cannot be used.

@@ -1,4 +1,4 @@
-"""This region's part in the proof for shared keys: one node asks all others (`proof.py`)."""
+"""Relays tombstone collection requests for shared buckets to all local nodes (`proof.py`)."""
 
 from collections.abc import Sequence
 
@@ -15,7 +15,7 @@ from dynamo.rpc.messages.tombstones import TombstoneRound, TombstonesKept
 
 
 class TombstoneRelay:
-    """Asks the nodes of this region, for a collector in this or another one.
+    """Asks all nodes of this region on behalf of a tombstone collector in any region.
 
     Attributes:
         is_asked: set when this node takes part in a round with another region

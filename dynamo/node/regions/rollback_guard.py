@@ -57,7 +57,10 @@ class RollbackGuard(Part):
             self._view.learn(RollbackCounters(stored={region: counter}).to_fact())
 
     async def step(self) -> None:
-        """Pause, and raise the counter if there was a round and no other node has raised it."""
+        """Sleep, then raise the rollback counter if tombstone collection has polled this region.
+
+        Does nothing if another node has raised it meanwhile.
+        """
         ctx, facts = self._ctx, self._view.regions
         before = facts.rollback_counters.stored.get(ctx.region.config.me, 0)
         await asyncio.sleep(settle_s(ctx.cluster.stragglers_s_max) / 4)
@@ -68,6 +71,6 @@ class RollbackGuard(Part):
                 await ctx.region.ask_all(
                     StoreRollbackCounters(RollbackCounters(own=counter).to_fact().body)
                 )
-            except DynamoError:  # nothing is collected without that node
+            except DynamoError:  # no tombstone is collected while a node does not answer
                 return
             self.remember(ctx.region.config.me, counter)

@@ -1,4 +1,4 @@
-"""Takes a region through the stages of a share that other regions have begun.
+"""Takes this region through the stages of joining a bucket that other regions already share.
 
 joining    It is empty, and takes nothing. A round shows when every node of every region has
            the same terms. From then on no key is collected without asking this region.
@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 
 
 class ShareJoiner:
-    """Advances the stages of this region's shares."""
+    """Advances this region's shared buckets from joining through filling to serving."""
 
     def __init__(self, ctx: NodeContext) -> None:
         self._ctx = ctx
@@ -30,13 +30,13 @@ class ShareJoiner:
         self._tickets: dict[Share, int] = {}
 
     async def on_round(self, rounds: SharedRounds) -> None:
-        """All linked regions of a share have just shown the same terms."""
+        """Begin to fill a shared bucket, now that all its regions report the same settings."""
         share = self._ctx.region.config.shares[rounds.origin]
         if share.stage is ShareStage.JOINING and not rounds.paused:
             await self._advance(share, ShareStage.FILLING)
 
     async def ask_for_barriers(self) -> None:
-        """Ask the other regions to fill this one, and serve when they have."""
+        """Ask the other regions to send all keys of newly shared buckets; serve these once done."""
         ctx, region_config = self._ctx, self._ctx.region.config
         filling = [one for one in region_config.shares.values() if one.stage is ShareStage.FILLING]
         self._tickets = {

@@ -14,7 +14,7 @@ EVENTS_MAX: Final = 100
 
 
 class Journal:
-    """What this node has noticed since its start.
+    """The node failures and partition moves that this node has noticed since its start.
 
     Attributes:
         events: the most recent events, oldest first.

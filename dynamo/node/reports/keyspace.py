@@ -24,7 +24,7 @@ KEYS_MAX = 2048
 """The most keys sampled, deleted and expired ones included, split among non-empty databases."""
 
 FRESH_S = 1.0
-"""How long the samples are used, however many nodes ask."""
+"""How long a sample of the key counts is cached, however many nodes ask for it."""
 
 _POSITIONS: Final = 2**32
 
@@ -34,7 +34,7 @@ _Hashed = Callable[[int], tuple[list[bytes], float]]
 
 
 class KeySampler:
-    """Makes this node's part of the count of each database."""
+    """Samples this node's keys, for the estimated key count of each Redis database."""
 
     def __init__(self, ctx: NodeContext) -> None:
         self._view = ctx.view
@@ -89,7 +89,10 @@ class KeySampler:
         keys_max: int,
         hashed: _Hashed,
     ) -> KeySample:
-        """`ranges` has the storage keys of each partition, or None if it has no key."""
+        """Count a database's keys in as many partitions as `keys_max` allows.
+
+        `ranges` has each partition's range of storage keys, or None if the partition has no key.
+        """
         storage_keys: list[bytes] = []
         for done, bounds in enumerate(ranges):
             left = keys_max - len(storage_keys)
@@ -103,7 +106,8 @@ class KeySampler:
                 own = [
                     self._stores.objects.storage_key(key) for key in keys if key.startswith(prefix)
                 ]
-                # Among far larger buckets the sample may miss this one, which is not empty.
+                # The sample by hash may miss this bucket among far larger ones. Then count the keys
+                # listed above, so that it does not seem empty.
                 return (
                     self._sample_live_keys(own, done + share)
                     if own

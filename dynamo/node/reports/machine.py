@@ -46,7 +46,7 @@ def machine_metrics(data_dir: Path) -> MachineStats:
 
 
 def process_metrics() -> list[Metric]:
-    """CPU time from now on, and memory. Only a real process adds them, as they differ by run."""
+    """Metrics of CPU time since this call, and of memory. Simulations omit them, as they vary."""
     before_s = time.process_time()
     return [
         Count("cpu_seconds", "CPU time of the process", lambda: time.process_time() - before_s),

@@ -14,10 +14,10 @@ from dynamo.node.part import Job, Part
 from dynamo.node.stats import Stats
 
 _STEP_S_MIN: Final = 1.0
-"""A shorter time gives no meaningful rate."""
+"""The shortest interval over which a rate is computed."""
 
 _LATENCIES_FRESH_S: Final = 5.0
-"""Percentiles take a millisecond to compute on a busy node, and every peer may ask for them."""
+"""How long latency percentiles are cached: they take 1 ms on a busy node, and all peers may ask."""
 
 
 class _Sample(NamedTuple):
@@ -45,7 +45,7 @@ class Recorder(Part):
         self._waiting_since: tuple[float, float] | None = None
 
     def watch(self, metrics: Iterable[Metric]) -> None:
-        """Make metrics known by their names."""
+        """Register metrics, so that `read` finds them by name."""
         self._readers |= {one.name: one.read for one in metrics if not isinstance(one, Histogram)}
 
     def read(self, name: str) -> float:

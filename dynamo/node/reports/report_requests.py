@@ -73,7 +73,7 @@ class ReportRequests(Part):
         view = self._view
         members = sorted({view.me, *view.peers()})
         requests = {node: AskReport(name, key) for node in members if node in view.reachable}
-        # A shorter wait would make a slow node seem quicker than it is.
+        # Record response times only with the full timeout; a shorter one would understate them.
         send = self._send_timed if timeout_s >= ANSWER_S_MAX else self._send
         self._under_way += 1
         try:

@@ -45,7 +45,7 @@ from dynamo.node.requests.coordinator import Coordinator
 MOVES_FRESH_S: Final = 1.8
 
 KEYSPACE_S_MAX: Final = 0.25
-"""A short timeout, because some Redis clients send INFO whenever they connect."""
+"""The timeout for key counts. It is short, since some Redis clients send INFO on each connect."""
 
 
 class Reports(Part):
@@ -110,7 +110,7 @@ class Reports(Part):
         return self._view.overrides.of(type_prefix(DEFAULT_BUCKET_TYPE), self._n_val())
 
     async def health(self) -> Health:
-        """The verdict, and the state of each node."""
+        """The cluster's overall health, and the state of each node."""
         vitals, moving = await asyncio.gather(
             self.report_requests.ask("vitals", Vitals), self._current_move()
         )
@@ -170,7 +170,7 @@ class Reports(Part):
             return Moving()
         if not placement.targets and {state_of(ring, n) for n in nodes} <= {"member", "gateway"}:
             return Moving()
-        # A node that delays the status is named as slow; the verdict does not wait for it.
+        # Do not let a slow node delay the health report, which names it as slow anyway.
         with suppress(TimeoutError, DynamoError):
             async with asyncio.timeout(ANSWER_S_MAX):
                 status = await self.moves.get()
@@ -186,7 +186,7 @@ class Reports(Part):
         return partitions_of(self._view.ring, self._n_val(), self._count(), self._view.reachable)
 
     async def history(self) -> History:
-        """The last half hour."""
+        """The cluster's request rates, latencies and events of the last half hour."""
         now_ms = self._wall_ms()
         steps = await self.report_requests.ask("history", list[NodeStep])
         return history_of(steps, self._journal.events, now_ms)

@@ -57,7 +57,8 @@ class RequestLog(Part):
         self._send = ctx.send
         self._clock_s = ctx.clock_s
         self._stopwatch_s = ctx.stopwatch_s
-        # By task: a context variable would pass into the jobs and timers that a request starts.
+        # Keyed by task. A context variable would leak into the jobs and timers that a request
+        # starts.
         self._running: dict[object, _RunningRequest] = {}
         self._second = 0
         self._lines: dict[str, int] = {}

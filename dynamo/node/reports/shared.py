@@ -37,7 +37,7 @@ class SingleFlight(Generic[_T]):
         self._until_s = -math.inf
 
     async def get(self) -> _T:
-        """The answer.
+        """The cached result, which is computed again first if it is outdated.
 
         Raises:
             DynamoError: it could not be made.

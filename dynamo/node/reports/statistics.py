@@ -65,7 +65,7 @@ class Statistics:
 
     Attributes:
         metrics: all of them.
-        last_minute: its `look` must be called at least once a second.
+        last_minute: its `take_sample` must be called at least once a second.
     """
 
     def __init__(self, ctx: NodeContext, links: Links, recorder: Recorder) -> None:

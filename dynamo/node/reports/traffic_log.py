@@ -21,7 +21,7 @@ _WINDOW_S: Final = 30
 _ERROR_CHARS_MAX: Final = 300
 
 _SAMPLES_MIN: Final = 2
-"""One sample says nothing about a rate."""
+"""A key is reported as hot only with this many samples, since one says nothing about a rate."""
 
 
 class _Window:
@@ -46,7 +46,10 @@ class _LoggedRequest(NamedTuple):
 
 
 class TrafficLog:
-    """Observes a coordinator. Old data is dropped at the next call, without a background job."""
+    """Records hot keys, and slow and failed requests.
+
+    Old data is dropped lazily, on the next call.
+    """
 
     def __init__(self, clock_s: Callable[[], float]) -> None:
         self._clock_s = clock_s
@@ -79,7 +82,7 @@ class TrafficLog:
             self._current = _Window(began_s)
 
     def report(self) -> NodeTraffic:
-        """This node's part of the traffic."""
+        """This node's request rate, hot keys, and recent slow and failed requests."""
         self._advance_window()
         now_s, old, new = self._clock_s(), self._previous, self._current
         per_s = SAMPLE_EVERY / max(now_s - old.began_s, 1)
@@ -89,7 +92,8 @@ class TrafficLog:
             requests_s=per_s * (old.samples + new.samples),
             hot=[
                 (name_of(key), per_s * gets[key], per_s * puts[key])
-                # More than are shown: a key may be among the hottest only in the sum of all nodes.
+                # Send more keys than are shown: one may be among the hottest only when summed over
+                # all nodes.
                 for key, samples in (gets + puts).most_common(2 * HOT_KEYS_MAX)
                 if samples >= _SAMPLES_MIN
             ],

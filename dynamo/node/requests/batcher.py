@@ -51,13 +51,16 @@ from dynamo.node.requests.writes.writer import Writer
 log = logging.getLogger(__name__)
 
 BATCH_KEYS_MAX: Final = 256
-"""A batch of this many writes occupies the event loop for about 10 ms."""
+"""The most key requests in a batch. This many writes occupy the event loop for about 10 ms."""
 
 BATCHED_BYTES_MAX: Final = 16 * 2**10
-"""A larger change gains nothing from a batch."""
+"""Larger writes take the slow path, since they gain nothing from a batch."""
 
 COLD_S_MAX: Final = 0.25
-"""How long a batch waits for a cold disk. The slow path can read without the local copy."""
+"""How long a batch waits for keys that are not in the page cache.
+
+After that, its reads take the slow path, which can do without the local copy.
+"""
 
 LARGE_UPDATES_MAX: Final = 6
 
@@ -176,6 +179,7 @@ class Batcher(Part):
         return True
 
     def _were_read(self, requests: list[AnyKeyRequest]) -> None:
+        """Answer the reads that have their quorum, and begin the writes of such updates."""
         reads, updates = [], []
         for request in requests:
             change = request.change
@@ -268,7 +272,7 @@ class Batcher(Part):
                 continue
             try:
                 on_done(request)
-            except Exception:  # the other key requests must still be told
+            except Exception:  # the other key requests must still get their callbacks
                 log.exception("the end of a request could not be handled")
 
 
@@ -280,7 +284,7 @@ def _fallback_reason(
     if len(route.slots) < quorum.n or route.preference.sets or quorum.node_confirms:
         try:
             tally_of(route, quorum)
-        except QuorumError:  # nothing is read for a write that would be refused
+        except QuorumError:  # skip the read of an update whose write would be refused
             return FallbackReason.PLACEMENT
     return None
 

@@ -46,10 +46,10 @@ from dynamo.node.requests.writes.version_generator import Store, VersionGenerato
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
 
 TOUCH_PAUSES_S: Final = (0.005, 0.03, 0.2)
-"""The pauses between the attempts of a touch.
+"""The pauses between the attempts of a touch, which changes only a key's expiry.
 
-A coordinator that lacks the value gets it from the write that is on its way, or from the repair
-that follows the touch's read.
+An attempt fails if its coordinator lacks the newest value. That value soon arrives, by a write in
+flight or by the read repair that follows the touch's read.
 """
 
 _STATE: Final = attrgetter("state")
@@ -70,7 +70,7 @@ class AppliedUpdate(NamedTuple):
     clock: bytes
 
     def seen(self) -> Context:
-        """All dots of the key after the update."""
+        """The version vector of the key after the update."""
         return {actor: counter for actor, (counter, _) in decode_clock(self.clock).entries.items()}
 
 
@@ -90,8 +90,8 @@ class Coordinator:
     """Coordinates the requests of this node's clients. An invalid key raises `BadRequest`.
 
     Attributes:
-        on_notable: see `Observers`.
-        on_sample: see `Observers`.
+        on_notable: callbacks for slow and failed requests.
+        on_sample: callbacks for a sample of all requests.
     """
 
     def __init__(
@@ -161,11 +161,11 @@ class Coordinator:
 
         Raises:
             BadRequest: the key has too many siblings, or the value is too large to be sent between
-                nodes; definite.
+                nodes. The request had no effect (`definite`).
             QuorumError: too few replicas stored it or can be reached.
             DeadlineExceeded: the write took too long; replicas that have it keep it.
             OutcomeUnknown: the connection to its coordinator was lost, or the answer was invalid.
-            Overloaded: this node has too much to do; definite.
+            Overloaded: this node has too much to do. The request had no effect (`definite`).
         """
         encoded, context = self._encode_key(key), context or {}
         if self._regions.fenced:
@@ -239,7 +239,8 @@ class Coordinator:
         The key is read, and a primary writes the touch (`core/touches.py`).
 
         Raises:
-            NotReady: no primary that can be reached holds the key's newest value; definite.
+            NotReady: no primary that can be reached holds the key's newest value. The request had
+                no effect (`definite`).
             RequestError: as for `get` and `put`.
         """
         sure_ms, deadline_s = self._ctx.time.sure_ms, self._clock_s() + timeout_s
@@ -253,7 +254,9 @@ class Coordinator:
             state, now_ms = await self.get(key, read, **terms()), sure_ms()
             if not any(value.is_alive(now_ms) for _, value in visible_values(state, conflicts)):
                 return False
-            if holds_datatype(state):  # an update would replace the dots that a touch names
+            # A touch refers to values by their dots, and each update of a data type replaces those.
+            # So the expiry of a data type is changed by an update.
+            if holds_datatype(state):
                 _, [result], _ = await self.update(key, update, read, write, **terms())
                 if result.refusal is None:
                     return bool(result.number)
@@ -305,8 +308,8 @@ class Coordinator:
         wins = (
             share := self._regions.region_config.share_of(encoded)
         ) is not None and share.deletes_win
-        # The siblings of a data type are joined. Only a tombstone that says what it has seen
-        # removes the entries that a concurrent update has carried on.
+        # The siblings of a data type are merged, so a concurrent update would keep the deleted
+        # entries alive. To remove them, the tombstone must record the dots that it has seen.
         seen = None
         if context is None:
             try:

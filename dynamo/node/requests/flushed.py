@@ -53,7 +53,8 @@ def _retry(generations: Generations, on_done: _OnDone, first: AnyKeyRequest) -> 
 
 def _conclude(first: AnyKeyRequest, again: AnyKeyRequest) -> None:
     if first.change is not None and isinstance(again.error, DynamoError):
-        # Until the flush, others may have read what the first attempt has written.
+        # The error is definite only if the first attempt had no effect either: clients may have
+        # read its write before the flush.
         again.error.definite &= getattr(first.error, "definite", False)
     for name in _RESULT_FIELDS:
         setattr(first, name, getattr(again, name))

@@ -53,7 +53,7 @@ class KeyRequest(Struct, Generic[_T], eq=False):
     """One operation on one key. It starts when it is awaited or begun, and runs only once.
 
     Attributes:
-        begins: `Batcher.begin`.
+        begins: starts the request; it is `Batcher.begin`.
         shown: makes the result of a key request that has succeeded.
         encoded: the encoded key.
         deadline_s: by the loop's clock.
@@ -75,7 +75,7 @@ class KeyRequest(Struct, Generic[_T], eq=False):
         task: runs it after it has fallen back to the slow path.
         phase: how far it has come (`phases.py`).
         attempt: the route, ballot and new state of a write.
-        account: tells what the replicas have answered so far.
+        account: returns what the replicas have answered so far, for logs and receipts.
 
         size_bytes: the size of the values in `state`, if a client reads it.
         primaries: how many primaries have answered the read from a complete copy.
@@ -127,7 +127,7 @@ class KeyRequest(Struct, Generic[_T], eq=False):
 
     @property
     def is_over(self) -> bool:
-        """Whether it has its result or its error."""
+        """Whether the request has ended, with a result or an error."""
         return self.phase is ENDED
 
     def showing(self, shown: Callable[["KeyRequest[Any]"], _U]) -> "KeyRequest[_U]":
@@ -154,7 +154,8 @@ class KeyRequest(Struct, Generic[_T], eq=False):
         try:
             raise self.error
         finally:
-            self.error = None  # its traceback holds this key request, and with it the value
+            # Break the reference cycle through the traceback, which would keep the value in memory.
+            self.error = None
 
     def __await__(self) -> Generator[Any, None, _T]:
         if self.phase is not ENDED:

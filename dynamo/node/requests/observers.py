@@ -164,7 +164,7 @@ class Observers:
         return self._reported_counts[error is None] <= NOTABLE_PER_S_MAX
 
     def report(self, notable: Notable) -> None:
-        """Report a request that `allows` has let through."""
+        """Pass a slow or failed request to the `on_notable` callbacks. Check `allows` first."""
         for noted in self.on_notable:
             noted(notable)
 

@@ -70,7 +70,7 @@ Phase = PlainPhase | Forwarded | Reading | Writing
 
 
 class WriteAttempt(Struct, eq=False):
-    """What a write has gathered since it left QUEUED. An outranked update begins a new attempt.
+    """The state of one attempt at a write. An update that loses to a higher term starts a new one.
 
     Attributes:
         route: the replicas that were chosen.
@@ -78,7 +78,7 @@ class WriteAttempt(Struct, eq=False):
         settled_ms: see `Moment`.
         term: the term in which an update reads with its `ballot`, and writes with its `stamp`.
         replicated: a stamp under which a majority has stored the state with this clock.
-        pauses_left: how often its own work on a large collection may still pause.
+        pauses_left: how often its work on a large collection may still yield to the event loop.
         updated: what an update made of the key; `minted_by` is None if it changed nothing.
         is_final: the update has changed nothing, and a majority holds what it has found.
         written: the encoded state with its dot; empty if an update left a missing key missing.

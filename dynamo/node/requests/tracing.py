@@ -52,12 +52,12 @@ class Trace:
         return self._write
 
     def write_is_met(self) -> None:
-        """The quorum of the write is met."""
+        """Record the time at which the write has met its quorum."""
         assert self._write is not None, "begin_write comes first"
         self._write.met()
 
     def forwarded(self, node: NodeId, me: NodeId) -> None:
-        """The write was sent to `node`. Without a receipt from there, no more is known."""
+        """Record that the write was forwarded to `node`. Details come with that node's receipt."""
         self._forwarded_write = QuorumTrace(coordinator=node, forwarded_by=me)
 
     def receipt_came(self, node: NodeId, me: NodeId, receipt: str, took_s: float) -> None:
@@ -108,11 +108,11 @@ class Trace:
             error.acks = max(error.acks, receipt.write.acks)
 
     def asked(self) -> None:
-        """One more answer is awaited."""
+        """Count a request to a node, whose answer the receipt must wait for."""
         self._awaited_count += 1
 
     def answered(self) -> None:
-        """One of the awaited answers came or failed."""
+        """Count a request to a node as answered or failed."""
         self._awaited_count -= 1
         self._changed.set()
 
@@ -180,7 +180,7 @@ class TraceRecorder:
         return took_s
 
     def met(self) -> None:
-        """The quorum is met."""
+        """Record the time at which the quorum was met."""
         self._met_s = self._clock_s()
 
     def of_version(self, clock: bytes, stamp: bytes = b"") -> None:
@@ -191,7 +191,7 @@ class TraceRecorder:
     # -- replicas --------------------------------------------------------------------------------
 
     def asked(self, node: NodeId, stands_in_for: NodeId | None) -> None:
-        """A node was asked."""
+        """Record that a replica was sent the request."""
         self._replicas[node] = self._ask(node, stands_in_for)
 
     def held(self, node: NodeId, clock: bytes) -> None:
@@ -265,7 +265,7 @@ class TraceRecorder:
 
 
 Replies = dict[NodeId, tuple[bytes | Reply | DynamoError, float]]
-"""By node, the clock that it holds or else its reply, and when this came by the stopwatch."""
+"""By node: the clock that it reported or else its reply, and the stopwatch time of arrival."""
 
 
 def untraced_account(
@@ -275,7 +275,10 @@ def untraced_account(
     asked_s: Mapping[NodeId, float],
     replies: Replies,
 ) -> QuorumTrace:
-    """What is known of a request without a trace. `asked_s` has the nodes that were asked later."""
+    """A reduced receipt for a request that was not traced, made from its replies.
+
+    `asked_s` has the send times of the nodes that were not asked at `began_s`.
+    """
     answers = []
     for node, stands_in_for in slots:
         note = _TracedCall(node, stands_in_for, asked_s.get(node, began_s) - began_s)

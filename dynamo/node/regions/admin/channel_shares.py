@@ -1,4 +1,4 @@
-"""Shares channels with other regions, and reports whether those share them too."""
+"""Shares pub/sub channels with other regions, and reports whether those share them too."""
 
 from contextlib import suppress
 
@@ -13,7 +13,7 @@ from dynamo.rpc.messages.pubsub import RegionChannels
 
 
 async def change(ctx: NodeContext, asked: ChannelSharing) -> None:
-    """Begin, change or end a share. Raises `BadRequest` for a mistake."""
+    """Begin, change or end the sharing of pub/sub channels. Raises `BadRequest` if invalid."""
     ctx.view.require(Feature.PUBSUB, "sharing channels")
     fact = ctx.view.regions.channels.change(ctx.region.config, asked)
     await ctx.publisher.publish(fact, peers_max=FACTS_MAX)

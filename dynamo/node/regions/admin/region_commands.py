@@ -76,7 +76,7 @@ class RegionCommands(Part):
         return replace(report, channels=await channel_shares.status(ctx))
 
     async def card(self, asked: Naming) -> Card:
-        """This region's card, which others need to link with it.
+        """This region's card: the name, addresses and CA that other regions need to link with it.
 
         The first call names the region.
         """
@@ -104,7 +104,7 @@ class RegionCommands(Part):
         )
 
     async def add(self, card: Card) -> Regions:
-        """Link with the region of a card, or take its new addresses and authority."""
+        """Link with the region that `card` describes, or update its addresses and CA."""
         self._view.require(Feature.REGIONS)
         _checked_addresses([*card.addresses])
         region_config, partitions = self._ctx.region.config, self._cluster.partitions
@@ -121,17 +121,17 @@ class RegionCommands(Part):
         return await self.status()
 
     async def share(self, asked: Sharing) -> Regions:
-        """Begin, change or end a share; see `ShareChanges.make`."""
+        """Begin, change or end the sharing of a bucket with other regions (`ShareChanges.make`)."""
         warning = await self._share_changes.make(asked)
         return replace(await self.status(), warning=warning)
 
     async def share_channels(self, asked: ChannelSharing) -> Regions:
-        """Begin, change or end a share of channels."""
+        """Begin, change or end the sharing of pub/sub channels with other regions."""
         await channel_shares.change(self._ctx, asked)
         return await self.status()
 
     async def wait(self, asked: Awaited) -> Regions:
-        """Wait until a region serves all that was acknowledged here before.
+        """Wait until another region serves every write acknowledged here before this call.
 
         Raises:
             DeadlineExceeded: the region has not caught up in time.

@@ -1,4 +1,4 @@
-"""Begins, changes and ends shares, after asking this region's nodes and the other regions.
+"""Begins, changes and ends the sharing of buckets, after asking local nodes and other regions.
 
 A region that was left out of a share may hold values that were collected since, so it comes back
 only empty. But nothing is collected while the regions differ in their terms (`proof.py`). So the
@@ -36,7 +36,7 @@ log = logging.getLogger(__name__)
 POLL_S: Final = 0.1
 
 DIAL_S_MAX: Final = 5.0
-"""How long to wait for a connection: a share may be requested right after a card was added."""
+"""How long to wait for a connection to a region, which may have been linked only a moment ago."""
 
 CATCH_UP_S_MAX: Final = 20.0
 
@@ -44,7 +44,7 @@ TRIES_MAX: Final = 5
 
 
 class ShareChanges:
-    """Changes the shares in the config of this region."""
+    """Changes which buckets this region shares, and with which regions."""
 
     def __init__(self, ctx: NodeContext) -> None:
         self._ctx = ctx
@@ -52,7 +52,7 @@ class ShareChanges:
         self._rng = ctx.rng
 
     async def make(self, asked: Sharing) -> str:
-        """Apply a change. Returns a warning if it may be irreversible.
+        """Share or unshare a bucket. Returns a warning if the change may be irreversible.
 
         Raises:
             BadRequest: the request is invalid, and nothing was changed.
@@ -83,7 +83,7 @@ class ShareChanges:
         raise NotReady("the shares have changed meanwhile: try again")
 
     async def _has_shared(self, asked: Sharing) -> bool:
-        """Try once to apply a share.
+        """Try once to enter a shared bucket in the region config.
 
         Returns False if the region config changed while other nodes were asked, as when another
         share finished filling.
@@ -121,14 +121,19 @@ class ShareChanges:
                 share, [r for r in theirs if theirs[r].stage is ShareStage.SERVING]
             )
         if is_undone and ctx.clock_s() > asked_s + settle_s(ctx.cluster.stragglers_s_max):
-            return False  # the other region may have changed its terms and collected since
+            # Meanwhile the other region may have changed its settings and collected tombstones.
+            return False
         await ctx.region.publish_config(join_configs(ctx.region.config, changed))
         return True
 
     async def _is_undone(
         self, before: Share, share: Share, theirs: Mapping[RegionId, Share]
     ) -> bool:
-        """Whether this undoes a removal: a region that stayed still has the requested terms."""
+        """Whether the request only undoes the removal of a region from a shared bucket.
+
+        It does if a remaining region still has the requested settings, since no tombstone can have
+        been collected then.
+        """
         ctx = self._ctx
         for region, other in theirs.items():
             if region in before.among and other.stage is not ShareStage.JOINING:
@@ -142,7 +147,7 @@ class ShareChanges:
         return False
 
     async def _catch_up(self, share: Share, regions: list[RegionId]) -> None:
-        """Wait for the conditional writes that these regions decided, so that none wins twice."""
+        """Wait for the conditional writes won in these regions, so none is won again here."""
         ctx, barrier = self._ctx, RegionFlush(share.origin, 1 + self._rng.getrandbits(62))
         until_s = ctx.clock_s() + CATCH_UP_S_MAX
         for region in regions:

@@ -1,4 +1,4 @@
-"""Compares what this node holds of a share with another region, and sends what differs.
+"""Anti-entropy between regions: compares this node's keys of a shared bucket, sends what differs.
 
 The outbox is best effort, and this guarantees delivery: it repairs crashes, overflows and outages,
 fills a new region, and carries states around a cut link. A node only sends. What it lacks comes by
@@ -36,7 +36,7 @@ INTERVAL_S: Final = 10.0
 RETRY_S: Final = 1.0
 
 LISTED_MAX: Final = 1024
-"""Keys whose digests are asked for at once."""
+"""The most keys whose digests are requested from the other region in one message."""
 
 _DIGEST_BYTES: Final = 9
 
@@ -60,7 +60,11 @@ def tree_of(
 
 
 class ComparisonPartner(NamedTuple):
-    """The node or quorum of the other region to compare partitions with (see `Owners`)."""
+    """Whose hash trees in the other region this node compares some partitions with.
+
+    `name` is one node id or, if `is_quorum`, the ids of a write quorum joined by "+". `epoch` is
+    that of the other region's placement.
+    """
 
     name: str
     is_quorum: bool
@@ -68,14 +72,17 @@ class ComparisonPartner(NamedTuple):
 
 
 class _FinishedPass(NamedTuple):
-    """A pass whose large keys are still being sent: its end time, and `losses` at its start."""
+    """A full comparison that has ended, but whose large keys are still being sent.
+
+    `at_s` is its end time, and `losses` was `LargeKeySender.losses` at its start.
+    """
 
     at_s: float
     losses: int
 
 
 class RegionAntiEntropy:
-    """The comparisons of one share with one region.
+    """Anti-entropy for one shared bucket with one other region.
 
     Periodically, this node compares the partitions that it owns with their owners in the other
     region. When a sync barrier asks for it (`sync_barriers.py`), a *pass* follows, which compares
@@ -105,14 +112,14 @@ class RegionAntiEntropy:
 
     @property
     def obstacle(self) -> str:
-        """What the current pass waits for, if that is known."""
+        """What delays the current full comparison, for status reports; "" if nothing is known."""
         waits = (
             f"{self._ctx.view.me} of {self._ctx.region.config.name} is still sending a large key"
         )
         return waits if self._ending_pass else self.problem
 
     def request_passes(self, number: int) -> None:
-        """Bring `passes_done` up to date, and make passes until it has reached this number."""
+        """Update `passes_done`, and schedule full comparisons until it reaches `number`."""
         large = self._outbox.large_keys
         if self._ending_pass and large.since_s > self._ending_pass.at_s:
             self.passes_done = (
@@ -126,7 +133,7 @@ class RegionAntiEntropy:
             self._wake.set()
 
     async def step(self) -> None:
-        """Compare, and pause."""
+        """Compare with the other region if it can be reached, then sleep until the next run."""
         self._wake.clear()
         if not self._ctx.link.is_open(self._origin, self._region):
             await asyncio.sleep(RETRY_S)
@@ -138,7 +145,7 @@ class RegionAntiEntropy:
             await asyncio.sleep(RETRY_S * self._rng.uniform(1, 3))
 
     async def _compare(self, *, is_pass: bool) -> bool:
-        """Compare once.
+        """Compare the partitions that this node owns or, with `is_pass`, all that it holds.
 
         Returns whether each differing key was delivered or queued as a large key.
         """
@@ -150,8 +157,8 @@ class RegionAntiEntropy:
         try:
             await ctx.flusher.deliver(self._origin, self._region, is_pass=is_pass)
             await committed(ctx.stores.trees.barrier)  # the index has only what is durable
-            # Owned partitions first: the other replicas do the same, so a pass finds little left to
-            # send.
+            # Start with the partitions of which this node is the first replica. The other replicas
+            # do the same, so the full comparison finds little left to send.
             is_whole = await self._compare_all(owned, RegionOwners())
             if is_pass:
                 is_whole = await self._compare_all(held, RegionOwners(self._origin))
@@ -172,7 +179,7 @@ class RegionAntiEntropy:
     async def _group_by_partner(
         self, partitions: Iterable[int], request: RegionOwners
     ) -> dict[ComparisonPartner, list[int]]:
-        """Partitions by their partners in the other region. Those without one have the name ""."""
+        """Group partitions by the remote nodes to compare them with; named "" if none is up."""
         owners = await self._ctx.link.call(self._region, request)
         names = dict(enumerate(owners.nodes))
         if len(owners.places) != self._ctx.view.ring.partitions:
@@ -193,7 +200,7 @@ class RegionAntiEntropy:
                 lacking = [key for key, one in zip(keys, theirs, strict=True) if one != listed[key]]
                 if not await self._send(lacking):
                     is_whole, self.problem = False, self._outbox.problem
-        except DynamoError as error:  # the other nodes there may answer
+        except DynamoError as error:  # go on with the other partners, which may answer
             self.problem = str(error)
             return False
         return is_whole

@@ -1,4 +1,4 @@
-"""A channel for each share and other region: its outbox, its comparisons and its sync barriers."""
+"""Keeps an outbox, anti-entropy and sync barriers for each shared bucket and other region."""
 
 import math
 from collections.abc import Collection, Iterator
@@ -17,7 +17,7 @@ _TASKS_MAX = 100
 
 
 class ReplicationChannel:
-    """The outbox, anti-entropy and sync barriers that send one share to one region.
+    """The outbox, anti-entropy and sync barriers that send one shared bucket to one region.
 
     Attributes:
         number: a random id that distinguishes it from earlier channels, also across restarts.
@@ -35,7 +35,7 @@ class ReplicationChannel:
 
 
 class ReplicationChannels(Part):
-    """The channels of this node, which follow the region config."""
+    """This node's replication channels: one per shared bucket and region in the region config."""
 
     def __init__(self, ctx: NodeContext) -> None:
         self._ctx = ctx
@@ -70,7 +70,7 @@ class ReplicationChannels(Part):
         return [channel.tasks for channel in before.values()]
 
     def of(self, origin: bytes, region: str) -> ReplicationChannel:
-        """The channel of a share to a region.
+        """The channel that replicates the shared bucket with the id `origin` to a region.
 
         Raises:
             NotReady: there is none.
@@ -81,7 +81,7 @@ class ReplicationChannels(Part):
         return channel
 
     def to_region(self, region: str) -> list[ReplicationChannel]:
-        """The channels of all shares to a region."""
+        """The channels that replicate shared buckets to a region."""
         return [channel for (_, other), channel in self._channels.items() if other == region]
 
     def enqueue(self, keys: Collection[bytes]) -> None:
@@ -92,14 +92,14 @@ class ReplicationChannels(Part):
                     outbox.enqueue(key)
 
     def enqueue_detached(self, key: bytes) -> None:
-        """Require a resync for a key that this node writes or restores without a copy to send."""
+        """Request a full comparison for a key written or restored here without a local copy."""
         now_s = self._ctx.clock_s()
         for prefix, outbox in self._outboxes:
             if key.startswith(prefix):
                 outbox.require_resync(now_s, now_s + self._ctx.cluster.stragglers_s_max)
 
     def lag_s(self, region: str) -> float:
-        """See `Outbox.lag_s`."""
+        """The age of the oldest write that a region may lack; infinite if that is unknown."""
         return max((channel.outbox.lag_s for channel in self.to_region(region)), default=0.0)
 
     def _delivered_ms(self, region: str) -> int:

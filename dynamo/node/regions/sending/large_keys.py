@@ -36,7 +36,7 @@ SLOW_S: Final = 10.0
 
 @dataclass(slots=True)
 class _UnsentKey:
-    """A key that the region may lack.
+    """A large key that waits to be sent to another region.
 
     Attributes:
         size_bytes: of its state, when that was last read.
@@ -62,7 +62,7 @@ class _UnsentKey:
 
 
 class LargeKeySender:
-    """The large keys of one share that one region may lack.
+    """Sends the large keys of one shared bucket to one region, and retries until they arrive.
 
     Attributes:
         losses: counts the keys that this node did not hold any more when it was their turn.
@@ -133,7 +133,7 @@ class LargeKeySender:
         keys = self._by_size[size_class]
         try:
             while keys:
-                # All shares take turns, which bounds the states in memory.
+                # All shared buckets use one lock per size class, which bounds the states in memory.
                 async with self._contact.turns[size_class]:
                     due = [*self._due_keys(keys)]
                     pauses_s = await asyncio.gather(*(self._try_send(key, keys) for key in due))
@@ -144,7 +144,7 @@ class LargeKeySender:
                 self._give_up(key)
 
     def _due_keys(self, keys: dict[bytes, _UnsentKey]) -> Iterator[bytes]:
-        """The next key, and as many more as fit the window, which may have grown."""
+        """The next key that is due, and as many more as fit the current congestion window."""
         now_s, free_bytes, count = self._ctx.clock_s(), self._contact.window.size_bytes, 0
         for key, one in keys.items() if self._ctx.link.is_open(self._origin, self._region) else ():
             if one.due_s <= now_s:
@@ -154,7 +154,7 @@ class LargeKeySender:
                 yield key
 
     async def _try_send(self, key: bytes, keys: dict[bytes, _UnsentKey]) -> float:
-        """Make one attempt, and put the key last. Returns how long its sender should pause."""
+        """Try once to send a key, and requeue it last if needed. Returns how long to pause."""
         waiting, began_s = keys[key], self._ctx.clock_s()
         try:
             await self._send(key, waiting)
@@ -207,7 +207,8 @@ class LargeKeySender:
                 first = pieces.first_piece(self._origin, key, state, self._sender)
                 waiting.transfer = pieces.PieceTransfer(ctx, self._region, first, state)
                 is_sent = await waiting.transfer.run(is_paced=waiting.is_paced)
-                # Another node may wait for its turn with this key, and asks again within this time.
+                # Delay the next transfer of this key, so that another node that waits to send it
+                # gets a turn.
                 waiting.due_s = ctx.clock_s() + (3 if is_sent else 1) * RETRY_S
                 if not is_sent:
                     return
@@ -228,7 +229,7 @@ class LargeKeySender:
             return False
         try:
             held = await self._ctx.link.call(self._region, RegionDigests(self._origin, "", [key]))
-        except DynamoError:  # also from release 0.3.0, which cannot tell
+        except DynamoError:  # release 0.3.0 refuses this request, too
             return False
         return held.digests == [digest]
 

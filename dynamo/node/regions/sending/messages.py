@@ -1,4 +1,4 @@
-"""Carries the messages of shared channels to other regions, and takes theirs.
+"""Exchanges the pub/sub messages of shared channels with other regions.
 
 A message goes once to the contact in each region of its share, which routes it as if it had been
 published there, but to no further region. Sender and receiver both check that they share its
@@ -28,7 +28,7 @@ _BATCH_BYTES: Final = 512  # the overhead charged for each batch, which bounds t
 
 
 class _UnconfirmedBatches:
-    """The batches on their way to one region, by sequence."""
+    """The pub/sub batches in flight to one region: send times by sequence number, and size."""
 
     def __init__(self) -> None:
         self.sent_s: dict[int, float] = {}

@@ -1,4 +1,4 @@
-"""Sends the keys of one share to one region, soon after they were written.
+"""Sends the keys of one shared bucket to one region, soon after they were written.
 
 The queue only speeds up delivery, and holds keys without their states. A state is read in the turn
 of the event loop in which it is sent, since no old state may be kept in memory
@@ -39,7 +39,7 @@ _KEY_BYTES: Final = 256
 
 
 class Outbox:
-    """The keys that one region may lack.
+    """The queue of written keys of one shared bucket that are still to be sent to one region.
 
     Attributes:
         keys_max: the size of the queue.
@@ -60,9 +60,11 @@ class Outbox:
         self._region = region
         self._tasks = tasks
         self._clock_s = ctx.clock_s
-        self._queue: OrderedDict[bytes, float] = OrderedDict()  # with the time of the oldest write
+        # each key with the time of its oldest unsent write
+        self._queue: OrderedDict[bytes, float] = OrderedDict()
         self._load = 0
-        self._pages_in_flight: dict[object, float] = {}  # pages in flight, likewise
+        # each page with the time of its oldest write
+        self._pages_in_flight: dict[object, float] = {}
         self._wake = asyncio.Event()
         self._resync_since_s = self._resync_until_s = math.inf
         self.require_resync(-math.inf, self._clock_s())  # a restart loses the queue
@@ -91,7 +93,7 @@ class Outbox:
         self._wake.set()
 
     def require_resync(self, since_s: float, until_s: float) -> None:
-        """Note that the queue may miss writes that are acknowledged between these times."""
+        """Request a full comparison: writes acknowledged between these times may not be queued."""
         self._resync_since_s = min(self._resync_since_s, since_s)
         is_more = self.needs_resync.is_set()
         self._resync_until_s = max(self._resync_until_s, until_s) if is_more else until_s
@@ -134,9 +136,9 @@ class Outbox:
                 self._wake.set()
 
     async def send(self, keys: Sequence[bytes], *, lane: TrafficLane, since_s: float) -> bool:
-        """Send what this node holds of up to `KEYS_MAX` keys, which were written since a time.
+        """Send the local states of up to `KEYS_MAX` keys, whose oldest write was at `since_s`.
 
-        Returns whether each has arrived, or waits among the large keys.
+        Returns whether each key has arrived or was handed to the sender of large keys.
         """
         ctx, is_whole, is_paced = self._ctx, True, lane is TrafficLane.COMPARISON
         if is_paced:  # every comparison finds the queued large keys again; do not read them

@@ -50,7 +50,9 @@ STATES_MAX: Final = 1024
 
 
 class PieceTransfer:
-    """One attempt to send a state that was read in this turn of the loop.
+    """One attempt to send a large state to another region in pieces.
+
+    The state must have been read in the current turn of the event loop.
 
     Attributes:
         arrived_bytes: how much of it the other region has.
@@ -74,13 +76,13 @@ class PieceTransfer:
         ctx.stores.watch.removed_key(first.key)
 
     async def run(self, *, is_paced: bool) -> bool:
-        """Send the state until its quorum has it.
+        """Send the pieces until a write quorum in the other region has the whole state.
 
         After a short outage it resumes with the same state, since a newer one would start from
         zero. Returns False if another node is sending the key, or the earlier pieces are gone.
 
         Raises:
-            DynamoError: a piece has failed, and no new one has arrived for one wait.
+            DynamoError: a piece has failed, and no new one has arrived for `settle_s`.
         """
         ctx = self._ctx
         while True:
@@ -167,7 +169,7 @@ class PieceAssembler(Part):
         return {RegionPiece: self._receive_piece}
 
     def forward(self, piece: RegionPiece, asked: Asked) -> None:
-        """As the contact, hand a piece to the node that assembles its key."""
+        """Forward a piece from another region to the key's first reachable primary."""
         ctx, began_s = self._ctx, self._ctx.clock_s()
         primaries = quorum_of(ctx.view, piece.key).primaries
         node = next((one for one in primaries if one in ctx.view.reachable), None)
@@ -195,7 +197,7 @@ class PieceAssembler(Part):
         ctx, state = self._ctx, self._incoming_states.get(piece.key)
         lately_s, name = ctx.clock_s() - ctx.cluster.stragglers_s_max, piece.checksum + piece.key
         is_sent_by_other = state and state.heard_s > lately_s and state.sender != piece.sender
-        # A node that has compared just before this state was stored must compare again.
+        # Also refuse a state that was just stored. Its sender then checks again, and finds it here.
         if is_sent_by_other or self._stored_s.get(name, lately_s) > lately_s:
             asked.respond(Assembled(0, is_taken=True))
             return

@@ -25,7 +25,7 @@ RETRY_S: Final = 1.0
 
 
 class SyncBarriers:
-    """Runs this node's sync barriers for one share and one region.
+    """Runs *sync barriers*: full comparisons that prove a region has a bucket's earlier writes.
 
     Attributes:
         synced_s: the region has all that was acknowledged before this time.
@@ -48,7 +48,7 @@ class SyncBarriers:
         return self.synced_s > since_s
 
     def has_synced_for(self, ticket: int) -> bool:
-        """`has_synced` since the other region first showed this ticket."""
+        """Whether a sync barrier has run since the other region first sent this request id."""
         if self._ticket[0] != ticket:
             self._ticket = ticket, self._ctx.clock_s()
         return self.has_synced(self._ticket[1])

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 BYTES_MIN: Final = 2 * 2**10
 BYTES_AT_FIRST: Final = 64 * 2**10
 BYTES_MAX: Final = 8 * 2**20
-"""100 MB a second at a round trip of 80 ms."""
+"""The largest congestion window. It allows 100 MB a second at a round trip of 80 ms."""
 
 DELAY_S_MAX: Final = 0.5
 
@@ -82,13 +82,14 @@ class CongestionWindow:
         return MessageInFlight(lane, size_bytes, max(self.size_bytes, size_bytes), is_limited)
 
     def on_ended(self, flight: MessageInFlight) -> None:
-        """A message was answered, or has failed."""
+        """Stop counting a message as in flight, because it was answered or has failed."""
         self._in_flight_bytes[flight.lane] -= flight.size_bytes
         self._freed[flight.lane].set()
 
     def on_ping(self, round_trip_s: float) -> None:
         """Record a ping's round trip. The shortest is taken as the idle link's round trip."""
-        # If the smallest window does not end the delay, the route has become longer.
+        # A delay that persists at the smallest window means a longer network route, so forget the
+        # old minimum.
         before_s = math.inf if self.size_bytes == BYTES_MIN else self._round_trip_s
         self._round_trip_s = min(before_s, round_trip_s)
 
@@ -105,7 +106,7 @@ class CongestionWindow:
             )
 
     def on_lost(self, flight: MessageInFlight) -> None:
-        """A message was not answered in time."""
+        """Shrink the window to a quarter, because a message was not answered in time."""
         self._shrink_to(flight.window_bytes / 4)
 
     def _shrink_to(self, size_bytes: float) -> None:

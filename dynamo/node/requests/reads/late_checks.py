@@ -36,7 +36,7 @@ def is_answer(reply: Reply | DynamoError, keys: int) -> TypeGuard[CopiesHeld]:
 
 
 class LateChecks:
-    """Compares the answers of reads with the primaries that had no part in them."""
+    """Compares the results of reads with the primaries that were not asked, for read repair."""
 
     def __init__(self, ctx: NodeContext, latencies: PeerLatencies) -> None:
         self._ctx = ctx

@@ -13,7 +13,7 @@ from dynamo.core.cluster.ring import Slot
 from dynamo.core.ids import NodeId
 
 SAMPLES = 64
-"""Samples kept per peer. Four slow answers change its rank, and 61 quick ones restore it."""
+"""Latencies kept per peer. Four slow answers raise its 95th percentile, 61 quick ones undo that."""
 
 UNKNOWN_S = 0.001
 """The assumed latency of a new peer. It is low, so the peer is tried soon and hedged early."""
@@ -61,12 +61,12 @@ class PeerLatencies:
         return self._peers[node].p95_s
 
     def overdue(self, node: NodeId) -> None:
-        """An answer is late. The peer comes last until it has `answered`."""
+        """Record that a peer's answer is late. The peer ranks last until `answered` is called."""
         self._peers[node].overdue += 1
         self._choices.clear()
 
     def answered(self, node: NodeId, took_s: float, *, was_overdue: bool = False) -> None:
-        """Add a sample."""
+        """Record the latency of a peer's answer, and update its 95th percentile."""
         peer = self._peers[node]
         sorted_s = peer.sorted_s
         if len(sorted_s) == SAMPLES:

@@ -84,7 +84,7 @@ class Read:
             ballot: set if this is the read of an update that has a ballot.
 
         Raises:
-            QuorumError: too few nodes can be asked; definite.
+            QuorumError: too few nodes can be asked. The request had no effect (`definite`).
         """
         preference = route.preference
         self._tally = tally = ReadTally(quorum, route.slots, preference.sets, preference.machines)
@@ -112,7 +112,10 @@ class Read:
         self.done: asyncio.Future[Siblings] = ctx.loop.create_future()
 
     def start(self) -> None:
-        """Ask all nodes; the one with the object last, as this node may answer immediately."""
+        """Send the read to all nodes.
+
+        The node asked for the whole object comes last: it may be this one, which answers at once.
+        """
         nodes, object_from = self._stands_in_for, self._ctx.me
         if object_from not in nodes or object_from in self.route.preference.newcomers:
             object_from = next(iter(nodes))
@@ -150,7 +153,7 @@ class Read:
         self._advance()
 
     def ask(self, node: NodeId) -> None:
-        """Send a node its request."""
+        """Ask a replica for the whole object if it is a chosen source, otherwise for its clock."""
         self._send(node, self.on_reply, whole=node in self._object_from)
 
     def _send(self, node: NodeId, on_reply: OnReply[Any], *, whole: bool) -> None:
@@ -203,7 +206,7 @@ class Read:
         return self._copies.clocks[node]
 
     def _begin_anew(self) -> None:
-        """The replicas of the key have changed, so no answer to this read counts."""
+        """Fail the read so that it is retried, because the replicas of the key have changed."""
         self._repairs = False
         if not self.done.done():
             self.done.set_exception(PlacementPassed("the placement has changed"))
@@ -297,7 +300,7 @@ class Read:
         )
 
     def is_unanimous(self) -> bool:
-        """Whether all nodes that have answered hold the same."""
+        """Whether all replicas that have answered hold the same version of the key."""
         return not self._copies.differ
 
     def account(self) -> QuorumTrace:
@@ -306,6 +309,6 @@ class Read:
         return untraced_account(self._ctx.me, self._began_s, slots, self._asked_s, self._replies)
 
     def expire(self) -> None:
-        """The deadline of the request has passed."""
+        """Fail the read, because its deadline has passed."""
         if not self.done.done():
             self.done.set_exception(DeadlineExceeded(definite=True))

@@ -76,7 +76,7 @@ class ReadBatches:
         self._fall_back = fall_back
 
     def begin(self, requests: list[AnyKeyRequest]) -> None:
-        """Read the own copies, and send one message to each peer."""
+        """Read the local copies of a batch's keys, and send each peer one read request."""
         ctx, me, route_of = self.ctx, self.ctx.me, self.ctx.view.route
         questions, keys, last = _OutgoingReads(self), [], None
         for request in requests:
@@ -88,7 +88,8 @@ class ReadBatches:
             ):
                 route = route_of(request.encoded, quorum.n, sloppy=quorum.sloppy)
             preference = route.preference
-            if quorum is not last or preference.sets:  # a batch mostly has one quorum
+            # reuse the last result: most requests of a batch have the same quorum
+            if quorum is not last or preference.sets:
                 enough = fewest(needs_of(quorum, route.slots, preference.sets, preference.machines))
                 last = None if preference.sets else quorum
             choice = None
@@ -170,7 +171,7 @@ class ReadBatches:
         questions.ask(spares[0], key, not is_source)
 
     def hand_over(self, key: _BatchedRead, why: FallbackReason, *, needs_object: bool) -> None:
-        """Let a read of all primaries continue with the answers so far."""
+        """Move a key to the slow path, where a `Read` of all primaries reuses its answers."""
         request, unasked = key.request, key.choice.spares[key.hedges :]
         key.of_all = read = Read(
             self.ctx, request.encoded, key.route, request.read, None, request.attempt.ballot
@@ -181,13 +182,13 @@ class ReadBatches:
         self.leave(key, why)
 
     def leave(self, key: _BatchedRead, why: FallbackReason) -> None:
-        """Let a key fall back to the slow path. Unless it was handed over, it is read again."""
+        """Move a key to the slow path, which reads it anew unless `hand_over` has made a `Read`."""
         key.is_open = False
         self._fall_back(key.request, why)
 
 
 class _OutgoingReads:
-    """The messages that a batch is about to send."""
+    """Groups the reads of a batch into one message for each peer."""
 
     def __init__(self, batches: ReadBatches) -> None:
         self._batches = batches
@@ -208,7 +209,7 @@ class _OutgoingReads:
 
 
 class _PeerReads:
-    """Reads of one epoch from one peer. They share a timer, and are one sample of its latency."""
+    """One message of reads to one peer. They share a hedging timer, and give one latency sample."""
 
     def __init__(self, batches: ReadBatches, node: NodeId) -> None:
         self._batches = batches

@@ -54,4 +54,4 @@ def repair_primaries(
 
 
 def _ignore(_node: NodeId, _reply: Reply | DynamoError) -> None:
-    """The next read or anti-entropy repeats a failed repair."""
+    """Ignore the reply to a read repair. If it failed, a later read or anti-entropy repeats it."""

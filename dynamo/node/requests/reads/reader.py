@@ -11,14 +11,14 @@ from dynamo.node.requests.reads.session_search import SessionSearch
 
 
 class Reader:
-    """Runs reads on the slow path. Raises `QuorumError` and `DeadlineExceeded`, both definite."""
+    """Runs reads on the slow path. Its methods raise `QuorumError` or `DeadlineExceeded`."""
 
     def __init__(self, ctx: NodeContext, session_search: SessionSearch) -> None:
         self._ctx = ctx
         self._session_search = session_search
 
     async def get(self, request: AnyKeyRequest) -> None:
-        """Finish a key request that only reads. Its state then has all that its session knows."""
+        """Finish a read. With a session token, the result has all that the session has seen."""
         if request.turns is None or request.phase not in (QUEUED, ROUTED):
             await self.read(request, request.deadline_s)
         else:

@@ -1,4 +1,4 @@
-"""What the replicas of a key have shown to one read, and the merge of it. Pure."""
+"""Collects and merges the replicas' answers to one read. Does no I/O."""
 
 from dynamo.core.codec import clock_of, decode_clock, decode_siblings
 from dynamo.core.ids import NodeId
@@ -7,7 +7,7 @@ from dynamo.rpc.messages.replicas import MISSING
 
 
 class Copies:
-    """The states of some nodes, and only the clocks of others.
+    """The replicas' answers to one read: whole states from some, only clocks from the others.
 
     Attributes:
         clocks: by node, the encoded clock of what it holds; `MISSING` for nothing.
@@ -40,7 +40,7 @@ class Copies:
         clocks[node] = clock
 
     def equal_to(self, nodes: list[NodeId]) -> list[NodeId]:
-        """All nodes that hold the same as one of these."""
+        """All replicas that have reported the same clock as one of `nodes`."""
         wanted = {self.clocks[node] for node in nodes}
         return [node for node, clock in self.clocks.items() if clock in wanted]
 

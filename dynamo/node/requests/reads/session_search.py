@@ -30,16 +30,22 @@ from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.rpc.messages.replicas import MISSING, ClocksHeld, FindCopies, ReplicaGet
 
 SEARCH_S_MAX: Final = 2.0
-"""Long enough for a lost connection to come back, and short enough for a user who waits."""
+"""Time limit for finding the writes that a session token names.
+
+It is long enough for a lost connection to come back, and short enough for a user who waits.
+"""
 
 PAUSE_S: Final = 0.1
 
 Abroad = Mapping[str, Callable[[], Awaitable[Siblings]]]
-"""By name, the searches of other regions."""
+"""By region name, a function that searches that region for the writes of a session."""
 
 
 def home_of(view: ClusterView, key: bytes) -> bytes:
-    """The `SessionEntry.home` for what this region has stored of an encoded key."""
+    """The id by which a session token records that this region has stored a key.
+
+    Empty if the key's bucket is not shared with other regions, or the level is too low.
+    """
     region_config = view.regions.region_config
     if view.level < Feature.REGIONAL_TOKENS.level or not key.startswith(region_config.prefixes):
         return b""
@@ -103,7 +109,8 @@ class SessionSearch(Part):
             until_s: the deadline of the read.
 
         Raises:
-            DeadlineExceeded: nodes that may have the missing writes do not answer; definite.
+            DeadlineExceeded: nodes that may have the missing writes do not answer. The request had
+                no effect (`definite`).
         """
         entry, home = session.entry(key), home_of(self._view, key)
         if entry is not None and not state.clock().has_seen(entry.context):
@@ -139,7 +146,7 @@ class SessionSearch(Part):
 
 
 class _Search:
-    """One search, and the merge of what it has found."""
+    """One search for the writes that a session has seen. `known` merges the states found."""
 
     def __init__(self, send: Send, key: bytes, entry: SessionEntry, known: Siblings) -> None:
         self.known = known
@@ -167,7 +174,10 @@ class _Search:
             await asyncio.sleep(PAUSE_S if self.silent else 0)
 
     async def beside(self, at_home: Awaitable[None], abroad: Abroad) -> None:
-        """Search other regions meanwhile, until everything is found or all searches have ended."""
+        """Search the other regions in parallel with the local search `at_home`.
+
+        Returns when all writes of the session are found, or all searches have ended.
+        """
 
         async def search(region: str) -> None:
             while region in self.regions:

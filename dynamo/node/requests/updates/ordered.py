@@ -1,4 +1,4 @@
-"""The steps that ordering adds to an update. The numbers are the rules in `node/ordering/`.
+"""The Paxos steps of an ordered update. Rule numbers refer to `node/ordering/__init__.py`.
 
 Until it has its stamp, an update has had no effect. So any obstacle before that raises `Outranked`,
 and the writer retries the update, perhaps at another coordinator.
@@ -82,7 +82,7 @@ def stamping(ctx: NodeContext, request: AnyKeyRequest, found: Siblings) -> Order
 
 
 def _base_of(state: Siblings, cluster: bytes) -> tuple[bytes, Context]:
-    """The highest stamp of this cluster, and a context of the values that have none."""
+    """The highest stamp of this cluster in `state`, and a context of its unstamped values."""
     base, unstamped = b"", dict[Actor, int]()
     for actor, (counter, values) in state.entries.items():
         for value in values:
@@ -132,7 +132,7 @@ def note_written(request: AnyKeyRequest) -> None:
 
 
 def release(request: AnyKeyRequest) -> None:
-    """An attempt of an update has ended."""
+    """Stop counting an update as running in its term, once an attempt has ended."""
     if (term := request.attempt.term) is not None:
         request.attempt.term = None
         term.leave(request.encoded)
@@ -141,10 +141,10 @@ def release(request: AnyKeyRequest) -> None:
 async def begin_again(
     ctx: NodeContext, request: AnyKeyRequest, error: Outranked, pause_s: float
 ) -> None:
-    """Learn what a replica has promised, and make a key request ready for its next attempt.
+    """Reset an outranked update for a retry, after adopting the refusing replica's promises.
 
     Raises:
-        DeadlineExceeded: no time is left; definite.
+        DeadlineExceeded: no time is left. The request had no effect (`definite`).
     """
     release(request)
     request.phase, request.state = QUEUED, EMPTY
@@ -163,4 +163,4 @@ async def begin_again(
 
 
 def _ignore(_error: object) -> None:
-    """The promise takes effect at once, and nothing depends on its being durable."""
+    """Ignore the commit of a promise that takes effect at once and need not be durable."""

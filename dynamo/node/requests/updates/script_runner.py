@@ -13,11 +13,11 @@ from dynamo.errors import Overloaded
 from dynamo.lua.sandbox import Sandbox
 
 TURN_STEPS_MAX: Final = STEPS_MAX
-"""Steps per turn: as many as one endless script takes, or about 2,000 usual ones."""
+"""The script steps allowed per turn of the loop: one endless script, or about 2,000 usual ones."""
 
 
 class ScriptRunner:
-    """The node's interpreter. It raises `Overloaded` if other scripts have used up this turn."""
+    """Runs Lua scripts. Raises `Overloaded` if others have used up this loop turn's steps."""
 
     def __init__(self, audience: Callable[[], Audience]) -> None:
         self._audience = audience

@@ -89,7 +89,10 @@ def keeps_resets(ctx: NodeContext, key: bytes, read: ReadQuorum, write: WriteQuo
 
 
 def begin_read(ctx: NodeContext, request: AnyKeyRequest) -> None:
-    """Note the times that count from the start of an update's read."""
+    """Set the times that depend on when an update's read starts.
+
+    These are the deadline for sending its state, and the instant up to which expiries are final.
+    """
     request.attempt.sends_until_s = ctx.loop.time() + ctx.cluster.stragglers_s_max
     if not request.mode.is_stamped:
         passed_ms = ctx.time.passed_ms() - updates.SETTLED_MS
@@ -97,7 +100,7 @@ def begin_read(ctx: NodeContext, request: AnyKeyRequest) -> None:
 
 
 def may_settle(ctx: NodeContext, request: AnyKeyRequest) -> bool:
-    """Whether `settle` has to follow the read.
+    """Whether an update should read all primaries (`settle`), so that it can drop expired data.
 
     Unless the quorums are strict majorities, only a read of all primaries proves that an expired
     incarnation was not extended.
@@ -114,7 +117,10 @@ def may_settle(ctx: NodeContext, request: AnyKeyRequest) -> bool:
 
 
 async def settle(ctx: NodeContext, request: AnyKeyRequest, until_s: float) -> None:
-    """Merge the states of all primaries into the request's. If that fails, settle no expiry."""
+    """Read all primaries, to prove that no TTL was extended, and merge them into `request.state`.
+
+    If the read fails, the update treats no expiry as final.
+    """
     n = min(
         request.read.n, len(ctx.view.preference_list(request.encoded, request.write.n).primaries)
     )
@@ -208,10 +214,12 @@ def apply(
 def _floor_for(
     ctx: NodeContext, forest: Forest, before: Siblings, own: tuple[Actor, int, float]
 ) -> int:
-    """The floor of the attempt that has paused, if its dot is still free; otherwise the own one.
+    """The counter above which an update of a large collection takes its dot.
 
-    The finished work has entries with that dot. Any write since then shows in the key's clock,
-    because none is collected while that attempt could still be sent.
+    `own` has this attempt's actor, counter and send deadline. The counter of an earlier, paused
+    attempt is reused if its dot is still free, because the saved work has entries with that dot.
+    Any write since then shows in the key's clock, as no key is collected before that attempt's
+    deadline.
     """
     if forest.minted is not None:
         actor, floor, until_s = forest.minted
@@ -224,7 +232,7 @@ def _floor_for(
 def _forest_for(
     ctx: NodeContext, request: AnyKeyRequest, update: Update, held: Siblings, before: Siblings
 ) -> Forest | None:
-    """The forest for an update's chunks; None for the usual updates of strings, which need none."""
+    """The chunk tries (`Forest`) that an update works on; None for usual updates of strings."""
     if all(map(makes_no_members, update.operations)) and not roots_in(before):
         return None
     refusal = ""
@@ -235,7 +243,7 @@ def _forest_for(
     elif request.key[:2] == SCRIPTS_BUCKET:
         refusal = "stored scripts keep the order in which they were added"
     forest = ctx.forests.for_update(request.encoded, refusal)
-    # Paused work needs free space and the whole key on this node's disk.
+    # An update may pause and save its progress only if this node has the key and free disk space.
     has_key = not held.is_empty or before.is_empty
     forest.pauses_commands = (
         request.attempt.pauses_left > 0 and has_key and ctx.replica.has_free_space
@@ -246,7 +254,7 @@ def _forest_for(
 async def confirm(
     ctx: NodeContext, request: AnyKeyRequest, write: Callable[[AnyKeyRequest], Awaitable[None]]
 ) -> None:
-    """Check that no other node of this region has written the key, and mark this write as won."""
+    """Check that a conditional write had no concurrent rival in this region, and mark it as won."""
     won, sends_until_s = request.attempt.updated, ctx.loop.time() + ctx.cluster.stragglers_s_max
     assert won is not None, "it has won"
 
@@ -261,7 +269,7 @@ async def confirm(
 
     try:
         check_alone(await (second := read_again(request, request.read, request.deadline_s)))
-        # The level was raised, or prepared, during this write. Check again under a term.
+        # The cluster began to order updates during this write, so check again with a ballot.
         if not request.attempt.ballot and ctx.modes.claims_need_terms(request.key):
             fenced = read_again(request, request.read, request.deadline_s)
             fenced.change, fenced.write, fenced.mode = Update(()), request.write, UpdateMode.CLAIM

@@ -25,7 +25,7 @@ _ENTRY_BYTES = 200
 
 
 class _DetachedWrites(NamedTuple):
-    """The detached writes of one key.
+    """The writes of one key that this node has coordinated without holding a copy of it.
 
     Attributes:
         actor: the actor of their dots.
@@ -41,7 +41,10 @@ class _DetachedWrites(NamedTuple):
 
 
 class DetachedActors:
-    """The detached writes of this node by encoded key. The oldest are dropped first."""
+    """Remembers the writes that this node has coordinated without holding a copy of their key.
+
+    Keys are encoded. When memory runs out, the oldest entries are dropped.
+    """
 
     def __init__(self, random_bytes: Callable[[int], bytes], *, bytes_max: int = BYTES_MAX) -> None:
         self._random_bytes = random_bytes
@@ -68,7 +71,8 @@ class DetachedActors:
         """
         before = self._writes.get(key)
         if before is None or not (replaces_all or before.has_values):
-            # A new actor: a dot of the old one would declare the values gone that were not kept.
+            # Use a new actor. The old actor's values were not kept in memory, and its next dot
+            # would mark them as replaced.
             before = _DetachedWrites(Actor(self._random_bytes(ACTOR_BYTES)), b"", True)
         state, actor = decode_siblings(before.state), before.actor
         after = update(state, actor)

@@ -25,7 +25,7 @@ _unpack_update = unpacker(Update, "an update")
 
 
 class ForwardedWrites(Part):
-    """Coordinates the writes of peers.
+    """Coordinates the writes that peers forward to this node.
 
     Attributes:
         at_work: the writes that have not been answered yet.

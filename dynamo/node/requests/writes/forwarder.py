@@ -94,7 +94,8 @@ class WriteForwarder:
             except PlacementPassed:  # nothing was stored
                 await ctx.epochs.catch_up(route, request.deadline_s)
             except QuorumError as error:
-                if error.definite and route.is_coordinator(ctx.me):  # this node may reach more
+                # this node may reach more replicas
+                if error.definite and route.is_coordinator(ctx.me):
                     return False
                 raise
             else:
@@ -105,7 +106,7 @@ class WriteForwarder:
                 return False
 
     async def detour(self, request: AnyKeyRequest, route: Route) -> bool:
-        """Offer an update to the earlier primaries that are out of reach, through the later ones.
+        """Send an update to unreachable primaries that rank before this node, via later primaries.
 
         Returns False if certainly no primary has tried the update.
         """
@@ -137,7 +138,7 @@ class WriteForwarder:
         return False
 
     async def relay(self, request: AnyKeyRequest, route: Route, sender: NodeId) -> None:
-        """Pass on an update that `sender` has sent by `detour`.
+        """Relay an update to the primaries that rank before `sender`, which cannot reach them.
 
         Raises:
             NotReady: no primary before the sender has tried the update.
@@ -217,7 +218,7 @@ class WriteForwarder:
     def _build_message(
         self, request: AnyKeyRequest, node: NodeId, epoch: int, is_relay: bool = False
     ) -> ForwardPut | ForwardUpdate:
-        """Count an attempt, and make its message, which `forwarded.py` decodes."""
+        """Build the message that forwards a write to `node`, and count it in the metrics."""
         me, change, w = self._ctx.me, request.change, request.write
         self._ctx.counters.coord_redirs += 1
         request.account = partial(QuorumTrace, coordinator=node, forwarded_by=me)

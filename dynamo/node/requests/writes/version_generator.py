@@ -39,12 +39,17 @@ SIBLINGS_MANY = 25
 and each replica sends all of it."""
 
 EXPIRED_KEPT_MAX = 8
-"""Below this many siblings, a write keeps expired ones that an absent node may have touched."""
+"""Below this many siblings, a write keeps the expired ones whose TTL may have been extended.
+
+The extension may be on a node that cannot be reached.
+"""
 
 PAUSE_S_MIN = 1.0
 PAUSE_S_MAX = 300.0
-"""How long the own copy is not written after a failure. Doubles with each further failure.
-If space was low, the pause ends when it is freed."""
+"""How long writes bypass this node's copy after a failed commit; doubles with each failure.
+
+If disk space was low, the pause ends as soon as space is freed.
+"""
 
 
 class Store(Struct):
@@ -152,7 +157,9 @@ class VersionGenerator:
         return states
 
     def detached(self, put: Store, check: Callable[[bytes], None]) -> bytes:
-        """Make a detached write. Returns its encoded state, including earlier detached writes.
+        """Version a write without using a local copy of its key (a *detached* write).
+
+        Returns the encoded state, which includes the key's earlier detached writes.
 
         Args:
             put: the write.
@@ -215,11 +222,11 @@ class VersionGenerator:
         self._detached_actors.forget(key)
 
     def has_detached(self) -> bool:
-        """Whether there are detached writes that may be sent again."""
+        """Whether this node remembers writes that it made without a local copy and may resend."""
         return len(self._detached_actors) > 0
 
     def on_return(self) -> None:
-        """A node that could not be reached returned."""
+        """Forget all detached writes, because a node that may be their primary is back."""
         self._detached_actors.forget_all()
 
     def _check_size(self, put: Store, state: Siblings, after: Siblings) -> None:

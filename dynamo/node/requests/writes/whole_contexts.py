@@ -43,10 +43,10 @@ from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet
 
 
 class WholeContexts:
-    """Adds the dots that heads replaced."""
+    """Expands a client's short context (`Heads`) by the older dots that its values had replaced."""
 
     def __init__(self, me: NodeId, known: Callable[[bytes], Siblings], send: Send) -> None:
-        """Keep the means to look up clocks.
+        """Keep the functions that look up a key's clock, locally and on other nodes.
 
         Args:
             me: this node.

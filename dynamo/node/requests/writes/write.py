@@ -104,7 +104,7 @@ class Write:
             notes: the record for the receipt, if the client wants one.
 
         Raises:
-            QuorumError: too few nodes can be asked; definite.
+            QuorumError: too few nodes can be asked. The request had no effect (`definite`).
         """
         self._key = key
         self._quorum = quorum
@@ -119,12 +119,14 @@ class Write:
         self._replies: Replies = {}
         self._notes = notes
         self._state = self._stamp = b""
-        # True while every failure was definite and no hint was kept.
+        # Whether the write is certainly stored nowhere: no failure so far has left that open, and
+        # no hint was kept.
         self._is_definite = True
         self._bad_request: BadRequest | None = None
         self._is_passed = False
         self._asked_again = 0
         self.route = route
+        # Each node that was asked, with the primary that it stands in for, if any.
         self._waiting: dict[NodeId, NodeId | None] = dict(route.slots)
         self._tally = tally_of(route, quorum)
         self.done: asyncio.Future[None] = ctx.loop.create_future()
@@ -138,7 +140,8 @@ class Write:
         """Before the start: if this node is a stand-in without space for the hint, replace it.
 
         Raises:
-            QuorumError: there is no other stand-in, and the other nodes are too few; definite.
+            QuorumError: there is no other stand-in, and the other nodes are too few. The request
+                had no effect (`definite`).
         """
         me, primary = self._ctx.me, self._waiting.get(self._ctx.me)
         if primary is None:
@@ -186,6 +189,7 @@ class Write:
             notes.asked(node, stands_in_for)
 
     def _keep_hints_for_unplaced(self) -> None:
+        """Keep a hint on this node for each unreachable primary that has no stand-in."""
         placed = {stands_in_for or node for node, stands_in_for in self._waiting.items()}
         for primary in self._preference.primaries:
             if primary not in placed:
@@ -265,7 +269,7 @@ class Write:
         return properties is not None and properties.eviction is not Eviction.NONE
 
     def _begin_anew(self, node: NodeId) -> None:
-        """The replicas of the key have changed, so no answer to this write counts any more."""
+        """Handle a refusal because the key's replicas have changed: the write is sent again."""
         if self.done.done():
             # Enough old replicas have the write, and the new ones copy it from them. `node` may be
             # in both sets and copy nothing, so it is sent the write again.
@@ -343,7 +347,7 @@ class Write:
         return untraced_account(self._ctx.me, self._began_s, slots, self._asked_s, self._replies)
 
     def expire(self) -> None:
-        """The deadline of the request has passed; the write continues."""
+        """Report a timeout to the client. The write still goes on to the remaining replicas."""
         if not self.done.done():
             self.done.set_exception(DeadlineExceeded(acks=self.acks))
 
@@ -352,7 +356,7 @@ def tally_of(route: Route, quorum: WriteQuorum) -> Tally:
     """The tally of a write that is about to be sent.
 
     Raises:
-        QuorumError: too few nodes can be asked; definite.
+        QuorumError: too few nodes can be asked. The request had no effect (`definite`).
     """
     tally = Tally(quorum, route.slots, route.preference.sets, route.preference.machines)
     if tally.verdict is QuorumVerdict.LOST:

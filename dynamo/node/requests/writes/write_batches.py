@@ -90,7 +90,8 @@ class WriteBatches:
             else:
                 preference = route.preference
                 is_whole = route.slots is preference.slots and not preference.sets
-                if is_whole and quorum is not last:  # a batch mostly has one quorum
+                # reuse the last result: most requests of a batch have the same quorum
+                if is_whole and quorum is not last:
                     last, enough = quorum, fewest(needs_of(quorum, (), (), preference.machines))
                 if is_whole and enough and enough[1] is None and enough[0] <= len(route.slots):
                     batch.append((request, route, enough[0]))
@@ -160,7 +161,10 @@ class WriteBatches:
     # -- slow path ---------------------------------------------------------------------------------
 
     def begin_slow_path(self, request: AnyKeyRequest, *, is_detached: bool = False) -> None:
-        """Begin a write from the own copy, or else detached. `until_met` follows in this turn."""
+        """Begin a write on the slow path, from this node's copy of the key or else without one.
+
+        The caller must call `until_met` in the same turn of the event loop.
+        """
         attempt = request.attempt
         ctx, versions = self.ctx, self._versions
         if ctx.loop.time() >= min(request.deadline_s, attempt.sends_until_s):
@@ -187,7 +191,7 @@ class WriteBatches:
             self._start(request, write, None)
 
     def can_spare_own_copy(self, request: AnyKeyRequest) -> bool:
-        """Whether the other primaries in reach are enough for a write."""
+        """Whether the other reachable primaries can meet a write's quorum without this node."""
         route = self.route_of(request)
         others = [
             slot for slot in route.slots if slot.node != self.ctx.me and not slot.stands_in_for
@@ -196,11 +200,11 @@ class WriteBatches:
         return tally.verdict is not QuorumVerdict.LOST
 
     def forget_detached(self, request: AnyKeyRequest) -> None:
-        """Let the next write of a key build on none of the earlier detached ones."""
+        """Forget the writes of a key that were made without a local copy, so none is built on."""
         self._versions.forget(request.encoded)
 
     async def replicate(self, request: AnyKeyRequest, found: Siblings) -> None:
-        """Bring the state that an update has found to a majority, under the update's stamp."""
+        """Write the state that an update has read back to a majority, under the update's stamp."""
         attempt = request.attempt
         if self.ctx.loop.time() >= min(request.deadline_s, attempt.sends_until_s):
             raise DeadlineExceeded(definite=True)
@@ -242,7 +246,7 @@ class WriteBatches:
         """A `Write` for one route, not started yet.
 
         Raises:
-            QuorumError: too few nodes can be asked; definite.
+            QuorumError: too few nodes can be asked. The request had no effect (`definite`).
         """
         ctx = self.ctx
         notes = None if request.trace is None else request.trace.begin_write(ctx.me)

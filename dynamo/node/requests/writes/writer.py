@@ -97,7 +97,7 @@ class Writer:
             pause_s = next_pause_s(pause_s, ordered.PAUSE_S_MIN, ordered.PAUSE_S_MAX)
 
     async def _forward(self, request: AnyKeyRequest) -> bool:
-        """Returns whether another node has coordinated the write."""
+        """Forward a write if another node should coordinate it. Returns whether one has done so."""
         ctx, change, phase = self._ctx, request.change, request.phase
         if phase is QUEUED:
             route, bytes_max = self._batches.route_of(request), ctx.config.siblings_bytes_max
@@ -208,7 +208,10 @@ class Writer:
     async def _prepare_retry(
         self, request: AnyKeyRequest, obstacle: ChunksMissing | Unfinished, until_s: float
     ) -> bool:
-        """Prepare the next attempt on a large collection. Returns whether it must be detached."""
+        """Fetch the chunks, or finish the paused work, that a large collection's update needs.
+
+        Returns whether the retry must do without this node's copy of the key (*detached*).
+        """
         forests, key, roots = self._ctx.forests, request.encoded, roots_in(request.state)
         if isinstance(obstacle, Unfinished):
             request.attempt.pauses_left -= obstacle.forest.has_paused
@@ -222,7 +225,7 @@ class Writer:
             raise
 
     def conclude(self, request: AnyKeyRequest) -> None:
-        """The last step of a write that has met its quorum, on the fast or the slow path."""
+        """Fill in the results of a write that has met its quorum, and update the session."""
         attempt = request.attempt
         if (updated := attempt.updated) is not None:
             request.results, request.clock = updated.results, clock_of(attempt.written)
@@ -267,7 +270,7 @@ class Writer:
         Writes that would be forwarded are not checked, because the other node may reach more.
 
         Raises:
-            QuorumError: too few nodes can be reached; definite.
+            QuorumError: too few nodes can be reached. The request had no effect (`definite`).
         """
         me, encoded = self._ctx.me, encode_key(key)
         route = self._ctx.view.route(encoded, quorum.n, sloppy=quorum.sloppy)
