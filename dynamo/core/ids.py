@@ -71,7 +71,7 @@ class Address(NamedTuple):
 
 
 class Dot(NamedTuple):
-    """One write: number `counter` of `actor` (Almeida et al., dotted version vectors)."""
+    """The id of a write: an actor and its counter (Almeida et al., dotted version vectors)."""
 
     actor: Actor
     counter: int

@@ -138,7 +138,7 @@ def term_of(stamp: bytes) -> bytes:
 
 
 def is_own(stamp: bytes) -> bool:
-    """Whether a value has this stamp as its own. Otherwise it has inherited ones, or none."""
+    """Whether the stamp comes from the value's own write, and is not empty or inherited."""
     return len(stamp) % _INHERITED_BYTES > 0
 
 
@@ -172,7 +172,7 @@ def winning_stamps(stamps: Collection[bytes]) -> set[bytes]:
 
 
 def is_plausible(stamp: bytes) -> bool:
-    """Whether bytes from outside are the stamps of a value, and leave room for all later ones."""
+    """Whether untrusted bytes are valid stamps, low enough that later ones cannot overflow."""
     if is_own(stamp):
         return len(stamp) in (_ROOT_BYTES, _TERM_END + _SERIAL_BYTES) and _has_successors(stamp)
     return all(map(_has_successors, highest_stamps([stamp]).values()))

@@ -26,13 +26,17 @@ from dynamo.core.ids import BUCKET_BYTES_MAX, BUCKET_TYPE_BYTES_MAX, Bucket, Nod
 from dynamo.errors import CodecError
 
 JOINED_BYTES_MAX: Final = 3 * BODY_BYTES_MAX
-"""The most that joined changes may take. A node accepts changes up to `BODY_BYTES_MAX`, but nodes
-that cannot reach each other may each accept that much. Above this bound, the older half of the
-revisions is dropped."""
+"""The size limit of a bucket's property changes after a merge.
+
+A node accepts changes up to `BODY_BYTES_MAX`, but nodes that cannot reach each other may each
+accept that much. Above this bound, the older half of the revisions is dropped.
+"""
 
 _REVISION_BYTES: Final = 80
-"""The size that every revision counts for, at least its encoded size. A fixed number keeps the
-length of a node's name from deciding whether a change is accepted."""
+"""The size charged for each revision, which is at least its encoded size.
+
+It is fixed, so that the length of a node's name cannot decide whether a change is accepted.
+"""
 
 
 class PropertyValue(NamedTuple):
@@ -87,7 +91,7 @@ class BucketChanges:
         return given
 
     def change(self, given: Mapping[str, object], by: NodeId) -> "BucketChanges":
-        """These changes with `given` set on top.
+        """A copy with the properties in `given` set, under a new revision by the node `by`.
 
         Raises:
             BadRequest: a value cannot be written as JSON.
@@ -103,7 +107,10 @@ class BucketChanges:
         return BucketChanges(reset=Revision(self.latest_revision.number + 1, by), settings={})
 
     def join(self, other: "BucketChanges") -> "BucketChanges":
-        """The join of both. Commutative, associative, idempotent."""
+        """Merge both, keeping each property's latest value.
+
+        Commutative, associative, idempotent.
+        """
         settings = dict(self.settings)
         for name, setting in other.settings.items():
             settings[name] = max(setting, settings.get(name, setting))
@@ -125,7 +132,7 @@ def no_changes(by: NodeId) -> BucketChanges:
 
 
 def encode_changes(bucket: Bucket, changes: BucketChanges) -> Fact:
-    """The fact with these changes; equal changes give equal facts."""
+    """Encode a bucket's property changes for gossip. Equal changes give equal facts."""
     return _fact(_name_of(bucket), changes)
 
 
@@ -153,7 +160,7 @@ def decode_changes(fact: Fact) -> BucketChanges:
         changes = (
             _decode_replacement(fact.body, revision) if is_object else _unpack_changes(fact.body)
         )
-    except Exception as error:  # the decoders raise many kinds
+    except Exception as error:  # the decoders raise many exception types
         raise CodecError(f"not the changes of a bucket: {error}") from error
     if changes.latest_revision != revision:
         raise CodecError(

@@ -36,7 +36,7 @@ class BucketType:
 
     @property
     def everything(self) -> dict[str, object]:
-        """All properties of its buckets, as long as nobody changes them."""
+        """All properties of the type as created, with defaults and without later changes."""
         return {**complete_type(self.given), "active": self.active, "claimant": self.claimant}
 
     def activated(self) -> "BucketType":
@@ -64,7 +64,7 @@ def type_fact_name(name: bytes) -> bytes:
 
 
 def encode_type(made: BucketType, by: NodeId, before: Fact | None) -> Fact:
-    """The fact about a type, with a revision above that of the fact `before`.
+    """Encode a bucket type for gossip, with a revision above that of the fact `before`.
 
     Raises:
         BadRequest: the properties are too large or not JSON.
@@ -101,7 +101,7 @@ def decode_type(fact: Fact) -> BucketType:
 
 
 def _revision(version: bytes) -> Revision:
-    """The revision in the version of a type's fact. It follows a byte that says if it is active."""
+    """Decode the revision in a bucket type's fact version, which follows the "active" byte."""
     if version[:1] not in (b"\0", b"\1"):
         raise CodecError("the version of a bucket type begins with 0 or 1")
     return decode_revision(version[1:])

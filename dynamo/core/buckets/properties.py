@@ -112,7 +112,7 @@ class Properties:
 
     @cached_property
     def lifetime(self) -> Lifetime:
-        """How long values live unless their write says otherwise."""
+        """The bucket's default TTL and jitter, for writes that set none."""
         return lifetime_of(self.everything)
 
     @cached_property
@@ -122,7 +122,7 @@ class Properties:
 
     @property
     def linearizable_reads(self) -> bool:
-        """Whether Redis commands that only read are ordered too."""
+        """Whether read-only Redis commands are linearizable, as writes are."""
         return self.everything.get("linearizable_reads") is True
 
     @property

@@ -50,10 +50,12 @@ TYPES_MAX = 256
 or day."""
 
 REGISTRY_BYTES_MAX = 16 * 2**20
-"""The most that all changes and created types may take together: 4 KiB for each of the buckets
-above; a full set of Riak's properties takes 1 KiB. A starting node receives all of it before it
-serves, and every node keeps it parsed in memory, where lists of small values take 20 times as
-much."""
+"""The size limit of all property changes and created bucket types together.
+
+That is 4 KiB for each of `CHANGED_BUCKETS_MAX` buckets; a full set of Riak's properties takes 1
+KiB. A starting node receives all of it before it serves, and every node keeps it parsed in memory,
+where lists of small values take 20 times as much.
+"""
 
 
 class _PropertyChange(NamedTuple):
@@ -245,7 +247,7 @@ class PropertyRegistry:
     # -- changes ---------------------------------------------------------------------------------
 
     def refused(self, bucket: Bucket, changes: Mapping[str, object]) -> dict[str, str]:
-        """Errors by property if these changes are not allowed; else empty."""
+        """Validate changes to a bucket. Returns an error message for each refused property."""
         current = self.of(bucket)
         if current is None:
             return {"": "no_type"}
@@ -254,7 +256,7 @@ class PropertyRegistry:
         return change_errors(current.everything, changes, typed=is_typed) | misplaced
 
     def changed(self, bucket: Bucket, changes: Mapping[str, object], by: NodeId) -> Fact:
-        """The fact with these changes on top of earlier ones. Does not apply it.
+        """The fact to gossip that adds `changes` to a bucket's properties. Does not apply it.
 
         Raises:
             BadRequest: a change is not allowed, or there are too many.

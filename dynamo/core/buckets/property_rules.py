@@ -69,11 +69,14 @@ _SET_AT_CREATION = ("write_once", "consistent")
 _NAMES_WITHOUT_CHECK = frozenset(
     {"backend", "claimant", "datatype", "eviction", "linearizable_reads", *ALLOWED}
 )
-"""Not checked in stored facts, as earlier releases stored any value; but see `own_errors`."""
+"""Properties that are not validated when loaded, since earlier releases stored any value.
+
+`own_errors` validates some of them when a client sets them.
+"""
 
 
 def own_errors(given: Mapping[str, object]) -> dict[str, str]:
-    """Errors by name in the properties that Riak lacks. They are checked where they are set."""
+    """Validate the properties that Riak lacks, when they are set. Returns errors by property."""
     errors = lifetime_errors(given) | eviction_errors(given)
     if not isinstance(given.get("linearizable_reads", False), bool):
         errors["linearizable_reads"] = "must be true or false"
@@ -98,7 +101,7 @@ def coerce_properties(properties: Mapping[str, object]) -> tuple[dict[str, objec
 
 
 def contradictions(properties: Mapping[str, object], *, typed: bool) -> dict[str, str]:
-    """Errors by name in the combination of properties that are each valid.
+    """Find properties that are each valid but contradict each other. Returns errors by property.
 
     Args:
         properties: all properties of a bucket.
@@ -129,7 +132,7 @@ def complete_type(given: Mapping[str, object]) -> dict[str, object]:
 
 
 def creation_errors(given: Mapping[str, object]) -> dict[str, str]:
-    """Errors by name if a bucket type cannot be created with these properties; else empty."""
+    """Validate the properties of a new bucket type. Returns errors by property."""
     good, reasons = coerce_properties(given)
     reasons |= contradictions(complete_type(good), typed=True) | own_errors(good)
     if "active" in given:
@@ -159,7 +162,7 @@ def actual_changes(
 def change_errors(
     current: Mapping[str, object], changes: Mapping[str, object], *, typed: bool
 ) -> dict[str, str]:
-    """Errors by name if a bucket or type with properties `current` cannot take these changes."""
+    """Validate changes to a bucket's or type's `current` properties. Returns errors by property."""
     good, reasons = coerce_properties(changes)
     new = actual_changes(good, current)
     # Existing contradictions, caused by changes on other nodes or to the type, do not make this
@@ -174,7 +177,7 @@ def change_errors(
 def _forbidden_for_types(
     current: Mapping[str, object], changes: Mapping[str, object]
 ) -> dict[str, str]:
-    """Errors by name of changes that an existing bucket type, and each bucket of it, refuses."""
+    """An error for each property change that existing bucket types and their buckets forbid."""
     reasons = _forbidden_for_all(current, changes)
     if "claimant" in changes:
         reasons["claimant"] = "Cannot update claimant property"
@@ -195,7 +198,7 @@ def _forbidden_for_types(
 def _forbidden_for_all(
     current: Mapping[str, object], changes: Mapping[str, object]
 ) -> dict[str, str]:
-    """Errors by name of changes that every bucket refuses."""
+    """An error for each change to a property that can be set only at creation."""
     return {
         name: f"cannot update {name} property"
         for name in _SET_AT_CREATION

@@ -22,21 +22,27 @@ from dynamo.core.ids import NodeId, is_node_id
 from dynamo.errors import CodecError, ProtocolError
 
 NAME_BYTES_MAX = 506
-"""The longest name that fits into a key of the store on disk."""
+"""The longest name of a gossiped fact. It must fit into an LMDB key."""
 
 FACT_BYTES_MAX = 256 * 1024
 
 PLACEMENT_BYTES_MAX = 8 * 2**20
-"""The placement is the only larger fact: up to 25 bytes for each partition with N=3."""
+"""The size limit of the placement, the only fact that may exceed `FACT_BYTES_MAX`.
+
+It takes up to 25 bytes per partition with N=3.
+"""
 
 PIECE_BYTES_MAX = 512 * 1024
 PIECE_FACTS_MAX = 256
-"""The most facts in one message of an exchange. Processing such a piece blocks the event loop for
-10 to 20 ms, and for 80 ms if the properties are long lists of small values."""
+"""The most facts in one gossip message.
+
+Processing that many blocks the event loop for 10 to 20 ms, and for 80 ms if they are bucket
+properties with long lists of small values.
+"""
 
 
 class Fact(NamedTuple):
-    """One named record.
+    """A named, versioned record of cluster metadata, which gossip spreads.
 
     Attributes:
         name: the first byte is the kind (such as `MEMBER`), the rest names the subject.
@@ -123,12 +129,12 @@ def decode_fact(data: bytes) -> Fact:
 
 
 def _is_placement(encoded: bytes) -> bool:
-    # The name follows the head of the array and its own head of two bytes.
+    # The fact's name starts at byte 3, after msgpack's array header (1 byte) and bin header (2).
     return encoded[3:4] == PLACEMENT and len(encoded) <= PLACEMENT_BYTES_MAX
 
 
 def first_piece(facts: Iterable[Fact], bytes_max: int = PIECE_BYTES_MAX) -> list[bytes]:
-    """The first facts, encoded: as many as fit into one message, but at least one."""
+    """Encode as many of the first facts as fit into one gossip message, but at least one."""
     piece: list[bytes] = []
     room_bytes = bytes_max
     for fact in islice(facts, PIECE_FACTS_MAX):
@@ -238,7 +244,7 @@ class FactRegistry:
 
 
 class FactExchange:
-    """One side of an exchange between two registries, sent piece by piece.
+    """One side of a gossip exchange that reconciles two nodes' facts, in several messages.
 
     Member records go first. A node that gets only part of the facts then knows other nodes to ask
     for the rest.

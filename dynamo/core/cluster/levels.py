@@ -23,7 +23,9 @@ _Name = TypeVar("_Name", bound=str)
 
 
 class Program(NamedTuple):
-    """The release and levels that a handshake announces. 0.1.0 sends none, and is the default.
+    """A node's release and feature levels, as announced in the handshake.
+
+    The defaults describe release 0.1.0, which announces none.
 
     Attributes:
         version: the release's version.
@@ -53,7 +55,7 @@ class UpgradeStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def level_fact(level: int) -> Fact:
-    """The fact that a cluster has a level. The higher one wins, so it needs no vote."""
+    """The cluster level as a gossiped fact. The higher level wins, so no vote is needed."""
     return Fact(NAME, bytes([level]), b"")
 
 

@@ -1,4 +1,4 @@
-"""The lineage of a data directory, which shows whether its cluster has moved past it.
+"""The history of a data directory, which reveals a rollback to an old snapshot or a clone.
 
 The rule
 ========
@@ -40,14 +40,17 @@ ID_BYTES: Final = 8
 START_BYTES: Final = 2 * ID_BYTES
 
 _FORGOTTEN: Final = bytes(ID_BYTES)
-"""Replaces the number of a start in the memory of a detached copy."""
+"""The placeholder for another node's start number, after `dynamo detach` has erased it."""
 
 STARTS_MAX: Final = 4096
 """After this many starts a directory takes a new id and starts a new list. What other nodes
 remember of the old id is then ignored."""
 
 ORIGINALS_MAX: Final = 16
-"""The most originals remembered; a copy of a copy has two. The oldest are dropped."""
+"""The most source directories that a detached clone remembers.
+
+A clone of a clone has two. The oldest are dropped.
+"""
 
 
 class LineagePoint(NamedTuple):
@@ -55,7 +58,7 @@ class LineagePoint(NamedTuple):
 
     Attributes:
         start: the directory's id and the number of a start.
-        ticks: the count within that start.
+        ticks: a counter that rises about once a second while that process stores data.
     """
 
     start: bytes
@@ -64,13 +67,13 @@ class LineagePoint(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Lineage:
-    """The lineage of one data directory.
+    """The start history of one data directory, by which rollbacks and clones are detected.
 
     Attributes:
         directory: its id.
         originals: ids of the directories that it was copied and detached from.
         starts: numbers of all starts with this id.
-        ticks: the last count of each of these, if known.
+        ticks: the last tick count of each start, if known.
         seen: the last point that each other node has shown.
         knows_originals: its store still records other nodes' starts from the original cluster.
         shut_out: why no node may start on it until it is detached; "" if one may.
@@ -96,7 +99,7 @@ class Lineage:
 
     @property
     def is_just_detached(self) -> bool:
-        """Whether the last start is the first of a detached copy."""
+        """Whether this is the directory's first start since `dynamo detach`."""
         return bool(self.originals) and len(self.starts) == 1
 
     def started(self, drawn: bytes) -> "Lineage":
@@ -107,7 +110,7 @@ class Lineage:
         return replace(before, starts=(*before.starts, number), ticks={**before.ticks, number: 0})
 
     def after_tick(self) -> "Lineage":
-        """The lineage with the next point of the last start."""
+        """The lineage with the current start's tick count raised by one."""
         return replace(self, ticks={**self.ticks, self.starts[-1]: self.last_point.ticks + 1})
 
     def detached(self, drawn: bytes) -> "Lineage":
@@ -116,16 +119,22 @@ class Lineage:
         return Lineage(directory=drawn, originals=originals, knows_originals=True)
 
     def lacks(self, start: bytes) -> bool:
-        """Whether a start of this node that others remember was on a copy of this directory."""
+        """Whether a peer remembers a start with this directory's id that did not happen here.
+
+        That start must have been on a copy of the directory.
+        """
         return start[:ID_BYTES] == self.directory and start[ID_BYTES:] not in self.starts
 
     def is_other(self, point: LineagePoint) -> bool:
-        """Whether a remembered point of this node is of another directory."""
+        """Whether the point that a peer remembers for this node is from another data directory."""
         directory, number = point.start[:ID_BYTES], point.start[ID_BYTES:]
         return directory != self.directory and number not in (b"", _FORGOTTEN)
 
     def is_behind(self, point: LineagePoint) -> bool:
-        """Whether a node that remembers this point knows a state that this directory never had."""
+        """Whether a peer remembers a point that this directory never reached.
+
+        If so, the directory is an old snapshot or a clone.
+        """
         directory, number = point.start[:ID_BYTES], point.start[ID_BYTES:]
         if directory != self.directory or number == _FORGOTTEN:
             return False
@@ -137,10 +146,10 @@ OF_FORMAT_2: Final = Lineage(directory=bytes(ID_BYTES))
 
 
 def forget_start(start: bytes) -> bytes:
-    """Another node's last start without its number, as a detached copy remembers it."""
+    """Erase the number from a peer's start and keep the directory id, for `dynamo detach`."""
     return (start or OF_FORMAT_2.directory)[:ID_BYTES] + _FORGOTTEN
 
 
 def is_of_original(start: bytes, originals: Collection[object]) -> bool:
-    """Whether a remembered start was on one of the originals of a detached copy."""
+    """Whether a start happened on one of the directories that a detached clone was copied from."""
     return start[:ID_BYTES] in originals and start[ID_BYTES:] != _FORGOTTEN

@@ -101,7 +101,7 @@ def _version(incarnation: int, state: MemberState) -> bytes:
 
 
 def can_be_superseded(fact: Fact) -> bool:
-    """Whether a member record leaves its node room for higher incarnations, or is a removal."""
+    """Whether a record's incarnation is low enough to be raised later, or it is a removal."""
     return fact.version < _version(INCARNATION_HEARD_MAX, MemberState.MEMBER) or (
         fact.version >= _version(0, MemberState.REMOVED)
     )

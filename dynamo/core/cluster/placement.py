@@ -54,7 +54,7 @@ from dynamo.core.quorum import N_MAX
 from dynamo.errors import CodecError
 
 NAME: Final = PLACEMENT + b"ing"
-"""The name of the only fact of this kind."""
+"""The name of the gossiped fact that holds the placement."""
 
 EPOCH_MAX: Final = 2**47
 WEIGHT_MAX: Final = 1000
@@ -62,7 +62,7 @@ ZONE_CHARS_MAX: Final = 64
 
 
 COUNTED: Final = msgspec.Meta(max_length=2**16)
-"""No cluster has more partitions, members or settings, so a longer list is not even decoded."""
+"""The length limit for decoded lists. No cluster has more partitions, members or settings."""
 
 _BORN_MS_MAX: Final = 2**63
 
@@ -73,7 +73,7 @@ Replicas = tuple[NodeId, ...]
 
 
 class SeatState(enum.IntEnum):
-    """The plan for a member. The numbers are used on the wire and on disk."""
+    """A member's role in the placement. The numbers are used on the wire and on disk."""
 
     STAYS = 1
     """The member holds, or will get, its share of the partitions."""
@@ -89,7 +89,7 @@ class SeatState(enum.IntEnum):
 
 
 class Seat(NamedTuple):
-    """What the placement knows of a member.
+    """A member's entry in the placement.
 
     Attributes:
         weight: its share of the load relative to others; 0 for a gateway, which holds nothing.
@@ -112,17 +112,17 @@ class Seat(NamedTuple):
 
     @property
     def level(self) -> int:
-        """The lowest level of a cluster that can have this seat."""
+        """The lowest cluster level that supports this member's machine and weight."""
         return Feature.MACHINES.level if self.machine or not self.weight else 1
 
     def packed(self) -> tuple[object, ...]:
-        """Its fields for msgpack. Release 0.1.0 refuses a fifth, so an empty one is left out."""
+        """The fields for msgpack. An empty `machine` is omitted, as release 0.1.0 refuses it."""
         return self if self.machine else self[:-1]
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Placement:
-    """One epoch. `core/moves/transitions.py` makes the next.
+    """Which nodes hold each partition in one epoch. `core/moves/transitions.py` makes the next.
 
     Attributes:
         epoch: its number, from 1 on.
@@ -153,7 +153,7 @@ class Placement:
 
     @cached_property
     def joint(self) -> Mapping[int, Replicas]:
-        """The targets of the partitions that have two sets now."""
+        """The new replicas of each partition that is being copied now, and is not just queued."""
         return {p: nodes for p, nodes in self.targets.items() if p not in self.queued}
 
     @cached_property
@@ -178,7 +178,10 @@ class Placement:
 
     @cached_property
     def sites(self) -> Mapping[NodeId, FailureDomains]:
-        """The zone and the machine of each member. Nodes with a share set a machine's zone."""
+        """The zone and the machine of each member.
+
+        A machine's zone is taken from those of its nodes that are assigned partitions.
+        """
         dealt = sites_of({node: self.members[node] for node in self.staying})
         by_machine = {site.machine: site for site in dealt.values()}
         return {n: by_machine.get(site.machine, site) for n, site in sites_of(self.members).items()}
@@ -196,7 +199,7 @@ class Placement:
 
     @cached_property
     def wanted(self) -> Sequence[Replicas]:
-        """The nodes that serve each partition when nothing moves any more."""
+        """The replicas of each partition once all current moves have finished."""
         return [self.targets.get(partition, nodes) for partition, nodes in enumerate(self.replicas)]
 
     @cached_property
@@ -206,7 +209,7 @@ class Placement:
 
     @cached_property
     def n_vals_in_use(self) -> Sequence[int]:
-        """The numbers of replicas that keys have now, the lowest first."""
+        """The distinct replication factors that keys have now, lowest first."""
         counts = self.counts.values()
         return sorted({min(one) if self.resizing else one.n for one in counts}) or [self.n_max]
 
@@ -217,7 +220,7 @@ class Placement:
 
     @property
     def is_of_tokens(self) -> bool:
-        """Whether this placement was derived from old members' tokens, not agreed on."""
+        """Whether this placement was computed from a legacy token ring, and not decided by vote."""
         return not self.born_ms and self.epoch == 1
 
     def newcomers(self, partition: int) -> list[NodeId]:
@@ -225,7 +228,7 @@ class Placement:
         return [node for node in self.targets[partition] if node not in self.replicas[partition]]
 
     def remembers_votes(self, node: NodeId, voter: bytes) -> bool:
-        """Whether a member still has the disk with which it is listed."""
+        """Whether the disk id `voter` is the one listed for the member, so it kept its votes."""
         return self.members[node].voter in (voter, b"")
 
     def is_foreign(self, other: "Placement") -> bool:
@@ -255,7 +258,7 @@ class Placement:
             queued=sorted(self.queued),
         )
         version = _VERSION.pack(self.has_grown, _BORN_MS_MAX - self.born_ms, self.epoch)
-        # Facts are compared by their bytes, and those of format 5 end before `queued`.
+        # Omit an empty `queued`: format 5 lacks that field, and facts are compared by their bytes.
         fields = msgspec.structs.astuple(body)[1 : None if self.queued else -1]
         seats = [(node, seat.packed()) for node, seat in body.members]
         return Fact(NAME, version, msgspec.msgpack.encode((seats, *fields)))
@@ -294,7 +297,7 @@ class _PackedPlacement(msgspec.Struct, array_like=True, kw_only=True):
     queued: Annotated[list[_Number], COUNTED] = []
 
 
-@lru_cache(maxsize=4)  # decoded on receipt, and again once stored
+@lru_cache(maxsize=4)  # each placement is decoded on receipt, and again once stored
 def decode_placement(fact: Fact) -> Placement:
     """The inverse of `Placement.to_fact`.
 

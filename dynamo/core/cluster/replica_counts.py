@@ -26,11 +26,11 @@ class ReplicaCount(NamedTuple):
 
 
 Counts = Mapping[bytes, ReplicaCount]
-"""Replica counts by key prefix, for all bucket types and for buckets that differ from theirs."""
+"""Replica counts by key prefix, for each bucket type and each bucket with its own `n_val`."""
 
 
 class NVals(NamedTuple):
-    """What the properties say, by prefix as in `Counts`.
+    """The `n_val` properties of bucket types and buckets, by encoded key prefix.
 
     Attributes:
         now: the `n_val` of types and buckets.
@@ -43,7 +43,7 @@ class NVals(NamedTuple):
 
 
 def entry_of(table: Mapping[bytes, _T], key: bytes) -> _T | None:
-    """The entry for an encoded key or a prefix: that of its bucket, or else that of its type."""
+    """Look up an encoded key or prefix: its bucket's entry, or else its bucket type's entry."""
     bucket, bucket_type = prefixes_of(key)
     return table.get(bucket) or table.get(bucket_type)
 
@@ -54,7 +54,7 @@ def settled_counts(ns: Mapping[bytes, int]) -> Counts:
 
 
 def counts_during_resize(counts: Counts, n_vals: NVals) -> Counts:
-    """The counts of a move that brings all buckets to their `n_val`."""
+    """The new and former replica counts for a move that brings each bucket to its `n_val`."""
     known = {**settled_counts(n_vals.initial), **counts}
     after = {
         prefix: ReplicaCount(entry_of(n_vals.now, prefix) or count.n, count.n)
@@ -92,5 +92,5 @@ class ReplicaCountOverrides:
         if not self._table or (entry := entry_of(self._table, key)) is None:
             return None
         count, is_changing = entry
-        # A request that began before the change still names the former number.
+        # A request that began before `n_val` changed still asks for the former N.
         return count if is_changing or n == count.former != count.n else None

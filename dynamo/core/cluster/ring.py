@@ -25,7 +25,7 @@ PARTITIONS_MAX = 2**16
 _HASH_BITS = 64
 
 _SPREAD = 0x9E3779B1
-"""Spreads neighbouring partitions over all members, so that these stand in equally often."""
+"""A multiplicative hash constant that spreads the stand-ins of partitions evenly over members."""
 
 
 class Slot(NamedTuple):
@@ -61,7 +61,7 @@ class PreferenceList:
 
     @property
     def replica_sets(self) -> tuple[Set[NodeId], ...]:
-        """`sets`, or the primaries as the only set if the partition does not move."""
+        """The old and new replica sets of a moving partition; otherwise just the primaries."""
         return self.sets or (frozenset(self.primaries),)
 
     def slots_among(self, reachable: Container[NodeId]) -> tuple[Slot, ...]:
@@ -97,7 +97,7 @@ class PreferenceList:
         return best
 
 
-class Route(Struct, frozen=True, gc=False):  # made for each request
+class Route(Struct, frozen=True, gc=False):  # a Struct is cheap to create for each request
     """The nodes that a request goes to.
 
     Attributes:
@@ -122,7 +122,7 @@ class Ring:
 
     Attributes:
         partitions: Q.
-        placement: what the ring follows from; None before the cluster has one.
+        placement: the assignment of partitions to nodes; None before the cluster has one.
         epoch: its number; 0 without one.
         nodes: the nodes that hold partitions or will, sorted by id.
     """
@@ -167,7 +167,8 @@ class Ring:
     ) -> PreferenceList:
         """The primaries and stand-ins of a partition, for requests that want n replicas.
 
-        `count` is given if their keys are placed with another number (`replica_counts.py`).
+        `count` is given while the placement still uses a different number of replicas for the keys
+        (`replica_counts.py`).
         """
         try:
             return self._preference_lists[partition, n, count]
@@ -210,7 +211,7 @@ class Ring:
         return self.preference_list(partition, n).primaries
 
     def shared(self, node: NodeId, n: int) -> Mapping[NodeId, Sequence[int]]:
-        """The partitions that `node` serves together with each other node, in order."""
+        """For each other node, the sorted partitions that both it and `node` replicate."""
         if (node, n) not in self._shared_partitions:
             shared = self._shared_partitions[node, n] = {}
             for partition, nodes in enumerate(self.placement.replicas if self.placement else ()):
@@ -234,7 +235,8 @@ class Ring:
         listed = placement.joint.get(partition, placement.replicas[partition])
         new = listed[:new_n]
         nodes = tuple(dict.fromkeys((*old, *new, *self._walk(placement, partition, listed))))
-        # Until the placement has followed a higher n_val, the next nodes hold the further copies.
+        # After `n_val` is raised, and until the placement catches up, the next nodes in the list
+        # hold the extra replicas.
         primaries = nodes[: max(len({*old, *new}), n)]
         is_settled = len(old) == len(new) == len(primaries) <= n
         return PreferenceList(
@@ -247,10 +249,11 @@ class Ring:
         )
 
     def _walk(self, placement: Placement, partition: int, listed: Replicas) -> list[NodeId]:
-        """The listed nodes and all that stay, in the order in which a partition prefers them."""
+        """A partition's preference order: the `listed` replicas, then the members that stay."""
         staying = self._staying_nodes
         if placement.machines:
-            # Nodes of a machine have neighbouring ids: the next one would stand in for them all.
+            # Shuffle by hash. The nodes of a machine have adjacent ids, so in id order one node
+            # would stand in for the whole machine.
             others = sorted(staying, key=lambda node: hash64(f"{partition} {node}"))
         else:
             start = (partition * _SPREAD >> 7) % max(len(staying), 1)
@@ -259,7 +262,7 @@ class Ring:
         return [*listed, *spread(walk, placement.sites.__getitem__)]
 
 
-@lru_cache(maxsize=2)  # the nodes of a simulation share them
+@lru_cache(maxsize=2)  # lets the nodes of a simulation share one ring
 def ring_of(placement: Placement) -> Ring:
     """The ring of a placement."""
     return Ring(len(placement.replicas), placement)

@@ -41,7 +41,7 @@ from dynamo.core.cluster.lineage import LineagePoint
 from dynamo.core.ids import NodeId
 
 NAMES_MAX: Final = 256
-"""The most names in a set, so that a handshake stays below 4 KiB."""
+"""The most node ids in one set of the handshake, which keeps the handshake below 4 KiB."""
 
 _HASH_BYTES: Final = 4
 
@@ -61,9 +61,11 @@ class MembershipStatement(msgspec.Struct, frozen=True, kw_only=True, omit_defaul
         reached: the nodes that it reaches, itself first; empty if none is removed.
         side_size: the number of nodes that it reaches.
         side_lowest: the lowest of their ids.
-        your_disk: the disk that its placement lists for the other.
-        your_marks: the start in its record of the other, and the last point that it was shown.
-        you_are_removed: it knows the other to be removed.
+        your_disk: the id of the peer's disk in the sender's placement.
+        your_marks: what the sender remembers of the peer's data directory (`lineage.py`): the start
+            in the peer's member record, and the last point that the peer reported. The peer detects
+            its own rollback by them.
+        you_are_removed: the sender knows that the peer was removed.
     """
 
     born_ms: int | None = None
@@ -124,12 +126,15 @@ def is_replaced(mine: MembershipStatement, theirs: MembershipStatement) -> bool:
 
 
 def must_yield(mine: MembershipStatement, theirs: MembershipStatement) -> bool:
-    """Whether this rival must stop. The smaller side stops; in a tie, the lowest id stays."""
+    """Whether this node must stop, after two sides of a split have removed each other's nodes.
+
+    The smaller side stops. In a tie, the side with the lowest node id goes on.
+    """
     return (-theirs.side_size, theirs.side_lowest) < (-mine.side_size, mine.side_lowest)
 
 
 def has_caught_up(mine: MembershipStatement, theirs: MembershipStatement) -> bool:
-    """Whether a node knows the placement and the removals that another one knew."""
+    """Whether this node knows at least the placement epoch and removals that its peer stated."""
     is_full = len(mine.removed) == NAMES_MAX * _HASH_BYTES  # the list may be truncated
     return mine.epoch >= theirs.epoch and (is_full or not _removals_only_in_first(theirs, mine))
 
@@ -145,7 +150,7 @@ def _split_hashes(hashes: bytes) -> set[bytes]:
 
 
 def _removals_only_in_first(one: MembershipStatement, other: MembershipStatement) -> set[bytes]:
-    """The removals that only the first knows."""
+    """The hashed ids of the nodes that `one` lists as removed and `other` does not."""
     return _split_hashes(one.removed) - _split_hashes(other.removed)
 
 

@@ -46,9 +46,9 @@ def sites_of(members: Mapping[NodeId, LocatedMember]) -> dict[NodeId, FailureDom
 
 
 def spread(walk: Sequence[_Node], site_of: Callable[[_Node], FailureDomains]) -> list[_Node]:
-    """Reorder a walk so that its first nodes are on as many machines and zones as possible.
+    """Reorder nodes so that the first ones are on as many machines and zones as possible.
 
-    The nodes of each round keep the order of the walk.
+    Equally good nodes keep their order in `walk`.
     """
     on_machine: dict[str, int] = {}
     in_zone: dict[tuple[int, str], int] = {}
@@ -62,7 +62,7 @@ def spread(walk: Sequence[_Node], site_of: Callable[[_Node], FailureDomains]) ->
 
 
 class DomainCopies(NamedTuple):
-    """How many copies of a partition `spread` gives to the domains of one level.
+    """How a partition's replicas are divided among failure domains (machines, or zones).
 
     Attributes:
         most: the most copies in one domain.
@@ -87,27 +87,27 @@ class DomainCopies(NamedTuple):
         return min(size, self.most - 1), min(size, self.most)
 
     def has_capacity(self, domain: Hashable, taken: Sequence[Hashable]) -> bool:
-        """Whether a domain may get a copy besides those in the domains `taken`."""
+        """Whether `domain` may get another replica. `taken` has the domain of each existing one."""
         if self.most == 1:
             return len(taken) < self.last and domain not in taken
         capacity = self.most if len(self.full(taken)) < self.last else self.most - 1
         return taken.count(domain) < capacity
 
     def full(self, taken: Sequence[_Node]) -> list[_Node]:
-        """The domains among `taken` that have a copy of the last round."""
+        """The domains in `taken` that already hold the maximum number of replicas, `most`."""
         return [domain for domain in set(taken) if taken.count(domain) == self.most]
 
 
 class SpreadRule:
-    """Decides which replica sets are as well spread as `spread` would make them.
+    """Checks that a replica set is spread over as many machines and zones as possible.
 
     Attributes:
-        machines: the rounds over machines.
+        machines: how the replicas are divided among machines, one per machine in each round.
         zones: how the last of these rounds is spread over zones.
     """
 
     def __init__(self, sites: Iterable[FailureDomains], copies: int) -> None:
-        """The rule for this many copies on nodes with these sites, at most one for each node."""
+        """The rule for `copies` replicas. `sites` has the zone and machine of each node."""
         sizes = Counter(sites)
         self.machines = DomainCopies.of([*sizes.values()], copies)
         self._in_last_round = Counter(
@@ -116,11 +116,11 @@ class SpreadRule:
         self.zones = DomainCopies.of([*self._in_last_round.values()], self.machines.last)
 
     def last_round_of(self, zone: str) -> tuple[int, int]:
-        """The fewest and the most copies that a zone gets in the last round over machines."""
+        """The fewest and the most machines in a zone that may hold `machines.most` replicas."""
         return self.zones.bounds(self._in_last_round[zone])
 
     def has_capacity(self, site: FailureDomains, taken: Sequence[FailureDomains]) -> bool:
-        """Whether a site may get a copy besides those at the sites `taken`."""
+        """Whether the machine `site` may get a replica, given the existing replicas at `taken`."""
         machines = self.machines
         if not machines.has_capacity(site, taken):
             return False

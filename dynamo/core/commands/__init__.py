@@ -1,1 +1,1 @@
-"""Redis's commands on keys, for clients and scripts alike: words in, operations and a reply out."""
+"""Translates Redis commands of clients and scripts into operations on keys, and replies."""

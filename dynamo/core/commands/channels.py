@@ -20,7 +20,7 @@ SCRIPT_BYTES_MAX: Final = 2**20
 """The size limit for all messages of one script, which travel with its reply."""
 
 _BYTES_PER_STEP: Final = 64
-"""A script's messages count as work, which bounds them across all scripts of a MULTI."""
+"""Published bytes per step of work. Counting them limits all scripts of a MULTI together."""
 
 SENTINEL_EVENTS: Final = (
     *(b"switch-master", b"sdown", b"odown", b"sentinel", b"slave", b"slave-reconf-done"),
@@ -100,8 +100,8 @@ def _denied(permission: Permission, channel: bytes) -> Failure:
 class ScriptChannels:
     """Answers a script's PUBLISH and PUBSUB, and only collects its messages.
 
-    A script may be run again, or its write may fail. So the node of its client publishes them, once
-    the write is acknowledged.
+    A script may be run again, or its write may fail. So the node of its client publishes the
+    messages, once the write is acknowledged.
     """
 
     COMMANDS: Final = (b"publish", b"pubsub")
@@ -122,7 +122,8 @@ class ScriptChannels:
             raise unsupported(str(error)) from None
         match [words[0].lower(), *words[1:]]:
             case [b"pubsub", _, *_]:
-                return introspect(audience, grants, words, Steps())  # scripts have a time limit
+                # These steps are not counted, since scripts have a time limit.
+                return introspect(audience, grants, words, Steps())
             case [b"publish", channel, message]:
                 if not grants.allow(Permission.PUBLISH, channel):
                     raise _denied(Permission.PUBLISH, channel)

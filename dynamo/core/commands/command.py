@@ -17,7 +17,7 @@ from dynamo.core.users.permissions import Permission
 SYNTAX: Final = "ERR syntax error"
 NOT_AN_INTEGER: Final = "ERR value is not an integer or out of range"
 
-_MEMBER_STEPS: Final = 2  # to rank or render one member
+_MEMBER_STEPS: Final = 2  # the steps of work to rank or render one member
 _WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
 _REFUSALS: Final = {
     Refusal.WRONG_KIND: _WRONG_TYPE,
@@ -32,7 +32,7 @@ class Caller(Protocol):
 
     @property
     def pace(self) -> Steps:
-        """Counts the work."""
+        """The counter to which a command adds its steps of work."""
 
     def key(self, name: bytes) -> Key:
         """The key with this name. Raises if the caller cannot use it."""
@@ -41,11 +41,11 @@ class Caller(Protocol):
         """The cluster's time."""
 
     def seed(self) -> int:
-        """A new number of at most 63 bits, from which a command draws members."""
+        """A new seed of at most 63 bits, for commands that pick random members."""
 
 
 class CommandPlan(Struct, frozen=True):
-    """A command as operations on keys, which a pipeline or a MULTI can run with those of others.
+    """A command as operations on keys, which a pipeline or MULTI can batch with other commands.
 
     Attributes:
         steps: the operations.
@@ -65,7 +65,7 @@ _Caller = TypeVar("_Caller", bound=Caller)
 
 
 class CommandSpec(Struct, Generic[_Caller], frozen=True):
-    """A command in a table.
+    """A Redis command's entry in the command table.
 
     Attributes:
         name: with `|` before a subcommand.
@@ -126,12 +126,12 @@ def _count_decoding(caller: Caller, outcome: Outcome) -> None:
 
 
 def number_of(outcome: Outcome) -> Reply:
-    """The reply of most writes."""
+    """Reply with the operation's integer result, as most write commands do."""
     return outcome.number
 
 
 def reading(kind: Kind, render: Callable[[ContentNode, Words], Reply]) -> Planner:
-    """A command that shows the root of a key of this kind. A missing key is an empty one."""
+    """A read command that renders a whole key of this kind. A missing key reads as empty."""
 
     def plan(caller: Caller, words: Words) -> CommandPlan:
         def rendered(outcomes: Sequence[Outcome]) -> Reply:
@@ -149,7 +149,7 @@ def reading(kind: Kind, render: Callable[[ContentNode, Words], Reply]) -> Planne
 def selecting(
     caller: Caller, name: bytes, query: MemberQuery, render: Callable[[Selected], Reply]
 ) -> CommandPlan:
-    """The plan of a command that shows members. A missing key is an empty one."""
+    """The plan of a command that reads the members matching `query`. A missing key is empty."""
 
     def rendered(outcomes: Sequence[Outcome]) -> Reply:
         selected = selected_in(caller, outcomes[0], query)
@@ -159,7 +159,7 @@ def selecting(
 
 
 def selected_in(caller: Caller, outcome: Outcome, query: MemberQuery) -> Selected | Failure:
-    """The answer to the query of a `Look`."""
+    """The members that `query` selects from a read's outcome, or the error to reply with."""
     _count_decoding(caller, outcome)
     if (selected := outcome.answer_to(query)) is None:
         if (found := outcome.found) is None:
@@ -174,7 +174,7 @@ def selected_in(caller: Caller, outcome: Outcome, query: MemberQuery) -> Selecte
 
 
 def too_many() -> Failure:
-    """The error for a command that asks for more members than an answer has."""
+    """The error for a command that asks for more members than one reply may hold."""
     return unsupported(f"{TOO_MANY}; ask for a range, or use HSCAN, SSCAN or ZSCAN")
 
 
@@ -200,7 +200,7 @@ def count_to_pop(words: Words) -> int:
 
 
 def pairs(words: Words, start: int) -> dict[bytes, bytes]:
-    """The names and values from `start` on; the last value of a name counts."""
+    """Parse the arguments from `start` on as name-value pairs. A name's last value wins."""
     if (len(words) - start) % 2:
         raise wrong_count(words[0].lower().decode())
     return dict(zip(words[start::2], words[start + 1 :: 2], strict=True))

@@ -85,7 +85,7 @@ def ttl(scale: Scale) -> Planner:
             found = outcome.found
             if found is None or found.expires_at_ms is None:
                 return -2 if found is None else -1
-            # Inside an update, time stands still.
+            # Inside an update, count from the update's fixed time, which is in `outcome.number`.
             zero_ms = (outcome.number or caller.now_ms()) if scale.is_from_now else 0
             left_ms = max(found.expires_at_ms - zero_ms, 0)
             return (left_ms + scale.unit_ms // 2) // scale.unit_ms

@@ -462,7 +462,7 @@ def has_one_winner(operation: Operation) -> bool:
 
 
 def announces(operation: Operation) -> bool:
-    """Whether this adds an element to a list, by which a worker then finds other keys."""
+    """Whether the operation adds a list element, such as a job that refers to other keys."""
     return type(operation) in (PushElements, InsertElement)
 
 

@@ -90,7 +90,7 @@ def _may_move(before: float, score: float, adding: AddScores) -> bool:
 
 
 def _incremented(member: ContentNode, score: float, dot: Dot, ending: Dots) -> ContentNode | None:
-    """The member with the actor's run adjusted to give `score`; None if that is not finite."""
+    """The member with this actor's increments adjusted to give `score`; None if not finite."""
     runs = (one for one in member.entries if type(one) is FloatRun and one.actor == dot.actor)
     run = next((one for one in runs if (one.actor, one.counter) not in ending), None)
     run = run or FloatRun(*dot, 0, ())

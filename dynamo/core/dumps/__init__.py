@@ -1,1 +1,1 @@
-"""Dumps: what one holds, its file format, and what a restore makes of it."""
+"""Dumps: their contents, their file format, and how a restore merges them into a cluster."""

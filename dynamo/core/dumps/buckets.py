@@ -39,7 +39,7 @@ class RestorePlan(NamedTuple):
 
 
 def selected_buckets(registry: PropertyRegistry, selection: Selection) -> dict[Bucket, Properties]:
-    """The active types, and the buckets with properties of their own, that a selection has."""
+    """The properties of the selected active types, and of selected buckets that have their own."""
     found = registry.in_use()
     if (redis := registry.of((REDIS_TYPE, b""))) is not None:  # even without a Redis port
         found[Bucket(REDIS_TYPE, b"")] = redis
@@ -47,7 +47,7 @@ def selected_buckets(registry: PropertyRegistry, selection: Selection) -> dict[B
 
 
 def entries_of(registry: PropertyRegistry, selection: Selection) -> list[BucketEntry]:
-    """The entries for the header of a dump."""
+    """The properties of the selected bucket types and buckets, for a dump's header."""
     found, entries = selected_buckets(registry, selection), []
     for name, properties in found.items():
         base = found[Bucket(name.bucket_type, b"")].everything if name.bucket else {}
@@ -63,7 +63,7 @@ def entries_of(registry: PropertyRegistry, selection: Selection) -> list[BucketE
 def plan(
     header: DumpHeader, registry: PropertyRegistry, *, nodes: int, n_val: int, keep_properties: bool
 ) -> RestorePlan:
-    """Compare the entries of a dump with a cluster.
+    """Plan a restore by comparing the dump's bucket types and properties with the cluster's.
 
     Args:
         header: the dump's header.
@@ -113,7 +113,7 @@ def _given_properties(entry: BucketEntry) -> Given:
 def _plan_properties(
     name: Bucket, given: Given, n_val: object, nodes: int, made: RestorePlan
 ) -> None:
-    """Plan to set properties, with no more replicas than nodes and no quorum above that."""
+    """Add a bucket's properties to the plan, capping `n_val` and quorums to fit the cluster."""
     wanted = given.get("n_val", n_val)
     assert isinstance(wanted, int), "properties are checked"
     n = min(wanted, nodes)

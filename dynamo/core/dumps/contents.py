@@ -1,4 +1,4 @@
-"""What a dump consists of, and what its commands exchange with a node. All of it is MessagePack."""
+"""The MessagePack records of a dump, and the requests of `dynamo dump` and `dynamo restore`."""
 
 from typing import Annotated, Final, TypeVar
 
@@ -22,11 +22,14 @@ _T = TypeVar("_T")
 PAGE_KEYS_MAX: Final = 4096
 
 BUCKETS_MAX: Final = 2**14
-"""The most entries in a header: over twice the types and buckets that a cluster remembers."""
+"""The most types and buckets in a dump's header: over twice what a cluster can have."""
 
 ENCODED_BYTES_MAX: Final = 256 * 2**20
-"""The most that a header or a page takes. A page is some MiB and one key, whose siblings may exceed
-`siblings_bytes_max` after concurrent writes."""
+"""The size limit of an encoded dump header or page.
+
+A page holds a few MiB plus one more key, whose siblings may exceed `siblings_bytes_max` after
+concurrent writes.
+"""
 
 AWAITED_MAX: Final = 2**15
 """The most chunks that a dump may have referred to but not yet delivered (`tries.py`)."""
@@ -36,7 +39,7 @@ _Column = Annotated[list[bytes], Meta(max_length=PAGE_KEYS_MAX)]
 
 
 class Selection(Struct, frozen=True):
-    """Which keys are wanted. An empty name stands for all.
+    """Selects the keys to dump. An empty bucket type, bucket or prefix matches all.
 
     Attributes:
         prefix: what the names of the keys in `bucket` begin with.
@@ -63,7 +66,7 @@ class Selection(Struct, frozen=True):
 
 
 class DumpOrigin(Struct, frozen=True):
-    """A cluster, by its name and the time of its founding."""
+    """Identifies the cluster that a dump was made of, by its name and founding time."""
 
     name: str
     born_ms: int
@@ -89,7 +92,7 @@ class BucketEntry(Struct, frozen=True):
 
 
 class DumpHeader(Struct, frozen=True, kw_only=True):
-    """What comes before the keys.
+    """The first record of a dump, which describes the source cluster and its buckets.
 
     Attributes:
         level: the cluster's level.
@@ -111,7 +114,7 @@ class DumpHeader(Struct, frozen=True, kw_only=True):
 
 
 class TriePiece(Struct, frozen=True):
-    """Some encoded chunks of the large collection with this encoded key and these roots."""
+    """A batch of one large collection's encoded chunks, with its encoded key and trie roots."""
 
     key: bytes
     roots: _ChunkIds
@@ -142,7 +145,7 @@ class OpenKey(Struct, frozen=True):
 
 
 class DumpCursor(Struct, frozen=True):
-    """How far a dump is: all partitions before this one, and this one up to an encoded key.
+    """A dump's position: all earlier partitions are done, and `partition` up to the key `after`.
 
     Attributes:
         open: the next key, if it is a large collection of which a part is dumped.
@@ -155,7 +158,7 @@ class DumpCursor(Struct, frozen=True):
     restarts: Annotated[int, Meta(ge=0, le=255)] = 0
 
     def reopened(self) -> "DumpPage | None":
-        """A page with only the head of the open key; None if there is none."""
+        """A page with only the state of the partly dumped collection; None if there is none."""
         if self.open is None:
             return None
         return DumpPage(
@@ -169,7 +172,7 @@ class DumpPage(Struct, frozen=True):
     Attributes:
         cursor: where the next page begins; behind the last partition if this is the last.
         may_lack: too few nodes answered to be sure that it has every acknowledged write.
-        pieces: the chunks of its large collections, and of the one that it leaves open.
+        pieces: the chunks of its large collections, including one that continues on the next page.
     """
 
     keys: _Column
@@ -194,7 +197,7 @@ class DumpStart(Struct, frozen=True):
     """A node's answer when a dump begins or is resumed.
 
     Attributes:
-        behind: the nodes that did not answer, or that hints still wait for.
+        behind: the nodes that did not answer, or that have yet to receive hinted writes.
     """
 
     header: DumpHeader
@@ -232,7 +235,10 @@ class Preparation(Struct, frozen=True):
 
 
 class RestoreNotes(Struct, frozen=True):
-    """Sentences about types and properties. With any conflict, nothing was changed."""
+    """Messages for the operator about the bucket types and properties of a restore.
+
+    If there is any conflict, nothing was changed.
+    """
 
     notes: list[str]
     conflicts: list[str]

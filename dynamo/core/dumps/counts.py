@@ -35,7 +35,10 @@ _REGISTERS_MAX: Final = 2**hyperloglog.PRECISION_MAX
 
 
 def check_entries(encoded: bytes, before: int) -> int:
-    """Check a state's entry count, given `before` earlier ones in its page. Returns the total."""
+    """Check the number of actors and siblings in a state, and in its page so far.
+
+    `before` is the page's count without this state. Returns the new count.
+    """
     entries = entries_in(encoded)
     if entries > KEY_ENTRIES_MAX or before + entries > PAGE_ENTRIES_MAX:
         raise CodecError(
@@ -46,7 +49,7 @@ def check_entries(encoded: bytes, before: int) -> int:
 
 
 def check_items(state: Siblings) -> None:
-    """Check a state before its values are decoded."""
+    """Check the number of MessagePack items in a state, before its values are decoded."""
     values = [value for _, live in state.entries.values() for value in live]
     if sum(map(len, values)) <= KEY_ITEMS_MAX:
         return
@@ -55,7 +58,7 @@ def check_items(state: Siblings) -> None:
         described, body = split_value(value)
         left -= items_in(described[_LENGTH_BYTES:], left)
         if len(described) > _LENGTH_BYTES + int.from_bytes(described[:_LENGTH_BYTES]):
-            left -= items_in(bytes(body), left)  # it has the state of a data type
+            left -= items_in(bytes(body), left)  # a data type's body is MessagePack too
         if left < 0:
             raise CodecError(f"its metadata and members have more than {KEY_ITEMS_MAX} items")
 

@@ -28,7 +28,7 @@ _BODY_BYTES_MAX: Final = ENCODED_BYTES_MAX + 2**20  # zlib adds 0.03 % to what i
 
 
 class FrameWriter:
-    """Makes the frames that follow a checksum, or the first line."""
+    """Encodes a dump's frames, each chained to the previous checksum or the file's first line."""
 
     def __init__(self, checksum: bytes = FIRST_LINE) -> None:
         self._checksum = checksum

@@ -1,4 +1,4 @@
-"""What a restore makes of one key: the dumped state is merged with the one that the cluster holds.
+"""Restores one key, by merging its dumped state with the state that the cluster holds.
 
 A merge can be repeated, and keeps whatever is newer. It is not enough in two cases:
 
@@ -48,11 +48,14 @@ Outcome = Literal["restored", "kept", "deleted", "expired"]
 """The result for one key. "kept" means that it already had the dumped values, or newer ones."""
 
 _COUNTER_MAX: Final = 2**62
-"""Far below what a stored state may have, so that later writes find free dots."""
+"""The highest clock counter in a dumped state.
+
+It is far below the limit for stored states, so later writes cannot overflow.
+"""
 
 
 class DumpedState(NamedTuple):
-    """A state of a dump that has passed the checks.
+    """A key's state from a dump, after validation.
 
     Attributes:
         encoded: as in the dump.
@@ -65,9 +68,9 @@ class DumpedState(NamedTuple):
     def restored(
         self, held: bytes, conflicts: Conflicts, now_ms: int, *, is_own: bool, undelete: bool
     ) -> tuple[Outcome, bytes]:
-        """The function `restored` for encoded states, with b"" for None.
+        """Like the module's `restored`, but on encoded states; b"" means nothing to store.
 
-        Most keys are plain, and new or restored already. That needs no merge.
+        Most keys have one plain value, and are either new or already restored. They need no merge.
         """
         if 0 <= now_ms < self.plain_until_ms:
             if not (held or is_own):
@@ -91,7 +94,7 @@ def checked_states(keys: Sequence[bytes], states: Sequence[bytes], level: int) -
 def each_checked(
     keys: Sequence[bytes], states: Sequence[bytes], level: int
 ) -> Iterator[DumpedState]:
-    """Check the states of a page, which anybody may have made, for a cluster of this level.
+    """Validate the untrusted states of a dump page for a cluster of this level, and yield each.
 
     Raises:
         BadRequest: reads or writes of one of the keys would fail if its state were stored.
@@ -112,7 +115,7 @@ def each_checked(
 
 
 def _plain_until_ms(encoded: bytes, level: int) -> int:
-    """When a state of one valid plain object or Redis string expires; 0 for others."""
+    """The expiry time, if the state is one valid plain object or Redis string; otherwise 0."""
     if level < 2 or (lone := lone_head(encoded)) is None:
         return 0
     counter, (content_type, encoding, meta, _, indexes, _, at_ms, state_bytes, deleted) = lone
@@ -183,7 +186,7 @@ def restored(
     is_own: bool,
     undelete: bool,
 ) -> tuple[Outcome, Siblings | None]:
-    """What becomes of a key, and the state that its replicas must have; None to leave them alone.
+    """Restore one key. Returns the outcome, and the state to store or None for no change.
 
     Args:
         dumped: its state in the dump.
@@ -201,10 +204,12 @@ def restored(
         ) if is_own else dumped
     merged = held.merge(dumped)
     if is_own and merged is not held:
-        # What the dump has not seen was written later, or restored from an older dump. It stays.
+        # Keep the values that the dump's clock does not cover: they were written later, or restored
+        # from an older dump.
         is_newer = dumped.clock().covers(held.clock()) or _written_ms(dumped) > _written_ms(held)
         merged = _with_new_dots(dumped, held.supersede(dumped.seen())) if is_newer else held
-    # A delete holds also against values that it has not seen, unless the dump has seen the delete.
+    # A deleted key stays deleted, even if the dumped values are concurrent with the delete, unless
+    # the dump's clock covers the delete.
     stays_deleted = not (
         _shows_value(held, conflicts, now_ms) or dumped.clock().covers(held.clock())
     )
@@ -227,7 +232,7 @@ def _shows_value(state: Siblings, conflicts: Conflicts, now_ms: int) -> bool:
 
 def _with_new_dots(dumped: Siblings, replaced: Siblings) -> Siblings:
     """`replaced` plus the dumped values under new dots, with their touches applied."""
-    # Of values with the same time, readers get the one with the highest dot.
+    # Keep the order of the dots: among values with equal times, reads return the highest dot.
     by_dot = sorted(expiry.values_of(dumped), key=lambda entry: entry[0], reverse=True)
     values = tuple(unstamped(encode_value(value)) for _, value in by_dot)
     actor = _new_actor(encode_siblings(dumped), encode_siblings(replaced))

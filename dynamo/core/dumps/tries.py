@@ -16,7 +16,7 @@ _OUT_OF_ORDER: Final = "the chunks of a large collection do not belong together"
 
 
 def awaited_after(awaited: Sequence[ChunkId], chunks: Iterable[bytes]) -> list[ChunkId]:
-    """The chunks that are still to come after these encoded ones, the next one last.
+    """The ids of the chunks still expected after `chunks`, as a stack with the next one last.
 
     Raises:
         CodecError: one is malformed, or nothing has referred to it.
@@ -27,13 +27,14 @@ def awaited_after(awaited: Sequence[ChunkId], chunks: Iterable[bytes]) -> list[C
             raise CodecError(_OUT_OF_ORDER)
         del left[chunk_id]
         seen.add(chunk_id)
-        if isinstance(chunk := decode_chunk(data), InnerChunk):  # siblings share chunks
+        # Skip children that were already seen, since a key's siblings share chunks.
+        if isinstance(chunk := decode_chunk(data), InnerChunk):
             left |= {child.id: None for child in chunk.slots.values() if child.id not in seen}
     return [*left]
 
 
 class TriesCheck:
-    """Checks that each head in the pages of a dump has all its chunks before it."""
+    """Checks that each large collection in a dump is preceded by all of its chunks."""
 
     def __init__(self) -> None:
         self._name: tuple[bytes, ...] = ()

@@ -1,1 +1,1 @@
-"""How one placement follows from another: who gets what, when, and who decides it."""
+"""Rebalancing: computes the next assignment of partitions to nodes, and agrees on it."""

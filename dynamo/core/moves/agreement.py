@@ -84,7 +84,7 @@ class Vote(NamedTuple):
 
 
 class Promises(NamedTuple):
-    """What a voter must remember. It concerns one epoch, as all earlier ones are decided.
+    """A Paxos acceptor's durable state. It covers one epoch, as all earlier ones are decided.
 
     Attributes:
         epoch: the last epoch that it was asked about; 0 if never asked.
@@ -142,7 +142,7 @@ def decode_promises(data: bytes) -> Promises:
     try:
         epoch, promised, accepted, value = msgpack.unpackb(data)
         promises = Promises(epoch, Ballot(*promised), Ballot(*accepted), value)
-    except Exception as error:  # msgpack raises many kinds
+    except Exception as error:  # msgpack raises many exception types
         raise CodecError(f"not a voter's promises: {error}") from error
     if (
         type(epoch) is not int
@@ -164,14 +164,17 @@ def _is_ballot_or_none(ballot: Ballot) -> bool:
 
 
 def is_quorum(answered: Mapping[NodeId, bool], voters: Set[NodeId], removed: Set[NodeId]) -> bool:
-    """Whether the voters that answered can decide. `answered` is False for one with a new disk."""
+    """Whether the voters that answered form a quorum.
+
+    `answered` maps each to False if it has lost its disk, and with it its earlier votes.
+    """
     if 2 * sum(answered.values()) > len(voters):
         return True
     return bool(answered) and answered.keys() >= voters - removed
 
 
 class Proposal:
-    """One attempt to decide an epoch.
+    """One Paxos round, which tries to decide the placement of an epoch.
 
     The caller sends `request` to all voters, and again to those that do not answer. It gives each
     answer to `take`, its own vote included, until `decided` is set or it gives up.
@@ -209,7 +212,7 @@ class Proposal:
     def take(
         self, voter: NodeId, request: VoteRequest, vote: Vote, *, remembers: bool = True
     ) -> None:
-        """Count the answer to `request` of a voter, which `remembers` its votes or lost them.
+        """Count a voter's answer to `request`. `remembers` is False if it has lost its disk.
 
         Answers to an earlier request, repeated answers and answers of non-voters are ignored.
         """

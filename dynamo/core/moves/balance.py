@@ -1,4 +1,4 @@
-"""Balancing: the fair load of each node, and takeovers that bring the loads there.
+"""Computes each node's fair load, and moves replica slots between nodes to reach it.
 
 Nodes are numbers here. A row is the list of nodes that hold one partition.
 """
@@ -12,7 +12,7 @@ from typing import NamedTuple
 from dynamo.core.cluster.zones import FailureDomains, SpreadRule, spread
 
 _ROUNDING = 1e-6
-"""A fair load this close to a whole number is that number."""
+"""The floating-point tolerance for rounding a fair load to a whole number."""
 
 
 class _FailureDomain(NamedTuple):
@@ -31,16 +31,17 @@ class _FailureDomain(NamedTuple):
     weight: int = 0
 
     def load(self, rate: float) -> float:
-        """What it holds if each unit of weight gets `rate`, as far as the bounds allow."""
+        """The domain's load at `rate` partitions per unit of weight, clamped to its bounds."""
         wanted = self._load_of_parts(rate) if self.parts else rate * self.weight
         return min(max(wanted, self.least), self.most)
 
     def _load_of_parts(self, rate: float) -> float:
-        # `sum` rounds differently since Python 3.12, which would break ties in a deal differently.
+        # Avoid `sum`: it rounds differently since Python 3.12, so the assignment of partitions
+        # would depend on the Python version.
         return reduce(add, [part.load(rate) for part in self.parts], 0.0)
 
     def fair_loads(self, load: float, rate_max: int) -> Iterator[tuple[int, float]]:
-        """Each of its nodes, with its part of a load."""
+        """Divide `load` among the domain's nodes, and yield (node, its part)."""
         if not self.parts:
             yield self.node, load
             return
@@ -55,8 +56,8 @@ def fair_loads(
     """The number of partitions that each node should hold.
 
     Proportional to the weights as far as possible: no node holds a partition twice, and machines
-    and zones hold as many copies as `SpreadRule` demands. Whole numbers next to these loads can
-    always be dealt.
+    and zones hold as many copies as `SpreadRule` demands. An assignment always exists in which each
+    load is rounded up or down.
 
     Args:
         weights: one for each node, at least 1.
@@ -78,7 +79,7 @@ def fair_loads(
         earlier = sum(machine.least for machine in parts)
         least, most = (earlier + partitions * bound for bound in rule.last_round_of(zone))
         zones.append(_FailureDomain(least, most, parts))
-    # At a rate of Q the lightest node holds everything.
+    # `partitions` bounds the rate: at that rate, even a node of weight 1 holds every partition.
     total = partitions * copies
     return [
         fair
@@ -87,7 +88,7 @@ def fair_loads(
 
 
 def _solve(rising: Callable[[float], float], value: float, most: float) -> float:
-    """Where a rising function reaches a value, between 0 and `most`."""
+    """Find by bisection the x from 0 to `most` at which `rising(x)` reaches `value`."""
     low, high = 0.0, float(most)
     for _ in range(60):
         middle = (low + high) / 2
@@ -99,10 +100,10 @@ def _solve(rising: Callable[[float], float], value: float, most: float) -> float
 
 
 class SlotTable:
-    """The first k replica slots of every row: each node's load, and who may take a slot over.
+    """Tracks and balances the nodes' loads in the first k replica slots of each partition.
 
     Attributes:
-        rows: one for each partition, changed in place.
+        rows: the replica list of each partition, changed in place.
         k: the number of slots considered in each row.
         nobody: the marker of an empty slot; the number after the last node.
         fair_loads: the fair load of each node.
@@ -128,14 +129,14 @@ class SlotTable:
         self._rule = SpreadRule(sites, k)
 
     def fits(self, node: int, others: Sequence[int]) -> bool:
-        """Whether `node` may be in a row beside these nodes."""
+        """Whether `node` may hold a partition together with `others`, given machines and zones."""
         sites = self._sites
         return node not in others and self._rule.has_capacity(
             sites[node], [sites[n] for n in others]
         )
 
     def may_take(self, taker: int, partition: int, holder: int) -> bool:
-        """Whether `taker` may replace `holder` among the first k."""
+        """Whether `taker` may replace `holder` among the partition's first k replicas."""
         row = self.rows[partition][: self.k]
         return taker not in row and self.fits(
             taker, [node for node in row if node not in (holder, self.nobody)]
@@ -155,7 +156,7 @@ class SlotTable:
         self.loads[taker] += 1
 
     def balance(self) -> None:
-        """Bring the loads as close to their bounds as takeovers can."""
+        """Move replica slots between nodes until the loads are as near their bounds as possible."""
         if not any(map(lt, self.loads, self.least)) and not any(map(gt, self.loads, self.most)):
             return
         held = _PartitionsByNode(self)
@@ -169,7 +170,7 @@ class SlotTable:
     def _takeover_chain(
         self, held: "_PartitionsByNode", bounds: Sequence[int]
     ) -> list[tuple[int, int, int]]:
-        """The shortest chain of takeovers from a node above its bound to one below, or [].
+        """The shortest chain of slot transfers from an overloaded to an underloaded node, or [].
 
         Args:
             held: the partitions of each node.
@@ -184,7 +185,8 @@ class SlotTable:
         unreached = dict.fromkeys(n for n in range(self.nobody) if self.loads[n] <= bounds[n])
         for holder in reached:
             for partition in held.samples(holder):
-                # Either the next node of the row moves up, or any node joins the row.
+                # If the partition has a replica after the first k, only that node may take the
+                # slot. Otherwise any node may.
                 for taker in self.rows[partition][self.k : self.k + 1] or list(unreached):
                     if taker in unreached and self.may_take(taker, partition, holder):
                         origin[taker] = partition, holder
@@ -196,9 +198,10 @@ class SlotTable:
 
 
 class _PartitionsByNode:
-    """The partitions of each node, by kind. Rows of one kind allow the same takeovers.
+    """The partitions of each node, grouped by their replicas (`_row_kind`).
 
-    A few nodes have few kinds, so a search among them does not take longer with more partitions.
+    Partitions in one group allow the same slot transfers, so a search tries only one of each. A
+    small cluster has few groups, however many partitions it has.
     """
 
     def __init__(self, table: SlotTable) -> None:
@@ -208,7 +211,7 @@ class _PartitionsByNode:
             self.add(partition)
 
     def samples(self, node: int) -> Iterator[int]:
-        """One partition of each kind that a node holds."""
+        """One of the node's partitions from each group with equal replicas."""
         return (next(iter(partitions)) for partitions in self._partitions[node].values())
 
     def add(self, partition: int) -> None:
@@ -224,7 +227,7 @@ class _PartitionsByNode:
                 del self._partitions[node][kind]
 
     def _row_kind(self, partition: int) -> tuple[int, ...]:
-        """The first k nodes of a row in any order, and the next one."""
+        """A partition's group: its first k replicas, sorted, and then its next replica."""
         row, k = self._rows[partition], self._k
         return *sorted(row[:k]), *row[k : k + 1]
 

@@ -1,4 +1,4 @@
-"""Changes of the members that an operator asks for, planned together: no copy moves twice."""
+"""Plans an operator's membership changes together, so that no replica has to move twice."""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -73,10 +73,10 @@ def planned_placement(changes: Changes, survey: Survey) -> Placement:
 
 
 def check_can_decide(survey: Survey) -> None:
-    """Check that a next placement can be decided now.
+    """Check that enough voters answer to agree on the next placement now.
 
     Raises:
-        BadRequest: it cannot.
+        BadRequest: too few answer, or the first placement is not agreed yet.
     """
     voters = survey.placement.voters
     if not survey.can_decide:

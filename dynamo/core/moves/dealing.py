@@ -1,4 +1,4 @@
-"""Dealing partitions to nodes: who should hold each partition after any change of the members.
+"""Assigns partitions to nodes after any change of the members.
 
 Every partition has an explicit list of replicas. A change of members moves few copies besides those
 that must move. The result depends only on the arguments, so a plan is committed as it was shown.
@@ -34,17 +34,17 @@ _CHOICES = 12
 
 _PERIOD_MIN = 1024
 _OWNED_MIN = 32
-"""The shortest repeating period of partitions, and how many of them the lightest node must own.
+"""The minimum length of a repeated assignment, and the lightest node's minimum partitions in it.
 
 That node's load is then within 1 % of its share with three replicas.
 """
 
 _Place = tuple[int, int]
-"""A partition, and a position in its row."""
+"""A replica slot: (partition, index in the partition's replica list)."""
 
 
 class MemberLoad(NamedTuple):
-    """What a member takes of the load.
+    """A member's weight and failure domains, which decide the partitions that it is assigned.
 
     Attributes:
         weight: relative to other members, at least 1.
@@ -94,14 +94,14 @@ def assign_partitions(
 
 
 def _repeating_period(now: Sequence[Replicas], length_min: int) -> Sequence[Replicas]:
-    """The first half, quarter, ... of the partitions, as long as the others repeat them."""
+    """Halve the assignment while both halves are equal, down to `length_min` partitions."""
     while (half := len(now) // 2) >= length_min and now[:half] == now[half:]:
         now = now[:half]
     return now
 
 
 def _vacate_slots(rows: list[list[int]], table: SlotTable) -> None:
-    """Make all rows k slots long, and empty the slots of nodes that may not stay.
+    """Give each partition k replica slots, and empty the slots of nodes that may not stay.
 
     Where one of several nodes has to go, it is the most loaded one.
     """
@@ -133,7 +133,8 @@ def _assign_slots(table: SlotTable) -> None:
     """Give underloaded nodes the empty slots, and then slots of overloaded nodes."""
     company = _PairCounts(table)
     only_nobody = [len(table.rows)] * table.nobody + [0]
-    # In each round, nodes above the first bounds give slots to nodes below the second.
+    # In each round, nodes with a load over `above[node]` give slots to nodes with a load under
+    # `below[node]`. The first round only fills empty slots.
     for above, below in (
         (only_nobody, table.least),
         (table.most, table.least),
@@ -155,7 +156,7 @@ def _assign_slots(table: SlotTable) -> None:
 
 
 def _underloaded_nodes(table: SlotTable, bounds: Sequence[int]) -> list[int]:
-    """Each node once for each slot that it lacks, the most underloaded first."""
+    """The nodes below their bounds, repeated once per missing slot, most underloaded first."""
     turns = sorted(
         (load / table.fair_loads[node], node)
         for node in range(table.nobody)
@@ -191,7 +192,7 @@ def _candidate_slots(
 
 
 class _PairCounts:
-    """Counts the partitions that each pair of nodes shares, and each node's positions in rows."""
+    """Counts the partitions that each pair of nodes shares, and each node's replica positions."""
 
     def __init__(self, table: SlotTable) -> None:
         size = table.nobody + 1
@@ -206,7 +207,11 @@ class _PairCounts:
                     shared[other] += 1
 
     def cost(self, taker: int, where: _Place) -> int:
-        """Lower if the taker is rarely in this position, and rarely with the nodes of this row."""
+        """The cost of giving a slot to `taker`.
+
+        It is lower if `taker` rarely has this position in a replica list, and shares few partitions
+        with the other replicas.
+        """
         partition, slot = where
         row = self._table.rows[partition]
         holder = row[slot]

@@ -85,7 +85,7 @@ def _next_placement(
 
 
 def lacks_counts(placement: Placement, n_vals: NVals) -> bool:
-    """Whether a type is new, or a bucket has another `n_val` than it is placed with."""
+    """Whether the placement lacks a new bucket type, or has an outdated `n_val` for a bucket."""
     return not n_vals.initial.keys() <= placement.counts.keys() or any(
         count.n != count.former for count in counts_during_resize(placement.counts, n_vals).values()
     )
@@ -113,7 +113,11 @@ def crowds_a_machine(replicas: Iterable[Replicas], members: Mapping[NodeId, Seat
 
 
 def _is_misassigned(placement: Placement, members: dict[NodeId, Seat]) -> bool:
-    """Whether a partition is meant for a node that takes none, or too few nodes or machines."""
+    """Whether a rebalance is needed.
+
+    That is so if a partition is assigned to a node that should hold none, or to too few nodes or
+    machines.
+    """
     staying = _staying_nodes(members)
     copies = min(placement.n_max, len(staying))
     return crowds_a_machine(placement.wanted, members) or any(

@@ -110,7 +110,7 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_settled(self) -> bool:
-        """Whether nothing moves or is about to."""
+        """Whether no partition is moving, and no change of members or `n_val` is pending."""
         all_stay = all(node.state in ("member", "waiting") for node in self.nodes)
         return all_stay and not self.moves and not self.resize_due
 
@@ -142,7 +142,8 @@ def status_of(survey: Survey, *, resize_due: bool = False) -> MoveStatus:
     left = Counter(node for p in behind for node in placement.newcomers(p) if node in behind[p])
     waits = _waits(survey, behind)
     each_bytes, pace = copy_bytes(placement, told), measured_bytes_per_s(told)
-    earlier_s = each_bytes / pace if pace else 0.0  # counts until a node has made its first copy
+    # The time per copy in earlier moves, used until a node has finished its first copy.
+    earlier_s = each_bytes / pace if pace else 0.0
     paces_s = {node: (told[node].copy_s or earlier_s) if node in told else 0.0 for node in left}
     is_steady = left and not any(wait.partitions for wait in waits) and all(paces_s.values())
     reached, majority = len(placement.voters & told.keys()), len(placement.voters) // 2 + 1
@@ -266,7 +267,7 @@ def _waits(survey: Survey, behind: Mapping[int, list[NodeId]]) -> list[Wait]:
             found = _obstacles(survey, partition, nodes)
             held_up.update(found.keys())
             reasons |= found
-    if not reasons:  # otherwise these are only consequences
+    if not reasons:  # show the nodes' own errors only if no root cause was found above
         reasons = {
             node: said.obstacle for node, said in survey.progress_by_node.items() if said.obstacle
         }

@@ -25,7 +25,7 @@ class MoveProgress:
 
     Attributes:
         epoch: the epoch of the placement that it uses; 0 if it has none.
-        seat: the seat that it would get as a new member.
+        seat: the placement entry that it would get as a new member.
         awaits_level: its settings need a higher level of the cluster. Until then `seat` lacks them.
         born_ms: when its cluster was founded; None if it has no placement.
         copied: the moving partitions that it has fully copied from their old replicas.
@@ -79,7 +79,10 @@ def decode_progress(data: bytes) -> MoveProgress:
 
 
 def copy_bytes(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> int:
-    """The size of one copy, by the median node: some may hold leftovers, or have lost a disk."""
+    """Estimate the size of one partition replica.
+
+    This takes the median over the nodes, since some may hold leftover data or have lost a disk.
+    """
     now = Counter(node for nodes in placement.replicas for node in nodes if node in told)
     return median_low([told[node].held_bytes // copies for node, copies in now.items()] or [0])
 
@@ -93,7 +96,8 @@ def sources_of(placement: Placement, partition: int) -> list[NodeId]:
     """The live nodes that may have the last copy of an acknowledged write of a moving partition.
 
     These are its old replicas. But while `n_val` rises, a write has most of its copies elsewhere,
-    and may outlive all old replicas that had it. Earlier targets are not kept, so any node may.
+    and may outlive all old replicas that had it. The placement does not record earlier targets, so
+    any node may then have the write.
     """
     nodes = placement.replicas[partition]
     if partition in placement.resizing and not placement.gone.isdisjoint(nodes):
@@ -103,7 +107,7 @@ def sources_of(placement: Placement, partition: int) -> list[NodeId]:
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """The answers of all nodes that can be reached.
+    """The move progress that all reachable nodes have reported, with the current placement.
 
     Attributes:
         placement: the current placement.
@@ -117,7 +121,7 @@ class Survey:
 
     @property
     def members(self) -> dict[NodeId, Seat]:
-        """The members' seats, updated from their reports."""
+        """The members' placement entries, updated from their progress reports."""
         placement, members = self.placement, {}
         for node, seat in placement.members.items():
             if seat.state is SeatState.GONE and node not in placement.nodes:
@@ -126,8 +130,8 @@ class Survey:
             if node in self.removed or (said and said.is_empty and said.epoch == placement.epoch):
                 members[node] = seat._replace(state=SeatState.GONE)
             elif said and said.seat.voter and said.epoch == placement.epoch:
-                # Requiring the current epoch ensures that a node with a new disk knows of its old
-                # one.
+                # Record a new disk id only from a node at the current epoch, which has therefore
+                # seen that the placement lists its old disk.
                 machine = seat.machine if said.awaits_level else said.seat.machine
                 members[node] = seat._replace(voter=said.seat.voter, machine=machine)
             else:
@@ -136,7 +140,7 @@ class Survey:
 
     @property
     def non_members(self) -> dict[NodeId, Seat]:
-        """The nodes that are not members yet, with the seats that they ask for."""
+        """The nodes that are not members yet, with the placement entries that they ask for."""
         return {
             node: said.seat
             for node, said in self.progress_by_node.items()
@@ -176,7 +180,7 @@ class Survey:
 
     @property
     def is_unanimous(self) -> bool:
-        """Whether all know the same facts, so that nobody has newer properties or tokens."""
+        """Whether gossip has converged, so no node has newer bucket properties or ring tokens."""
         return len({said.facts for said in self.progress_by_node.values()}) == 1
 
     @property
@@ -213,7 +217,7 @@ class Survey:
 
 
 def _fair_copies(placement: Placement, seats: Mapping[NodeId, Seat]) -> dict[NodeId, float]:
-    """How many partitions each of these nodes would hold. Much faster than running `deal`."""
+    """Estimate how many partitions each node would hold, much faster than `assign_partitions`."""
     sites = sites_of(seats)
     loads = fair_loads(
         [seats[node].weight for node in sites],

@@ -32,7 +32,7 @@ def found_cluster(
 def record_token_placement(
     of_tokens: Placement, members: Members, ns: Mapping[bytes, int]
 ) -> Placement:
-    """The first decided placement of a cluster that had tokens. Every key stays where it is."""
+    """The first agreed placement of a cluster with a legacy token ring. No key moves."""
     n_max = max(ns.values())
     replicas = [nodes[:n_max] for nodes in of_tokens.replicas]
     return replace(with_members(of_tokens, members), replicas=replicas, counts=settled_counts(ns))
@@ -53,7 +53,7 @@ def begin_rebalance(
     members: Members,
     successors: Mapping[NodeId, NodeId] = MappingProxyType({}),
 ) -> Placement:
-    """Partitions begin to move so that each of these members has its fair load.
+    """The next placement, in which partitions start moving to give each member its fair load.
 
     Args:
         placement: the current placement.
@@ -61,12 +61,14 @@ def begin_rebalance(
         successors: for each replaced member, the node that takes its replica slots.
     """
     loads, wanted = _member_loads(members), [*placement.wanted]
-    # A move goes on only towards nodes that stay. A successor gets other slots instead.
+    # Cancel a running move if a target node no longer takes partitions, or now replaces another
+    # member and so gets that member's slots instead.
     receivers = {*loads, *successors} - {*successors.values()}
     for partition in placement.targets:
         if not receivers.issuperset(placement.newcomers(partition)):
             wanted[partition] = placement.replicas[partition]
-    # A successor that serves already would have too many slots, and give up copies that it has.
+    # Only a replacement that holds nothing inherits the replaced node's slots. Any other would
+    # become overloaded, and have to give up replicas that it already has.
     empty = {old: new for old, new in successors.items() if new not in placement.voters}
     return begin_moves(
         placement,
@@ -83,7 +85,10 @@ def with_successors(
 
 
 def begin_moves(placement: Placement, members: Members, wanted: Sequence[Replicas]) -> Placement:
-    """Partitions begin to move to these nodes: all at once, until `in_waves` queues some."""
+    """The next placement, in which partitions start moving to their `wanted` replicas.
+
+    All start at once, unless `in_waves` then queues some.
+    """
     after = with_members(placement, members)
     targets = {
         partition: nodes
@@ -101,7 +106,7 @@ def begin_moves(placement: Placement, members: Members, wanted: Sequence[Replica
 
 
 def begin_resize(placement: Placement, members: Members, counts: Counts) -> Placement:
-    """Buckets get other numbers of replicas, or new types get theirs."""
+    """The next placement, which starts to apply changed `n_val`s and adds new bucket types."""
     assert not placement.resizing, "the former counts are still needed"
     before = replace(placement, counts=counts)
     if any(count.n != count.former for count in counts.values()):

@@ -16,14 +16,22 @@ from dynamo.core.ids import NodeId
 from dynamo.core.moves.survey import MoveProgress, Survey, copy_bytes, sources_of
 
 WAVE_BYTES_MAX: Final = 128 * 2**20
-"""Each wave needs a new epoch. Copying this much takes longer than that, even on an idle node."""
+"""The most data that one node copies in one wave of a move.
+
+Each wave needs a new epoch, and copying this much takes longer than agreeing on one, even on an
+idle node.
+"""
 
 WAVE_COPIES_MIN: Final = 4
-"""More than a node copies at once, so that it keeps busy while finished copies await an epoch."""
+"""The fewest partitions that a wave allows one node to copy.
+
+It is more than a node copies at once, so the node stays busy while finished copies wait for the
+next epoch.
+"""
 
 
 def in_waves(after: Placement, survey: Survey, bytes_max: int) -> Placement:
-    """The same next placement, in which only as many partitions begin to move as fit into a wave.
+    """Queue the moves in `after` that do not fit into the current wave.
 
     Partitions that cannot be copied now have a wave of their own, and hold up no others.
 
@@ -53,7 +61,7 @@ def in_waves(after: Placement, survey: Survey, bytes_max: int) -> Placement:
 
 
 def _can_end(placement: Placement, partition: int, told: Mapping[NodeId, MoveProgress]) -> bool:
-    """Whether each new replica can compare with each old one."""
+    """Whether a partition's move can finish now: each new replica reaches each old one."""
     old = {*sources_of(placement, partition)}
     return old <= told.keys() and all(
         node in told and old.isdisjoint(told[node].failing) for node in placement.targets[partition]

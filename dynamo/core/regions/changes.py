@@ -85,7 +85,7 @@ class Sharing(
 
     @property
     def names(self) -> Bucket:
-        """What is shared. A bucket without a name stands for its type."""
+        """The shared bucket. An empty bucket name means the whole bucket type."""
         return Bucket(self.bucket_type.encode(), self.bucket.encode())
 
     @property
@@ -96,7 +96,8 @@ class Sharing(
 
 def prefix_of(bucket: Bucket) -> bytes:
     """The prefix of the encoded keys of a bucket, or of a type if the bucket has no name."""
-    encoded = encode_bucket(Bucket(bucket.bucket_type, bucket.bucket or b"any"))  # checks lengths
+    # Raises if a name is too long.
+    encoded = encode_bucket(Bucket(bucket.bucket_type, bucket.bucket or b"any"))
     return encoded if bucket.bucket else type_prefix(bucket.bucket_type)
 
 
@@ -106,7 +107,7 @@ def fixed_in(properties: Properties) -> tuple[Conflicts, str]:
 
 
 def with_name(region_config: RegionConfig, name: str, identity: RegionId) -> RegionConfig:
-    """Name this region."""
+    """The config with this region's name and id set. A region cannot be renamed."""
     if name == EACH:
         raise BadRequest(f'"{EACH}" is no name for a region')
     if region_config.me and region_config.name != name:
@@ -117,7 +118,7 @@ def with_name(region_config: RegionConfig, name: str, identity: RegionId) -> Reg
 def with_card(
     region_config: RegionConfig, card: Card, partitions: int, *, has_tls: bool
 ) -> RegionConfig:
-    """Add a region, or replace its card."""
+    """The config with another region added, or with its card (connection details) replaced."""
     if not region_config.me:
         raise BadRequest("this cluster is no region yet: run `dynamo region card NAME` first")
     if card.identity == region_config.me:
@@ -192,7 +193,7 @@ def without_share(region_config: RegionConfig, asked: Sharing) -> RegionConfig:
 def draft_share(
     region_config: RegionConfig, asked: Sharing, properties: Properties, origin: bytes
 ) -> Share:
-    """The requested share, validated against this region's config only."""
+    """Build the `Share` that an operator asks for, validated only against this region's config."""
     if region_config.name not in asked.among or len(set(asked.among)) < 2:
         raise BadRequest(
             f"a share is among this region ({region_config.name or 'unnamed'}) and others"
@@ -244,14 +245,15 @@ def with_share(
     is_undone: bool = False,
     era: int = 0,
 ) -> RegionConfig:
-    """Begin or change a share.
+    """The config in which a bucket is newly shared, or shared with changed settings.
 
     Args:
         region_config: the region config.
         share: from `draft_share`.
-        theirs: what its other regions share with this one under its prefix.
-        is_empty: whether no node of this region holds anything of it.
-        is_undone: whether no key can have been collected without the regions that are named again.
+        theirs: the other regions' entries for the same bucket.
+        is_empty: whether no node of this region holds any key of the bucket.
+        is_undone: whether regions that were left out can safely be added back, since no tombstone
+            can have been collected without them.
         era: the new era (`core/generations.py`), used if this region joins the share.
     """
     before = region_config.shares.get(share.origin)
@@ -279,7 +281,10 @@ def with_share(
 
 
 def check_takeover(region_config: RegionConfig, share: Share, asked: Sharing) -> None:
-    """Refuse to take over deciding claims while a region is paused, unless that was confirmed."""
+    """Refuse to make this region the one that decides conditional writes while another is paused.
+
+    The operator can override this with `even_if_paused`.
+    """
     before = region_config.shares.get(share.origin)
     paused = [
         region_config.name_of(one)
@@ -296,7 +301,7 @@ def check_takeover(region_config: RegionConfig, share: Share, asked: Sharing) ->
 
 
 def takeover_risk(paused: Sequence[str]) -> str:
-    """What an operator accepts by taking the claims over from paused regions."""
+    """The warning for an operator who takes over conditional writes from paused regions."""
     return (
         f"{' and '.join(paused)} cannot be asked in the pause. A lock that was or still is granted"
         " there can get a second holder here, until the same command is run there."
@@ -304,7 +309,7 @@ def takeover_risk(paused: Sequence[str]) -> str:
 
 
 def leaving_risk(share: str, here: str, left: Sequence[str], *, is_ended: bool) -> str:
-    """What follows if a region ends a share, or leaves some regions out of it."""
+    """The warning for an operator who stops sharing a bucket, with all or some regions."""
     names = " and ".join(left)
     if is_ended:
         return f"To share {share} with {names} again, {here} must first delete all its keys."
@@ -332,7 +337,7 @@ def warning_of(region_config: RegionConfig, changed: RegionConfig, prefix: bytes
 
 
 def _operator_settings(share: Share) -> tuple[object, ...]:
-    """What an operator can change in a share."""
+    """The settings of a shared bucket that an operator can change."""
     return share.among, share.claims, share.deletes_win
 
 
@@ -351,7 +356,8 @@ def _conflict(
     if other.datatype != share.datatype:
         here, there = share.datatype or "none", other.datatype or "none"
         return f"its data type is {here} here, and {there!s:.40} in {name}"
-    # The region that takes over the claims changes last, so two never decide at the same time.
+    # The region that takes over conditional writes must change its config last, so that two regions
+    # never decide them at the same time.
     if other.claims != share.claims and (before is None or share.claims == region_config.me):
         claims = region_config.name_of(other.claims) or "nobody"
         return f"in {name}, its claims are decided by {claims:.64}; say the same, or begin there"

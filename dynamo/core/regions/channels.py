@@ -21,7 +21,7 @@ from dynamo.errors import BadRequest
 
 CHANNELS: Final = REGIONS + b"channels/"
 
-_KNOWN_MAX: Final = 256  # includes ended shares, whose facts are kept
+_KNOWN_MAX: Final = 256  # the most prefixes ever shared; unshared ones keep their facts
 
 
 class ChannelSharing(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -60,7 +60,7 @@ class SharedChannels:
         return tuple(prefix for prefix, others in self._others.items() if region in others)
 
     def change(self, region_config: RegionConfig, asked: ChannelSharing) -> Fact:
-        """The fact that begins, changes or ends a share. Raises `BadRequest` for a mistake."""
+        """The fact that shares or unshares a channel prefix. Raises `BadRequest` if invalid."""
         prefix, shares = asked.prefix.encode(), self.shares(region_config)
         if not asked.among and prefix not in shares:
             raise BadRequest("that prefix is not shared: `dynamo region status` lists the shares")

@@ -34,17 +34,20 @@ ROLLBACK_COUNTERS: Final = REGIONS + b"marks"
 INNER: Final = REGIONS + b"inner/"
 
 INNER_MAX: Final = 256
-"""The most inner actors that a node remembers.
+"""The most inner actors (writer ids drawn while a region is paused) that a node remembers.
 
-Dead keys of older ones wait for the pause to end.
+Tombstones of keys written by older actors are collected only after the pause.
 """
 
 _TOUCH_ACTORS: Final = 2**36
-"""The actor of a touch is that of its process plus the number of a write (`core/touches.py`)."""
+"""How far the actor of a touch (a TTL change) may lie above its process's actor, as a number.
+
+The difference is a write counter (`core/touches.py`).
+"""
 
 
 class RollbackCounters(msgspec.Struct, frozen=True):
-    """The rollback counters that a region knows.
+    """Counters that regions remember of each other, to detect one that was restored to old data.
 
     Attributes:
         own: the highest counter that this region has begun to store.
@@ -60,7 +63,7 @@ class RollbackCounters(msgspec.Struct, frozen=True):
 
 
 class NodeInnerActors(msgspec.Struct, frozen=True):
-    """The inner actors of a node.
+    """The actors that a node drew while a region was paused. That region has none of their writes.
 
     Attributes:
         version: rises with every change.
@@ -72,7 +75,10 @@ class NodeInnerActors(msgspec.Struct, frozen=True):
     actors: tuple[tuple[Actor, tuple[bytes, ...]], ...] = ()
 
     def with_actor(self, actor: Actor, seals: tuple[bytes, ...]) -> "NodeInnerActors":
-        """A copy with one more actor, and without the actors that have none of these seals."""
+        """A copy with `actor` added.
+
+        Actors of earlier pauses, which have none of these `seals`, are dropped.
+        """
         kept = [one for one in self.actors if set(one[1]) & set(seals)]
         return NodeInnerActors(self.version + 1, (*kept, (actor, seals))[-INNER_MAX:])
 
@@ -82,7 +88,7 @@ class NodeInnerActors(msgspec.Struct, frozen=True):
 
 
 def are_inner(actors: Iterable[Actor], inner: Iterable[bytes]) -> bool:
-    """Whether each of these actors is an inner one, or makes the touches of one."""
+    """Whether each actor is in `inner`, or is the touch (TTL change) actor of one that is."""
     numbers = [int.from_bytes(one) for one in inner]
     return all(
         any((number - one) % 2**64 < _TOUCH_ACTORS for one in numbers)
@@ -134,7 +140,7 @@ class RegionFacts:
 
     @property
     def inner(self) -> Mapping[str, NodeInnerActors]:
-        """The inner actors of each node."""
+        """For each node, the actors that it drew while a region was paused."""
         return self._inner
 
     def apply(self, fact: Fact) -> None:
@@ -162,7 +168,7 @@ class RegionFacts:
         self.fenced = self.fences.reasons(self.region_config, self._answering_regions)
 
     def check_takes_writes(self, key: bytes) -> None:
-        """Check that a key is not fenced.
+        """Check that no write fence (`fences.py`) blocks writes to a key.
 
         Raises:
             NotReady: the key is fenced.
@@ -175,7 +181,7 @@ class RegionFacts:
         """Check that clients may use a key or bucket.
 
         Raises:
-            NotReady: this region is still being filled with it.
+            NotReady: this region is still receiving its first copy of the shared bucket.
         """
         if key.startswith(self.region_config.closed):
             raise NotReady(
@@ -184,10 +190,10 @@ class RegionFacts:
             )
 
     def check_conditional_writes(self, key: bytes) -> None:
-        """Check that this region may decide an operation with one winner.
+        """Check that this region may run conditional writes, such as SET NX, on a key.
 
         Raises:
-            BadRequest: the share of the key says otherwise.
+            BadRequest: the key's bucket is shared, and another region or none decides them.
         """
         region_config, share = self.region_config, self.region_config.share_of(key)
         if share is not None and share.claims not in (EACH, region_config.me):
@@ -206,7 +212,10 @@ class RegionFacts:
         return bool(found) and region_config.me not in found
 
     def settled_ms(self, key: bytes, at_ms: int) -> int:
-        """The latest expiry time, up to `at_ms`, for which all regions' extensions have arrived."""
+        """The time, at most `at_ms`, up to which a key's expiries are final.
+
+        For those, the TTL extensions of all other regions have arrived.
+        """
         region_config = self.region_config
         if not region_config.prefixes or (share := region_config.share_of(key)) is None:
             return at_ms
@@ -222,5 +231,5 @@ class RegionFacts:
         return max([0, *(-self.clock_ahead_ms.get(region, 0) for region in others)])
 
     def sealed_by(self, seal: bytes) -> list[bytes]:
-        """The inner actors that nodes of this region have drawn under a seal."""
+        """The actors that this region's nodes drew during the pause that `seal` identifies."""
         return [a for one in self._inner.values() for a, seals in one.actors if seal in seals]

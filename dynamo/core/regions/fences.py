@@ -22,7 +22,7 @@ _REFUSED: Final = FENCE + b"refused/"
 
 
 class WriteFence(msgspec.Struct, frozen=True):
-    """One fence.
+    """A block on writes that could never be replicated to the other regions.
 
     Attributes:
         version: rises with every change.
@@ -34,7 +34,7 @@ class WriteFence(msgspec.Struct, frozen=True):
 
 
 class Fences:
-    """The fences that a node knows."""
+    """The write fences that a node knows: which shared buckets refuse writes, and why."""
 
     def __init__(self) -> None:
         self._fences: dict[bytes, WriteFence] = {}
@@ -61,7 +61,7 @@ class Fences:
         return self._fences.get(_REFUSED + region.encode(), WriteFence()).reason
 
     def reasons(self, region_config: RegionConfig, answering: Set[RegionId]) -> dict[bytes, str]:
-        """The prefixes that take no writes, each with what a client or operator is told."""
+        """The key prefixes that refuse writes, each with its error message."""
         found = self.restored
         for share in region_config.shares.values():
             others = region_config.others(share)
@@ -77,7 +77,7 @@ class Fences:
         return found
 
     def after_restore(self, original: RegionConfig) -> list[Fact]:
-        """The fences of a backup or clone that has the config of its original."""
+        """The facts that block writes, in a backup or clone, to the buckets its original shared."""
         facts = []
         for share in original.shares.values():
             if others := ", ".join(map(original.name_of, original.others(share))):
@@ -90,7 +90,7 @@ class Fences:
         return facts
 
     def release_fact(self, prefix: bytes) -> Fact:
-        """The fact that lifts the fence of a restore."""
+        """The fact that allows writes to `prefix` again after a restore has blocked them."""
         return self._change_fact(_RESTORED + prefix, "")
 
     def refused(self, region: RegionId, reason: str) -> Fact:

@@ -26,7 +26,7 @@ REGIONS_MAX: Final = 8
 ADDRESSES_MAX: Final = 8
 AUTHORITY_CHARS_MAX: Final = 16_384
 SHARES_MAX: Final = 32
-"""The most shares. Each has its own hash trees, which take 2 MiB on a node."""
+"""The most shared buckets and types. Each has its own hash trees, which take 2 MiB on a node."""
 
 EACH: Final = "each"
 """A value of `Share.claims`: every region decides conditional writes for itself."""
@@ -69,8 +69,8 @@ class Region(msgspec.Struct, frozen=True):
     """Another region.
 
     Attributes:
-        card: the card that was added last.
-        version: counts the cards.
+        card: its latest connection details.
+        version: rises each time the card is replaced.
         turns: counts pauses and resumptions, so it is odd in a pause.
         is_removed: whether the region was permanently removed.
         gone: the nodes that it has removed. They may still run, with old data.
@@ -89,7 +89,7 @@ class Region(msgspec.Struct, frozen=True):
 
 
 class ShareStage(enum.IntEnum):
-    """How far a region is with a share. The numbers are stored, and only rise."""
+    """A region's progress in joining a shared bucket. The numbers are stored, and only rise."""
 
     JOINING = 1
     """The region accepts no data until every node of every sharing region knows the share."""
@@ -102,12 +102,12 @@ class ShareStage(enum.IntEnum):
 
 
 def _always_encoded(default: _V) -> _V:
-    """A default that is encoded despite `omit_defaults`, as level 3 does it."""
+    """A field default that is encoded despite `omit_defaults`, to match the bytes of level 3."""
     return msgspec.field(default_factory=lambda: default)
 
 
 class Share(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A bucket or bucket type that regions have in common.
+    """A bucket or bucket type that is replicated between regions.
 
     A share without features of level 4 is encoded as at level 3, since nodes compare the bytes.
 
@@ -122,8 +122,8 @@ class Share(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         stage: this region's progress in joining the share.
         since: the `version` with which this region began to share it.
         version: counts the changes of this entry.
-        deletes_win: whether a delete in this region also ends the concurrent updates of what it
-            deletes. It is no part of the `terms`. Level 4.
+        deletes_win: whether a delete in this region also cancels the concurrent updates of what it
+            deletes. Regions need not agree on it. Level 4.
         era: the era in which this region has last joined it (`generations.py`). Level 4.
     """
 
@@ -141,7 +141,7 @@ class Share(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def names(self) -> tuple[str, str]:
-        """Its bucket type, and its bucket or ""."""
+        """The shared (bucket type, bucket); the bucket is "" if the whole type is shared."""
         type_end = 1 + self.prefix[0]
         bucket_type, bucket = self.prefix[1:type_end], self.prefix[type_end + 2 :]
         return bucket_type.decode(errors="replace"), bucket.decode(errors="replace")
@@ -167,7 +167,7 @@ class RegionConfig(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def shares(self) -> Mapping[bytes, Share]:
-        """The shares by origin, in the order of their prefixes."""
+        """The currently shared buckets by their `origin` id, in the order of their prefixes."""
         ordered = (share for _, share in sorted(self.entries.items()))
         return {share.origin: share for share in ordered if share.stage is not ShareStage.ENDED}
 
@@ -178,7 +178,7 @@ class RegionConfig(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def closed(self) -> tuple[bytes, ...]:
-        """The prefixes of the shares that serve no client yet."""
+        """The key prefixes of the shared buckets that this region does not serve to clients yet."""
         return tuple(
             one.prefix for one in self.shares.values() if one.stage is not ShareStage.SERVING
         )
@@ -197,11 +197,11 @@ class RegionConfig(msgspec.Struct, frozen=True, dict=True):
         return None
 
     def others(self, share: Share) -> list[RegionId]:
-        """The other regions of a share, linked or paused."""
+        """The other regions that replicate a shared bucket, whether linked or paused."""
         return [r for r in share.among if r in self.regions and not self.regions[r].is_removed]
 
     def shared_with(self, origin: bytes, region: RegionId) -> Share | None:
-        """The share of this origin, if a linked region is among its regions."""
+        """The shared bucket with this `origin` id; None unless `region` shares it and is linked."""
         share = self.shares.get(origin)
         return share if share and region in share.among and region in self.linked else None
 
@@ -228,7 +228,7 @@ class RegionConfig(msgspec.Struct, frozen=True, dict=True):
         return known.card.name if known else self.name if region == self.me else region
 
     def terms(self, share: Share, own_gone: tuple[str, ...]) -> bytes:
-        """A hash of all on which the regions of a share must agree.
+        """A hash of the settings on which all regions that share a bucket must agree.
 
         `own_gone` are the nodes that this region has removed, in order.
         """
@@ -260,7 +260,7 @@ def prefixes_overlap(one: bytes, other: bytes) -> bool:
 
 
 def decode_as(data: bytes, kind: type[_V]) -> _V:
-    """Decode something about regions.
+    """Decode a MessagePack record about regions as the type `kind`.
 
     Raises:
         CodecError: it is malformed.
@@ -281,7 +281,7 @@ def join_configs(one: RegionConfig, other: RegionConfig) -> RegionConfig:
 def join_entries(
     one: Mapping[_K, _V], other: Mapping[_K, _V], join: Callable[[_V, _V], _V]
 ) -> dict[_K, _V]:
-    """The entries of both; those that both have are joined."""
+    """Merge two mappings, combining the values of a common key with `join`."""
     return {**one, **{key: join(one[key], it) if key in one else it for key, it in other.items()}}
 
 

@@ -163,7 +163,7 @@ class ResetFinder:
 
 
 def is_old(reset: Reset, settled_ms: int) -> bool:
-    """Whether a reset may be forgotten if its run is spent."""
+    """Whether a counter reset is old enough to drop, provided no increment has followed it."""
     return reset.at_ms + KEPT_MS <= settled_ms
 
 

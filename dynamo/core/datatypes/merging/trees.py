@@ -173,7 +173,7 @@ def overlaid(one: ContentNode, other: ContentNode) -> ContentNode:
 
 
 def without(node: ContentNode, other: ContentNode) -> ContentNode:
-    """A tree without the entries that another one has, unless they have changed since."""
+    """`node` without the entries that `other` has too, unless they are newer in `node`."""
     theirs = {_name(entry): entry for entry in other.entries}
     entries = (
         entry
