@@ -115,7 +115,8 @@ def run(
         check=False,
     )
     sys.stdout.write(done.stdout + done.stderr)  # shown if the test fails
-    (summary,) = out.glob("*/summary.json")
+    summary = next(out.glob("*/summary.json"), None)
+    assert summary is not None, f"the run ended without a verdict: {done.stderr}"
     rules = json.loads(summary.read_text())["findings"]["rules"]
     broken = {rule["rule"]: rule["verdict"] for rule in rules if rule["verdict"] != "pass"}
     return done.returncode, broken

@@ -19,7 +19,9 @@ def debian(pytestconfig):
     ssh = root / "root/.ssh"
     if not (ssh / "config").exists():
         shutil.rmtree(root, ignore_errors=True)
-        run("debootstrap", "--variant=minbase", f"--include={_PACKAGES}", "bookworm", root)
+        options = ("--variant=minbase", f"--include={_PACKAGES}")
+        # Without a mount namespace, an interrupted run leaves /proc mounted in the cache.
+        run("unshare", "--mount", "debootstrap", *options, "bookworm", root)
         ssh.mkdir(exist_ok=True)
         run("ssh-keygen", "-t", "ed25519", "-N", "", "-f", ssh / "id_ed25519")
         shutil.copy(ssh / "id_ed25519.pub", ssh / "authorized_keys")
