@@ -232,7 +232,7 @@ class Placement:
         return self.members[node].voter in (voter, b"")
 
     def is_foreign(self, other: "Placement") -> bool:
-        """Whether another placement is of a cluster that this one must not become a part of."""
+        """Whether `other` is of a different cluster, which this cluster must not merge into."""
         is_apart = self.members.keys().isdisjoint(other.members)
         return self.has_grown and other.born_ms != self.born_ms and is_apart
 

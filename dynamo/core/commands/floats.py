@@ -1,4 +1,4 @@
-"""Floats in arguments, which Redis reads with C's `strtod`, and increments by them."""
+"""Parses float arguments as Redis does (C's `strtod`); also INCRBYFLOAT and HINCRBYFLOAT."""
 
 import math
 import re

@@ -20,7 +20,7 @@ AT_ONCE_STEPS_MAX: Final = 2**19
 """The work limit for matching the names of one hash or set, which is done without a pause."""
 
 _COMPARISONS_PER_STEP: Final = 128
-_COMPILE_STEPS: Final = 32  # for each byte of a pattern
+_COMPILE_STEPS: Final = 32  # steps of work to compile one byte of a pattern
 
 _TOKEN: Final = re.compile(rb"\[(\^?)((?:\\.|[^\]]-.|[^\]])*+)\]?|\\?(.)", re.DOTALL)
 _IN_CLASS: Final = re.compile(rb"\\(.)|(.)-(.)|(.)", re.DOTALL)
@@ -33,7 +33,8 @@ class _Part:
         self.length = len(tokens)
         plain = takewhile(lambda token: token[3] is not None and token[0] != b"?", tokens)
         self.prefix = b"".join(token[3] for token in plain)
-        self.comparisons = 1 if len(self.prefix) == self.length else self.length  # for each byte
+        # The comparisons per byte of a name when searching for this part.
+        self.comparisons = 1 if len(self.prefix) == self.length else self.length
         self._tokens = tokens
 
     @cached_property
@@ -43,7 +44,7 @@ class _Part:
 
 
 class Pattern:
-    """Selects names, and counts the work."""
+    """A glob pattern, which filters names and counts the steps of work that matching takes."""
 
     def __init__(self, text: bytes, pace: Steps) -> None:
         """Raises `Failure` if the text is too long. It is not parsed before it is needed."""
@@ -54,7 +55,7 @@ class Pattern:
 
     @property
     def prefix(self) -> bytes:
-        """What all names that match begin with."""
+        """The pattern's literal prefix, with which every matching name begins."""
         return self._parts[0].prefix
 
     def select(self, names: Collection[bytes]) -> list[bytes]:
@@ -85,7 +86,7 @@ class Pattern:
         for token in _TOKEN.finditer(self._text):
             if token[0] != b"*":
                 parts[-1].append(token)
-            elif parts[-1] or len(parts) == 1:  # two stars are one
+            elif parts[-1] or len(parts) == 1:  # consecutive stars count as one
                 parts.append([])
         return list(map(_Part, parts))
 
@@ -98,7 +99,7 @@ class Pattern:
         return max((part.comparisons for part in self._parts[1:-1]), default=0)
 
     def steps_for(self, name: bytes) -> int:
-        """The most work of matching a name of this length."""
+        """An upper bound on the steps of work needed to match this name."""
         if len(name) < self._length_min:
             return 1
         comparisons = self._length_min + len(name) * self._comparisons

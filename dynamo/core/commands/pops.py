@@ -44,7 +44,7 @@ class PopRequest(NamedTuple):
     missing: Reply = NO_ARRAY
 
     def plan(self, caller: Caller, key: Key) -> CommandPlan:
-        """The plan of one attempt."""
+        """The plan that tries to pop from one key, without waiting."""
 
         def render(outcome: Outcome) -> Reply:
             return self.render(key.key, outcome) if outcome.number else self.missing
@@ -56,7 +56,7 @@ PopParser: TypeAlias = Callable[[Caller, Words], PopRequest]
 
 
 def taken(outcome: Outcome, *, from_end: bool = False) -> list[list[Reply]]:
-    """What a pop has taken, in its order: each element of a list, or each member and its score."""
+    """The popped items in pop order: [element] for a list, [member, score] for a sorted set."""
     if (found := outcome.found) is None:
         return []
     step = -1 if from_end else 1
@@ -155,7 +155,7 @@ def _wait_s(word: bytes) -> float:
 
 
 def _at_once(parse: PopParser, caller: Caller, words: Words) -> CommandPlan:
-    """As in Redis, nothing waits inside a MULTI or a script."""
+    """Plan a pop that never blocks, as Redis runs it inside a MULTI or a script."""
     request = parse(caller, words)
     if len(request.keys) > 1:
         raise unsupported(

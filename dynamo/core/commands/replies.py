@@ -6,7 +6,10 @@ from itertools import chain
 from typing import Final, TypeAlias
 
 _COPIED_BYTES_MAX: Final = 256
-"""A longer string is not copied, so that a reply can be measured before it is assembled."""
+"""The longest string that is copied while a reply is encoded.
+
+Longer ones stay separate pieces, so that a reply can be measured before it is assembled.
+"""
 
 _SHORT_BYTES_MAX: Final = 16 * 1024
 _PIECES_MAX: Final = 1024
@@ -26,14 +29,14 @@ class StatusReply:
 
 @dataclass(frozen=True, slots=True)
 class Prose:
-    """A text for people, which RESP3 marks as such."""
+    """Human-readable text: a verbatim string in RESP3, and a bulk string in RESP2."""
 
     text: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class SetReply:
-    """A set."""
+    """A set in RESP3, and an array in RESP2."""
 
     members: Sequence[bytes]
 
@@ -55,7 +58,7 @@ class Lazy:
 
 @dataclass(frozen=True, slots=True)
 class Push:
-    """An array about a subscription, which RESP3 marks as such."""
+    """A pub/sub message or confirmation: a push in RESP3, and an array in RESP2."""
 
     elements: Sequence["Reply"]
 
@@ -74,7 +77,7 @@ class NoArray:
 
 @dataclass(frozen=True, slots=True)
 class Encoded:
-    """The bytes of one reply, as a script has made them."""
+    """A reply that a script has already encoded in RESP."""
 
     data: bytes
 
@@ -128,7 +131,10 @@ def short(reply: Reply, protocol: int) -> bytes | None:
 
 
 def _begin(reply: Reply, protocol: int, pieces: list[bytes]) -> Iterable[Reply]:
-    """Append a reply without its elements, which are returned."""
+    """Append a scalar reply or an aggregate's header to `pieces`.
+
+    Returns the elements to encode.
+    """
     match reply:
         case bytes():
             if len(reply) <= _COPIED_BYTES_MAX:

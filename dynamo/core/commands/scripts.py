@@ -51,7 +51,7 @@ SOURCE_BYTES_MAX: Final = 32 * 2**10
 """The size limit of a script, since Lua's compiler takes quadratic time for some sources."""
 
 STEPS_MAX: Final = 200_000
-"""Microseconds of CPU for all scripts of one update. The interpreter's clock covers commands."""
+"""The CPU limit in microseconds for all scripts of one update, including their commands."""
 
 NOT_COMPILED: Final = "ERR Error compiling script (new function)"
 TOO_LONG: Final = (
@@ -100,11 +100,12 @@ def run_script(
     work: Steps,
     audience: Callable[[], Audience] | None = None,
 ) -> Result:
-    """Apply a script. One that ends with an error has changed nothing, and has no messages."""
+    """Run a script on a draft. If it ends with an error, it changes and publishes nothing."""
     channels = ScriptChannels(script, audience, work) if audience else None
     seed = zlib.crc32(b"%b %d %d" % (*draft.dot, work.steps))
     caller = _Caller(script, draft, seed, channels)
-    ranked = draft.ranked  # restored below: the script's time limit bounds its ranking work
+    # Restored below: a script has a time limit instead of the limit on sorted members.
+    ranked = draft.ranked
     try:
         reply = interpreter.run(script, caller.call, seed, work)
     except Failure as failure:
@@ -120,7 +121,7 @@ def run_script(
 
 
 class _Caller:
-    """A script as the sender of commands."""
+    """Runs a script's `redis.call`s on the draft, and tracks whether its writes depend on reads."""
 
     def __init__(
         self, script: Script, draft: Draft, seed: int, channels: ScriptChannels | None
@@ -184,7 +185,7 @@ class _Caller:
 
     def _apply(self, operation: Operation, command: str) -> Outcome:
         draft = self._draft
-        if not draft.claims_texts:  # its first operation
+        if not draft.claims_texts:  # this is the script's first operation
             self._may_read = _commutes(operation) and type(operation) is not Touch
         self._only_counts &= _commutes(operation) or (self._may_read and command in _OF_A_COUNTER)
         may_decide = draft.claims_texts and not self._only_counts

@@ -161,7 +161,10 @@ def _span(by: _By, low: bytes, high: bytes) -> MemberSpan:
 
 
 def _next_name(end: bytes, skips: bytes) -> bytes | None:
-    """A BYLEX bound as the lowest name after it; None for `+`."""
+    """Convert a BYLEX bound to an end of a half-open range of names; None for `+`.
+
+    A bound that starts with `skips` lies just after its name.
+    """
     if end in (b"-", b"+"):
         return b"" if end == b"-" else None
     if end[:1] not in (b"(", b"["):

@@ -153,7 +153,7 @@ def increment(sign: int) -> Planner:
 def _options(
     words: Words, groups: Mapping[bytes, str]
 ) -> tuple[dict[str, bytes], dict[str, bytes]]:
-    """By group, the option that is chosen, and its argument if it has one."""
+    """Parse options. Returns each group's chosen option, and each group's argument if any."""
     chosen: dict[str, bytes] = {}
     given: dict[str, bytes] = {}
     rest = iter(words)

@@ -185,7 +185,7 @@ class Survey:
 
     @property
     def is_undecided(self) -> bool:
-        """Whether a node has accepted a placement to follow the current one."""
+        """Whether a node has accepted a next placement without learning if it was decided."""
         epoch = self.placement.epoch
         return any(
             said.is_undecided and said.epoch == epoch for said in self.progress_by_node.values()

@@ -15,7 +15,7 @@ _CHECKSUM_BYTES: Final = 4
 
 
 class RangeQuery(NamedTuple):
-    """Asks for the rows from `start` to before `stop`.
+    """A key or index query, as the range of rows from `start` up to, but excluding, `stop`.
 
     Attributes:
         bucket: the encoded bucket.
@@ -37,7 +37,7 @@ class RangeQuery(NamedTuple):
         return urlsafe_b64encode(last_row + self._checksum(last_row)).decode()
 
     def resumed(self, continuation: str) -> "RangeQuery":
-        """The rest of this query.
+        """The query narrowed to the rows after a continuation token.
 
         Raises:
             BadRequest: no query of this bucket and field has given this continuation.

@@ -1,4 +1,4 @@
-"""Rows: what a query finds, as bytes whose order is that of the results.
+"""Rows: query results encoded as byte strings that sort in result order.
 
     among keys     the key's name
     in an index    term | 00 00 | the key's name
@@ -19,7 +19,7 @@ from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Siblings
 
 KEYS: Final = b""
-"""In place of a field: the rows are the keys themselves."""
+"""The field name of a query over key names, as opposed to a secondary index."""
 
 _END: Final = b"\0\0"
 _ZERO: Final = 0x8000
@@ -27,7 +27,7 @@ _INTEGER: Final = re.compile(rb"[+-]?[0-9]{1,1000}")
 
 
 def row_start(field: bytes, term: bytes) -> bytes | None:
-    """What the rows of a term begin with; None if the field cannot have this term."""
+    """The prefix of all index rows for a term; None if the term is invalid for the field."""
     if field.endswith(b"_int") and _INTEGER.fullmatch(term):
         number = int(term)
         size = (number.bit_length() + 7) // 8
@@ -44,12 +44,12 @@ def name_in(field: bytes, row: bytes) -> bytes:
 
 
 def start_in(row: bytes) -> bytes:
-    """The part of an index row before the key's name; all of a row that is truncated earlier."""
+    """The encoded term at the start of an index row; the whole row if it is cut off earlier."""
     return b"".join(row.partition(_END)[:2])
 
 
 def term_in(field: bytes, row: bytes) -> bytes:
-    """The term in a row, an integer in digits. Among keys it is the name."""
+    """Decode a row's index term, an integer as digits. For a key query, return the key's name."""
     if field == KEYS:
         return row
     term = row.partition(_END)[0].replace(b"\0\1", b"\0")
@@ -61,14 +61,16 @@ def term_in(field: bytes, row: bytes) -> bytes:
 
 
 def stored_row_starts(field: bytes, state: bytes) -> set[bytes]:
-    """The `row_start` of each row of an encoded state, including hidden and expired values."""
+    """The encoded terms that a state has for an index field, even in hidden or expired values."""
     return {b""} if field == KEYS else _row_starts(field, index_entries(state))
 
 
 def visible_row_starts(
     field: bytes, state: Siblings, conflicts: Conflicts, now_ms: Callable[[], int]
 ) -> set[bytes]:
-    """`stored_row_starts` for the values that a read shows. Reads the clock only if one expires.
+    """The encoded terms of an index field in the values that a read returns.
+
+    Reads the clock only if a value has an expiry.
 
     Raises:
         CodecError: a stored value is malformed.

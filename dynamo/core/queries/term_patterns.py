@@ -58,12 +58,12 @@ _IN_RUST: Final = {
 
 
 class TermPattern:
-    """Says whether a pattern is found in a term.
+    """A compiled `term_regex`, which filters the terms of an index query.
 
     Both are read as UTF-8. A pattern that is not UTF-8, or names a byte above 127, matches bytes.
 
     Attributes:
-        items: see `ITEMS_MAX`.
+        items: the pattern's size, counted as for `ITEMS_MAX`.
     """
 
     def __init__(self, pattern: bytes) -> None:
@@ -90,7 +90,8 @@ class TermPattern:
 def _translate_pattern(pattern: str) -> tuple[str, int]:
     """The pattern in Rust's syntax and without captures, and its number of items."""
     parts: list[str] = []
-    counts, last = [0], 0  # the items of each open group, and of what a repetition would repeat
+    # The item count of each open group, and of the last atom, which a quantifier would repeat.
+    counts, last = [0], 0
     for token in _TOKEN.finditer(pattern):
         if token["repeats"]:
             parts.append(token[0])
@@ -142,7 +143,7 @@ def _named_class(text: str) -> str:
 
 
 def _translate_item(text: str) -> str:
-    """A character or an escape."""
+    """Translate one character or escape sequence to Rust's regex syntax."""
     if text in _IN_RUST:
         return _IN_RUST[text]
     if len(text) == 1 or not text[1].isalnum():

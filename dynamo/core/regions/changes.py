@@ -102,7 +102,7 @@ def prefix_of(bucket: Bucket) -> bytes:
 
 
 def fixed_in(properties: Properties) -> tuple[Conflicts, str]:
-    """The conflict policy and the data type."""
+    """The conflict policy and data type, on which regions that share a bucket must agree."""
     return properties.conflicts, properties.datatype
 
 

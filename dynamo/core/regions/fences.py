@@ -49,7 +49,7 @@ class Fences:
 
     @property
     def restored(self) -> dict[bytes, str]:
-        """The prefixes that are fenced since a restore, with the reasons."""
+        """The key prefixes that refuse writes since the cluster's restore, with the reasons."""
         return {
             name.removeprefix(_RESTORED): fence.reason
             for name, fence in sorted(self._fences.items())

@@ -66,7 +66,10 @@ class Comparison(Struct, frozen=True, kw_only=True):
 
 
 def comparison_of(report: Divergence, now_ms: int) -> Comparison:
-    """Count each partition once, although it is compared for each `n_val`."""
+    """Count the equal, different and incompletely compared partitions.
+
+    Each counts once, although it is compared for each `n_val`.
+    """
     different = {one.partition for one in report.partitions if not one.equal}
     incomplete = {one.partition for one in report.partitions if one.silent} - different
     equal = {one.partition for one in report.partitions} - different - incomplete

@@ -1,4 +1,4 @@
-"""What follows from the reports of all nodes: who is away, and how many replicas are live."""
+"""Derives from the nodes' reports which nodes are unreachable, and how many replicas are live."""
 
 import enum
 import re
@@ -43,7 +43,7 @@ class Finding(Struct, frozen=True):
 
 
 class Evidence:
-    """The facts that several rules need.
+    """Figures derived from the nodes' health reports, which several health rules use.
 
     Attributes:
         vitals: the reports of the nodes that answered.
@@ -87,7 +87,11 @@ class Evidence:
         )
 
     def as_machines(self, nodes: Set[NodeId]) -> list[str]:
-        """The names of some nodes, with "machine m1" for all nodes of one that has several."""
+        """Names for `nodes` in a message.
+
+        If all nodes of a machine with several are included, they become one name, such as "machine
+        m1".
+        """
         names: list[str] = []
         for machine in {self.machines[node] for node in nodes}:
             mates = {node for node, other in self.machines.items() if other == machine}
@@ -99,13 +103,13 @@ class Evidence:
         return {node for node, vitals in self.vitals.items() if holds(vitals)}
 
     def nodes_named(self, names: Callable[[Vitals], Iterable[NodeId]]) -> set[NodeId]:
-        """The nodes that any vitals name."""
+        """All nodes that appear in a field of any node's report; `names` reads that field."""
         return {node for vitals in self.vitals.values() for node in names(vitals)}
 
     def total(self, count: Callable[[Vitals], int]) -> int:
-        """A sum over the nodes that answered."""
+        """The sum of `count` over the reports of the nodes that answered."""
         return sum(map(count, self.vitals.values()))
 
     def nodes_in_state(self, state: str) -> set[NodeId]:
-        """The nodes in a state that are not away."""
+        """The reachable nodes that are in `state`, such as "joining"."""
         return {one.node for one in self.situation.nodes if one.state == state} - self.away

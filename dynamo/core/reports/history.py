@@ -1,4 +1,4 @@
-"""The last half hour of a cluster, from the steps that each node recorded.
+"""A cluster's request rates and latencies over the last half hour, in steps of 30 seconds.
 
 Nodes give the age of a step, not its time, so the curves are right although wall clocks differ.
 """
@@ -18,7 +18,7 @@ STEPS: Final = 60
 
 
 class NodeStep(Struct, frozen=True, array_like=True):
-    """What one node did in one step; `age_ms` is the time since the middle of it."""
+    """One node's request statistics for 30 seconds. `age_ms` is the time since their middle."""
 
     age_ms: Whole
     gets_s: Amount
@@ -66,7 +66,7 @@ class History(Struct, frozen=True, kw_only=True):
 def history_of(
     recorded: Mapping[NodeId, Sequence[NodeStep] | None], events: Sequence[Event], now_ms: int
 ) -> History:
-    """Put the steps of all nodes on the time axis of the asking one."""
+    """Combine all nodes' recorded intervals into one history, by this node's clock."""
     first = now_ms // STEP_MS - STEPS
     by_number = defaultdict[int, dict[NodeId, list[NodeStep]]](dict)
     for node, steps in recorded.items():
@@ -85,7 +85,10 @@ def history_of(
 
 
 def _combine_steps(number: int, of_nodes: Sequence[Sequence[NodeStep]]) -> Step:
-    """Combine the nodes' steps. If two steps of one node fall together, its rate counts once."""
+    """Combine the nodes' statistics for one interval.
+
+    If a node has two records in it, only the last one's request rates count.
+    """
     steps = [step for of_node in of_nodes for step in of_node]
     return Step(
         at_ms=number * STEP_MS,

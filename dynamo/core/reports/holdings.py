@@ -94,7 +94,7 @@ class Held(_Copy, frozen=True, kw_only=True):
 
 
 def held_of(own: bytes | None, hints: Mapping[NodeId, bytes], now_ms: int) -> Held:
-    """The report of the stored states of a key at a cluster time."""
+    """Report a node's own copy of a key and its hints for the key, at the cluster time `now_ms`."""
     kept = [
         HeldHint(target=target, **_copy_fields(state, now_ms)) for target, state in hints.items()
     ]

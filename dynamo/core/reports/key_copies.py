@@ -33,7 +33,7 @@ from dynamo.errors import NotReady
 EXCERPT_BYTES_MAX: Final = 256 * 1024
 """The size limit of one copy's excerpt, divided equally among its siblings."""
 
-_MEMBER_BYTES: Final = 256  # limits an excerpt to about a thousand members
+_MEMBER_BYTES: Final = 256  # charged per member, so an excerpt has at most about 1,000
 _BEGINNING_BYTES: Final = 2048
 _TYPE_CHARS_MAX: Final = 200
 
@@ -79,7 +79,7 @@ class _ClockEntry(Struct, frozen=True, array_like=True):
 
 
 class Excerpt(Struct, frozen=True):
-    """A node's own copy of a key, or a hint for another node."""
+    """A node's copy of a key, or a hint for another node, with large values truncated."""
 
     hint_for: NodeId | None
     version: str
@@ -225,7 +225,7 @@ def copies_of(
     """Merge what the nodes hold (None: no answer), and compare each copy with the merge."""
     excerpts = {(node, one.hint_for): one for node, some in held.items() for one in some or ()}
     merged = reduce(Siblings.merge, (one.state() for one in excerpts.values()), EMPTY)
-    # A copy that lacks nothing comes last, since it knows all touches.
+    # Put up-to-date copies last, so that their values win below: they have all TTL changes.
     ordered = sorted(excerpts.values(), key=lambda one: one.state().clock().covers(merged.clock()))
     known = {dot: value for one in ordered for dot, value in one.siblings().items()}
     stamps = {dot: bytes.fromhex(known[dot].stamp) for dot, _ in merged.dots() if dot in known}

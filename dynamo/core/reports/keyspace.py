@@ -37,7 +37,10 @@ class KeyCount(NamedTuple):
 
 
 def extrapolate_count(samples: Sequence[KeySample], partitions: int) -> KeyCount | None:
-    """The count of all partitions; None if the samples cover nothing. Hashes spread keys evenly."""
+    """Extrapolate the samples to all partitions; None if they cover nothing.
+
+    This works because hashing spreads keys evenly.
+    """
     covered = sum(one.partitions for one in samples)
     if covered < 2**-32:
         return None

@@ -1,4 +1,4 @@
-"""Rules of the verdict about nodes that run: their disks, links, speed and requests."""
+"""Health rules about running nodes: their disks, links, speed and requests."""
 
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final
@@ -21,7 +21,7 @@ _RENEW: Final = (
 )
 
 _MEDIAN_REQUESTS_S_MIN: Final = 0.5
-"""The median of fewer requests says too little about a node."""
+"""Below this request rate, a node's median latency is too noisy to call it slow."""
 
 NOTICED_FRACTION: Final = 0.001
 ALARMING_FRACTION: Final = 0.05
@@ -39,7 +39,7 @@ _SIGNS: Final[Mapping[str, Callable[[Vitals], object]]] = {
 
 
 def worst_trouble(one: NodeHealth) -> str | None:
-    """The worst trouble of a node that runs, in a word or two."""
+    """A running node's worst problem in a word or two, such as "full"; None if it has none."""
     words = (word for word, shows in _SIGNS.items() if one.vitals is not None and shows(one.vitals))
     return next(words, "slow" if is_slow(one) else None)
 
@@ -98,7 +98,7 @@ def expired_keys(seen: Evidence) -> Iterator[Finding]:
 
 
 def duplicate_nodes(seen: Evidence) -> Iterator[Finding]:
-    """Two processes with one name."""
+    """Report node ids that two processes use at once."""
     if twice := [one.node for one in seen.situation.nodes if one.duplicate]:
         yield Finding(
             Tone.BAD,
@@ -110,7 +110,7 @@ def duplicate_nodes(seen: Evidence) -> Iterator[Finding]:
 
 
 def identity_findings(seen: Evidence) -> Iterator[Finding]:
-    """Nodes that are not who they should be, or cannot make sure of their cluster yet."""
+    """Report mutual removals in a split, nodes of other clusters, and blocked refills."""
     if rivals := seen.nodes_named(lambda vitals: vitals.rivals):
         yield Finding(
             Tone.BAD,
@@ -140,7 +140,7 @@ def identity_findings(seen: Evidence) -> Iterator[Finding]:
 
 
 def link_findings(seen: Evidence) -> Iterator[Finding]:
-    """Nodes that some reach and others do not."""
+    """Report partial network failures: running nodes that only some peers can reach."""
     running = {one.node for one in seen.situation.nodes} - seen.away
     cut = {node: running.intersection(vitals.unreached) for node, vitals in seen.vitals.items()}
     if broken := sum(map(len, cut.values())):
@@ -169,7 +169,7 @@ def slow_nodes(seen: Evidence) -> Iterator[Finding]:
 
 
 def is_slow(one: NodeHealth) -> bool:
-    """Whether a node is slow to answer the asked node, or most of its clients."""
+    """Whether a node answers the reporting node slowly, or has a high median request latency."""
     if one.opinion != "up":
         return False
     times_ms = [one.answer_ms or 0]
@@ -179,7 +179,7 @@ def is_slow(one: NodeHealth) -> bool:
 
 
 def silent_nodes(seen: Evidence) -> Iterator[Finding]:
-    """Nodes that can be reached, but did not say how they are."""
+    """Report nodes that are reachable but sent no health report."""
     nodes = seen.situation.nodes
     if silent := [n.node for n in nodes if n.opinion == "up" and not n.vitals and not is_slow(n)]:
         yield Finding(

@@ -34,7 +34,7 @@ class Partitions(Struct, frozen=True, kw_only=True):
 
 
 def state_of(ring: Ring, node: NodeId) -> State:
-    """Whether a node waits for its share of the partitions, gets it, has it, or gives it up."""
+    """A node's state for reports, such as "joining" or "leaving", derived from the placement."""
     placement = ring.placement
     if placement is None or node not in placement.members:
         return "waiting"
@@ -65,12 +65,13 @@ def fewest_placed(
 
 
 def quorums_in_use(properties: Mapping[Bucket, Properties]) -> dict[Quorums, list[str]]:
-    """The quorums of bucket types and buckets, each with the names of those that have them."""
+    """Each distinct pair of quorums, with the names of the types and buckets that use it."""
     found: dict[Quorums, list[str]] = {}
     for (bucket_type, bucket), one in properties.items():
         path = (bucket_type + b"/" + bucket if bucket else bucket_type).decode(errors="replace")
         name = f"{'bucket' if bucket else 'bucket type'} {path[:_NAME_CHARS_MAX]!r}"
-        with suppress(BadRequest):  # above n_val: such requests are refused however many nodes run
+        # Skip a quorum above n_val: its requests are refused however many nodes run.
+        with suppress(BadRequest):
             found.setdefault(Quorums(one.read_quorum(), one.write_quorum()), []).append(name)
     return found
 
@@ -81,7 +82,7 @@ def _serving_nodes(preference: PreferenceList) -> list[NodeId]:
 
 @lru_cache(maxsize=8)
 def replica_sets(ring: Ring, n: int, count: ReplicaCount | None) -> ReplicaSets:
-    """The sets of nodes that serve partitions. A node that still copies one does not count."""
+    """Each distinct replica set with its number of partitions, without nodes still copying."""
     preferences = (ring.preference_list(p, n, count) for p in range(ring.partitions))
     return Counter(frozenset(_serving_nodes(preference)) for preference in preferences)
 

@@ -1,4 +1,4 @@
-"""Rules of the verdict about quorums: which requests fail now, and which after the next failure.
+"""Health rules about quorums: which requests fail now, and which after the next failure.
 
 They follow the tallies of `core/tally.py`, for requests that keep the quorums of their bucket.
 """
@@ -40,14 +40,14 @@ class _Machine(NamedTuple):
 _Supply = Sequence[_Machine]
 
 _Kind = tuple[tuple[int, _Machine], ...]
-"""The machines of a partition's primaries, each with its size.
+"""The machines of a partition's primaries, each with its number of usable nodes.
 
-Most partitions are alike in this.
+Most partitions have the same layout, so each layout is evaluated once.
 """
 
 
 def _after_a_failure(supply: _Supply) -> list[_Supply]:
-    """What is left if a machine fails, for each kind of machine."""
+    """Each distinct list of machines that can remain after one machine fails."""
     return [[*supply[:i], *supply[i + 1 :]] for i in map(supply.index, {*supply})] or [supply]
 
 
@@ -77,7 +77,7 @@ def _supplies(
     staying: Set[NodeId],
     refilling: Set[NodeId],
 ) -> dict[_Supply, int]:
-    """The usable nodes per machine, each such supply with the number of partitions that have it."""
+    """Count the partitions by their supply: the primaries and stand-ins usable on each machine."""
     sizes = Counter(machine_of[node] for node in staying & up)
 
     def kind_of(live: Set[NodeId]) -> _Kind:
@@ -100,7 +100,7 @@ def _supplies(
     return supplies
 
 
-@lru_cache(maxsize=4)  # load balancers ask every second
+@lru_cache(maxsize=4)  # cached, since load balancers check health every second
 def partitions_served(
     ring: Ring, count: ReplicaCount | None, quorums: Quorums, reachable: frozenset[NodeId]
 ) -> int:
@@ -121,7 +121,7 @@ def partitions_served(
 
 
 class QuorumOutlook:
-    """The requests that cannot meet their quorums, as a subject: "all writes with ...".
+    """The requests that cannot meet their quorums, in phrases like "all writes with ...".
 
     Attributes:
         now: the requests that fail now; empty if none does.
@@ -149,7 +149,7 @@ class QuorumOutlook:
     def _supplies_without(
         self, lost: set[NodeId], refilling: set[NodeId]
     ) -> dict[int, list[_Supply]]:
-        """For each `n_val`, the supplies of its partitions without the `lost` nodes."""
+        """For each `n_val`, the usable nodes per machine of its partitions, without `lost`."""
         situation, machines = self._evidence.situation, self._evidence.machines
         up = {one.node for one in situation.nodes} - lost
         staying = {one.node for one in situation.nodes if one.state in _STAYING}

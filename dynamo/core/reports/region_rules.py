@@ -1,4 +1,4 @@
-"""Rules of the verdict about other regions."""
+"""Health rules about other regions."""
 
 from collections.abc import Iterator
 from typing import Final
@@ -15,13 +15,13 @@ CLOCK_MS_MAX: Final = 1000
 AUTHORITY_S_MIN: Final = 30 * 86_400
 
 PAUSE_KEYS_MIN: Final = 100_000
-"""With at least this many dead keys, a pause is suggested for a region that cannot be reached."""
+"""The number of uncollected tombstones from which pausing an unreachable region is advised."""
 
 _STATUS: Final = "`dynamo region status` has the details."
 
 
 def region_findings(seen: Evidence) -> Iterator[Finding]:
-    """Regions that cannot be reached or are far behind, and shares that are not in order."""
+    """Report unreachable or lagging regions, and shared buckets that have a problem."""
     if fenced := sorted({one for vitals in seen.vitals.values() for one in vitals.regions.fenced}):
         said, _, to_do = fenced[0].rpartition(". ")
         wait = "No. Writes to it fail until you decide."
@@ -67,7 +67,7 @@ def _findings_of_region(report: Regions, one: RegionStatus) -> Iterator[Finding]
 
 
 def warnings_of(here: str, one: RegionStatus) -> Iterator[Finding]:
-    """What is wrong with the clock or the authority of a region."""
+    """Warn if another region's clock is skewed, or its certificate authority expires soon."""
     if abs(ahead_ms := one.clock_ahead_ms or 0) > CLOCK_MS_MAX:
         side = "ahead of" if ahead_ms > 0 else "behind"
         yield Finding(

@@ -86,7 +86,7 @@ class ShareStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def name(self) -> str:
-        """Its bucket type, and its bucket if it has one."""
+        """The shared bucket as "type/bucket", or "type" if a whole type is shared."""
         return "/".join(filter(None, (self.bucket_type, self.bucket)))
 
 
@@ -126,7 +126,7 @@ class Regions(msgspec.Struct, frozen=True, kw_only=True):
     warning: str = ""
 
     def dead_keys(self, region: str) -> int:
-        """The dead keys that cannot be collected without a region."""
+        """The number of deleted or expired keys whose collection needs `region`."""
         return sum(share.dead_keys for share in self.shares if region in share.among)
 
     def without_keys(self) -> "Regions":
@@ -139,7 +139,10 @@ class Regions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def combine_reports(own: Regions, others: list[Regions], silent: list[str]) -> Regions:
-    """The worst that any node says of each region and share. A silent node's lag is unknown."""
+    """Merge the nodes' reports, keeping the worst status of each region and shared bucket.
+
+    If any node did not answer, the lag is unknown.
+    """
     reports = [own, *others]
     regions = []
     for region in own.regions:

@@ -1,4 +1,4 @@
-"""Rules of the verdict about replicas: too few of them, moving, or all in place."""
+"""Health rules about replicas: too few of them, moving, or all in place."""
 
 from collections.abc import Iterator
 
@@ -128,7 +128,7 @@ def _range_text(low: int, high: int) -> str:
 
 
 def move_findings(seen: Evidence) -> Iterator[Finding]:
-    """Partitions that move or wait, and nodes that wait to be taken in."""
+    """Report moving or blocked partitions, and nodes that wait to be admitted."""
     moving = seen.situation.moving
     changes = [
         subject_and_verb(nodes, f"{verb}s", verb)
@@ -179,7 +179,7 @@ def refill_rates(seen: Evidence) -> Iterator[Finding]:
 
 
 def handoff_findings(seen: Evidence) -> Iterator[Finding]:
-    """Hints for members that are back."""
+    """Report hinted handoff to members that are reachable again."""
     if back := (seen.hints.keys() & {one.node for one in seen.situation.nodes}) - seen.away:
         writes = pluralize(
             sum(seen.hints[n] for n in back), "write is on its", "writes are on their"
@@ -189,7 +189,7 @@ def handoff_findings(seen: Evidence) -> Iterator[Finding]:
 
 
 def healthy_finding(seen: Evidence) -> Finding:
-    """What is said if no rule finds anything."""
+    """The finding to report when no health rule has found anything."""
     nodes, most = len(seen.situation.nodes), max(seen.live)
     if len(seen.nodes_where(lambda vitals: vitals.is_empty)) == nodes:
         said = "No data yet: the first write can come."

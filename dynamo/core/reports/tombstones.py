@@ -77,7 +77,7 @@ class TombstoneTally:
     samples: dict[str, list[bytes]] = field(default_factory=dict)
 
     def found(self, count: int, oldest_ms: int) -> None:
-        """Count tombstones that remain, given the time since which the oldest waits."""
+        """Add `count` uncollected tombstones, the oldest of which has waited since `oldest_ms`."""
         self.owned += count
         if self.oldest_ms is None or oldest_ms < self.oldest_ms:
             self.oldest_ms = oldest_ms
@@ -90,7 +90,7 @@ class TombstoneTally:
             sample += islice(keys, SAMPLE_KEYS_MAX - len(sample))
 
     def waits(self) -> list[WaitingKeys]:
-        """The waits by reason, most frequent first."""
+        """The uncollected keys grouped by the reason for their wait, most frequent first."""
         return [
             WaitingKeys(
                 reason=reason,

@@ -100,7 +100,7 @@ class Traffic(Struct, frozen=True, kw_only=True):
 def traffic_of(reports: Mapping[NodeId, NodeTraffic | None], now_ms: int) -> Traffic:
     """Add up the traffic of all nodes."""
     told = {node: report for node, report in reports.items() if report is not None}
-    gets, puts = Counter[Name](), Counter[Name]()  # in hundredths a second
+    gets, puts = Counter[Name](), Counter[Name]()  # in units of 0.01 requests a second
     for report in told.values():
         for name, gets_s, puts_s in report.hot:
             gets[name] += round(100 * gets_s)

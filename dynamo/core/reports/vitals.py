@@ -18,7 +18,10 @@ RECENT_MIN = 5
 """How many minutes a failure stays in the report."""
 
 FREE_BYTES_MIN: Final = 16 * 2**20
-"""A disk with less free space counts as full, unless that is over a sixteenth of a small store."""
+"""The free space below which a disk counts as full.
+
+A small store is exempt while more than a sixteenth of its space is free.
+"""
 
 
 class Counts(Struct, frozen=True, kw_only=True):
@@ -44,7 +47,10 @@ class Counts(Struct, frozen=True, kw_only=True):
 
     @property
     def requests(self) -> int:
-        """All requests. A write can fail before it counts as one."""
+        """The number of all requests.
+
+        It is at least `failed`, since a write can fail before it is counted as a put.
+        """
         return max(self.node_gets + self.node_puts + self.http_shed, self.failed)
 
 
@@ -124,7 +130,7 @@ class Vitals(Struct, frozen=True, kw_only=True):
 
     @property
     def is_full(self) -> bool:
-        """Whether it has too little free space to count on it for writes."""
+        """Whether the node has too little free disk space to accept writes reliably."""
         return self.room_bytes < FREE_BYTES_MIN and self.held_bytes >= 15 * self.room_bytes
 
 
@@ -176,14 +182,14 @@ ReplicaSets = Mapping[frozenset[NodeId], int]
 
 
 class Quorums(NamedTuple):
-    """What the requests of a bucket need, unless they name quorums of their own."""
+    """A bucket's default read and write quorums."""
 
     read: ReadQuorum
     write: WriteQuorum
 
 
 class Situation(Struct, frozen=True, kw_only=True):
-    """All that the verdict follows from.
+    """The input of the health verdict: the nodes' reports, replica sets and quorums.
 
     Attributes:
         me: the node that asked the others.

@@ -31,7 +31,7 @@ def list_nodes(nodes: Collection[str], what: str = "nodes") -> str:
 
 
 def group_by_machine(members: Iterable[_Member]) -> list[_Member]:
-    """Members in their order, but those of one machine together, with numbers in order."""
+    """Reorder members so that each machine's nodes are adjacent, with n2 before n10."""
     machines: dict[str, list[_Member]] = {}
     for member in members:
         machines.setdefault(member.machine or member.node, []).append(member)
@@ -53,7 +53,7 @@ def pronoun_for(nodes: Collection[str]) -> str:
 
 
 def duration(seconds: float) -> str:
-    """A rough time."""
+    """A duration as rounded text, such as "45 s", "12 min" or "1.5 h"."""
     if seconds < 90:
         return f"{max(seconds, 1):.0f} s"
     return f"{seconds / 60:.0f} min" if seconds < 5400 else f"{seconds / 3600:.1f} h"

@@ -1,1 +1,1 @@
-"""Users, their passwords and grants, and limits on what they ask."""
+"""Users, their passwords and grants, and their rate limits."""

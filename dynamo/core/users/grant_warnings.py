@@ -14,7 +14,10 @@ _TYPES_NAMED_MAX: Final = 5  # the search for a similar name is slow
 
 
 def warnings_about(change: UserChange, user: User, types: Mapping[bytes, bool]) -> list[str]:
-    """The warnings of a change that has led to `user`. `types` says whether each is active."""
+    """The warnings about a change.
+
+    `user` is the user after it, and `types` tells for each bucket type whether it is active.
+    """
     by_type = {grant.bucket_type: grant for grant in change.grant if grant.bucket_type}
     warnings = (one for grant in by_type.values() for one in _warnings_about_type(grant, types))
     said = list(islice(warnings, _TYPES_NAMED_MAX))

@@ -1,4 +1,4 @@
-"""Stored forms of passwords: a tag of one byte, then what the tag says.
+"""Password hashes: one byte for the kind of password, then any salt and the digest.
 
 A generated password has 256 random bits. There is nothing to guess, so SHA-256 protects it, and
 checking it is quick. A password that a person chose is hashed with scrypt at OWASP's cost, which

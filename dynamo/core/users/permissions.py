@@ -34,13 +34,13 @@ class Permission(enum.StrEnum):
 OF_TYPES: Final = frozenset(
     {Permission.LIST_BUCKETS, Permission.GET_BUCKET_TYPE, Permission.SET_BUCKET_TYPE}
 )
-"""These cannot be granted on one bucket."""
+"""Permissions on a whole bucket type, which cannot be granted on one bucket."""
 
 OF_CLUSTER: Final = frozenset({Permission.OBSERVE, Permission.OPERATE, Permission.ADMIN})
-"""These can be granted only on everything."""
+"""Cluster-wide permissions, which cannot be limited to a bucket type or bucket."""
 
 OF_CHANNELS: Final = (Permission.PUBLISH, Permission.SUBSCRIBE)
-"""These are granted on channels instead of buckets (`channels.py`)."""
+"""Permissions that are granted on pub/sub channels instead of buckets (`channels.py`)."""
 
 Scope = tuple[bytes, bytes]
 """A bucket type and a bucket. An empty name stands for all."""
@@ -63,7 +63,7 @@ class Grant(msgspec.Struct, frozen=True, order=True, forbid_unknown_fields=True)
 
     @property
     def scope(self) -> Scope:
-        """What it is granted on."""
+        """The (bucket type, bucket) that the grant applies to."""
         return self.bucket_type.encode(), self.bucket.encode()
 
 

@@ -4,11 +4,11 @@ from collections.abc import Hashable
 from typing import Final
 
 SUBJECTS_MAX: Final = 4096
-"""Beyond this, the subject that was seen longest ago starts afresh."""
+"""The most subjects that a limiter tracks. Beyond it, the least recently seen is forgotten."""
 
 
 class RateLimiter:
-    """Allows each subject `count` events in `period_s`, all at once if it has saved them up.
+    """A token bucket for each subject: `count` events per `period_s`, in bursts up to `count`.
 
     Instead of its tokens, a subject has the time at which its bucket is full again (GCRA).
     """
@@ -38,5 +38,5 @@ class RateLimiter:
             self._full_at_s[subject] += events * self._period_s / count
 
     def forget(self, subject: Hashable) -> None:
-        """Let a subject start afresh."""
+        """Reset a subject's rate limit to a full bucket."""
         self._full_at_s.pop(subject, None)

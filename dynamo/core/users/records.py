@@ -33,7 +33,7 @@ class UserEntry(NamedTuple):
 
 
 class UserRecord(msgspec.Struct, frozen=True, array_like=True):
-    """All that is known of a user's name.
+    """The gossiped record for one user name, which is kept after the user is removed.
 
     Attributes:
         generation: how many users have had the name.
@@ -73,7 +73,7 @@ class UserRecord(msgspec.Struct, frozen=True, array_like=True):
         """The join of two versions of this record."""
         if self._incarnation != other._incarnation:
             return max(self, other, key=lambda record: record._incarnation)
-        # Sorted, so the greater of two entries of one name comes last and stays.
+        # After sorting, the greater of two entries with one name comes last, so `dict` keeps it.
         return replace(self, entries=tuple(dict(sorted(self.entries + other.entries)).items()))
 
     @property

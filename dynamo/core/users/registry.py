@@ -21,7 +21,7 @@ from dynamo.core.users.records import Name, UserRecord, decode_user, user_fact
 from dynamo.errors import BadRequest, UnknownUser
 
 LOCAL_ADMIN: Final = "local-admin"
-"""The user whose password each node keeps in its data directory. No fact has this name."""
+"""The user whose password each node keeps in its data directory. This user is never gossiped."""
 
 NAMES_MAX: Final = 2048
 """The most user names, including removed users, whose facts are kept."""
@@ -75,7 +75,7 @@ class User:
 
 
 class UserRegistry:
-    """The users among the facts.
+    """All users, built from their gossiped records.
 
     Attributes:
         users: the existing users, by name.
@@ -87,7 +87,7 @@ class UserRegistry:
         self._sizes_bytes: dict[str, int] = {}
 
     def apply(self, fact: Fact) -> None:
-        """Take the newest fact about a name.
+        """Apply the newest gossiped record of a user.
 
         Raises:
             CodecError: it is malformed; nothing has changed.
@@ -147,7 +147,8 @@ class UserRegistry:
         held = record.held
         values: dict[Name, bytes | None] = {_entry_of(grant): b"" for grant in change.grant}
         for grant in change.revoke:
-            if _entry_of(grant) not in held:  # a wider grant may still allow it
+            # Only an exact grant can be revoked, not a part of a wider one.
+            if _entry_of(grant) not in held:
                 on = scope_in_words(grant.scope)
                 raise BadRequest(f"{name} has no grant of {grant.permission} on exactly {on}")
             values[_entry_of(grant)] = None
@@ -166,7 +167,7 @@ class UserRegistry:
         if change.requests_per_s is not None:
             values[_RATE] = change.requests_per_s.to_bytes(4, "big")
         fact = user_fact(name, record.changed(values))
-        if change.grant:  # taking something away must always work
+        if change.grant:  # only new grants are size-checked, so that revoking always works
             self._check_size(name, len(fact.body))
         return fact
 
