@@ -91,15 +91,19 @@ class Tally:
         return verdict
 
     def _answered(self, _need: Need) -> Set[NodeId]:
+        """The nodes whose answers may count towards a requirement."""
         return self.good
 
     def _sure(self, _need: Need) -> Set[NodeId]:
+        """The nodes whose answers already count, whatever the others will reply."""
         return self.good
 
     def _possible(self, need: Need) -> Set[NodeId]:
+        """The nodes that would count if every outstanding request succeeded."""
         return self._waiting | self._answered(need)
 
     def _in(self, among: Set[NodeId] | None, nodes: Set[NodeId]) -> Set[NodeId]:
+        """Those `nodes` that are in the replica set `among`, or stand in for one of it."""
         if among is None:
             return nodes
         return {node for node in nodes if (self._stands_in_for[node] or node) in among}
@@ -173,6 +177,7 @@ class ReadTally(Tally):
         return frozenset() if self._quorum.notfound_ok else self._in(self._judges, self._missing)
 
     def _is_denied(self) -> bool:
+        """Whether a replica's "not found" went uncounted, and none in its set failed."""
         return bool(self._not_found()) and not self._in(self._judges, self._failed)
 
     def _answered(self, need: Need) -> Set[NodeId]:

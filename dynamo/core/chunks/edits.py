@@ -71,6 +71,7 @@ def _in_order(changes: Mapping[bytes, bytes | None]) -> list[_Edit]:
 
 
 def _common(one: str, other: str) -> str:
+    """The longest common prefix of two paths."""
     for at, (ours, theirs) in enumerate(zip(one, other, strict=False)):
         if ours != theirs:
             return one[:at]
@@ -78,6 +79,7 @@ def _common(one: str, other: str) -> str:
 
 
 def _applied(old: dict[bytes, bytes], edits: list[_Edit]) -> dict[bytes, bytes]:
+    """A leaf's items after the edits, sorted by key."""
     items, is_sorted = dict(old), True
     for _, key, value in edits:
         if value is None:
@@ -97,6 +99,7 @@ def _leaf(forest: Forest, items: dict[bytes, bytes], size_bytes: int) -> Trie:
 
 
 def _branch(forest: Forest, path: str, slots: _Slots) -> Trie:
+    """A subtree with these children. It collapses to an only child, or to a leaf if small."""
     left: dict[str, Ref] = {}
     count = size_bytes = 0
     for digit in sorted(slots):

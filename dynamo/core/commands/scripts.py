@@ -203,6 +203,7 @@ class _Caller:
         return outcome
 
     def _require_no_rivals(self) -> None:
+        """Raise TRYAGAIN while concurrent conditional writes of the key are undecided."""
         draft = self._draft
         lost_ms = draft.moment.read_at_ms - CLAIMED_MS - SETTLED_MS
         for incarnation in filter(None, (draft.content, *draft.expired)):

@@ -162,6 +162,7 @@ class Draft(ListEditor):
     # -- the key as a whole ----------------------------------------------------------------------
 
     def _packed(self, query: MemberQuery | None = None) -> bytes:
+        """The key's content encoded for a `Result`; b"" if the key is missing."""
         if (content := self.content) is None:
             return b""
         if query is not None and is_chunked(content.root) and query.kind in (None, content.kind):

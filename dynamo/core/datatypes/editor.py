@@ -158,6 +158,7 @@ class Editor:
         return count
 
     def _observe(self, members: Iterable[bytes], precision: int) -> None:
+        """Add members to the key's HyperLogLog."""
         node = self._make(Kind.HLL)
         sketches = (entry for entry in self._lasting(node) if type(entry) is Sketch)
         first = next(sketches, None) or Sketch(*self.dot, b"")

@@ -348,6 +348,7 @@ def _results(
 
 
 def _ends(update: Update, refused: Result) -> bool:
+    """Whether a refused operation aborts the whole update."""
     return update.is_atomic or refused.refusal in (Refusal.CHANGED, Refusal.TOO_EARLY)
 
 
@@ -374,6 +375,7 @@ def can_shrink(state: Siblings, settled_ms: int) -> bool:
 
 
 def _unsettled(expired: list[Content], settled_ms: int) -> list[Content]:
+    """The expired incarnations that a late TTL extension may still revive."""
     return [incarnation for incarnation in expired if incarnation.end_ms > settled_ms]
 
 

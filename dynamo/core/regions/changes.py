@@ -344,6 +344,7 @@ def _operator_settings(share: Share) -> tuple[object, ...]:
 def _conflict(
     region_config: RegionConfig, share: Share, region: RegionId, other: Share, *, is_foreign: bool
 ) -> str:
+    """Why `share` is incompatible with another region's entry `other`; "" if it is not."""
     name, before = region_config.name_of(region), region_config.shares.get(share.origin)
     if other.origin != share.origin or is_foreign:
         return (

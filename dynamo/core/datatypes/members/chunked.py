@@ -150,6 +150,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         return [key[len(prefix) :] for key, _ in found]
 
     def _opened(self, name: bytes) -> ContentNode | None:
+        """Look up a member, and cache it decoded so that it can be changed in place."""
         if len(self._open) >= NAMED_MAX and name not in self._open:
             self._open_all()
         if not (self._is_all_open or name in self._open):

@@ -93,6 +93,7 @@ def _origins_of(version: Version) -> Origins:
 
 
 def _highest(ended: Sequence[Origins]) -> Origins | None:
+    """Merge records of cancelled creations: each actor's highest dot, and the latest time."""
     counters: Context = dict[Actor, int]()
     for one in ended:
         counters = join_contexts(counters, dict(sorted(one.dots)))

@@ -120,6 +120,7 @@ def share_an_entry(one: ContentNode, other: ContentNode) -> bool:
 
 
 def _shared(_: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
+    """A `MemberRule` that keeps a member only if its two copies have a dot in common."""
     ours, theirs = nodes
     return ours if ours and theirs and not ours.dots.isdisjoint(theirs.dots) else None
 

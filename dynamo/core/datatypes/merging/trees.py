@@ -264,6 +264,7 @@ def _latest(copies: list[Entry]) -> Entry:
 
 
 def _progress(copy: Entry) -> int:
+    """Sort key of an entry's copies: more increments, or a confirmation, make one newer."""
     return copy.changes if isinstance(copy, Run | FloatRun) else not is_pending(copy)
 
 
