@@ -69,7 +69,7 @@ The caller must then decode the siblings.
 VIEWED_BYTES_MIN: Final = 2**20
 """A value of at least this size is decoded as a view. Copying 40 MB would take 30 ms."""
 
-_MAY_END_OTHERS: Final = (_STATE_OF_LEVEL_4, STAMPED)
+_MAY_CANCEL_SIBLINGS: Final = (_STATE_OF_LEVEL_4, STAMPED)
 _TIME_MS_MAX = 2**53  # 285,000 years
 _COUNTER_MAX = 2**63  # in states from peers: half of the 64-bit range stays free for new dots
 _WHOLE, _HEADS = b"\x01", b"\x02"  # a context's version byte: all actors, or only live ones
@@ -84,8 +84,8 @@ _CLOCK_ENTRY = struct.Struct(f">{ACTOR_BYTES}sQI")
 _CONTEXT_ENTRY = struct.Struct(f">{ACTOR_BYTES}sQ")
 
 # Most states have one actor and one value. This struct unpacks all that precedes that value.
-_LONE = struct.Struct(f">I{ACTOR_BYTES}sQII")
-_LONE_BYTES = _LONE.size
+_ONE_VALUE_HEADER = struct.Struct(f">I{ACTOR_BYTES}sQII")
+_ONE_VALUE_HEADER_BYTES = _ONE_VALUE_HEADER.size
 _ENTRY_BYTES = _CLOCK_ENTRY.size
 
 # Texts hold header bytes decoded with surrogateescape.
@@ -147,7 +147,7 @@ def encode_siblings(state: Siblings) -> bytes:
     if len(state.entries) == 1:
         [(actor, (counter, live))] = state.entries.items()
         if len(live) == 1:
-            return _LONE.pack(_ENTRY_BYTES, actor, counter, 1, len(live[0])) + live[0]
+            return _ONE_VALUE_HEADER.pack(_ENTRY_BYTES, actor, counter, 1, len(live[0])) + live[0]
     clock: list[bytes] = []
     values: list[Encoded] = []
     for actor, (counter, live) in sorted(state.entries.items()):
@@ -166,13 +166,13 @@ def decode_siblings(encoded: bytes) -> Siblings:
     """
     if not encoded:
         return EMPTY
-    value_bytes = len(encoded) - _LONE_BYTES
+    value_bytes = len(encoded) - _ONE_VALUE_HEADER_BYTES
     if value_bytes >= 0:
-        clock_bytes, actor, counter, live, size = _LONE.unpack_from(encoded)
+        clock_bytes, actor, counter, live, size = _ONE_VALUE_HEADER.unpack_from(encoded)
         is_lone = clock_bytes == _ENTRY_BYTES and live == 1 and size == value_bytes
         if is_lone and 0 < counter <= _COUNTER_MAX:
             whole = encoded if size < VIEWED_BYTES_MIN else memoryview(encoded)
-            return Siblings({actor: (counter, (whole[_LONE_BYTES:],))})
+            return Siblings({actor: (counter, (whole[_ONE_VALUE_HEADER_BYTES:],))})
     if len(encoded) > STATE_ENTRIES_MAX and entries_in(encoded) > STATE_ENTRIES_MAX:
         raise CodecError(f"a state has at most {STATE_ENTRIES_MAX} actors and values")
     clock = clock_of(encoded)
@@ -283,16 +283,16 @@ def supersedes(newer: bytes, held: bytes) -> bool:
 
 def has_one_sibling(encoded: bytes) -> bool:
     """Whether encoded siblings have one actor and one value, as most have."""
-    if len(encoded) < _LONE_BYTES:
+    if len(encoded) < _ONE_VALUE_HEADER_BYTES:
         return False
-    clock_bytes, _, counter, live, size = _LONE.unpack_from(encoded)
-    is_whole: bool = clock_bytes == _ENTRY_BYTES and size == len(encoded) - _LONE_BYTES
+    clock_bytes, _, counter, live, size = _ONE_VALUE_HEADER.unpack_from(encoded)
+    is_whole: bool = clock_bytes == _ENTRY_BYTES and size == len(encoded) - _ONE_VALUE_HEADER_BYTES
     return is_whole and 1 == live <= counter <= _COUNTER_MAX
 
 
 def split_lone(encoded: bytes) -> tuple[bytes, bytes]:
     """Split an encoded state of one value into (the state with that value removed, the value)."""
-    return encoded[:_ENTRY_BYTES] + _U32.pack(0), encoded[_LONE_BYTES:]
+    return encoded[:_ENTRY_BYTES] + _U32.pack(0), encoded[_ONE_VALUE_HEADER_BYTES:]
 
 
 def with_first_value(seen: bytes, actor: Actor, value: bytes) -> bytes:
@@ -308,7 +308,7 @@ def written_death_ms(encoded: bytes) -> int | None:
     Returns None if a sibling never expires or is malformed, or if there are no siblings. This runs
     for every stored state, so it decodes only the heads that have an expiry field.
     """
-    if usual := _lone_stamped(encoded):
+    if usual := _match_stamped_value(encoded):
         return None if usual[1] is None else max(int.from_bytes(usual[1]), 1)
     end = len(encoded)
     latest_ms, is_lasting, is_typed, count, may_end = 0, False, False, 0, False
@@ -324,7 +324,7 @@ def written_death_ms(encoded: bytes) -> int | None:
                 )
                 if deleted and kind == TOUCH_TYPE:
                     return UNDECIDED
-                may_end |= state_bytes > 0 and encoded[at + 8 + head] in _MAY_END_OTHERS
+                may_end |= state_bytes > 0 and encoded[at + 8 + head] in _MAY_CANCEL_SIBLINGS
                 if not deleted and at_ms is None:
                     is_lasting = True
                 elif not deleted and at_ms is not None:
@@ -344,7 +344,7 @@ def written_death_ms(encoded: bytes) -> int | None:
     return (UNDECIDED if is_typed else None) if is_lasting else latest_ms
 
 
-def _lone_stamped(encoded: bytes) -> re.Match[bytes] | None:
+def _match_stamped_value(encoded: bytes) -> re.Match[bytes] | None:
     """Match, without decoding, the head of the usual Redis key: one live value with a stamp."""
     try:
         at = _U32_BYTES + _length_at(encoded)[0]
@@ -357,7 +357,7 @@ def _lone_stamped(encoded: bytes) -> re.Match[bytes] | None:
 
 def are_all_stamped(encoded: bytes) -> bool:
     """Whether there are siblings, and each has a stamp. Never raises."""
-    return _lone_stamped(encoded) is not None or all(stamps_in(encoded) or [b""])
+    return _match_stamped_value(encoded) is not None or all(stamps_in(encoded) or [b""])
 
 
 def stamps_in(encoded: bytes) -> list[bytes]:
@@ -561,7 +561,7 @@ def lone_death_ms(encoded: bytes) -> int | None:
     writes. Never raises.
     """
     try:
-        if usual := _lone_stamped(encoded):
+        if usual := _match_stamped_value(encoded):
             at = usual.end()
             if usual[1] is None or encoded[at + 1 + encoded[at]] == _STATE_OF_LEVEL_4:
                 return None
@@ -570,7 +570,11 @@ def lone_death_ms(encoded: bytes) -> int | None:
             return None
         kind, _, _, _, _, _, at_ms, state_bytes, deleted = lone[1]
         if state_bytes:
-            at = _LONE_BYTES + _U32_BYTES + _length_at(encoded, _LONE_BYTES)[0]
+            at = (
+                _ONE_VALUE_HEADER_BYTES
+                + _U32_BYTES
+                + _length_at(encoded, _ONE_VALUE_HEADER_BYTES)[0]
+            )
             if encoded[at] == STAMPED:
                 at += 2 + encoded[at + 1]
             if encoded[at] == _STATE_OF_LEVEL_4:
@@ -588,12 +592,14 @@ def lone_head(encoded: bytes) -> tuple[int, _Head] | None:
     Raises:
         CodecError: the head is malformed.
     """
-    start = _LONE_BYTES + _U32_BYTES
+    start = _ONE_VALUE_HEADER_BYTES + _U32_BYTES
     if len(encoded) <= start:
         return None
-    clock_bytes, _, counter, live, size = _LONE.unpack_from(encoded)
-    end = start + _length_at(encoded, _LONE_BYTES)[0]
-    is_lone = clock_bytes == _ENTRY_BYTES and live == 1 and size == len(encoded) - _LONE_BYTES
+    clock_bytes, _, counter, live, size = _ONE_VALUE_HEADER.unpack_from(encoded)
+    end = start + _length_at(encoded, _ONE_VALUE_HEADER_BYTES)[0]
+    is_lone = (
+        clock_bytes == _ENTRY_BYTES and live == 1 and size == len(encoded) - _ONE_VALUE_HEADER_BYTES
+    )
     if not (is_lone and 0 < counter <= _COUNTER_MAX and end <= len(encoded)):
         return None
     return counter, _decode_head(encoded[start:end])

@@ -100,7 +100,7 @@ class Generations:
         self._regions = regions
         # Caches the last bucket prefix and current tag that `is_current` saw, since most keys
         # repeat it.
-        self._last_tagged: tuple[bytes, ...] = ()
+        self._last_current_prefix: tuple[bytes, ...] = ()
 
     # -- facts -----------------------------------------------------------------------------------
 
@@ -108,7 +108,7 @@ class Generations:
         """Apply a newer fact, and return the generation now in force. Raises `CodecError`."""
         heard = decode_generation(fact)
         self.known[heard.bucket] = current = max(heard, self._first_generation(heard.bucket))
-        self._last_tagged = ()
+        self._last_current_prefix = ()
         return current.to_fact()
 
     def stored(self, fact: Fact) -> None:
@@ -175,12 +175,12 @@ class Generations:
 
     def is_current(self, key: bytes) -> bool:
         """Whether a key, or a prefix that includes the bucket name, has the current generation."""
-        if key.startswith(self._last_tagged):
+        if key.startswith(self._last_current_prefix):
             return True
         bucket, number = generation_of(key)
         known = self.known.get(bucket)
         if known and known.number:
-            self._last_tagged = (bucket + generation_tag(known.number),)
+            self._last_current_prefix = (bucket + generation_tag(known.number),)
         return number == (known.number if known else 0)
 
     def flushed_below(self, bucket: bytes) -> int:

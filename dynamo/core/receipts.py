@@ -129,14 +129,14 @@ def version_tag(clock: bytes) -> str:
 def encode_receipt(receipt: Receipt) -> str:
     """A receipt as one line of ASCII JSON, without empty fields."""
     shown = {
-        name: _account_json(account)
+        name: _trace_json(account)
         for name, account in (("read", receipt.read), ("write", receipt.write))
         if account is not None
     }
     return json.dumps(shown, separators=(",", ":"))
 
 
-def _account_json(account: QuorumTrace) -> dict[str, object]:
+def _trace_json(account: QuorumTrace) -> dict[str, object]:
     shown: dict[str, object] = {
         "coordinator": account.coordinator,
         "forwarded_by": account.forwarded_by,
@@ -177,10 +177,10 @@ def decode_receipt(text: str) -> Receipt:
         said = _parse_fields(json.loads(text))
     except (ValueError, RecursionError) as error:
         raise CodecError(f"a receipt is not JSON: {error!s:.80}") from error
-    return Receipt(read=_parse_account(said.get("read")), write=_parse_account(said.get("write")))
+    return Receipt(read=_parse_trace(said.get("read")), write=_parse_trace(said.get("write")))
 
 
-def _parse_account(said: object) -> QuorumTrace | None:
+def _parse_trace(said: object) -> QuorumTrace | None:
     if said is None:
         return None
     fields = _parse_fields(said)

@@ -174,9 +174,11 @@ def winning_stamps(stamps: Collection[bytes]) -> set[bytes]:
 def is_plausible(stamp: bytes) -> bool:
     """Whether untrusted bytes are valid stamps, low enough that later ones cannot overflow."""
     if is_own(stamp):
-        return len(stamp) in (_ROOT_BYTES, _TERM_END + _SERIAL_BYTES) and _has_successors(stamp)
-    return all(map(_has_successors, highest_stamps([stamp]).values()))
+        return len(stamp) in (_ROOT_BYTES, _TERM_END + _SERIAL_BYTES) and _is_far_from_overflow(
+            stamp
+        )
+    return all(map(_is_far_from_overflow, highest_stamps([stamp]).values()))
 
 
-def _has_successors(stamp: bytes) -> bool:
+def _is_far_from_overflow(stamp: bytes) -> bool:
     return instant_of(stamp) < INSTANT_US_MAX // 2 and term_of(stamp) < b"\x80"

@@ -84,7 +84,7 @@ class Tally:
     def _verdict(self, needs: Iterable[Need]) -> QuorumVerdict:
         verdict = QuorumVerdict.MET
         for need in needs:
-            if need.got(self._sure(need), self._stands_in_for) < need.count:
+            if need.got(self._counted_nodes(need), self._stands_in_for) < need.count:
                 if need.got(self._possible(need), self._stands_in_for) < need.count:
                     return QuorumVerdict.LOST
                 verdict = QuorumVerdict.PENDING
@@ -94,7 +94,7 @@ class Tally:
         """The nodes whose answers may count towards a requirement."""
         return self.good
 
-    def _sure(self, _need: Need) -> Set[NodeId]:
+    def _counted_nodes(self, _need: Need) -> Set[NodeId]:
         """The nodes whose answers already count, whatever the others will reply."""
         return self.good
 
@@ -133,8 +133,10 @@ class ReadTally(Tally):
         super().__init__(quorum, slots, sets, machines)
         self._quorum = quorum
         self._judges = judges = self._needs[0].among
-        self._of_judges = [one for one in self._needs if one.among is judges and not one.machines]
-        self._others: Sequence[Need] = self._needs[len(self._of_judges) :]
+        self._needs_of_judges = [
+            one for one in self._needs if one.among is judges and not one.machines
+        ]
+        self._others: Sequence[Need] = self._needs[len(self._needs_of_judges) :]
         self._missing: set[NodeId] = set()
         self._failed: set[NodeId] = set()
 
@@ -150,12 +152,14 @@ class ReadTally(Tally):
     @property
     def verdict(self) -> QuorumVerdict:
         """Whether the read quorum is pending, met or lost, given the replies so far."""
-        judged, others = self._verdict(self._of_judges), self._verdict(self._others)
+        judged, others = self._verdict(self._needs_of_judges), self._verdict(self._others)
         if judged is QuorumVerdict.PENDING and self._quorum.basic_quorum:
             against = self._not_found() | self._in(self._judges, self._failed)
             if len(against) > (len(self._judges or ()) or self._quorum.n) // 2:
                 judged = QuorumVerdict.LOST
-        if others is QuorumVerdict.MET or (judged is QuorumVerdict.LOST and not self._is_denied()):
+        if others is QuorumVerdict.MET or (
+            judged is QuorumVerdict.LOST and not self._has_uncounted_not_found()
+        ):
             return judged
         return others
 
@@ -165,7 +169,7 @@ class ReadTally(Tally):
 
         The caller must still check that the nodes with the key hold only tombstones.
         """
-        return self._is_denied() and self._verdict(self._others) is QuorumVerdict.MET
+        return self._has_uncounted_not_found() and self._verdict(self._others) is QuorumVerdict.MET
 
     @property
     def only_not_found(self) -> bool:
@@ -176,7 +180,7 @@ class ReadTally(Tally):
         """The replicas whose "not found" does not count as an answer, as `notfound_ok` is off."""
         return frozenset() if self._quorum.notfound_ok else self._in(self._judges, self._missing)
 
-    def _is_denied(self) -> bool:
+    def _has_uncounted_not_found(self) -> bool:
         """Whether a replica's "not found" went uncounted, and none in its set failed."""
         return bool(self._not_found()) and not self._in(self._judges, self._failed)
 
@@ -185,7 +189,7 @@ class ReadTally(Tally):
             return self.good | self._missing
         return self.good
 
-    def _sure(self, need: Need) -> Set[NodeId]:
+    def _counted_nodes(self, need: Need) -> Set[NodeId]:
         nodes = self._answered(need)
         if nodes is not self.good and self._primaries(self._in(need.among, self._waiting)):
             return self.good | self._primaries(self._missing)
@@ -194,7 +198,7 @@ class ReadTally(Tally):
     def _possible(self, need: Need) -> Set[NodeId]:
         judges, nodes = self._judges, super()._possible(need)
         # Wait for the last answer, to distinguish a missing key from one on too few nodes.
-        is_open = self._is_denied() and not self._in(judges, self.good)
+        is_open = self._has_uncounted_not_found() and not self._in(judges, self.good)
         if is_open and self._in(judges, self._waiting) and not self._quorum.basic_quorum:
             return nodes | self._missing
         return nodes

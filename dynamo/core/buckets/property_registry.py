@@ -168,7 +168,7 @@ class PropertyRegistry:
         """The numbers of replicas of active types, and of buckets that differ from their type."""
         now, initial = {}, {}
         for name, properties in self._types.items():
-            start = self._start_of(name)
+            start = self._initial_properties_of(name)
             assert start is not None, "an active type is known"
             now[type_prefix(name)] = properties.n_val
             initial[type_prefix(name)] = cast(int, start.everything["n_val"])
@@ -366,10 +366,10 @@ class PropertyRegistry:
         self._changes[bucket] = news
         if bucket.bucket and bucket.bucket_type in self._types:
             self._compute_bucket(bucket)
-        elif not bucket.bucket and self._start_of(bucket.bucket_type) is not None:
+        elif not bucket.bucket and self._initial_properties_of(bucket.bucket_type) is not None:
             self._compute_type(bucket.bucket_type)
 
-    def _start_of(self, bucket_type: bytes) -> InitialProperties | None:
+    def _initial_properties_of(self, bucket_type: bytes) -> InitialProperties | None:
         """The properties with which a type was created; None if this node does not know it."""
         if (start := self._settings.get(bucket_type)) is not None:
             return start
@@ -378,7 +378,7 @@ class PropertyRegistry:
         return InitialProperties(created.bucket_type.given, created.bucket_type.everything)
 
     def _compute_type(self, bucket_type: bytes) -> None:
-        start = self._start_of(bucket_type)
+        start = self._initial_properties_of(bucket_type)
         assert start is not None, "callers pass only known types"
         change = self._changes.get(Bucket(bucket_type, b""))
         changes = change.properties if change else {}

@@ -34,7 +34,7 @@ SLICE_STEPS: Final = 4000
 """The steps of work (`core/steps.py`) in one slice, after which long work pauses."""
 
 _T = TypeVar("_T")
-_UNUSED_MAX: Final = 4
+_UNUSED_PROGRESS_MAX: Final = 4
 _LOAD_STEPS: Final = 10
 _MAKE_STEPS: Final = 30
 _BYTES_PER_STEP: Final = 256
@@ -125,7 +125,7 @@ class Forest:
         self.leaf_bytes = leaf_bytes or LEAF_BYTES
         self.refusal = refusal
         self.made: dict[ChunkId, tuple[bytes, TrieChunk]] = {}
-        self.steps = self._long_steps = 0
+        self.steps = self._pausable_steps = 0
         self.progress: dict[Hashable, RewriteProgress] = {}
         self.searched: dict[bytes, dict[ChunkId, bool]] = {}
         self.has_paused = self.has_resumed = False
@@ -171,7 +171,7 @@ class Forest:
 
     def begin_attempt(self) -> None:
         """Reset the per-attempt counters before a request is retried. Saved progress is kept."""
-        self._calls, self._long_steps = None, 0
+        self._calls, self._pausable_steps = None, 0
 
     def progress_key(self, work: Hashable) -> Hashable:
         """A key into `progress`. The nth call for this work gets the same key in every attempt."""
@@ -198,7 +198,7 @@ class Forest:
         `work` yields wherever it can pause.
         """
         # The budget doubles every second pause, so the work ends even if its inputs keep changing.
-        start = self.steps - self._long_steps
+        start = self.steps - self._pausable_steps
         steps_max = start + (SLICE_STEPS << progress.pauses // 2) if may_pause else math.inf
         for _ in work:
             if self.steps > steps_max:
@@ -206,7 +206,7 @@ class Forest:
                 self.has_paused = True
                 self._drop_unused_progress()
                 raise Unfinished(self, self._slices(work))
-        self._long_steps = self.steps - start
+        self._pausable_steps = self.steps - start
 
     def collected(self, name: Hashable, inputs: Sequence[Tries], items: Iterator[_T]) -> list[_T]:
         """Collect `items` into a list, as work that can pause by raising `Unfinished`.
@@ -238,7 +238,7 @@ class Forest:
         calls = (self._calls or Counter()).items()
         used = {(work, at + 1) for work, count in calls for at in range(count)}
         awaited = [key for key, one in self.progress.items() if one.pauses and key not in used]
-        kept = {*used, *awaited[-_UNUSED_MAX:]}
+        kept = {*used, *awaited[-_UNUSED_PROGRESS_MAX:]}
         self.progress = {key: one for key, one in self.progress.items() if key in kept}
         self.searched = dict([*self.searched.items()][-len(kept) :])
 

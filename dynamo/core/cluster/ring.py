@@ -24,7 +24,7 @@ PARTITIONS_MAX = 2**16
 
 _HASH_BITS = 64
 
-_SPREAD = 0x9E3779B1
+_HASH_MULTIPLIER = 0x9E3779B1
 """A multiplicative hash constant that spreads the stand-ins of partitions evenly over members."""
 
 
@@ -256,7 +256,7 @@ class Ring:
             # would stand in for the whole machine.
             others = sorted(staying, key=lambda node: hash64(f"{partition} {node}"))
         else:
-            start = (partition * _SPREAD >> 7) % max(len(staying), 1)
+            start = (partition * _HASH_MULTIPLIER >> 7) % max(len(staying), 1)
             others = staying[start:] + staying[:start]
         walk = [*dict.fromkeys((*listed, *others))]
         return [*listed, *spread(walk, placement.sites.__getitem__)]

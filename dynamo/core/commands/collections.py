@@ -52,7 +52,9 @@ def of_named(
     return plan
 
 
-def _of_all(kind: Kind, show: Callable[[list[tuple[bytes, ContentNode]]], Reply]) -> Planner:
+def _read_all_members(
+    kind: Kind, show: Callable[[list[tuple[bytes, ContentNode]]], Reply]
+) -> Planner:
     def render(selected: Selected) -> Reply:
         return show(sorted(selected.members, key=itemgetter(0)))
 
@@ -72,14 +74,14 @@ hget = of_named(Kind.HASH, _text)
 hmget = of_named(Kind.HASH, _text, many=True)
 hexists = of_named(Kind.HASH, bool)
 hstrlen = of_named(Kind.HASH, lambda field: len(_text(field) or b""))
-hgetall = _of_all(Kind.HASH, lambda fields: {name: field.text for name, field in fields})
-hkeys = _of_all(Kind.HASH, lambda fields: [name for name, _ in fields])
-hvals = _of_all(Kind.HASH, lambda fields: [field.text for _, field in fields])
+hgetall = _read_all_members(Kind.HASH, lambda fields: {name: field.text for name, field in fields})
+hkeys = _read_all_members(Kind.HASH, lambda fields: [name for name, _ in fields])
+hvals = _read_all_members(Kind.HASH, lambda fields: [field.text for _, field in fields])
 hlen = size(Kind.HASH)
 
 sismember = of_named(Kind.SET, bool)
 smismember = of_named(Kind.SET, bool, many=True)
-smembers = _of_all(Kind.SET, lambda members: SetReply([name for name, _ in members]))
+smembers = _read_all_members(Kind.SET, lambda members: SetReply([name for name, _ in members]))
 scard = size(Kind.SET)
 
 

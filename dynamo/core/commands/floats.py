@@ -47,7 +47,7 @@ def _float(found: re.Match[bytes]) -> float:
 
 def incrbyfloat(caller: Caller, words: Words) -> CommandPlan:
     """INCRBYFLOAT key amount."""
-    return _adding(caller, words[1], AddFloat(Kind.STRING, words[2]), _INVALID)
+    return _plan_float_increment(caller, words[1], AddFloat(Kind.STRING, words[2]), _INVALID)
 
 
 def hincrbyfloat(caller: Caller, words: Words) -> CommandPlan:
@@ -57,10 +57,12 @@ def hincrbyfloat(caller: Caller, words: Words) -> CommandPlan:
     if float_texts.is_infinite(words[3]):
         raise Failure("ERR value is NaN or Infinity")
     adding = AddFloat(Kind.HASH, words[3], (words[2],))
-    return _adding(caller, words[1], adding, "ERR hash value is not a float")
+    return _plan_float_increment(caller, words[1], adding, "ERR hash value is not a float")
 
 
-def _adding(caller: Caller, name: bytes, adding: AddFloat, no_float: str) -> CommandPlan:
+def _plan_float_increment(
+    caller: Caller, name: bytes, adding: AddFloat, no_float: str
+) -> CommandPlan:
     plan = on_key(caller, name, adding, attrgetter("packed"))
 
     def render(outcomes: Sequence[Outcome]) -> Reply:

@@ -64,7 +64,7 @@ _CONTESTED: Final = (
     "TRYAGAIN the script had no effect: two nodes have written its key at the same time, and it is"
     " not known yet whether one has won"
 )
-_OF_A_COUNTER: Final = frozenset({"get", "ttl", "pttl", "expiretime", "pexpiretime"})
+_COUNTER_READS: Final = frozenset({"get", "ttl", "pttl", "expiretime", "pexpiretime"})
 _ROWS: Final = {row.name.encode(): row for row in ON_KEYS}
 
 Call: TypeAlias = Callable[[Words], Reply]
@@ -133,7 +133,7 @@ class _Caller:
         self._draft = draft
         self._seed = seed
         self._channels = channels
-        self._only_counts = True
+        self._only_commutes = True
         self._may_read = False
 
     def key(self, name: bytes) -> Key:
@@ -187,8 +187,10 @@ class _Caller:
         draft = self._draft
         if not draft.claims_texts:  # this is the script's first operation
             self._may_read = _commutes(operation) and type(operation) is not Touch
-        self._only_counts &= _commutes(operation) or (self._may_read and command in _OF_A_COUNTER)
-        may_decide = draft.claims_texts and not self._only_counts
+        self._only_commutes &= _commutes(operation) or (
+            self._may_read and command in _COUNTER_READS
+        )
+        may_decide = draft.claims_texts and not self._only_commutes
         outcome: Outcome = Seen(draft.content, draft.moment.now_ms)
         if type(operation) is not Look:
             if may_decide and not (self.has_decided or draft.moment.is_ordered):

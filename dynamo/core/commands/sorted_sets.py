@@ -23,7 +23,7 @@ from dynamo.core.datatypes.operations import AddScores, Outcome, Pop, Ranks, Tri
 
 _By: TypeAlias = Literal["rank", "score", "name"]
 
-_OF_ZADD: Final = (b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR")
+_ZADD_OPTIONS: Final = (b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR")
 _BY: Final[dict[bytes, _By]] = {b"BYSCORE": "score", b"BYLEX": "name"}
 
 
@@ -38,7 +38,9 @@ zmscore = collections.of_named(Kind.ZSET, _score, many=True)
 
 def zadd(caller: Caller, words: Words) -> CommandPlan:
     """ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...], and ZINCRBY."""
-    start = next((at for at in range(2, len(words)) if words[at].upper() not in _OF_ZADD), None)
+    start = next(
+        (at for at in range(2, len(words)) if words[at].upper() not in _ZADD_OPTIONS), None
+    )
     if start is None or (len(words) - start) % 2:
         raise Failure(SYNTAX)
     said = {word.upper() for word in words[2:start]}

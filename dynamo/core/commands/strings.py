@@ -39,8 +39,8 @@ _ONLY_IF: Final[dict[bytes | None, Literal["missing", "present"]]] = {
 # Each option with its group. The options of a group exclude each other.
 _TIMES: Final = dict.fromkeys(_SCALES, "expiry")
 _CONDITIONS: Final = dict.fromkeys((b"NX", b"XX", b"IFEQ"), "if")
-_OF_SET: Final = _TIMES | _CONDITIONS | {b"KEEPTTL": "expiry", b"GET": "get"}
-_OF_GETEX: Final = _TIMES | {b"PERSIST": "expiry"}
+_SET_OPTIONS: Final = _TIMES | _CONDITIONS | {b"KEEPTTL": "expiry", b"GET": "get"}
+_GETEX_OPTIONS: Final = _TIMES | {b"PERSIST": "expiry"}
 
 get = reading(Kind.STRING, lambda string, _: string.text if string.exists else None)
 strlen = reading(Kind.STRING, lambda string, _: len(string.text))
@@ -48,7 +48,7 @@ strlen = reading(Kind.STRING, lambda string, _: len(string.text))
 
 def set_(caller: Caller, words: Words) -> CommandPlan:
     """SET key value [NX | XX | IFEQ old] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]."""
-    chosen, given = _options(words[3:], _OF_SET)
+    chosen, given = _options(words[3:], _SET_OPTIONS)
     at_ms, ttl_ms = _expiry(caller, words, chosen, given.get("expiry"))
     setting = SetText(
         words[2],
@@ -90,7 +90,7 @@ def getdel(caller: Caller, words: Words) -> CommandPlan:
 
 def getex(caller: Caller, words: Words) -> CommandPlan:
     """GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]."""
-    chosen, given = _options(words[2:], _OF_GETEX)
+    chosen, given = _options(words[2:], _GETEX_OPTIONS)
     if not chosen:
         return get(caller, words)
     try:

@@ -83,12 +83,12 @@ class Editor:
         self.is_changed = self.has_deleted = self.has_claims = self.claims_texts = False
         self.ranked = 0
         self._context = context
-        self._ending = ending or _nothing_ends
+        self._ending = ending or _no_early_expiry
 
     @property
     def has_one_incarnation(self) -> bool:
         """Whether `content` is all that the key holds, and expires as a whole."""
-        return not self.expired and self._ending is _nothing_ends
+        return not self.expired and self._ending is _no_early_expiry
 
     def replace_members(self, kind: Kind, members: ChunkedMembers) -> None:
         """Replace all members.
@@ -211,7 +211,7 @@ class Editor:
 
         Without a context, return False, so that the caller removes the whole node.
         """
-        return self._context is not None and _spare(node, self._context)
+        return self._context is not None and _remove_covered(node, self._context)
 
     # -- sorted sets, and pops -------------------------------------------------------------------
 
@@ -315,15 +315,19 @@ class Editor:
         return node
 
 
-def _spare(node: ContentNode, context: Context) -> bool:
+def _remove_covered(node: ContentNode, context: Context) -> bool:
     """Remove from a node all that a context covers. Returns whether anything is left."""
     node.entries = tuple(entry for entry in node.entries if not has_removed(context, entry))
     if type(children := node.children) is ChunkedMembers:
         node.children = large.mapped_children(
-            frozenset(context.items()), children, lambda one: one if _spare(one, context) else None
+            frozenset(context.items()),
+            children,
+            lambda one: one if _remove_covered(one, context) else None,
         )
     else:
-        node.children = {name: one for name, one in children.items() if _spare(one, context)}
+        node.children = {
+            name: one for name, one in children.items() if _remove_covered(one, context)
+        }
     return node.exists
 
 
@@ -331,5 +335,5 @@ def _nothing_left(_node: ContentNode, _other: ContentNode) -> ContentNode:
     return ContentNode()
 
 
-def _nothing_ends(_path: Path) -> tuple[()]:
+def _no_early_expiry(_path: Path) -> tuple[()]:
     return ()

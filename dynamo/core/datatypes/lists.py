@@ -39,7 +39,9 @@ FIRST_POSITION: Final = 0x8888_8888_8888_8888
 _HALF: Final = b"\x80\0\0"
 _STRIDE: Final = 256
 
-_CROWDED: Final = "the list has no position left at this place; push its elements to a new list"
+_NO_POSITION_LEFT: Final = (
+    "the list has no position left at this place; push its elements to a new list"
+)
 
 
 class ListEditor(Editor):
@@ -80,7 +82,7 @@ class ListEditor(Editor):
         if order:
             first = int.from_bytes(_name_at(order, -1 if at_end else 0)[:POSITION_BYTES]) + step
         if first + step * len(texts) not in _POSITIONS:
-            raise BadRequest(_CROWDED)
+            raise BadRequest(_NO_POSITION_LEFT)
         names = ((first + step * at).to_bytes(POSITION_BYTES) for at in range(len(texts)))
         return len(order), dict(zip(names, texts, strict=True))
 
@@ -140,5 +142,5 @@ def between(low: bytes, high: bytes) -> bytes:
     if stride := min((last - first) // 2, _STRIDE):
         return (first + stride if len(low) == width else last - stride).to_bytes(width)
     if width >= NAME_BYTES_MAX:
-        raise BadRequest(_CROWDED)
+        raise BadRequest(_NO_POSITION_LEFT)
     return first.to_bytes(width) + _HALF

@@ -90,7 +90,7 @@ A claim that a read still finds pending `SETTLED_MS` after the deadline has lost
 """
 
 # A smaller value cannot exceed `MEMBERS_MAX`, since each member takes at least 4 bytes.
-_FEW_MEMBERS_BYTES: Final = 4 * MEMBERS_MAX
+_UNCOUNTED_BYTES_MAX: Final = 4 * MEMBERS_MAX
 
 
 RunScript: TypeAlias = Callable[[Script, Draft, Steps], Result]
@@ -213,7 +213,7 @@ class _Found:
     named: Context = MappingProxyType({})
     _overlay: ContentOverlay | None = None
     _has_expired = False
-    _resetting: resets.ResetFinder | None = None
+    _reset_finder: resets.ResetFinder | None = None
 
     def __init__(self, values: Sequence[Value], update: Update, moment: Moment) -> None:
         self._values = values
@@ -226,7 +226,7 @@ class _Found:
         incarnations = incarnations_of(versions, moment.now_ms)
         if level >= 4:
             self._versions = deletes.with_origins(versions)
-            self._resetting = resets.ResetFinder(versions, incarnations)
+            self._reset_finder = resets.ResetFinder(versions, incarnations)
         shown = shown_of(incarnations, moment.read_at_ms, moment.now_ms)
         if len(shown) > 1 and Confirm in map(type, update.operations):
             del shown[:-1]  # `Confirm` changes each incarnation separately
@@ -291,9 +291,11 @@ class _Found:
             # Keep the oldest incarnation, which nodes across a network split also hold.
             del kept[1 : 1 + surplus]
             whole = least._replace(incarnations=sorted(kept + shown, key=attrgetter("end_ms")))
-        if self._resetting is not None:
+        if self._reset_finder is not None:
             left = [*draft.expired, *shown]
-            needed, spent = self._resetting.after(left, whole.incarnations, draft.dot.actor, moment)
+            needed, spent = self._reset_finder.after(
+                left, whole.incarnations, draft.dot.actor, moment
+            )
             whole = self._with_origins(whole, draft)._replace(resets=needed + spent)
             least = whole._replace(incarnations=shown, resets=needed)
         if moment.forest is not None and level >= 3:
@@ -391,12 +393,12 @@ def _check_size(
 
     Concurrent updates can exceed a limit together. Such a key may change, but not grow.
     """
-    if len(value.body) + len(value.datatype_state) <= min(bytes_max, _FEW_MEMBERS_BYTES):
+    if len(value.body) + len(value.datatype_state) <= min(bytes_max, _UNCOUNTED_BYTES_MAX):
         return
     size = _size_bytes(value)
     if size > bytes_max and size > sum(map(_size_bytes, before)):
         raise BadRequest(f"the value would have {size} bytes, the most is {bytes_max}")
-    if size <= _FEW_MEMBERS_BYTES or (members := _members(content)) <= MEMBERS_MAX:
+    if size <= _UNCOUNTED_BYTES_MAX or (members := _members(content)) <= MEMBERS_MAX:
         return
     if members > _members(content_of(before, moment.now_ms, moment.forest)):
         raise _too_many(members, MEMBERS_MAX, moment.forest.refusal if moment.forest else "")
@@ -416,7 +418,7 @@ def _check_member(encoded: bytes, bytes_max: int) -> None:
     """Check one member of a large collection against the size limits of a whole unchunked key."""
     if len(encoded) > bytes_max:
         raise BadRequest(f"a member would have {len(encoded)} bytes, the most is {bytes_max}")
-    is_long = len(encoded) > _FEW_MEMBERS_BYTES
+    is_long = len(encoded) > _UNCOUNTED_BYTES_MAX
     if is_long and (count := sum(1 for _ in decode_member(encoded).below())) > MEMBERS_MAX:
         raise _too_many(count, MEMBERS_MAX, "they are in one field of a map")
 

@@ -20,8 +20,8 @@ from dynamo.errors import BadRequest, CodecError
 
 Given = Mapping[str, object]
 
-_OF_THE_CLUSTER: Final = ("active", "claimant")
-_DECISIVE: Final = frozenset({"allow_mult", "last_write_wins", "write_once", "datatype"})
+_CLUSTER_SPECIFIC: Final = ("active", "claimant")
+_MUST_MATCH: Final = frozenset({"allow_mult", "last_write_wins", "write_once", "datatype"})
 
 
 class RestorePlan(NamedTuple):
@@ -54,7 +54,7 @@ def entries_of(registry: PropertyRegistry, selection: Selection) -> list[BucketE
         own = {
             one: value
             for one, value in properties.everything.items()
-            if one not in _OF_THE_CLUSTER and (one not in base or base[one] != value)
+            if one not in _CLUSTER_SPECIFIC and (one not in base or base[one] != value)
         }
         entries.append(BucketEntry(*name, to_text(own)))
     return entries
@@ -132,10 +132,10 @@ def _compare(
     name: Bucket, dumped: Given, known: Properties, made: RestorePlan, accepts: bool
 ) -> None:
     here = known.everything
-    for one in sorted({*dumped, *here}.difference(_OF_THE_CLUSTER)):
+    for one in sorted({*dumped, *here}.difference(_CLUSTER_SPECIFIC)):
         theirs, ours = (to_text(side.get(one)).decode() for side in (dumped, here))
         if theirs != ours:
-            said = made.conflicts if one in _DECISIVE and not accepts else made.notes
+            said = made.conflicts if one in _MUST_MATCH and not accepts else made.notes
             said.append(
                 f"{_describe_bucket(name)} has {one} {ours:.80} here, and {theirs:.80} in the dump"
             )

@@ -201,7 +201,7 @@ class Proposal:
         self._value = value
         self._voters = frozenset(voters)
         self._removed = removed
-        self._remembers: dict[NodeId, bool] = {}
+        self._remembers_votes: dict[NodeId, bool] = {}
         self._votes: dict[NodeId, Vote] = {}  # the votes in favour of `request`
 
     @property
@@ -222,13 +222,13 @@ class Proposal:
             self.outbid = max(vote.promised, self.outbid or request.ballot)
             return
         self._votes[voter] = vote
-        self._remembers[voter] = remembers
-        if not is_quorum(self._remembers, self._voters, self._removed):
+        self._remembers_votes[voter] = remembers
+        if not is_quorum(self._remembers_votes, self._voters, self._removed):
             return
         if request.value is None:
             latest = max(self._votes.values(), key=lambda vote: vote.accepted)
             value = self._value if latest.accepted == NO_BALLOT else latest.value
             self.request = request._replace(value=value)
-            self._votes, self._remembers = {}, {}
+            self._votes, self._remembers_votes = {}, {}
         else:
             self.decided = request.value

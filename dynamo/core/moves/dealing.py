@@ -29,7 +29,7 @@ from dynamo.core.cluster.zones import sites_of, spread
 from dynamo.core.ids import NodeId
 from dynamo.core.moves.balance import SlotTable
 
-_CHOICES = 12
+_CANDIDATE_SLOTS_MAX = 12
 """How many slots a node chooses among. More choices spread the load of a lost node better."""
 
 _PERIOD_MIN = 1024
@@ -39,7 +39,7 @@ _OWNED_MIN = 32
 That node's load is then within 1 % of its share with three replicas.
 """
 
-_Place = tuple[int, int]
+_ReplicaSlot = tuple[int, int]
 """A replica slot: (partition, index in the partition's replica list)."""
 
 
@@ -165,7 +165,7 @@ def _underloaded_nodes(table: SlotTable, bounds: Sequence[int]) -> list[int]:
     return [node for _, node in turns]
 
 
-def _surplus_slots(table: SlotTable, bounds: Sequence[int]) -> deque[_Place]:
+def _surplus_slots(table: SlotTable, bounds: Sequence[int]) -> deque[_ReplicaSlot]:
     """The slots of the nodes above their bounds, shuffled in the same way on every node."""
     slots = [
         (partition, slot)
@@ -177,16 +177,16 @@ def _surplus_slots(table: SlotTable, bounds: Sequence[int]) -> deque[_Place]:
 
 
 def _candidate_slots(
-    table: SlotTable, taker: int, offered: deque[_Place], bounds: Sequence[int]
-) -> list[_Place]:
+    table: SlotTable, taker: int, offered: deque[_ReplicaSlot], bounds: Sequence[int]
+) -> list[_ReplicaSlot]:
     """Remove from `offered`, and return, the next few slots that `taker` may take."""
-    choices: list[_Place] = []
+    choices: list[_ReplicaSlot] = []
     for _ in range(len(offered)):
         partition, slot = where = offered.popleft()
         holder = table.rows[partition][slot]
         if table.loads[holder] > bounds[holder]:
             (choices if table.may_take(taker, partition, holder) else offered).append(where)
-        if len(choices) == _CHOICES:
+        if len(choices) == _CANDIDATE_SLOTS_MAX:
             break
     return choices
 
@@ -206,7 +206,7 @@ class _PairCounts:
                 for other in row:
                     shared[other] += 1
 
-    def cost(self, taker: int, where: _Place) -> int:
+    def cost(self, taker: int, where: _ReplicaSlot) -> int:
         """The cost of giving a slot to `taker`.
 
         It is lower if `taker` rarely has this position in a replica list, and shares few partitions
@@ -223,7 +223,7 @@ class _PairCounts:
                 cost += shared[node]
         return cost
 
-    def take(self, taker: int, where: _Place) -> None:
+    def take(self, taker: int, where: _ReplicaSlot) -> None:
         """Give the taker a slot, and update the counts."""
         partition, slot = where
         row = self._table.rows[partition]

@@ -47,7 +47,7 @@ def in_waves(after: Placement, survey: Survey, bytes_max: int) -> Placement:
     copies = Counter[tuple[NodeId, bool]]()
     queued, changed = set(), [*after.changed]
     for partition in sorted(after.targets, key=lambda p: (p not in before.joint, p)):
-        can_end = _can_end(after, partition, survey.progress_by_node)
+        can_end = _can_finish_move(after, partition, survey.progress_by_node)
         waves = [(node, can_end) for node in after.newcomers(partition)]
         if partition in before.joint:
             copies.update(waves)
@@ -60,7 +60,9 @@ def in_waves(after: Placement, survey: Survey, bytes_max: int) -> Placement:
     return replace(after, queued=frozenset(queued), changed=changed)
 
 
-def _can_end(placement: Placement, partition: int, told: Mapping[NodeId, MoveProgress]) -> bool:
+def _can_finish_move(
+    placement: Placement, partition: int, told: Mapping[NodeId, MoveProgress]
+) -> bool:
     """Whether a partition's move can finish now: each new replica reaches each old one."""
     old = {*sources_of(placement, partition)}
     return old <= told.keys() and all(

@@ -42,7 +42,7 @@ _NAMES_A_BYTE: Final = re.compile(rb"(?:[^\\]|\\[^xC23]|\\x[0-7{])*+\\.", re.DOT
 _IGNORES_CASE: Final = re.compile(r"\(\?[msU]*i")
 _BEYOND_ASCII: Final = re.compile(r"\\[pP]|-\\x\{[0-9a-fA-F]{3}")  # in Rust's syntax
 
-_IN_RUST: Final = {
+_RUST_EQUIVALENTS: Final = {
     # These are ASCII in RE2, and Unicode in Rust.
     r"\d": "[0-9]",
     r"\D": "[^0-9]",
@@ -144,8 +144,8 @@ def _named_class(text: str) -> str:
 
 def _translate_item(text: str) -> str:
     """Translate one character or escape sequence to Rust's regex syntax."""
-    if text in _IN_RUST:
-        return _IN_RUST[text]
+    if text in _RUST_EQUIVALENTS:
+        return _RUST_EQUIVALENTS[text]
     if len(text) == 1 or not text[1].isalnum():
         return _literal(text[-1])
     if text == r"\0" or (text[1:].isdigit() and len(text) > 2):

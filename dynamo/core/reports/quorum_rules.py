@@ -19,7 +19,7 @@ from dynamo.core.reports.wording import list_nodes
 
 _Quorum = ReadQuorum | WriteQuorum
 
-_STAYING: Final = ("joining", "receiving", "member")
+_STAND_IN_STATES: Final = ("joining", "receiving", "member")
 """The states of nodes that can stand in."""
 
 
@@ -37,21 +37,21 @@ class _Machine(NamedTuple):
     spare: int
 
 
-_Supply = Sequence[_Machine]
+_UsableMachines = Sequence[_Machine]
 
-_Kind = tuple[tuple[int, _Machine], ...]
+_MachineLayout = tuple[tuple[int, _Machine], ...]
 """The machines of a partition's primaries, each with its number of usable nodes.
 
 Most partitions have the same layout, so each layout is evaluated once.
 """
 
 
-def _after_a_failure(supply: _Supply) -> list[_Supply]:
+def _after_a_failure(supply: _UsableMachines) -> list[_UsableMachines]:
     """Each distinct list of machines that can remain after one machine fails."""
     return [[*supply[:i], *supply[i + 1 :]] for i in map(supply.index, {*supply})] or [supply]
 
 
-def _meets_quorum(supply: _Supply, quorum: _Quorum) -> bool:
+def _meets_quorum(supply: _UsableMachines, quorum: _Quorum) -> bool:
     if isinstance(quorum, ReadQuorum):
         # A stand-in lacks the keys that were written before the failure.
         primaries_min, has_stand_ins = quorum.pr, quorum.sloppy and quorum.notfound_ok
@@ -76,11 +76,11 @@ def _supplies(
     up: Set[NodeId],
     staying: Set[NodeId],
     refilling: Set[NodeId],
-) -> dict[_Supply, int]:
+) -> dict[_UsableMachines, int]:
     """Count the partitions by their supply: the primaries and stand-ins usable on each machine."""
     sizes = Counter(machine_of[node] for node in staying & up)
 
-    def kind_of(live: Set[NodeId]) -> _Kind:
+    def kind_of(live: Set[NodeId]) -> _MachineLayout:
         found: dict[str, tuple[int, int, int]] = {}
         for node in live:
             machine, refills = machine_of[node], node in refilling
@@ -88,11 +88,11 @@ def _supplies(
             found[machine] = counted + 1 - refills, others + refills, spare - (node in staying)
         return tuple(sorted((sizes[name], _Machine(*one)) for name, one in found.items()))
 
-    def supply_of(kind: _Kind) -> _Supply:
+    def supply_of(kind: _MachineLayout) -> _UsableMachines:
         others = Counter(sizes.values()) - Counter(size for size, _ in kind)
         return (*(one for _, one in kind), *(_Machine(0, 0, n) for n in others.elements()))
 
-    kinds, supplies = Counter[_Kind](), Counter[_Supply]()
+    kinds, supplies = Counter[_MachineLayout](), Counter[_UsableMachines]()
     for nodes, partitions in sets.items():
         kinds[kind_of(nodes & up)] += partitions
     for kind, partitions in kinds.items():
@@ -148,11 +148,11 @@ class QuorumOutlook:
 
     def _supplies_without(
         self, lost: set[NodeId], refilling: set[NodeId]
-    ) -> dict[int, list[_Supply]]:
+    ) -> dict[int, list[_UsableMachines]]:
         """For each `n_val`, the usable nodes per machine of its partitions, without `lost`."""
         situation, machines = self._evidence.situation, self._evidence.machines
         up = {one.node for one in situation.nodes} - lost
-        staying = {one.node for one in situation.nodes if one.state in _STAYING}
+        staying = {one.node for one in situation.nodes if one.state in _STAND_IN_STATES}
         return {
             n: [*_supplies(sets, machines, up, staying, refilling)]
             for n, sets in situation.replica_sets.items()

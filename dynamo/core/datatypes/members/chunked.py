@@ -59,7 +59,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
     """
 
     grown = b""
-    _is_all_open = False
+    _is_all_loaded = False
 
     def __init__(self, kind: Kind, tries: Tries, forest: Forest | None = None) -> None:
         self.kind = kind
@@ -103,19 +103,19 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         return self._count
 
     def __contains__(self, name: object) -> bool:
-        return isinstance(name, bytes) and self._opened(name) is not None
+        return isinstance(name, bytes) and self._load_member(name) is not None
 
     def __getitem__(self, name: bytes) -> ContentNode:
-        if (node := self._opened(name)) is None:
+        if (node := self._load_member(name)) is None:
             raise KeyError(name)
         return node
 
     def __setitem__(self, name: bytes, node: ContentNode) -> None:
-        self._count += self._opened(name) is None
+        self._count += self._load_member(name) is None
         self._open[name] = node
 
     def __delitem__(self, name: bytes) -> None:
-        if self._opened(name) is None:
+        if self._load_member(name) is None:
             raise KeyError(name)
         self._open[name] = None
         self._count -= 1
@@ -149,19 +149,19 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         found = takewhile(lambda item: item[0].startswith(prefix), items)
         return [key[len(prefix) :] for key, _ in found]
 
-    def _opened(self, name: bytes) -> ContentNode | None:
+    def _load_member(self, name: bytes) -> ContentNode | None:
         """Look up a member, and cache it decoded so that it can be changed in place."""
         if len(self._open) >= NAMED_MAX and name not in self._open:
-            self._open_all()
-        if not (self._is_all_open or name in self._open):
+            self._load_all()
+        if not (self._is_all_loaded or name in self._open):
             value = trie.value_at(self.forest, self._tries.members, key := self.key_of(name))
             self._open[name] = None if value is None else decode_member(value)
             self._stored[name] = key, value
         return self._open.get(name)
 
-    def _open_all(self) -> None:
+    def _load_all(self) -> None:
         """Decode all members, so that further lookups are cheap. Refused if there are too many."""
-        if self._is_all_open or trie.count_of(self._tries.members) > SELECTED_MAX:
+        if self._is_all_loaded or trie.count_of(self._tries.members) > SELECTED_MAX:
             raise _too_many_names()
         opened: dict[bytes, ContentNode | None] = {
             name: one for name, one in self._open.items() if one
@@ -170,7 +170,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
             name = self.name_in(key)
             opened[name] = self._open[name] if name in self._open else decode_member(value)
             self._stored[name] = key, value
-        self._open, self._is_all_open = opened, True
+        self._open, self._is_all_loaded = opened, True
 
     def flush_steps(self) -> Iterator[None]:
         """Make the chunks for all changes so far. Yields wherever it can pause."""
@@ -192,7 +192,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         new_members = yield from edit_steps(forest, tries.members, members)
         new_index = yield from edit_steps(forest, tries.index, index)
         self._tries = Tries(new_members, new_index, tries.origin)
-        self._open, self._stored, self._is_all_open = {}, {}, False
+        self._open, self._stored, self._is_all_loaded = {}, {}, False
 
     def _index_keys(self, name: bytes, node: ContentNode) -> list[bytes]:
         if self.kind is Kind.ZSET:

@@ -123,7 +123,7 @@ class Selector:
         if count > SELECTED_MAX:
             self.selected.is_too_large = True
             return
-        self._drawn = self._drawn or list(islice(_draws(query, len(order)), count))
+        self._drawn = self._drawn or list(islice(_draw_ranks(query, len(order)), count))
         for rank in self._drawn[self._taken :]:
             yield from islice(order.members_from(rank), 1)
 
@@ -138,7 +138,7 @@ def _ranks_of(query: InRange, order: MemberOrder) -> tuple[int, range]:
     return len(ranks), ranks[::step][query.offset :][: query.count][::step]
 
 
-def _draws(query: AtRandom, size: int) -> Iterator[int]:
+def _draw_ranks(query: AtRandom, size: int) -> Iterator[int]:
     """Random ranks. Distinct ones come from a Fisher-Yates shuffle that stores only its swaps."""
     moved: dict[int, int] = {}
     for at in range(query.count):

@@ -175,7 +175,7 @@ class Incarnations:
             near = [group for group in groups if self._may_join(at, expiry_rank, group)]
             lapsed = [group for group in near if group.incarnation.end_ms <= updated_ms]
             if homes := [group for group in near if updated_ms < group.incarnation.end_ms]:
-                home = min(homes, key=lambda group: _distance(incarnation, group))
+                home = min(homes, key=lambda group: _group_preference(incarnation, group))
             else:
                 ends_ms = [group.incarnation.expires_at_ms or 0 for group in lapsed]
                 created_at_ms = max(ends_ms, default=incarnation.created_at_ms)
@@ -258,7 +258,7 @@ def _overlap(one: Content, other: Content) -> bool:
     return one.began_ms < other.end_ms and other.began_ms < one.end_ms
 
 
-def _distance(incarnation: Content, home: _Group) -> tuple[int, bool, bool, float]:
+def _group_preference(incarnation: Content, home: _Group) -> tuple[int, bool, bool, float]:
     """Sort key of the groups that an incarnation may join.
 
     It prefers the highest expiry rank, then a copy of the same incarnation, then the earliest

@@ -54,7 +54,7 @@ class ContentOverlay:
     """
 
     def __init__(self, shown: Sequence[Content]) -> None:
-        self._shorter = [
+        self._shorter_lived = [
             copy_of(replace(incarnation, root=without(incarnation.root, shown[-1].root)))
             for incarnation in shown[:-1]
         ]
@@ -63,7 +63,7 @@ class ContentOverlay:
 
     def ending(self, path: Sequence[bytes]) -> Dots:
         """The dots of the entries at a path that expire before `content` does."""
-        nodes = [incarnation.root for incarnation in self._shorter]
+        nodes = [incarnation.root for incarnation in self._shorter_lived]
         for name in path:
             nodes = [node.children[name] for node in nodes if name in node.children]
         return {(entry.actor, entry.counter) for node in nodes for entry in node.entries}
@@ -75,11 +75,15 @@ class ContentOverlay:
         """
         if content is None:
             return []
-        if not self._shorter or content is not self.content or content.named_by != self._named_by:
+        if (
+            not self._shorter_lived
+            or content is not self.content
+            or content.named_by != self._named_by
+        ):
             return [content]
         shorter = [
             replace(incarnation, root=_common(incarnation.root, content.root))
-            for incarnation in self._shorter[: incarnations_max - 1]
+            for incarnation in self._shorter_lived[: incarnations_max - 1]
         ]
         rest = reduce(without, (incarnation.root for incarnation in shorter), content.root)
         return [

@@ -243,13 +243,13 @@ def _rebased(version: Version, newest: Mapping[RunId, Reset]) -> Version:
 
     def rebased_root(root: ContentNode) -> ContentNode:
         if type(root.children) is not ChunkedMembers:
-            return _mapped(root, (), rest)
+            return _map_runs(root, (), rest)
         if is_outline(root):
             return root
         children, part = root.children.copy(), _part(root, _names_of(newest))
         for name in part.children:
             del children[name]
-        children.update(_mapped(part, (), rest).children)
+        children.update(_map_runs(part, (), rest).children)
         return ContentNode(root.entries, children)
 
     incarnations = [
@@ -259,14 +259,14 @@ def _rebased(version: Version, newest: Mapping[RunId, Reset]) -> Version:
     return version._replace(incarnations=incarnations, resets=[*own.values()])
 
 
-def _mapped(
+def _map_runs(
     node: ContentNode,
     path: tuple[bytes, ...],
     new: Callable[[tuple[bytes, ...], AnyRun], AnyRun | None],
 ) -> ContentNode:
     """A copy of a tree with `new` applied to each run, and with empty nodes dropped."""
     entries = (new(path, one) if isinstance(one, Run | FloatRun) else one for one in node.entries)
-    children = {name: _mapped(child, (*path, name), new) for name, child in node.children.items()}
+    children = {name: _map_runs(child, (*path, name), new) for name, child in node.children.items()}
     return ContentNode(
         tuple(filter(None, entries)), {name: one for name, one in children.items() if one.exists}
     )

@@ -223,7 +223,9 @@ def without_hidden(
 
     def rest(node: ContentNode, path: _Path) -> ContentNode:
         shown = best.get(path)
-        entries = tuple(entry for entry in node.entries if not (shown and _is_beaten(entry, shown)))
+        entries = tuple(
+            entry for entry in node.entries if not (shown and _is_outranked(entry, shown))
+        )
         children = {name: rest(child, (*path, name)) for name, child in node.children.items()}
         return ContentNode(
             entries, {name: child for name, child in children.items() if child.exists}
@@ -277,10 +279,10 @@ def _without_outranked_texts(
         return survivors
     texts.sort(key=lambda one: _rank(one[0]), reverse=True)
     others = [one for one in survivors if not isinstance(one[0], Text)]
-    return [*(one for one in texts if not _is_beaten(one[0], texts[0][0])), *others]
+    return [*(one for one in texts if not _is_outranked(one[0], texts[0][0])), *others]
 
 
-def _is_beaten(entry: Entry, shown: Text) -> bool:
+def _is_outranked(entry: Entry, shown: Text) -> bool:
     """Whether `entry` is a text that has lost to the visible text `shown` for good.
 
     A pending claim may still be confirmed, even if another region has confirmed a claim of its own.
