@@ -101,7 +101,7 @@ class Take(_Operation, frozen=True):
 
 
 class Delete(_Operation, frozen=True):
-    """Deletes a key of any kind, except writes outside the update's context.
+    """Deletes a key of any kind. If the update has a context, writes outside it survive.
 
     Result: 1 if the key existed.
     """
