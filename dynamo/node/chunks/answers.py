@@ -22,11 +22,11 @@ PAGE_BYTES_MAX: Final = 256 * 2**10
 
 PIN_S_MIN: Final = 5
 PIN_S_MAX: Final = 60
-"""How long tries stay pinned after the last request of a short copy, and of a long one."""
+"""How long chunks are protected from freeing after a copy's last request: short and long copies."""
 
 
 class ChunkAnswers(Part):
-    """Takes chunks and hands them out."""
+    """Stores the chunks of large collections that nodes send, and serves requests for chunks."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
@@ -48,8 +48,8 @@ class ChunkAnswers(Part):
     def _fill(self, request: FillTries, asked: Asked) -> None:
         self._replica.check_takes_writes()
         chunks = self._chunks_of(request.key, request.roots)
-        # A restore over the same data stores no head, so only the timeout ends the pin. Keep it
-        # short.
+        # A restore of data that is already here stores no new head, so only the timeout would
+        # release the pinned chunks. Keep that timeout short.
         pin_s = PIN_S_MIN if request.roots == chunks.newest_roots() else request.pin_s
         pin = chunks.pin(request.roots, min(pin_s, PIN_S_MAX), awaits_head=True)
         for data in request.chunks:
@@ -60,8 +60,8 @@ class ChunkAnswers(Part):
             if error is not None:
                 asked.respond(self._replica.outcome(error))
                 return
-            # Ask for no more chunks until the cached ones are stored, which would otherwise be
-            # evicted.
+            # Ask for no more chunks until those received are on disk; new ones would evict them
+            # from the cache.
             most = 0 if pin.walk.waiting else key_chunks.SLICE_CHUNKS
             ids = [*islice(reversed(pin.walk.lacking), most)][::-1]
             has_nothing = len(chunks.pins) == 1 and not chunks.newest_roots()
@@ -100,7 +100,7 @@ class ChunkAnswers(Part):
 
 
 def keep(chunks: KeyChunks, roots: Roots, pin_s: int) -> None:
-    """Pin the chunks that this node has of some tries, if it holds their key."""
+    """Protect the local chunks under `roots` from freeing for `pin_s`, if this node has the key."""
     if pin_s > 0 and (chunks.pins or chunks.newest_roots()):
         pin = chunks.pin(roots, min(pin_s, PIN_S_MAX), awaits_head=False)
         if pin.walk.waiting:

@@ -1,4 +1,4 @@
-"""Gives a replica the chunks of the heads that are sent to it, whoever sends them and why.
+"""Sends a replica the chunks of a large collection whenever it is sent the collection's head.
 
     usual     the chunks that this node has made go just ahead of their head: one round trip
     behind    the replica refuses the head; it is sent what it lacks, and the same request again
@@ -36,7 +36,7 @@ _Outcomes = list[Done | DynamoError]
 
 
 class ChunkedPuts:
-    """The layer on the path of a message that supplies chunks."""
+    """Wraps `send`, so that a replica gets the chunks that a write of a large collection needs."""
 
     def __init__(self, ctx: NodeContext) -> None:
         self._me = ctx.me
@@ -118,7 +118,8 @@ class ChunkedPuts:
         try:
             if not (copying_s := copier.copying_s(node, key)):
                 await copier.supply(node, key, roots_of(state), until_s)
-            # A copy is running. With the chunks offered since, it is probably enough for this head.
+            # Chunks of this key are already being copied to the node. Wait for that copy: with the
+            # chunks sent since, it is probably enough for this write.
             elif copying_s > timeout_s / 2 or (
                 not await copier.finished(node, key, until_s) and self._clock_s() >= until_s
             ):
@@ -132,6 +133,7 @@ class ChunkedPuts:
         return None
 
     async def _follow(self, node: NodeId, key: bytes, timeout_s: float) -> None:
+        """Once a slow copy of chunks has ended, send the node the key's current state."""
         has_chunks = await self._copier.finished(node, key)
         self._followed.remove((node, key))
         if has_chunks and (state := self._objects.get(key)):
@@ -159,4 +161,4 @@ def _as_one_reply(outcomes: _Outcomes) -> Done | PutsFailed:
 
 
 def _ignore(_node: NodeId, _reply: object) -> None:
-    """Drop the reply. A replica that has missed this message reports it with the next head."""
+    """Ignore the reply. A replica that lacks chunks says so at the key's next write."""

@@ -1,4 +1,4 @@
-"""Copies tries in pages: the receiver names the chunks it lacks, and any holder provides them.
+"""Copies the chunks of large collections: the receiver names those it lacks, any holder sends.
 
 Both ends pin the tries, so a copy ends however often the key is written meanwhile. A copy carries
 no head. So clients see nothing of it, and no time limit of `node/tombstones/collector.py` applies.
@@ -32,7 +32,7 @@ from dynamo.storage.chunks.key_chunks import Roots
 _T = TypeVar("_T")
 
 SHORT_PAGES: Final = 8
-"""A copy of a few writes takes a page for each level of the trie. One with more pages is long."""
+"""A copy of more pages counts as long. Catching up on a few writes takes one per trie level."""
 
 QUICK_S: Final = 0.25
 PAUSE_S_MAX: Final = 0.01
@@ -49,7 +49,7 @@ class _RunningCopy:
 
 
 class ChunkCopier(Part):
-    """Brings the chunks of encoded keys to where they are needed."""
+    """Copies the chunks of large collections to the nodes that lack them. Keys are encoded."""
 
     def __init__(self, ctx: NodeContext) -> None:
         self.store = ctx.stores.objects.chunks
@@ -92,7 +92,7 @@ class ChunkCopier(Part):
     # -- whole tries -----------------------------------------------------------------------------
 
     async def fill_at(self, node: NodeId, request: FillTries) -> ChunksWanted:
-        """Hand a page to a node, and wait until it has stored all chunks that it has received."""
+        """Send a node a page of chunks, wait until they are stored, and return what it lacks."""
         wanted = await call(self._send, node, request, self._call_timeout_s)
         while not (wanted.is_complete or wanted.ids):
             request = FillTries(request.key, request.roots, [], request.pin_s)
@@ -121,12 +121,13 @@ class ChunkCopier(Part):
         read: Callable[[ReadChunks], Awaitable[list[bytes]]],
         fill: Callable[[FillTries], Awaitable[ChunksWanted]],
     ) -> None:
-        """Pass pages from `read` to `fill` until the tries are complete. Errors propagate."""
+        """Pass chunks from `read` to `fill` until the receiver has all chunks under `roots`."""
         chunks: list[bytes] = []
         unpaused_until_s = self._clock_s() + UNPAUSED_S
         for pages in count():
             began_s = self._clock_s()
-            # Each pin makes the key's writes dearer, so a copy that ends soon leaves a short one.
+            # Pinned chunks make writes of the key more expensive, so a short copy pins them only
+            # briefly.
             is_long = pages >= SHORT_PAGES and began_s > unpaused_until_s
             pin_s = PIN_S_MAX if is_long else PIN_S_MIN
             wanted = await fill(FillTries(key, [*roots], chunks, pin_s))
@@ -135,7 +136,7 @@ class ChunkCopier(Part):
                 return
             if is_long:
                 await asyncio.sleep(min(self._clock_s() - began_s, PAUSE_S_MAX))
-            # Most keys fit one page, and need no pin at their source.
+            # Most collections fit into one page, so the first read pins no chunks at the source.
             pin_s = pin_s if pages else 0
             asked = ReadChunks(
                 key, [*roots], wanted.ids, wanted.has_nothing, self.page_bytes_max, pin_s
@@ -143,7 +144,7 @@ class ChunkCopier(Part):
             chunks = await read(asked) if wanted.ids else []
 
     def copying_s(self, node: NodeId, key: bytes) -> float:
-        """For how long the running `supply` of a key to a node has lasted; 0 without one."""
+        """The age of the running copy of a key's chunks to `node`; 0 if there is none."""
         running = self._running.get((node, key))
         return 0.0 if running is None else self._clock_s() - running.began_s
 
@@ -155,7 +156,7 @@ class ChunkCopier(Part):
         until_s: float = math.inf,
         first: Sequence[NodeId] = (),
     ) -> None:
-        """Store and pin tries at a node, so that it takes a head with these roots.
+        """Copy all chunks under `roots` to a node and pin them, so that it accepts their head.
 
         One copy of a key to a node runs at a time, so the next sends only what differs from it.
 
@@ -175,7 +176,7 @@ class ChunkCopier(Part):
                 return checked(running.error)
 
     async def finished(self, node: NodeId, key: bytes, until_s: float = math.inf) -> bool:
-        """Wait for the end of the running `supply`. Returns whether it succeeded in time."""
+        """Wait for the running copy of a key's chunks to `node`. Returns whether it succeeded."""
         if (running := self._running.get((node, key))) is None:
             return True
         ended = running.ended
@@ -198,7 +199,7 @@ class ChunkCopier(Part):
     async def fetch(
         self, key: bytes, roots: Roots, until_s: float = math.inf, first: Sequence[NodeId] = ()
     ) -> None:
-        """`supply` for this node."""
+        """Copy all chunks under `roots` to this node, and pin them (see `supply`)."""
         await self.supply(self._view.me, key, roots, until_s, first)
 
     async def fetch_if_quick(self, key: bytes, roots: Roots, until_s: float) -> bool:
@@ -212,14 +213,14 @@ class ChunkCopier(Part):
     # -- single chunks ---------------------------------------------------------------------------
 
     async def fetch_one(self, key: bytes, roots: Roots, chunk_id: ChunkId) -> None:
-        """Make one chunk of some tries available on this node. Raises as `read_page`."""
+        """Fetch one chunk into the cache unless this node has it. Raises `ChunksMissing`."""
         if self.store.of(key).find(chunk_id) is None:
             await self._read_ahead(key, roots, [chunk_id], self.sources(key), 0)
         else:
             await asyncio.sleep(0)
 
     async def read(self, key: bytes, roots: Roots, work: Callable[[], _T], until_s: float) -> _T:
-        """The result of `work`, which is repeated after each chunk that it lacks was fetched.
+        """Call `work` until it succeeds, and fetch the missing chunks after each failure.
 
         The tries stay pinned for some seconds, so that further calls find them.
 
@@ -240,7 +241,7 @@ class ChunkCopier(Part):
     async def _read_ahead(
         self, key: bytes, roots: Roots, ids: Sequence[ChunkId], sources: list[NodeId], misses: int
     ) -> None:
-        """Fetch chunks into the cache; after more misses than a trie has levels, whole pages."""
+        """Fetch chunks into the cache. After many `misses`, also prefetch their descendants."""
         is_long = misses > SHORT_PAGES
         request = ReadChunks(
             key, [*roots], [*ids], is_long, self.page_bytes_max, PIN_S_MIN if is_long else 0

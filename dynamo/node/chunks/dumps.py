@@ -38,7 +38,9 @@ class DumpedChunks:
     # -- dumping ---------------------------------------------------------------------------------
 
     async def with_chunks(self, page: DumpPage, start: DumpCursor, wanted: PageWanted) -> DumpPage:
-        """A page of one partition from `start` on, cut short if its chunks fill it.
+        """Add the chunks of its large collections to a dump page that begins at `start`.
+
+        The page is cut short if the chunks fill it.
 
         Raises:
             BadRequest: the dump's format has no chunks.
@@ -79,12 +81,16 @@ class DumpedChunks:
     async def _read(
         self, key: bytes, roots: list[bytes], begun: OpenKey | None, pieces: list[TriePiece]
     ) -> list[bytes]:
-        """Add pieces of a key until the page is full. Returns the chunks that are still to come."""
+        """Append a key's chunks to `pieces` until the page is full.
+
+        Returns the ids still to read.
+        """
         copier, is_first = self._copier, begun is None
         awaited = begun.awaited if begun else roots
         sources = [*dict.fromkeys([*copier.sources(key), *sorted(self._view.reachable)])]
         while awaited and not fill_a_page(pieces):
-            pin_s = 0 if is_first else PIN_S_MAX  # most keys fit one piece
+            # Most collections fit into the first piece, so their chunks need not be pinned.
+            pin_s = 0 if is_first else PIN_S_MAX
             request = ReadChunks(key, roots, awaited, True, copier.page_bytes_max, pin_s)
             pieces.append(TriePiece(key, roots, await copier.read_page(sources, request), is_first))
             awaited, is_first = awaited_after(awaited, pieces[-1].chunks), False
@@ -94,7 +100,9 @@ class DumpedChunks:
     # -- restoring -------------------------------------------------------------------------------
 
     async def restore(self, pieces: Sequence[TriePiece]) -> None:
-        """Store and pin pieces at the primaries. Any that they miss come later with the head.
+        """Store and pin dumped chunks at their keys' primaries.
+
+        A primary that misses some gets them later, when the key itself is restored.
 
         Raises:
             BadRequest: a piece is malformed.
@@ -127,5 +135,5 @@ class DumpedChunks:
 
 
 def fill_a_page(pieces: Sequence[TriePiece]) -> bool:
-    """Whether a page with these pieces should end."""
+    """Whether these pieces of large collections fill a page of a dump."""
     return len(pieces) >= PIECES_MAX or sum(piece.size_bytes for piece in pieces) >= PAGE_BYTES

@@ -1,4 +1,4 @@
-"""Merges a page of states from a peer, some of which are heads whose chunks are not here yet.
+"""Merges states from a peer that include large collections whose chunks are not here yet.
 
 A state waits for its chunks no longer than a large state may take for its parts. After that it is
 read again, and only what has changed meanwhile is fetched (`node/tombstones/collector.py`).
@@ -24,7 +24,7 @@ FETCHES_MAX: Final = 8
 
 
 class PulledHeads:
-    """The slow path of `node/sync/state_puller.py`."""
+    """Merges fetched states for `StatePuller` when their chunks have to be fetched first."""
 
     def __init__(
         self, objects: ObjectStore, copier: ChunkCopier, send: Send, call_timeout_s: float

@@ -1,4 +1,4 @@
-"""Ends pins that have expired, frees garbage, sweeps, and replaces damaged chunks.
+"""Background work on chunks: expires pins, frees unreferenced chunks, replaces damaged ones.
 
 Freeing is not paced, because it must keep up with the writes that leave the garbage.
 
@@ -39,10 +39,10 @@ SWEEP_PAUSE_S: Final = 0.01
 """The pause after a full page without garbage, so that a sweep uses little of an idle node."""
 
 SLICES_AT_ONCE: Final = 16
-"""How many slices of garbage may wait for their commits at a time."""
+"""How many batches of freed chunks may wait for their commits at a time."""
 
 MISSING_MAX: Final = 4096
-"""How many chunks may wait for repair. Each repair asks for a sweep, which finds the others."""
+"""The most damaged chunks queued for repair. Each repair starts a sweep that finds further ones."""
 
 
 class ChunkUpkeep(Part):
@@ -106,7 +106,10 @@ class ChunkUpkeep(Part):
     # -- sweeping --------------------------------------------------------------------------------
 
     async def _sweep(self) -> None:
-        """Sweep a page of each range. A range requested during its sweep is swept again."""
+        """Scan one page of each requested range for unreferenced or damaged chunks.
+
+        A range that is requested again during its sweep is swept once more.
+        """
         store, cursors = self._store, self._cursors
         if not cursors:
             if not store.sweeps:

@@ -1,6 +1,6 @@
 """Flushes buckets, in this cluster and in the regions that share them.
 
-`core/generations.py` has the argument. The work does not depend on the number of keys.
+`core/generations.py` explains why this is correct. The work does not depend on the number of keys.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ AskRegion = Callable[[RegionId, RegionGeneration, float], Awaitable[GenerationHe
 
 
 class Flusher(Part):
-    """Coordinates flushes."""
+    """Flushes buckets: removes all their keys by starting a new generation of each."""
 
     def __init__(self, view: ClusterView, quorum: FlushQuorum, ask_region: AskRegion) -> None:
         self._view = view
@@ -93,7 +93,7 @@ class Flusher(Part):
             raise NotReady("the regions of the bucket have just changed: try again")
 
     async def _store(self, generations: Sequence[Generation]) -> None:
-        """`FlushQuorum.store` in all regions that have the buckets."""
+        """Store buckets' generation numbers on a quorum in each region that shares the bucket."""
         region_config = self._view.regions.region_config
         abroad = [
             self._store_in(region, shared, generation, sorted(shared.among))
@@ -146,7 +146,7 @@ class Flusher(Part):
                 await self._store_in(region, shared, known)
 
     async def answer(self, request: RegionGeneration, asked: Asked) -> GenerationHeld:
-        """Answer another region."""
+        """Store the generation of a bucket that another region sends, and reply with the newest."""
         self._check_asker(request, asked)
         await self._quorum.store([_numbered(self._generations.of(request.key), request.number)])
         self._check_asker(request, asked)

@@ -1,4 +1,4 @@
-"""Holds a reply back until both nodes know the same generations (`core/generations.py`).
+"""Delays a reply until both nodes know of the same bucket flushes (`core/generations.py`).
 
 The request itself is served as usual. Refusing it would also fail the keys of other buckets in its
 batch, and every sender would need a rule for the refusal.
@@ -27,7 +27,7 @@ _Outcome = Reply | DynamoError
 
 
 class GenerationGuard(Part):
-    """The replica's side of flushes."""
+    """Stores the flushes that peers announce, and delays replies while the two nodes disagree."""
 
     def __init__(self, ctx: NodeContext) -> None:
         self._view = ctx.view
@@ -62,10 +62,12 @@ class GenerationGuard(Part):
                 await self._memory.save_durably(GENERATION + bucket)
 
     def guarded(self, request: Request[Any], asked: Asked) -> Asked:
-        """Wrap `asked` so that the reply is held back if the generations may differ."""
-        if getattr(request, "epoch", ANY_EPOCH) == ANY_EPOCH:  # it counts towards no quorum
+        """Wrap `asked` so that its reply waits if either node may have missed a bucket flush."""
+        # without an epoch, its reply counts towards no quorum
+        if getattr(request, "epoch", ANY_EPOCH) == ANY_EPOCH:
             return asked
-        # A forwarded write may hear of a flush while it is coordinated here.
+        # Only replica requests can be cleared this early. A flush may become known while a
+        # forwarded write is being coordinated here.
         if request.awaits is not Awaits.NOTHING and not self._may_differ(request):
             return asked
         return Asked(asked.node, asked.deadline_s, partial(self._respond, request, asked))
@@ -98,7 +100,7 @@ class GenerationGuard(Part):
             asked.respond(self._failure(asked.node, error))
 
     async def _release(self, peer: NodeId) -> None:
-        """Send the held replies, each after a gossip exchange that began after it was held."""
+        """Send a peer's delayed replies, each after a gossip exchange begun since its delay."""
         while held := self._held.pop(peer):
             self._held[peer], failure = [], None
             try:

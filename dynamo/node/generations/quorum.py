@@ -1,4 +1,4 @@
-"""Brings generations to a flush quorum of this cluster (`core/generations.py`)."""
+"""Stores a bucket's new generation on enough nodes for a flush (`core/generations.py`)."""
 
 import asyncio
 from collections.abc import Sequence, Set
@@ -19,11 +19,11 @@ ROUND_S_MAX: Final = 3.0
 RETRY_S: Final = 0.1
 
 GRACE_S: Final = 0.25
-"""The extra wait for nodes beyond the quorum, which helps requests with a lower R or W."""
+"""How long a flush also waits for nodes beyond its quorum, for requests with a lower R or W."""
 
 
 def can_spare(view: ClusterView, bucket: bytes, missing: Set[NodeId]) -> bool:
-    """Whether all nodes but these are a flush quorum of an encoded bucket.
+    """Whether a flush of an encoded bucket has its quorum without the `missing` nodes.
 
     Raises:
         BadRequest: its type is unknown, or its quorums exceed its `n_val`.
@@ -45,7 +45,7 @@ def can_spare(view: ClusterView, bucket: bytes, missing: Set[NodeId]) -> bool:
 
 
 class FlushQuorum:
-    """Sends generations to the nodes of this cluster, and learns theirs."""
+    """Sends the generation numbers of flushed buckets to all nodes, and learns theirs."""
 
     def __init__(self, ctx: NodeContext) -> None:
         self._view = ctx.view
@@ -79,7 +79,7 @@ class FlushQuorum:
         )
 
     def _missing(self, buckets: Sequence[bytes], may_lack: dict[NodeId, bool]) -> Set[NodeId]:
-        """The nodes that do not count after these answers; none if the others are enough."""
+        """The nodes that are silent or may lack data; empty if the flush can do without them."""
         view = self._view
         nodes = {view.me, *view.peers(), *view.placement.members} - view.removed_members()
         if nodes <= may_lack.keys():
@@ -90,7 +90,7 @@ class FlushQuorum:
     async def _ask_all(
         self, buckets: Sequence[bytes], facts: list[bytes], until_s: float
     ) -> Set[NodeId]:
-        """Ask each node that is up once. Returns as `_missing`."""
+        """Send the generations to each reachable node once. Returns the nodes still needed."""
         view, may_lack = self._view, dict[NodeId, bool]()
         request = StoreGenerations(facts, view.ring.epoch)
 

@@ -26,7 +26,7 @@ from dynamo.storage.records import after_prefix, partition_prefix
 log = logging.getLogger(__name__)
 
 PAUSE_S: Final = 1.0
-"""Flushes within this time share a sweep."""
+"""The pause before flushed keys are removed from disk, so that several flushes share one sweep."""
 
 KEYS_PER_UNIT: Final = 8
 KEYS_PER_S_MIN: Final = 4000
@@ -34,7 +34,10 @@ KEYS_PER_S_MIN: Final = 4000
 
 
 class GenerationSweeper(Part):
-    """Sweeps a bucket after its flush. Also rechecks one bucket per second, for late writes."""
+    """Removes a flushed bucket's old keys from the disk.
+
+    It also rechecks one flushed bucket per second, for writes that arrived late.
+    """
 
     def __init__(self, ctx: NodeContext) -> None:
         self._generations = ctx.view.generations
@@ -68,7 +71,7 @@ class GenerationSweeper(Part):
         return [one.bucket for one in known if one.number != self._swept_below.get(one.bucket, 0)]
 
     async def step(self) -> None:
-        """Pause, and sweep what is due."""
+        """Sleep, then remove the old keys of newly flushed buckets and recheck an older one."""
         await self._is_needed.wait()
         await asyncio.sleep(PAUSE_S)
         self._to_check = self._to_check or deque(self._generations.known)
@@ -82,8 +85,8 @@ class GenerationSweeper(Part):
             log.warning("flushed keys could not be removed yet", extra={"reason": str(error)})
 
     async def _sweep(self, bucket: bytes, below: int) -> bool:
-        """Drop the generations below a number. Returns whether no key has stayed."""
-        # Generation 0 has no tag, so its keys are on both sides of the others.
+        """Drop a bucket's keys of generations before `below`. Returns whether all are gone."""
+        # Keys of generation 0 have no tag, so they sort both before and after the tagged keys.
         before = bucket, bucket + generation_tag(below)
         behind = after_prefix(bucket + TAG_START) or b"", after_prefix(bucket) or b""
         prefixes = map(partition_prefix, range(self._partitions))
@@ -94,7 +97,7 @@ class GenerationSweeper(Part):
         is_whole = True
         for bounds in compress(ranges, self._engine.may_hold(Table.OBJECTS, ranges)):
             rest: Range | None = Range(*bounds)
-            # The number goes back when this region begins to share the bucket.
+            # Check before each page: the generation number drops when the bucket becomes shared.
             while rest and self._generations.flushed_below(bucket) >= below:
                 _, kept, rest = await self._drop(rest)
                 is_whole &= not kept

@@ -44,7 +44,7 @@ BATCH = 64
 """Maximum number of hints that are being sent to one target."""
 
 IDLE_BATCH = 256
-"""The same while this node has hardly any clients. More hints then share each commit."""
+"""Replaces `BATCH` while this node has hardly any clients, so more hints share each commit."""
 
 BATCH_BYTES = 2**20
 """Maximum size of the hints that are being sent to one target, unless a single one is larger."""
@@ -152,7 +152,7 @@ class Handoff(Part):
         )
 
     def _begin(self, target: NodeId) -> None:
-        """Start a round for `target`, unless one is active or it cannot be reached."""
+        """Start delivering the hints for `target`, unless that is running or it is unreachable."""
         can = self._serving() if self._view.is_removed(target) else target in self._view.reachable
         if can and target not in self._delivering:
             with contextlib.suppress(Overloaded):  # the next step tries again
@@ -272,6 +272,6 @@ def _outcome_of(node: NodeId, reply: Reply | DynamoError) -> _Outcome:
 
 
 def _dropped(error: DynamoError | None) -> None:
-    """Log a failure. The hint is delivered again, which changes nothing."""
+    """Log a failed drop of a delivered hint. It is delivered again, which is harmless."""
     if error is not None:
         log.error("a delivered hint could not be dropped", extra={"reason": str(error)})

@@ -49,7 +49,7 @@ PAUSE_S_MAX: Final = 60.0
 that must stay are checked in every run, which takes seconds for a million."""
 
 _PARTS: Final = 100
-"""The clocks are compared over this many parts of the maximum age."""
+"""The wall clock's offset from the loop's clock is tracked in this many slices of the age limit."""
 
 
 class HintAge:
@@ -62,11 +62,11 @@ class HintAge:
 
     def __init__(self, age_s_max: float) -> None:
         self._age_s_max = age_s_max
-        # For each part: when it began by the loop's clock, and the smallest difference in it.
+        # For each time slice: its start by the loop's clock, and the wall clock's smallest offset.
         self._parts: deque[tuple[float, float]] = deque()
 
     def before_ms(self, now_s: float, wall_ms: int) -> int | None:
-        """Hints with a lower stamp are too old. To be called at every check.
+        """The wall clock time before which hints count as too old. Call it at every check.
 
         None until this process is `age_s_max` old: the hints on disk may have been stamped before
         the wall clock was changed.
@@ -106,7 +106,8 @@ class HintExpiry(Part):
         self._interval_s = ctx.config.handoff_interval_s
         self._replica_timeout_s = ctx.config.replica_timeout_s
         self._age = HintAge(ctx.config.hint_age_s_max)
-        self._sending = asyncio.Lock()  # one state at a time, because they may be large
+        # Only one state is transferred at a time, because states may be large.
+        self._sending = asyncio.Lock()
         self._is_running = False
         self._paused_until_s = 0.0
 
@@ -114,7 +115,7 @@ class HintExpiry(Part):
         return {"hint expiry": self.step}
 
     async def step(self) -> None:
-        """Start a run, unless one is active or was just done. Then wait for the interval."""
+        """Start a search for hints to drop, unless one is running or was recent. Then sleep."""
         now_s = self._clock_s()
         before_ms = self._age.before_ms(now_s, self._wall_ms()) or 0
         if self._hints.hints_held and not self._is_running and now_s >= self._paused_until_s:
@@ -200,8 +201,8 @@ class HintExpiry(Part):
         clock, is_small = clock_of(state), len(state) < LARGE_BYTES_MIN
         del state  # it may be large, and usually only the clock is needed
         for node in others:
-            # The clock of a large copy is reported without reading its record, which may be
-            # damaged. A copy with the same clock as a small hint is small too.
+            # Equal clocks are proof only for a small hint, whose copy is small too. A node reports
+            # the clock of a large copy without reading its record, which may be damaged.
             if is_small and await self._held(node, key, version_only=True) == clock:
                 continue
             async with self._sending:

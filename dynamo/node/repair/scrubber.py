@@ -47,7 +47,7 @@ RATE_MAX = 500.0
 """Rows per second of the scan. The maximum takes over 1 % of a core, and reads 40 million a day."""
 
 COALESCE_S = 0.05
-"""Keys in doubt are gathered for this long, as a full disk fails a thousand commits at once."""
+"""How long keys to recheck are gathered, as a full disk fails a thousand commits at once."""
 
 FETCH_S_MAX = 60.0
 
@@ -99,7 +99,7 @@ class Scrubber(Part):
     # -- doubts and loading ----------------------------------------------------------------------
 
     async def keep_loaded(self) -> None:
-        """Wait until there is something to check or to load, and do it."""
+        """Wait until keys need a recheck or hash trees are unloaded; then check and load them."""
         await self._doubt.wait()
         await asyncio.sleep(COALESCE_S)
         self._doubt.clear()
@@ -146,7 +146,7 @@ class Scrubber(Part):
     # -- the scan --------------------------------------------------------------------------------
 
     async def scan(self) -> None:
-        """Check everything once, slowly."""
+        """Check all objects and hash tree entries once, spread over at least a day."""
         loop = asyncio.get_running_loop()
         rate, partition_s = RATE_MIN, ROUND_S_MIN / self._partitions
         for partition in range(self._partitions):

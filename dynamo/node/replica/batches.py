@@ -17,11 +17,11 @@ from dynamo.rpc.server import Respond
 from dynamo.storage.objects import ObjectStore
 
 _BACKLOG_KEYS_MIN = 16
-"""A batch of this many hints suggests that more follow. Only batches of hints have no epoch."""
+"""A batch of this many hints suggests a backlog. Batches of hints are those without an epoch."""
 
 
 class BatchAnswers(Part):
-    """The replica's side of batches."""
+    """Answers batched reads and writes of this node's copies."""
 
     def __init__(
         self,
@@ -32,7 +32,10 @@ class BatchAnswers(Part):
         state_bytes_max: int,
         on_backlog: Callable[[], None] = lambda: None,
     ) -> None:
-        """`state_bytes_max` fits into a message. `on_backlog` is called when many hints arrive."""
+        """`state_bytes_max` is the largest state that fits into a message.
+
+        `on_backlog` is called when many hints arrive at once.
+        """
         self._on_backlog = on_backlog
         self._replica = replica
         self._outcome = replica.outcome
@@ -95,7 +98,10 @@ class BatchAnswers(Part):
         self._put_each(request, respond)
 
     def _put_each(self, request: ReplicaPuts, respond: Respond) -> None:
-        """Store the keys singly: most may be valid, and a full disk still takes deletes."""
+        """Store a batch key by key, so that a bad key or a full disk does not fail all of it.
+
+        A full disk still accepts deletes.
+        """
         awaited, failed = len(request.keys), PutsFailed([], [], [], [])
 
         def ended(position: int, error: DynamoError | None) -> None:

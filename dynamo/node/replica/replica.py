@@ -64,15 +64,15 @@ class Replica(Part):
 
     @property
     def has_free_space(self) -> bool:
-        """See `ObjectStore`."""
+        """Whether the disk is far from full, so that a batch is unlikely to fail as a whole."""
         return self._objects.has_free_space
 
     def take_writes(self, takes: bool) -> None:
-        """Store what is sent from now on, or refuse it because this node is leaving."""
+        """Set whether this node accepts replica writes. A leaving node does not."""
         self._takes_writes = takes
 
     def check_takes_writes(self) -> None:
-        """Check that this node stores what is sent.
+        """Check that this node accepts replica writes.
 
         Raises:
             NotReady: it is leaving.
@@ -114,12 +114,12 @@ class Replica(Part):
             raise
 
     def check_stamp(self, key: bytes, stamp: bytes) -> None:
-        """As `Acceptor.check_write`, if a write has a stamp."""
+        """Refuse a stamped write that would break a Paxos promise (`Acceptor.check_write`)."""
         if stamp:
             self.acceptor.check_write(key, stamp)
 
     def admits(self, key: bytes, ballot: bytes) -> bool:
-        """As `Acceptor.admits`, if a read has a ballot."""
+        """Whether this node's Paxos promises allow a read with this ballot; True without one."""
         return not ballot or self.acceptor.admits(key, ballot)
 
     def check_free_space(self, stands_in_for: NodeId, key: bytes, state: bytes) -> None:

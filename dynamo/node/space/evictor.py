@@ -40,13 +40,13 @@ from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet, ReplicaPut
 
 ASK_S_MAX: Final = 0.5
 SILENT_S: Final = 5.0
-"""A node that does not report a clock in time is asked last for this long, as writes may wait."""
+"""How long eviction avoids a peer that has timed out, since writes may wait for the space."""
 
 _T = TypeVar("_T")
 
 
 class _Commits:
-    """Commits that were begun together."""
+    """A group of commits that are started one by one and awaited together."""
 
     def __init__(self) -> None:
         self._ended: list[asyncio.Future[bool]] = []
@@ -73,8 +73,12 @@ class Evictor:
         self._silent_until_s: dict[NodeId, float] = {}
 
     async def replace(self, victims: Sequence[Victim], *, evicts_small: bool) -> bool:
-        """Replace the victims that are still eligible. Returns whether any tombstone was stored."""
-        by_ms, commits = self._victims.expired_by_ms(), _Commits()  # before the others are asked
+        """Replace by tombstones the keys that may still be evicted.
+
+        Returns whether any was stored.
+        """
+        # Take the time before the other replicas are asked about extended TTLs.
+        by_ms, commits = self._victims.expired_by_ms(), _Commits()
         clocks = await asyncio.gather(*(self._clocks_of(victim.key) for victim in victims))
         for victim, theirs in zip(victims, clocks, strict=True):
             if theirs is None:
@@ -165,7 +169,10 @@ class Evictor:
                 commits.begin(partial(hints.merge, target, key, state, self._ctx.wall_ms()))
 
     def _write(self, key: bytes, merged: Siblings, commits: _Commits, *, has_copy: bool) -> bytes:
-        """Give the tombstone its dot. Returns the encoded state."""
+        """Write the tombstone as a new version that replaces `merged`.
+
+        Returns the encoded state.
+        """
         # A cache may lose a concurrent write, but must not show a stale one.
         is_cache = self._victims.policy_of(key) is not Eviction.NONE
         tombstone = tombstone_for(
@@ -177,9 +184,10 @@ class Evictor:
 
         if has_copy:
             return commits.begin(partial(self._stores.objects.write_batch, [(key, update)]))[0]
-        # A hint may lack earlier dots of this node's actor (`core/actors.py`).
+        # Without a local copy, use a new actor: the hint may lack earlier dots of this node's usual
+        # actor (`core/actors.py`).
         return encode_siblings(update(EMPTY, Actor(self._ctx.rng.randbytes(ACTOR_BYTES)), 0))
 
 
 def _ignore(_node: NodeId, _reply: object) -> None:
-    """Repair reaches a primary that has missed the tombstone."""
+    """Ignore the reply. Repair brings the tombstone to a primary that has missed it."""

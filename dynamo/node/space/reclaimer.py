@@ -32,13 +32,13 @@ CHECK_S: Final = 1.0
 
 PAUSE_FACTOR: Final = 10
 PAUSE_S_MAX: Final = 60.0
-"""A list of victims is used for `PAUSE_FACTOR` times as long as it took to choose.
+"""A list of keys to evict is reused for `PAUSE_FACTOR` times as long as it took to build.
 
 The pause after a list that has freed nothing is equally long. `PAUSE_S_MAX` limits both.
 """
 
 MARGIN: Final = 1 / 8
-"""This fraction of the wanted space is freed in addition, so that one pass serves many writes."""
+"""Extra space to free, as a fraction of the wanted space, so that one pass serves many writes."""
 
 FREED_S_MAX: Final = 5.0
 """The wait for the chunks of large collections to be freed, before more keys are evicted."""
@@ -47,7 +47,7 @@ KEYS_AT_ONCE: Final = 64
 BYTES_AT_ONCE: Final = 4 * 2**20
 
 CHOICES_MAX: Final = 3
-"""How often victims are chosen in vain, as when their TTLs were just extended."""
+"""How many lists of keys to evict may free nothing in a row, as when TTLs were just extended."""
 
 
 class SpaceReclaimer(Part):
@@ -71,7 +71,10 @@ class SpaceReclaimer(Part):
         return {"free space": self.step}
 
     async def step(self) -> None:
-        """Free space if it is short. Then pause until a write waits for it, or for an interval."""
+        """Free disk space if it is short.
+
+        Then sleep until a write needs space or the pause ends.
+        """
         space, pause_s = self._space, CHECK_S
         space.refresh()
         if space.is_short or self._has_many_hints:
@@ -94,7 +97,7 @@ class SpaceReclaimer(Part):
         return self._space.missing_bytes(MARGIN) > 0
 
     async def _free(self) -> bool:
-        """Free space until there is enough. Returns False if new victims have freed nothing."""
+        """Free space until there is enough. Returns False if nothing more can be evicted."""
         if self._clock_s() >= self._chosen_until_s:
             self._chosen.clear()
         choices = 0
@@ -129,12 +132,13 @@ class SpaceReclaimer(Part):
         return self._space.missing_bytes(MARGIN) > self._stores.deleted.held * SMALL_BYTES
 
     async def _replace_chosen(self) -> bool:
-        """Replace victims as long as space is needed. Returns whether anything was freed."""
+        """Evict the chosen keys while space is needed. Returns whether any space was freed."""
         is_freed = False
         while self._chosen and (self._is_needed() or self._has_many_hints):
             batch = self._next_batch()
             is_stored = await self._evictor.replace(batch, evicts_small=self._evicts_small())
-            # Replicas choose the same victims, and another may always be a moment ahead.
+            # Keys that another replica has just evicted count as progress too: all replicas choose
+            # the same keys, and one may always be a moment ahead.
             if is_stored or await self._victims.is_any_gone(batch):
                 is_freed = True
                 await self._stores.objects.chunks.freed([one.key for one in batch], FREED_S_MAX)

@@ -1,4 +1,4 @@
-"""Chooses the keys whose values are dropped when space is short. It reads lists, not objects.
+"""Chooses the keys to evict when disk space is short, without reading their stored objects.
 
     expired    of any bucket, the largest first; last those that another region may have extended
     evicted    of buckets that ask for it: the nearest expiries, or keys at random
@@ -65,7 +65,7 @@ class _Lowest:
 
 
 class Victims:
-    """Finds the victims among the copies and hints of one node."""
+    """Chooses the keys (*victims*) whose values are dropped to free space, in copies and hints."""
 
     def __init__(self, ctx: NodeContext) -> None:
         self._view = ctx.view
@@ -74,7 +74,7 @@ class Victims:
         self._rng = ctx.rng
 
     def expired_by_ms(self) -> int:
-        """An instant whose expiries are final: no extension of them can still be acknowledged."""
+        """Expiries up to this instant are final: no TTL extension can still be acknowledged."""
         return self._passed_ms() - SETTLED_MS
 
     def policy_of(self, key: bytes) -> Eviction:
@@ -83,7 +83,7 @@ class Victims:
         return Eviction.NONE if properties is None else properties.eviction
 
     async def choose(self, *, only_hints: bool, evicts_small: bool) -> list[Victim]:
-        """The next victims, in their order.
+        """The next keys to evict, in order: expired ones first, then by their bucket's policy.
 
         Args:
             only_hints: the space for hints is short, and not the disk. Nothing is evicted then.

@@ -94,12 +94,13 @@ class AntiEntropy(Part):
 
     def _on_placement(self) -> None:
         if self._view.placement.targets and self._reachable:
-            return  # a move has many epochs, and compares the moving partitions itself
+            # A move changes the placement many times, and compares the moving partitions itself.
+            return
         self._reachable.clear()
         self._wake.set()
 
     def _add_returned(self) -> None:
-        """Nodes that returned are due immediately; after a move, all nodes are."""
+        """Queue the peers that became reachable for an exchange; after a move, all peers."""
         reachable = self._view.reachable & self._view.partners()
         self._due += sorted(reachable - self._reachable - set(self._due))
         self._reachable = reachable
@@ -232,8 +233,9 @@ class AntiEntropy(Part):
             if ahead:
                 await self._push(peer, key)
             if not lacking and not ahead:
-                # The key was probably being written. Otherwise an index entry is wrong: here, or on
-                # the other side, which will notice when it compares.
+                # The digests differed but the clocks are equal, so the key was probably being
+                # written. Otherwise a hash tree entry is wrong: check ours, as the peer will check
+                # its own.
                 self._trees.check_later(key, self._objects.get(key))
 
     def _clock(self, key: bytes) -> Clock:

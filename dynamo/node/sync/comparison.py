@@ -38,11 +38,11 @@ BREADTH_MAX = 4096
 _TRIES = 3
 
 ANY_N = 3
-"""The n that a node without keys asks about. The answer lists every n that the peer has."""
+"""The `n_val` whose hash tree a node without keys asks for. The reply lists all that exist."""
 
 
 class TreeAnswers(Part):
-    """Answers questions about this node's trees.
+    """Answers requests for the digests and keys of this node's hash trees.
 
     Attributes:
         inflow: while it is active, anti-entropy finds no partition to compare here.
@@ -60,9 +60,9 @@ class TreeAnswers(Part):
         return {ReadTrees: self._on_read, ListTreeKeys: answered_by(self.list_keys)}
 
     def _on_read(self, request: ReadTrees, asked: Asked) -> None:
-        """Answer anti-entropy at once, and a report (no epoch) when the digests are durable.
+        """Answer a request for digests: anti-entropy at once, a report (no epoch) once durable.
 
-        The trees count changes that wait for the disk. If one fails, its trees are dropped.
+        The hash trees include uncommitted writes, and are unloaded if such a commit fails.
         """
         answer = self.read(request)
         if request.epoch != ANY_EPOCH or not answer.digests:
@@ -88,7 +88,7 @@ class TreeAnswers(Part):
         return answer
 
     def digests(self, request: ReadTrees) -> TreeDigests:
-        """The digests for this node itself, which are not counted as sent.
+        """The requested digests of this node's hash trees. Unlike `read`, it updates no metric.
 
         Raises:
             BadRequest: the request is not valid.
@@ -130,9 +130,9 @@ class TreeAnswers(Part):
         return page.reply(more=page.is_full)
 
     def _is_deferred(self, request: ReadTrees | ListTreeKeys) -> bool:
-        """Whether to put off a comparison during an inflow.
+        """Whether to put off a comparison because this node is receiving missing data in bulk.
 
-        Those of reports (no epoch) never wait.
+        Comparisons for reports, which have no epoch, are never put off.
         """
         return request.epoch != ANY_EPOCH and self.inflow.is_active
 
@@ -154,7 +154,7 @@ class TreeAnswers(Part):
 
 
 class _KeyPage:
-    """The keys for one answer."""
+    """Builds one page of keys and digests in reply to `ListTreeKeys`."""
 
     def __init__(self, trees: MerkleTrees, request: ListTreeKeys) -> None:
         self._trees = trees
@@ -192,7 +192,7 @@ class _KeyPage:
 
 
 Ask = Callable[[ReadTrees | ListTreeKeys], Awaitable[Reply]]
-"""Sends a request to one side. Raises DynamoError if it does not answer."""
+"""Sends a request to one of the two compared replicas. Raises DynamoError without an answer."""
 
 
 class Difference(NamedTuple):
@@ -210,7 +210,7 @@ class Difference(NamedTuple):
 
 
 class TreeComparison:
-    """One comparison of two sides, over the keys with n replicas in some partitions.
+    """One hash tree comparison of two replicas (*sides*), for some partitions and one `n_val`.
 
     Attributes:
         partitions: the partitions that are compared; fewer than given if a side cannot compare all.
@@ -362,7 +362,7 @@ def checked_digests(reply: Reply, request: ReadTrees) -> TreeDigests:
     """
     if (
         not isinstance(reply, TreeDigests)
-        # Checked before the bits are decoded: as a number in a set, each takes 90 bytes.
+        # Check the length before decoding: each set bit becomes a 90-byte entry of a Python set.
         or len(reply.absent) not in (0, len(request.partitions))
         or (not any(reply.absent) and len(reply.digests) != len(request.nodes))
     ):

@@ -24,11 +24,11 @@ PAGE_BYTES_MIN: Final = 64 * 1024
 """The page size at the pacer's lowest rates, and on a link that is too slow for large pages."""
 
 _HEADROOM: Final = 1.5
-"""A copy also spends round trips on comparing."""
+"""The factor by which pages are enlarged, since a copy also spends round trips on comparing."""
 
 
 class CopyBudget:
-    """The pacer, as copies of partitions use it."""
+    """Derives the page sizes and pauses of partition copies from the pacer."""
 
     def __init__(self, ctx: NodeContext) -> None:
         self._view = ctx.view
@@ -37,11 +37,14 @@ class CopyBudget:
 
     @property
     def has_clients(self) -> bool:
-        """Whether requests would notice a wait of the event loop."""
+        """Whether there is enough client traffic to notice a blocked event loop."""
         return not self._pacer.is_light
 
     def page_bytes(self, partition: int, *, needed_bytes: float = 0.0) -> int:
-        """How large the next page may be. A copy with a minimum rate gets what that needs."""
+        """The size limit for the next page of a partition copy.
+
+        A copy that restores a lost replica may use `needed_bytes`, to keep its minimum rate.
+        """
         rate_min = self._rate_min(partition)
         burst_bytes = self._pacer.burst(rate_min) * UNIT_BYTES
         size_bytes = min(burst_bytes, BUSY_PAGE_BYTES_MAX) if self.has_clients else burst_bytes
@@ -52,11 +55,11 @@ class CopyBudget:
         return _HEADROOM * self._refill_rate_min * UNIT_BYTES * round_trip_s / PARTITIONS_AT_ONCE
 
     def charge_ms(self, partition: int, units: float) -> int:
-        """Count a page. Returns how long to wait before the next."""
+        """Charge a copied page to the pacer. Returns how long to wait before the next page."""
         return self._pacer.charge_copy_ms(units, self._rate_min(partition))
 
     async def pause(self, partition: int, units: float, asked_ms: int) -> None:
-        """Count a page that has arrived, and wait for as long as this node or its source asks."""
+        """Charge a received page to the pacer, and pause as long as it or the source asks."""
         if pause_ms := max(self.charge_ms(partition, units), asked_ms):
             await asyncio.sleep(min(pause_ms / 1000, PAUSE_S_MAX))
 

@@ -107,7 +107,7 @@ class DivergenceChecker:
     # -- roots -----------------------------------------------------------------------------------
 
     async def _ns(self) -> list[int]:
-        """All n for which a node that answers has keys."""
+        """The `n_val`s of all keys on the nodes that answer. Each has its own hash trees."""
         nothing = ReadTrees(ANY_N, bits_of((), self._view.ring.partitions), [])
         ns: set[int] = set()
         for node in self._view.ring.nodes:
@@ -209,7 +209,10 @@ class DivergenceChecker:
     async def _read_twice(
         self, n: int, suspects: Sequence[bytes], roots: _Roots
     ) -> list[DivergentKey]:
-        """The suspects that differ. A replica that fails a read is removed from `roots`."""
+        """The suspect keys that still differ at a second read.
+
+        A replica that fails a read is removed from `roots`.
+        """
         if not suspects:
             return []
         before = await self._read_clocks(n, suspects)

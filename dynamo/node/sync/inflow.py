@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 QUIET_S: Final = 2.0
-"""The inflow has ended after this long without a page."""
+"""A refill or a backlog of hints counts as ended after this long without new data."""
 
 HINTS_S_MAX: Final = 60.0
 """Arriving hints suspend anti-entropy for at most this long, and then let it run as long.
@@ -19,18 +19,18 @@ While a link is cut, hints may never stop arriving.
 
 
 class Inflow:
-    """When the last page of missing data arrived."""
+    """Tracks whether missing data is arriving in bulk, so that anti-entropy can wait."""
 
     def __init__(self, clock_s: Callable[[], float]) -> None:
         self._clock_s = clock_s
         self._until_s = self._hints_since_s = -math.inf
 
     def note(self) -> None:
-        """A page has arrived, or the first is about to."""
+        """Record that a page of missing data has arrived, or that a refill is about to begin."""
         self._until_s = self._clock_s() + QUIET_S
 
     def note_hints(self) -> None:
-        """A batch of hints has arrived."""
+        """Record that a batch of hints has arrived, which suspends anti-entropy for a while."""
         now_s = self._clock_s()
         if now_s >= self._hints_since_s + 2 * HINTS_S_MAX:
             self._hints_since_s = now_s
@@ -39,5 +39,5 @@ class Inflow:
 
     @property
     def is_active(self) -> bool:
-        """Whether more will probably follow."""
+        """Whether bulk data has arrived so recently that more will probably follow."""
         return self._clock_s() < self._until_s

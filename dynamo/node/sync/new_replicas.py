@@ -95,7 +95,7 @@ class IncomingMoves(Part):
 
     @property
     def copied(self) -> list[int]:
-        """The moving partitions of which this node has all that the old replicas had."""
+        """The incoming partitions that this node has copied from all their old replicas."""
         return [partition for partition, copy in self._moving.items() if not copy.sources]
 
     @property
@@ -186,8 +186,8 @@ class IncomingMoves(Part):
     def _in_order(self, copy: _IncomingPartition) -> list[NodeId]:
         """The sources that can be reached. Nearly all data comes from the first.
 
-        That is the one which was begun, or else the least used. Otherwise all copies would end up
-        waiting for the slowest source.
+        A source whose copy has already begun comes first, then the one with the fewest running
+        copies. Otherwise all copies would end up waiting for the slowest source.
         """
         return sorted(
             (node for node in copy.sources if node in self._view.reachable),

@@ -39,14 +39,14 @@ log = logging.getLogger(__name__)
 CHECK_S = 2.0
 
 PAGE_KEYS_MAX = 1024
-"""Reading the digests of a page takes the event loop 2 ms."""
+"""The most keys in one page. Reading their digests takes the event loop 2 ms."""
 
 UNIT_KEYS = 64
 """Dropping this many keys costs one unit of the pacer."""
 
 
 class Orphans(Part):
-    """Drops the orphans of this node.
+    """Drops *orphans*: keys that this node holds although it is not their replica.
 
     Attributes:
         obstacle: why orphans that were due were kept in the last round; "" if none were.
@@ -66,7 +66,8 @@ class Orphans(Part):
         self._dropping: set[int] = set()  # partitions whose drop is not committed yet
         self._refusal = ""
         self._aged_epoch = 1
-        self._ageing: deque[tuple[float, int]] = deque()  # (orphans kept until, epoch)
+        # For each recent placement: until when the keys that it moved away are kept, and its epoch.
+        self._ageing: deque[tuple[float, int]] = deque()
         ctx.view.on_placement.append(
             lambda: self._ageing.append((ctx.clock_s() + keep_s, ctx.view.ring.epoch))
         )
@@ -123,7 +124,7 @@ class Orphans(Part):
         self.obstacle = obstacle
 
     def found(self) -> list[tuple[int, int]]:
-        """Each partition and n with keys of which this node may not be a replica."""
+        """The pairs of partition and `n_val` in which this node may hold keys as a non-replica."""
         ring = self._view.ring
         if ring.placement is None:
             return []
@@ -137,7 +138,7 @@ class Orphans(Part):
         ]
 
     def _ns_in(self, partition: int) -> list[int]:
-        """The values of n among a partition's keys, and the highest n, for unknown bucket types."""
+        """The `n_val`s of a partition's keys, plus the highest one for unknown bucket types."""
         ns = {n for n, tree in (self._trees.trees_of(partition) or {}).items() if tree.root}
         placement = self._view.ring.placement
         return sorted({*ns, placement.n_max}) if ns and placement else []
@@ -155,15 +156,19 @@ class Orphans(Part):
         return () if view.me in primaries else primaries
 
     def _answering(self, partition: int, n: int) -> tuple[NodeId, ...]:
-        """`_others`. Raises `NotReady` unless all can be reached."""
+        """The primaries that must confirm the orphans. Raises `NotReady` if one is unreachable."""
         primaries = self._others(partition, n)
         if silent := [node for node in primaries if node not in self._view.reachable]:
             raise NotReady(f"no answer from {', '.join(silent)}")
         return primaries
 
     async def _drop_range(self, partition: int, primaries: tuple[NodeId, ...]) -> None:
-        """Drop a whole partition if these nodes confirm it, until something else changes it."""
-        if not self._objects.has_free_space:  # small commits by key share their flushes
+        """Drop a whole partition as a range of the disk, if `primaries` confirm all its keys.
+
+        Stops as soon as another write changes the partition.
+        """
+        # On a full disk, drop by key instead: those commits are small, and share disk flushes.
+        if not self._objects.has_free_space:
             return
         trees, stage = self._trees, self._view.ring.changed(partition)
         root = root_of(trees, partition)
@@ -235,7 +240,7 @@ class Orphans(Part):
     async def _page(
         self, partition: int, after: bytes, primaries: tuple[NodeId, ...]
     ) -> tuple[dict[bytes, int], bytes]:
-        """The digests of the next keys that have these primaries, and where more follow, if any."""
+        """The digests of the next keys with these primaries, and the cursor; b"" at the end."""
         entries, more = self._trees.index.page(partition, after, PAGE_KEYS_MAX, self._bytes_max)
         readable = {key: digest for _, key, digest in entries if key and digest}
         if len(readable) < len(entries):

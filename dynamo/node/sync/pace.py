@@ -20,7 +20,7 @@ _META_KEY: Final = b"move_pace"
 
 
 class MoveMeter:
-    """The pace of the current or the last move, with the waits between its waves.
+    """Measures the speed of the current or last partition move, including pauses between waves.
 
     Attributes:
         bytes_per_s: how fast the store grew in the last move that was large enough; 0 if there was
@@ -39,20 +39,20 @@ class MoveMeter:
 
     @property
     def copy_s(self) -> float:
-        """The time for one partition; 0.0 before the first."""
+        """The average time to copy one partition; 0.0 until the first is copied."""
         return self._copying_s / self._copies if self._copies else 0.0
 
     def begin(self) -> None:
-        """A move begins."""
+        """Start measuring a new move."""
         self._copies, self._copying_s, self._timed_s = 0, 0.0, self._clock_s()
         self._held_bytes = self._engine.size.held_bytes
 
     def stalled(self) -> None:
-        """Leave out the time since the last partition."""
+        """Exclude the time since the last copied partition, because the move was stuck."""
         self._timed_s = self._clock_s()
 
     def copied(self) -> None:
-        """A partition is complete."""
+        """Record that a partition was copied, and store the new rate on disk."""
         now_s = self._clock_s()
         self._copies += 1
         self._copying_s += now_s - self._timed_s
@@ -61,7 +61,7 @@ class MoveMeter:
         if grown_bytes >= BYTES_MIN and self._copying_s:
             self.bytes_per_s = int(grown_bytes / self._copying_s)
             record = seal(_META_KEY, _META_KEY, self.bytes_per_s.to_bytes(8))
-            with suppress(Overloaded):  # the next partition stores it
+            with suppress(Overloaded):  # the rate is stored again after the next partition
                 self._engine.commit([PutRow(Table.META, _META_KEY, record)], lambda _error: None)
 
 
@@ -69,18 +69,18 @@ class RefillMeter:
     """The rate of a refill, and the time that it still needs."""
 
     def __init__(self, clock_s: Callable[[], float], pulled_bytes: Callable[[], int]) -> None:
-        """`pulled_bytes` returns all that this node has fetched since its start."""
+        """`pulled_bytes` returns the total bytes fetched from peers since this node started."""
         self._clock_s = clock_s
         self._pulled_bytes = pulled_bytes
         self.reset()
 
     def reset(self) -> None:
-        """A refill begins, or is over."""
+        """Restart the measurement, at the start and at the end of a refill."""
         self._first_bytes = self._last_bytes = self._pulled_bytes()
         self._samples = deque([(self._clock_s(), self._first_bytes)], maxlen=RATE_WINDOW_S + 1)
 
     def note(self) -> None:
-        """A page has arrived."""
+        """Update the refill rate after a page of keys has arrived."""
         now_s, self._last_bytes = self._clock_s(), self._pulled_bytes()
         if now_s >= self._samples[-1][0] + 1:
             self._samples.append((now_s, self._last_bytes))

@@ -68,7 +68,7 @@ class PartitionCopier:
         is_wanted: Callable[[], bool],
         on_keys: Callable[[int], None],
     ) -> bool:
-        """Copy a partition from one source. Returns whether this node has all that it held.
+        """Copy a partition from one source. Returns whether the copy is complete.
 
         Args:
             partition: the partition to copy.
@@ -84,12 +84,15 @@ class PartitionCopier:
             if not is_wanted():
                 return False
             on_keys(await self._copy_page(partition, source, cursor))
-        # The source's floor covers the stamps of the keys that it has collected.
+        # Adopt the source's Paxos promises too. Their floor stands in for the stamps of the keys
+        # that it has collected.
         await self._acceptor.fetch(source, [partition])
         return True
 
     async def _copy_page(self, partition: int, source: NodeId, cursor: CopyCursor) -> int:
-        if not self._objects.has_free_space:  # each key of a page that fails has to be checked
+        # Do not stream large pages to a full disk: after a failed commit, each key must be
+        # rechecked.
+        if not self._objects.has_free_space:
             cursor.is_sampled, cursor.to_stream = True, None
         if cursor.to_stream is not None:
             fetched, cursor.to_stream = await self._streaming.fetch_page(source, cursor.to_stream)
@@ -112,7 +115,8 @@ class PartitionCopier:
 
     async def _listed(self, partition: int, source: NodeId, after: bytes) -> PartitionPage:
         trees = self._trees.trees_of(partition)
-        root = root_of(self._trees, partition) if trees else 0  # 0 has the source list all its keys
+        # A root of 0 makes the source list all its keys.
+        root = root_of(self._trees, partition) if trees else 0
         request = ListPartition(partition, root, after, self._view.ring.epoch)
         page = await call(self._send, source, request, self._call_timeout_s)
         if len(page.keys) != len(page.digests):
@@ -120,7 +124,8 @@ class PartitionCopier:
         if page.last and page.last <= after:
             raise ProtocolError("a page does not continue the one before")
         if trees and not after and not page.keys:
-            # The root counts changes that are not durable yet. If one fails, the trees are dropped.
+            # The roots are equal, but ours includes uncommitted writes. Wait for their commit; if
+            # it fails, the trees are unloaded.
             await committed(self._trees.barrier)
             if self._trees.trees_of(partition) is not trees:
                 raise NotReady("the hash trees are being loaded")

@@ -30,7 +30,11 @@ class Inventory(Part):
         return {ListPartition: self._on_list}
 
     def _on_list(self, request: ListPartition, asked: Asked) -> None:
-        """List a page. After `Epochs.check`, this node refuses writes from before the move."""
+        """Answer with a page of a partition's keys and digests.
+
+        The request has passed `Epochs.check`, so this node already refuses writes with the
+        placement from before the move.
+        """
         if not 0 <= request.partition < self._partitions:
             raise BadRequest(f"there is no partition {request.partition}")
 
@@ -42,7 +46,8 @@ class Inventory(Part):
 
         if not self._trees.complete:
             raise NotReady("the index of the hash trees is being made")
-        # Each write that a full disk refuses unloads trees, so the list must not wait for them.
+        # List keys even if the hash trees are unloaded: on a full disk, each refused write unloads
+        # them again.
         is_loaded = self._trees.trees_of(request.partition) is not None
         if request.after:
             respond(None)

@@ -86,7 +86,7 @@ class RangeStreamer(Part):
         return {ReadRange: self._on_read}
 
     def _paced(self, partition: int, size_bytes: int, needed_bytes: float = 0.0) -> int:
-        """The size of a page, or less if the pacer does not allow so much at once."""
+        """Limit a page size to what the pacer allows at once, but not below `PAGE_BYTES_MIN`."""
         allowed_bytes = self._budget.page_bytes(partition, needed_bytes=needed_bytes)
         return max(min(size_bytes, allowed_bytes), PAGE_BYTES_MIN)
 
@@ -119,7 +119,7 @@ class RangeStreamer(Part):
     ) -> RangePage:
         pause_ms = self._budget.charge_ms(partition, state_units(states))
         if states and len(states[-1]) > self._page_bytes_max:
-            states[-1] = MISSING  # it is fetched by itself
+            states[-1] = MISSING  # too large for a page; the receiver fetches it separately
         return RangePage(keys, states, rest, pause_ms)
 
     # -- the receiver ----------------------------------------------------------------------------
@@ -148,7 +148,8 @@ class RangeStreamer(Part):
             raise
         self._asked_bytes = min(2 * self._asked_bytes, PAGE_BYTES_MAX)
         if page.rest:
-            # Pages of small keys do not grow: their time is spent on merging, not on waiting.
+            # Ask for at most twice this page's size. Small keys gain nothing from larger pages, as
+            # their time goes into merging rather than round trips.
             needed_bytes = self._budget.needed_bytes(clock_s() - began_s)
             self._needed_bytes = min(needed_bytes, 2 * sum(map(len, page.states)))
         states, rest = [state for _, state in own], page.rest
@@ -159,8 +160,8 @@ class RangeStreamer(Part):
             elif page.states[-1] == MISSING:
                 states.append(await self._pulling.pull_large(source, last[0]))
         await self._budget.pause(partition, state_units(states), page.pause_ms)
-        # A damaged storage key on the source's disk may lead backwards. The comparison does the
-        # rest.
+        # A damaged storage key at the source may point backwards. The stream then ends, and the
+        # comparison that follows fetches the remaining keys.
         return len(states), Range(rest, wanted.stop) if rest > wanted.start else None
 
     def _own_states(self, page: RangePage) -> list[tuple[bytes, bytes]]:

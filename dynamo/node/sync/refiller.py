@@ -1,4 +1,4 @@
-"""Does a refill (`membership/refill.py`): copies each partition from the nodes that may hold it."""
+"""Rebuilds a lost disk (`membership/refill.py`) by copying each partition from its replicas."""
 
 import asyncio
 import logging
@@ -77,7 +77,7 @@ class Refiller(Part):
         return self._meter.left_s(keys, sum(filled) * len(left) // len(filled) - sum(left))
 
     async def step(self) -> None:
-        """Try each partition once, with each of its sources that is left."""
+        """Try once to copy each partition from each source that is not finished yet."""
         left = await self._refill.sources()
         ring, sources = self._view.ring, defaultdict[int, list[NodeId]](list)
         for source in left:
@@ -91,7 +91,8 @@ class Refiller(Part):
         async def work() -> None:
             while queue and ring is self._view.ring:
                 nodes = sources[partition := queue.popleft()]
-                # Nearly all data comes from the first source, so they take turns.
+                # Nearly all data comes from the first source, so rotate the order to spread the
+                # load.
                 first = partition % len(nodes)
                 for node in nodes[first:] + nodes[:first]:
                     await self._copy(partition, node)

@@ -25,13 +25,13 @@ from dynamo.rpc.messages.sync import ReadStates, StatesHeld
 
 PAGE_KEYS_MAX: Final = 32
 PAGE_BYTES_MAX: Final = 64 * 1024
-"""Merging a page takes the event loop about 1 ms."""
+"""The size limit of a page of states. Merging such a page takes the event loop about 1 ms."""
 
 UNIT_BYTES: Final = 16 * 1024
 """The bytes in one unit of the pacer.
 
-The pacer's lowest rate must not show in the latency of requests, because the pacer takes the
-latency in its lulls as the baseline.
+It is small enough that the pacer's lowest rate does not slow requests down, because the pacer
+measures its baseline latency at that rate.
 """
 
 PAUSE_S_MAX: Final = 10.0
@@ -78,7 +78,8 @@ class StatePuller(Part):
         for key in request.keys[:PAGE_KEYS_MAX]:
             state = self._objects.get(key) or MISSING
             if size_bytes + len(state) > self.page_bytes_max:
-                # A large state is charged now, and fetched by itself.
+                # A state larger than a page is charged to the pacer now; the peer fetches it
+                # separately.
                 return StatesHeld(states, self._pacer.charge_ms(state_units(states or [state])))
             size_bytes += len(state)
             states.append(state)
@@ -100,7 +101,7 @@ class StatePuller(Part):
         return pulled
 
     async def pull_large(self, peer: NodeId, key: bytes) -> bytes:
-        """`pull` for a state of any size, without a pause. Returns it, or `MISSING`."""
+        """Fetch and merge one state of any size, unpaced. Returns the state, or `MISSING`."""
 
         def states_in(held: CopyHeld) -> _States:
             return [] if held.data == MISSING else [(key, held.data)]

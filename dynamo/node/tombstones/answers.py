@@ -27,10 +27,10 @@ from dynamo.rpc.server import Respond
 from dynamo.storage.records import PARTITION_BYTES
 
 KEYS_MAX = 200
-"""Maximum per request. Checking a key takes about 10 us on the event loop, collecting it 20 us."""
+"""The most keys per request. Checking one takes the event loop about 10 us, collecting it 20 us."""
 
 PARTITIONS_MAX = 256
-"""Maximum per request. Checking a partition takes about 3 us."""
+"""The most partitions per request. Checking one takes about 3 us."""
 
 _new_digest = hashlib.blake2b(digest_size=16).copy  # faster than the constructor
 
@@ -39,16 +39,16 @@ class TombstoneState(enum.IntEnum):
     """The state of a deleted key on one node. The numbers are sent between nodes."""
 
     SETTLED = 0
-    """The node holds what it should, and no value was removed recently."""
+    """The node holds just the tombstone, or rightly nothing, and removed no value recently."""
 
     SETTLING = 1
-    """The node holds what it should, but may have held a value recently."""
+    """Like `SETTLED`, but the node may have held a value recently, which may be in flight."""
 
     MISSING = 2
     """The node is a replica, but holds nothing, although it has the space."""
 
     OTHER = 3
-    """The node holds another state."""
+    """The node holds a different state from the one that is to be collected."""
 
     SURPLUS = 4
     """The node is no replica, but holds a copy."""
@@ -57,7 +57,7 @@ class TombstoneState(enum.IntEnum):
     """The node has a hint for the key."""
 
     ALIVE = 6
-    """The node holds that state, but by its time a value has not expired."""
+    """The node holds the same state, but by its clock a value has not expired yet."""
 
 
 _SETTLED = int(TombstoneState.SETTLED)
@@ -73,7 +73,7 @@ def digest_of(state: bytes | None) -> bytes:
 
 
 class TombstoneAnswers(Part):
-    """Answers the questions about deleted keys."""
+    """Tells collectors what this node holds of deleted keys, and removes the keys on request."""
 
     def __init__(
         self,
@@ -82,7 +82,7 @@ class TombstoneAnswers(Part):
         forget_detached: Callable[[bytes], None],
         has_detached: Callable[[], bool],
     ) -> None:
-        """Answer with what the node holds.
+        """Keep the stores that the answers are read from.
 
         Args:
             ctx: the node.
@@ -168,7 +168,8 @@ class TombstoneAnswers(Part):
             else self._unusual(key, wanted, state)
             for key, wanted, state in rows
         ]
-        # After the reads, because a damaged record that they find counts as a removed value.
+        # Check for recent removals only after the reads above, because a damaged record that they
+        # find counts as a removed value.
         unquiet = self._watch.unquiet(storage_keys, Since(request.process, request.since_ms))
         prefixes = {storage_key[:PARTITION_BYTES] for storage_key in storage_keys}
         hinted = tuple(one for one in prefixes if self._watch.keeps_hints(int.from_bytes(one)))
@@ -182,7 +183,7 @@ class TombstoneAnswers(Part):
         return TombstoneStands(standings)
 
     def _unusual(self, key: bytes, wanted: bytes, state: bytes) -> TombstoneState:
-        """The standing of a key of which this node does not hold the wanted dead state."""
+        """The answer for a key whose local state is not the dead state with the digest `wanted`."""
         check_encoded_key(key)
         if not state:
             # Freeing space must not need space, so a nearly full node confirms without a tombstone.

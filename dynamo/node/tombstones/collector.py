@@ -126,7 +126,7 @@ SWITCHED_OFF = "collection is switched off"
 
 
 class TombstoneInquiry(Protocol):
-    """What `Questions` does for a collector."""
+    """Asks the nodes whether dead keys can be collected, and collects them (see `Questions`)."""
 
     def obstacle(self, state: bytes) -> str: ...
 
@@ -134,7 +134,7 @@ class TombstoneInquiry(Protocol):
 
 
 class Proof(Protocol):
-    """The rounds and questions for keys that are shared with other regions."""
+    """Establishes that the dead keys of a bucket shared with other regions can be collected."""
 
     settled: Round | None
     obstacle: str
@@ -143,7 +143,10 @@ class Proof(Protocol):
 
 
 class _Checked(NamedTuple):
-    """The keys of one proof that are ready for its questions, and since when they are quiet."""
+    """Dead keys that are ready to be confirmed by the other nodes through `questions`.
+
+    This node has removed no value of them since `since`.
+    """
 
     questions: TombstoneInquiry
     since: Since
@@ -199,11 +202,11 @@ class TombstoneCollector(Part):
         return self._store.held
 
     def report(self) -> TombstoneReport:
-        """The report for operators."""
+        """How many tombstones this node holds, and why they are not collected yet."""
         waiting, held = self._waiting or TombstoneTally(), self.held
         owned = self._count_owned() if held <= COUNTED_MAX else waiting.owned
         waits = waiting.waits()
-        # Keys deleted since the last check, or all if there was none.
+        # The keys deleted since the last check; before the first check, all keys.
         others = owned - sum(wait.count for wait in waits)
         if others > 0:
             reason = NOT_CHECKED if self._collects else SWITCHED_OFF
@@ -265,7 +268,8 @@ class TombstoneCollector(Part):
             by_proof = defaultdict[Proof | None, dict[bytes, bytes]](dict)
             for storage_key, key in listed.items():
                 by_proof[self.proof_of(key)][storage_key] = key
-            # Before anything is awaited, so that no round is newer than the choice of its proof.
+            # Fix each proof's clock round before any await, so that the round is not newer than the
+            # region config by which `proof_of` chose the proof.
             checks |= {one: self._begin(one, partitions) for one in by_proof if one not in checks}
             for proof, keys in by_proof.items():
                 left[proof] += len(keys)
@@ -284,7 +288,10 @@ class TombstoneCollector(Part):
                 left[proof] -= await self._collect_all(check.questions, check.collectable, found)
 
     def _begin(self, proof: Proof | None, partitions: Sequence[int]) -> _Checked | None:
-        """Begin the check for one proof; None if it has no settled round."""
+        """Start a batch of keys to collect; None while the grace period has not passed.
+
+        `proof` is that of a shared bucket, or None for keys of this region only.
+        """
         if (settled := (proof or self._rounds).settled) is None:
             return None
         questions = (proof.questions if proof else self._questions)(partitions, settled)
@@ -311,13 +318,17 @@ class TombstoneCollector(Part):
     def _collectable(
         self, partition: int, keys: Mapping[bytes, bytes], check: _Checked, found: TombstoneTally
     ) -> Iterator[Collectable]:
-        """Of some keys, by storage key, those that were dead here before the settled round."""
+        """Yield the keys that were already deleted or expired here before the grace period.
+
+        `keys` maps storage keys to encoded keys.
+        """
         now_ms, settling = max(self._cluster_ms(), 0), self._watch.unquiet(keys, check.since)
         found.wait([keys[storage_key] for storage_key in sorted(settling)], SETTLING)
         quiet = [storage_key for storage_key in keys if storage_key not in settling]
         for storage_key, state in zip(quiet, self._objects.newest_at(quiet), strict=True):
             key, at_ms = keys[storage_key], death_ms(state) if state else None
-            if at_ms is None or not self._store.is_for(at_ms):  # wrongly listed
+            # the key does not belong in this list
+            if at_ms is None or not self._store.is_for(at_ms):
                 found.owned -= 1
                 if state == (self._objects.get(key) or b""):
                     self._store.strike(key, _removed)
@@ -347,6 +358,6 @@ class TombstoneCollector(Part):
 
 
 def _removed(error: StorageError | None) -> None:
-    """Log a failure. The wrong entry is found again."""
+    """Log a failure to remove a wrong entry from the list of dead keys. The next check retries."""
     if error is not None:
         log.warning("a wrong entry could not be removed", extra={"reason": str(error)})

@@ -1,4 +1,4 @@
-"""Collects expired keys as `collector.py` does tombstones, and counts those that wait."""
+"""Collects expired keys as `collector.py` does tombstones, and counts those not yet collected."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -12,10 +12,10 @@ from dynamo.node.tombstones.collector import SWITCHED_OFF, TombstoneCollector
 PAUSE_S_MIN: Final = 5.0
 PAUSE_S_MAX: Final = 60.0
 ENTRIES_PER_PAUSE_S: Final = 20_000
-"""A pass reads the entries of live keys too, so a longer list gets longer pauses."""
+"""The pause between passes grows by a second per this many keys with a TTL, as all are read."""
 
 COUNTED_ENTRIES: Final = 20_000
-"""In a longer list, the keys that wait are estimated from partitions with about so many entries."""
+"""With more keys that have a TTL, the expired ones are estimated from a sample of this size."""
 
 SKIPS_MAX: Final = 12
 """How many passes in a row may be skipped while no key is due.
@@ -52,7 +52,7 @@ class Expired(TombstoneCollector):
         return min(max(self.held / ENTRIES_PER_PAUSE_S, PAUSE_S_MIN), PAUSE_S_MAX)
 
     async def look(self) -> None:
-        """Collect what is possible, and count what is left.
+        """Collect the expired keys that all nodes confirm, and count the remaining ones.
 
         Raises:
             StorageError: the disk cannot be read.

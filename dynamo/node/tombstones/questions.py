@@ -58,7 +58,7 @@ class _KeyGroup(NamedTuple):
 
 
 COLLECT_TRIES = 3
-"""How often a node is asked to collect keys before all has to begin again."""
+"""How often a silent node is asked to remove tombstones. After that the grace period restarts."""
 
 
 class Questions:
@@ -90,19 +90,19 @@ class Questions:
         self._holders: dict[int, list[NodeId]] | None = None
 
     def obstacle(self, state: bytes) -> str:
-        """Why a dead state cannot be collected, whatever the nodes hold.
+        """Why a deleted or expired state cannot be collected, whatever the nodes hold.
 
-        Always "" in one region.
+        Always "" here. Only buckets shared with other regions have such reasons.
         """
         return ""
 
     async def collect(self, collectable: Sequence[Collectable]) -> dict[bytes, str]:
-        """Collect what is possible. Returns the other keys with the reasons why they must wait."""
+        """Collect the keys that all nodes confirm. Returns the others, each with its reason."""
         waits = await self.check(collectable)
         return waits | await self.drop([one for one in collectable if one.key not in waits])
 
     async def check(self, collectable: Sequence[Collectable]) -> dict[bytes, str]:
-        """The keys that must wait, with the reasons."""
+        """Ask the nodes about dead keys. Returns those that must stay for now, with the reasons."""
         if self._holders is None:
             self._holders = await self._find_holders()
         if self._view.members_hash != self._settled.members:
@@ -110,7 +110,7 @@ class Questions:
         return await self._ask(collectable, self._holders)
 
     def _groups(self, collectable: Sequence[Collectable]) -> Iterator[_KeyGroup]:
-        """The runs of keys that are of one bucket in one partition."""
+        """Group consecutive keys of the same bucket and partition, which share their primaries."""
         for partition, run in groupby(collectable, attrgetter("partition")):
             keys, _, digests = zip(*run, strict=True)
             while keys:
@@ -174,7 +174,7 @@ class Questions:
         }
 
     async def _collect_at(self, asked: Mapping[NodeId, TombstoneCollect]) -> set[bytes]:
-        """Returns the keys that some of these nodes may still hold.
+        """Tell nodes to remove dead keys. Returns the keys that some node may still hold.
 
         Nodes that do not answer in time are asked again. Otherwise anti-entropy would return the
         tombstone to the nodes that have collected it, and all waits would start again.

@@ -19,20 +19,23 @@ from dynamo.node.tombstones.watch import Since
 from dynamo.rpc.messages.tombstones import TombstoneClock, TombstoneRound
 
 ROUNDS_PER_WAIT: Final = 10
-"""With more rounds per wait, the end of a wait is noticed sooner."""
+"""How often all clocks are polled per `settle_s`. More polls notice its end sooner."""
 
 ROUNDS_MAX: Final = 100
-"""Number of rounds that are kept: more than there are in both waits."""
+"""How many past polls of all clocks are kept: more than the grace period spans."""
 
 PEERS_PER_ROUND: Final = 32
 """With more peers, the interval grows in proportion, so the rate of messages stays bounded."""
 
 TURNS: Final = 2
-"""A wait begins with the second round after the one that it follows (step 4 of the proof)."""
+"""The wait that follows a poll of all clocks is timed from the second poll after it.
+
+A paused process may report a stale clock in the first (step 4 of the proof in `collector.py`).
+"""
 
 
 class Round(NamedTuple):
-    """The answers of all nodes to one question.
+    """The result of one poll of all nodes' clocks.
 
     Attributes:
         members: the hash of all member records, the same on all nodes.
@@ -44,7 +47,7 @@ class Round(NamedTuple):
 
 
 class ClockRounds(Part):
-    """Asks for clocks, at an interval.
+    """Polls the clocks of all nodes, to tell when the grace period for tombstones has passed.
 
     Attributes:
         settled: the newest round with the property that everything begun before its end is finished
@@ -58,7 +61,7 @@ class ClockRounds(Part):
         Args:
             ctx: the node.
             is_needed: whether there are tombstones; without any, no node is asked.
-            settle_s: the duration of a wait.
+            settle_s: each of the two waiting periods in which messages in flight expire.
         """
         self.settled: Round | None = None
         self.obstacle = ""
@@ -79,17 +82,17 @@ class ClockRounds(Part):
 
     @property
     def settling_s_max(self) -> float:
-        """How long it takes at most until a round is settled, if all nodes answer."""
+        """The longest grace period before a tombstone can be collected, if all nodes answer."""
         return 2 * self._settle_ms / 1000 + (2 * TURNS + 2) * self._interval_s
 
     async def step(self) -> None:
-        """Make a round, and pause."""
+        """Poll the clocks of all nodes if there are keys to collect, then sleep."""
         if self._is_needed():
             await self.ask()
         await asyncio.sleep(self._interval_s)
 
     async def ask(self) -> None:
-        """Make one round, which ends when all nodes have answered."""
+        """Poll the clocks of all nodes once. The round counts only if all of them answer."""
         asked = [record.node_id for record in self._view.membership.present()]
         away = [node for node in asked if node not in self._view.reachable]
         if away:
@@ -120,14 +123,14 @@ class ClockRounds(Part):
         self.settled = None if first is None else self._past[first]
 
     def _wait_before(self, end: int) -> int | None:
-        """The index of the newest round with a complete wait between it and the round `end`."""
+        """The index of the newest round that lies a whole waiting period before round `end`."""
         for begin in range(end, TURNS - 1, -1):
             if self._is_apart(self._past[begin], self._past[end]):
                 return begin - TURNS
         return None
 
     def _is_apart(self, begin: Round, end: Round) -> bool:
-        """Whether the clock of every node has advanced by a complete wait."""
+        """Whether every node's clock has advanced by `settle_s` between two rounds."""
         return all(
             end.clocks[node].clock_ms - since.clock_ms >= self._settle_ms
             for node, since in begin.clocks.items()

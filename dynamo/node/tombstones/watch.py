@@ -17,8 +17,10 @@ import mmh3
 from dynamo.storage.records import storage_key_of
 
 SLOTS: Final = 2**21
-"""8 MiB, of which only used pages take memory. At 3,000 deletes per second, 12 % share a slot
-within the 90 seconds that count."""
+"""The size of the hash table of removal times: 8 MiB, of which only used pages take memory.
+
+At 3,000 deletes per second, 12 % of the keys share a slot within the grace period of 90 seconds.
+"""
 
 _SLOT_BYTES = 4
 _PARTITION_BYTES = 2
@@ -62,7 +64,7 @@ class Watch:
         self.process = process
         self._clock_s = clock_s
         self._partition_of = partition_of
-        # In whole seconds, rounded down.
+        # The time of the last removal, by hash slot and by partition, in seconds rounded down.
         self._slots = memoryview(mmap(-1, SLOTS * _SLOT_BYTES)).cast("I")
         self._partitions = [0] * partitions
         self._hints: Counter[int] = Counter()
@@ -75,13 +77,13 @@ class Watch:
     # -- records ---------------------------------------------------------------------------------
 
     def removed(self, storage_key: bytes) -> None:
-        """A value at a storage key was removed."""
+        """Record that a value at a storage key was removed just now."""
         now_s = int(self._clock_s())
         self._slots[mmh3.hash(storage_key) % SLOTS] = now_s
         self._partitions[int.from_bytes(storage_key[:_PARTITION_BYTES], "big")] = now_s
 
     def removed_key(self, key: bytes) -> None:
-        """A value of an encoded key was removed."""
+        """Record that a value of an encoded key was removed just now."""
         self.removed(self._storage_key(key))
 
     def hint_changed(self, key: bytes, change: int) -> None:
@@ -100,14 +102,14 @@ class Watch:
     # -- questions -------------------------------------------------------------------------------
 
     def unquiet(self, storage_keys: Iterable[bytes], since: Since) -> set[bytes]:
-        """The storage keys at which a value may have been removed since."""
+        """The storage keys at which a value may have been removed after the moment `since`."""
         if since.process != self.process:
             return {*storage_keys}
         slots, since_s = self._slots, since.clock_ms // 1000
         return {one for one in storage_keys if slots[mmh3.hash(one) % SLOTS] >= since_s}
 
     def is_partition_quiet(self, partition: int, since: Since) -> bool:
-        """Whether no value in a partition was removed since."""
+        """Whether no value in a partition was removed after the moment `since`."""
         return (
             since.process == self.process and self._partitions[partition] < since.clock_ms // 1000
         )

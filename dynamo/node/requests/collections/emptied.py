@@ -1,4 +1,4 @@
-"""Frees the chunks of siblings that have removed all of each other's members.
+"""Frees the chunks of a large collection whose concurrent versions merge to an empty one.
 
 After a DEL and a concurrent SREM, the key is missing for clients, so none will write it again. But
 only its chunks show that, and the collection of tombstones does not read them.
@@ -20,7 +20,7 @@ from dynamo.node.part import Job, Part
 from dynamo.node.requests.coordinator import Coordinator
 
 JOIN_S_MAX: Final = 900.0
-"""Enough for the join of ten million members with a delete."""
+"""Time limit for merging a key's siblings. It is enough for ten million members and a delete."""
 
 WAITING_MAX: Final = 1000
 
@@ -37,7 +37,7 @@ class EmptiedKeys(Part):
         return {"emptied collections": self._free_next}
 
     async def check(self, key: bytes, state: bytes | None) -> None:
-        """Queue an encoded key that the scrubber has reached, if it may be such a key."""
+        """Queue a key that the scrubber has reached, if it is a large collection with siblings."""
         if state and roots_of(state):
             with suppress(DynamoError, asyncio.QueueFull):  # the next scan tries again
                 values = values_of(decode_siblings(state))
@@ -53,6 +53,7 @@ class EmptiedKeys(Part):
             (request := self._coordinator.get(key, read, timeout_s=JOIN_S_MAX)).queries = ()
             await request
             if request.seen is not None and request.seen.found is None:
-                # An update stores the join. Without operations, it removes no concurrent write.
+                # Any update stores the merged siblings. One without operations removes no
+                # concurrent write.
                 timeout_s = ctx.config.request_timeout_s
                 await self._coordinator.update(key, Update(()), read, write, timeout_s=timeout_s)

@@ -1,4 +1,4 @@
-"""Gives a request the chunks of its key, and finishes the work that is too long for one turn.
+"""Gives requests the chunks of a large collection, and runs work too long for one loop turn.
 
 That work belongs to the key and not to a request. It goes on when the client has given up. Its
 chunks go to the disk as they are made, pinned, and the next request finds the result. Updates of
@@ -62,7 +62,7 @@ class KeyForests(Part):
         return [Count("collection_slices", meaning, lambda: self._slices)]
 
     def for_read(self, key: bytes, refusal: str = "") -> Forest:
-        """A forest for a read, with the results of finished long work on the key."""
+        """A view of a key's chunks for a read, with the saved results of background work."""
         chunks = self._store.of(key)
         forest = Forest(chunks, refusal=refusal)
         if (
@@ -75,13 +75,17 @@ class KeyForests(Part):
         return forest
 
     def for_update(self, key: bytes, refusal: str) -> Forest:
-        """As `for_read`. Raises `Unfinished` during long work on the key."""
+        """Like `for_read`, for an update. Raises `Unfinished` during background work on the key."""
         if (work := self._work.get(key)) and (work.is_reserved or not work.ended.is_set()):
             raise Unfinished(Forest(self._store.of(key)), iter(()))
         return self.for_read(key, refusal)
 
     def succeeded(self, key: bytes, forest: Forest, roots: Sequence[ChunkId] = ()) -> None:
-        """End an attempt. `roots` are the roots of the head that the attempt is about to store."""
+        """Record that a read or update of a large collection has succeeded with `forest`.
+
+        An update passes the `roots` of its new head, whose new chunks go to the chunk store. Saved
+        background work that the request has used is kept for longer.
+        """
         if roots:
             self._hand_over(key, forest, roots)
         if forest.has_resumed and (work := self._work.get(key)) and work.ended.is_set():
@@ -90,7 +94,10 @@ class KeyForests(Part):
             self._keep(key, work)
 
     def begin(self, key: bytes, unfinished: Unfinished) -> None:
-        """Go on with long work, unless some is running on the key. Raises `Overloaded`."""
+        """Continue a request's paused work in a background task, unless the key has one.
+
+        Raises `Overloaded` if there are too many tasks.
+        """
         earlier, work = self._work.get(key), _LongWork(unfinished.forest)
         if not work.forest.progress or (earlier is not None and not earlier.ended.is_set()):
             return
@@ -101,7 +108,7 @@ class KeyForests(Part):
             work.kept_s, work.roots = earlier.kept_s, earlier.roots
 
     async def finish(self, key: bytes, unfinished: Unfinished, until_s: float) -> None:
-        """Begin long work if necessary, and wait for its end, so that the request can be retried.
+        """Run a request's paused work in the background and wait for it, before a retry.
 
         Raises:
             NotReady: the time is up; the work goes on.
@@ -116,7 +123,7 @@ class KeyForests(Part):
             await woken(work.ended, until_s - self._loop.time())
         finally:
             work.is_reserved &= not is_own
-        if not is_own:  # the requests that have waited go on in separate turns
+        if not is_own:  # resume the waiting requests one per turn of the loop
             await self.next_slice()
         if not work.ended.is_set() or self._loop.time() >= until_s:
             raise NotReady(Unfinished.REASON)
@@ -131,18 +138,18 @@ class KeyForests(Part):
         *,
         can_spare: bool,
     ) -> bool:
-        """Fetch the tries that an update has read, and the chunk that it has missed.
+        """Fetch the chunks under the `roots` that an update has read, and the one that it missed.
 
         Returns:
-            False if the tries take long and the update `can_spare` the own copy. They are fetched
-            in the background then.
+            False if that takes long and the update can do without this node's copy (`can_spare`).
+            The chunks are then fetched in the background.
 
         Raises:
             ChunksMissing: no node has them, or the time is up.
         """
         copier, chunks, has_tries = self._copier, self._store.of(key), True
         if (pin := chunks.pins.get(tuple(roots))) is not None and pin.is_complete:
-            await asyncio.sleep(_RETRY_S)  # damaged, or already fetched for another update
+            await asyncio.sleep(_RETRY_S)  # the chunk is damaged, or another update fetched it
         elif can_spare:
             has_tries = await copier.fetch_if_quick(key, roots, until_s)
         else:
@@ -152,7 +159,7 @@ class KeyForests(Part):
         return has_tries
 
     async def next_slice(self) -> None:
-        """Wait for a turn of the loop in which no other slice runs."""
+        """Yield, so that each turn of the loop runs only one slice of work on large collections."""
         self._slices += 1
         async with self._turn:
             await asyncio.sleep(0)
@@ -178,11 +185,11 @@ class KeyForests(Part):
             work.ended.set()
 
     async def _spill(self, key: bytes, work: _LongWork, forest: Forest) -> None:
-        """Store on this node's disk all chunks that the work needs or has made."""
+        """Store and pin on this node's disk the chunks that background work needs or has made."""
         chunks, before, roots = self._store.of(key), work.roots, forest.roots_in_progress()
         chunks.pin(roots, work.kept_s, awaits_head=False)
         await self.next_slice()
-        if len(forest.made) <= RECEIVED_MAX:  # few enough to go ahead of their head
+        if len(forest.made) <= RECEIVED_MAX:  # few enough to send to the replicas with the write
             self._hand_over(key, forest, roots)
         await self._copier.give(None, key, roots, forest.take_made(roots), PIN_S_MIN)
         await self._copier.fetch(key, roots)
@@ -191,11 +198,13 @@ class KeyForests(Part):
             chunks.unpin(tuple(before))
 
     def _hand_over(self, key: bytes, forest: Forest, roots: Sequence[ChunkId]) -> None:
+        """Pass the new chunks under `roots` to the key's chunk store."""
         chunks = self._store.of(key)
         for chunk_id in forest.made_under(roots):
             chunks.add(chunk_id, *forest.made[chunk_id])
 
     def _keep(self, key: bytes, work: _LongWork) -> None:
+        """Keep the result of finished work, and its chunks, for another `kept_s`."""
         self._store.of(key).pin(work.roots, work.kept_s, awaits_head=False)
         if work.timer is not None:
             work.timer.cancel()

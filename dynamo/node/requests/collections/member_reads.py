@@ -48,7 +48,10 @@ _unpack_answers = unpacker(list[Selected | None], "answers to queries")
 
 
 class _QueryRun:
-    """The queries of one read. `advance` may be repeated after any error but `Unfinished`."""
+    """Runs the member queries of one read of a large collection, a slice at a time.
+
+    `advance` may be called again after any error but `Unfinished`.
+    """
 
     def __init__(
         self,
@@ -72,7 +75,7 @@ class _QueryRun:
         return self._size_bytes + (self._selector.size_bytes if self._selector else 0)
 
     def advance(self) -> Seen | None:
-        """Work for the rest of a slice. Returns the result once it is whole."""
+        """Run the queries until this slice's steps are used up. Returns None if work is left."""
         if self._join is not None:
             self.forest.begin_attempt()
             self._content, self._join = self._join(), None
@@ -92,7 +95,7 @@ class _QueryRun:
 
 
 class MemberReads(Part):
-    """Answers the `queries` of key requests that find a large collection, and sets their `seen`."""
+    """Reads the requested members of a large collection, and puts them in `KeyRequest.seen`."""
 
     def __init__(self, ctx: NodeContext) -> None:
         self._ctx = ctx
@@ -133,7 +136,7 @@ class MemberReads(Part):
     def _at_once(
         self, key: bytes, state: Siblings, queries: Sequence[MemberQuery], now_ms: Callable[[], int]
     ) -> Seen | None:
-        """Answer within the one slice that all reads of a turn share; None if it is used up."""
+        """Answer member queries without waiting; None if this loop turn's steps are used up."""
         forest = self._forests.for_read(key)
         forest.steps = self._turn_steps
         if forest.is_slice_over:
@@ -185,7 +188,10 @@ class MemberReads(Part):
     async def _at_a_primary(
         self, key_request: AnyKeyRequest, queries: Sequence[MemberQuery], now_ms: int
     ) -> Seen | None:
-        """Let a primary answer. None if none can at once; this node then fetches the chunks."""
+        """Have a primary run the member queries.
+
+        Returns None if none can do so at once, so that this node must fetch the chunks itself.
+        """
         ctx = self._ctx
         request = SelectMembers(
             key_request.encoded, encode_siblings(key_request.state), pack(queries), now_ms
