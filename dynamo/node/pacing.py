@@ -71,7 +71,7 @@ A request that waits behind a page of a partition copy is delayed by about the 9
 a lower factor, only one request in a hundred could meet a page, however idle the node is.
 """
 
-_MOVING_S = 10.0
+_MOVE_ACTIVE_S = 10.0
 """How long after the last copied page a partition move still counts as running.
 
 This keeps `MOVING_TARGET_FACTOR` and the current rate across the pauses between a move's waves.
@@ -147,7 +147,7 @@ class Pacer(Part):
         # When the work admitted so far is paid for: at the adaptive rate, and at each minimum rate.
         self._next_s = clock_s()
         self._guaranteed_s = {"copies": self._next_s, "other": self._next_s}
-        self._moving_until_s = -math.inf
+        self._move_active_until_s = -math.inf
 
     def jobs(self) -> Mapping[str, Job]:
         return {"pacing": self.step}
@@ -179,7 +179,7 @@ class Pacer(Part):
 
     @property
     def _is_moving(self) -> bool:
-        return self._clock_s() < self._moving_until_s
+        return self._clock_s() < self._move_active_until_s
 
     @property
     def is_light(self) -> bool:
@@ -234,7 +234,7 @@ class Pacer(Part):
         if not units:
             return 0
         if not rate_min:
-            self._moving_until_s = self._clock_s() + _MOVING_S
+            self._move_active_until_s = self._clock_s() + _MOVE_ACTIVE_S
         return max(int(1000 * self._charge_s(units, rate_min, "copies")), 0)
 
     def _charge_s(self, units: float, rate_min: float, kind: str = "other") -> float:
@@ -275,7 +275,7 @@ class Pacer(Part):
         elif not self._is_lull:
             self._end_window(units)
         elif not lull_windows and len(self._lull_latencies_s) >= LULL_SAMPLES_MIN:
-            self._learn_quiet(_p99_s(sorted(self._lull_latencies_s)))
+            self._record_baseline(_p99_s(sorted(self._lull_latencies_s)))
             self._lull_latencies_s = []
         self._is_lull = lull_windows > 0
         self._lull_until_s = self._clock_s() + lull_windows * WINDOW_S
@@ -295,7 +295,7 @@ class Pacer(Part):
         """Adapt the rate to the sorted latencies and the amount of background work in a window."""
         self.p99_s = _p99_s(latencies_s)
         if not self._lull_p99s_s:
-            self._learn_quiet(self.p99_s)
+            self._record_baseline(self.p99_s)
         if not units:
             if not self._is_moving:
                 self.rate = min(self.rate, max(self.rate / GROWTH, RATE_START))
@@ -308,7 +308,7 @@ class Pacer(Part):
         if factor < 1 or units > self.rate * window_s / 2:
             self.rate = min(max(factor * self.rate, RATE_MIN), RATE_MAX)
 
-    def _learn_quiet(self, p99_s: float) -> None:
+    def _record_baseline(self, p99_s: float) -> None:
         """Add a measurement of the 99th percentile without background work."""
         self._lull_p99s_s.append(p99_s)
         self.quiet_p99_s = statistics.median_low(self._lull_p99s_s)

@@ -25,7 +25,7 @@ from dynamo.storage.tombstones import TombstoneStore
 from dynamo.storage.trees import MerkleTrees
 
 _DEFAULT_BUCKET = Bucket(DEFAULT_BUCKET_TYPE, b"")
-_OF_REDIS = b"%c%b" % (len(REDIS_TYPE), REDIS_TYPE)
+_REDIS_KEY_PREFIX = b"%c%b" % (len(REDIS_TYPE), REDIS_TYPE)
 
 
 class Stores(Part):
@@ -64,7 +64,7 @@ class Stores(Part):
         )
         self.trees = MerkleTrees(ctx.engine, ctx.view.ring.partitions, partition_of, self._n_of)
         self.terms = TermIndex(ctx.engine)
-        self.promises = PromiseStore(ctx.engine, ctx.view.ring.partitions, _OF_REDIS)
+        self.promises = PromiseStore(ctx.engine, ctx.view.ring.partitions, _REDIS_KEY_PREFIX)
         companions = self.deleted, self.trees, self.terms, self.promises
         self.objects = ObjectStore(ctx.engine, partition_of, ctx.rng, companions)
         self.objects.is_flushed = ctx.view.generations.is_flushed

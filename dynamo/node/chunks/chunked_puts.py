@@ -47,7 +47,7 @@ class ChunkedPuts:
         self._tasks = ctx.tasks
         self._clock_s = asyncio.get_running_loop().time
         self._waiting = 0
-        self._followed: set[tuple[NodeId, bytes]] = set()
+        self._deferred_heads: set[tuple[NodeId, bytes]] = set()
 
     def send(
         self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
@@ -105,7 +105,7 @@ class ChunkedPuts:
                 if all(supplied) or (left_s := sent_s + timeout_s - self._clock_s()) <= 0:
                     break
                 reply = (await call_all(self._send, {node: request}, left_s))[node]
-                outcomes = [*map(_after_both, outcomes, each_reply(reply, len(writes)))]
+                outcomes = [*map(_combined_outcome, outcomes, each_reply(reply, len(writes)))]
         finally:
             self._waiting -= 1
         on_reply(node, outcomes[0] if type(request) is ReplicaPut else _as_one_reply(outcomes))
@@ -125,17 +125,17 @@ class ChunkedPuts:
             ):
                 raise ChunksMissing
         except DynamoError as error:
-            if copier.copying_s(node, key) and (node, key) not in self._followed:
+            if copier.copying_s(node, key) and (node, key) not in self._deferred_heads:
                 with suppress(Overloaded):
                     self._tasks.spawn(self._follow(node, key, timeout_s), "a head after its chunks")
-                    self._followed.add((node, key))
+                    self._deferred_heads.add((node, key))
             return error.with_traceback(None)
         return None
 
     async def _follow(self, node: NodeId, key: bytes, timeout_s: float) -> None:
         """Once a slow copy of chunks has ended, send the node the key's current state."""
         has_chunks = await self._copier.finished(node, key)
-        self._followed.remove((node, key))
+        self._deferred_heads.remove((node, key))
         if has_chunks and (state := self._objects.get(key)):
             self.send(node, ReplicaPut(key, state, ""), timeout_s, _ignore)
 
@@ -146,7 +146,7 @@ def _writes(request: _AnyPut) -> Iterator[tuple[bytes, bytes]]:
     return zip(request.keys, request.states, strict=True)
 
 
-def _after_both(first: Done | DynamoError, second: Done | DynamoError) -> Done | DynamoError:
+def _combined_outcome(first: Done | DynamoError, second: Done | DynamoError) -> Done | DynamoError:
     """The outcome of a write that was sent twice."""
     is_undone = isinstance(first, DynamoError) and first.definite
     return second if is_undone or isinstance(second, Done) else first

@@ -59,7 +59,7 @@ class ChunkUpkeep(Part):
         self._cursors: dict[bytes, bytes] = {}  # by prefix, the position of each running sweep
         self._missing: dict[MissingChunk, None] = {}
         self._has_sweeps, self._has_missing = asyncio.Event(), asyncio.Event()
-        self._repaired = 0
+        self._repaired_count = 0
 
     def jobs(self) -> Mapping[str, Job]:
         return {
@@ -71,7 +71,9 @@ class ChunkUpkeep(Part):
     def metrics(self) -> Sequence[Metric]:
         return [
             Gauge("chunks_damaged", "chunks that wait for a repair", lambda: len(self._missing)),
-            Count("chunks_repaired", "damaged chunks that were replaced", lambda: self._repaired),
+            Count(
+                "chunks_repaired", "damaged chunks that were replaced", lambda: self._repaired_count
+            ),
         ]
 
     async def check(self, key: bytes, state: bytes | None) -> None:
@@ -181,7 +183,7 @@ class ChunkUpkeep(Part):
         answers = [one.chunks for one in replies if isinstance(one, ChunksHeld)]
         if found := [data for some in answers for data in some if id_of(data) == missing.id]:
             await committed(partial(chunks.commit, ChunkBatch(None, {missing.id: found[0]})))
-            self._repaired += 1
+            self._repaired_count += 1
         elif len(answers) == len(replies):
             own = self._objects.clock(key)
             clocks = await self._ask(dict.fromkeys(others, ReplicaGet(key, "", True)))

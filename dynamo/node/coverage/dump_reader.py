@@ -150,7 +150,7 @@ class DumpReader:
         worst = max((unheard | gap for gap in gaps), key=len, default=unheard)
         may_lack = len(worst) >= needed
         if may_lack and not wanted.best_effort:
-            raise _too_few(worst, needed)
+            raise _too_few_nodes_error(worst, needed)
         now_ms = self._cluster_ms()
         live = [one for one in found if one.state and not is_dead(one.state, now_ms)]
         after = (
@@ -206,7 +206,7 @@ def _is_valid(page: KeysPage) -> bool:
     return all(page.keys)
 
 
-def _too_few(nodes: Set[NodeId], needed: int) -> NotReady:
+def _too_few_nodes_error(nodes: Set[NodeId], needed: int) -> NotReady:
     return NotReady(
         f"{subject_and_verb(nodes, 'is', 'are')} down, damaged or behind, and a write needs only"
         f" {pluralize(needed, 'node')}, so acknowledged writes could be missing (see `dynamo"

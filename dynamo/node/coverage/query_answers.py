@@ -191,7 +191,7 @@ class _QueryPage:
         if query.field != KEYS and candidate.key:
             start = candidate.storage_key[len(self._prefix) :].removesuffix(name)
         elif query.field != KEYS:
-            start = self._start_of_cut(candidate, key)
+            start = self._recover_truncated_term(candidate, key)
         if start is not None and (said is None or start in said.rows.held):
             digest = UNSURE if said is None else said.digest_of(start)
             if digest is not None and query.has(row := start + name):
@@ -199,7 +199,7 @@ class _QueryPage:
         elif query.field != KEYS and self._objects.newest(key) == self._objects.get(key):
             self.surplus.append(candidate.storage_key)
 
-    def _start_of_cut(self, candidate: Candidate, key: bytes) -> bytes | None:
+    def _recover_truncated_term(self, candidate: Candidate, key: bytes) -> bytes | None:
         """Recover the full term of a truncated index entry; None if its object has no such term."""
         if (said := self._rows_by_key[key]) is None:
             raise Corrupted("a record is damaged, and its long term is lost with it")

@@ -37,12 +37,12 @@ class Flusher(Part):
         self._generations = view.generations
         self._quorum = quorum
         self._ask_region = ask_region
-        self._delivered: dict[tuple[bytes, RegionId, bytes], int] = {}
-        self._flushed = 0
+        self._confirmed_numbers: dict[tuple[bytes, RegionId, bytes], int] = {}
+        self._flushed_count = 0
 
     def metrics(self) -> Sequence[Metric]:
         meaning = "buckets and databases that were flushed through this node"
-        return [Count("buckets_flushed", meaning, lambda: self._flushed)]
+        return [Count("buckets_flushed", meaning, lambda: self._flushed_count)]
 
     async def flush(self, buckets: Sequence[Bucket]) -> None:
         """Remove all keys of some buckets.
@@ -69,7 +69,7 @@ class Flusher(Part):
             raise OutcomeUnknown(
                 f"the flush may still take effect, so repeat it until it succeeds: {error}"
             ) from error
-        self._flushed += len(buckets)
+        self._flushed_count += len(buckets)
         names = [b"/".join(bucket).decode(errors="replace") for bucket in buckets]
         log.info("buckets were flushed", extra={"buckets": " ".join(names)})
 
@@ -96,7 +96,7 @@ class Flusher(Part):
         """Store buckets' generation numbers on a quorum in each region that shares the bucket."""
         region_config = self._view.regions.region_config
         abroad = [
-            self._store_in(region, shared, generation, sorted(shared.among))
+            self._store_in_region(region, shared, generation, sorted(shared.among))
             for generation in generations
             if (shared := region_config.share_of(generation.bucket))
             for region in region_config.others(shared)
@@ -108,7 +108,7 @@ class Flusher(Part):
 
     # -- other regions ---------------------------------------------------------------------------
 
-    async def _store_in(
+    async def _store_in_region(
         self, region: RegionId, shared: Share, generation: Generation, among: Sequence[str] = ()
     ) -> None:
         region_config, (bucket, _, number) = self._view.regions.region_config, generation
@@ -125,7 +125,7 @@ class Flusher(Part):
                 f" region status`): {error}"
             ) from error
         if number:
-            self._delivered[shared.origin, region, bucket] = number
+            self._confirmed_numbers[shared.origin, region, bucket] = number
 
     async def deliver(self, origin: bytes, region: RegionId, *, is_pass: bool) -> None:
         """Send a region the generations of shared buckets. It may be new, or have missed a flush.
@@ -141,9 +141,9 @@ class Flusher(Part):
                 self._view.regions.region_config.share_of(bucket),
                 self._generations.of(bucket),
             )
-            confirmed = 0 if is_pass else self._delivered.get((origin, region, bucket), 0)
+            confirmed = 0 if is_pass else self._confirmed_numbers.get((origin, region, bucket), 0)
             if known.number > confirmed and shared and shared.origin == origin:
-                await self._store_in(region, shared, known)
+                await self._store_in_region(region, shared, known)
 
     async def answer(self, request: RegionGeneration, asked: Asked) -> GenerationHeld:
         """Store the generation of a bucket that another region sends, and reply with the newest."""

@@ -47,7 +47,7 @@ class GenerationSweeper(Part):
         self._trees = ctx.stores.trees
         self._pacer = ctx.pacer
         self._swept_below: dict[bytes, int] = {}
-        self._to_check = deque[bytes]()
+        self._buckets_to_recheck = deque[bytes]()
         self._is_needed = asyncio.Event()
         self._dropped = 0
         ctx.view.on_change.append(self._on_fact)
@@ -74,9 +74,9 @@ class GenerationSweeper(Part):
         """Sleep, then remove the old keys of newly flushed buckets and recheck an older one."""
         await self._is_needed.wait()
         await asyncio.sleep(PAUSE_S)
-        self._to_check = self._to_check or deque(self._generations.known)
+        self._buckets_to_recheck = self._buckets_to_recheck or deque(self._generations.known)
         try:
-            for bucket in dict.fromkeys([*self._due(), self._to_check.popleft()]):
+            for bucket in dict.fromkeys([*self._due(), self._buckets_to_recheck.popleft()]):
                 below = self._generations.flushed_below(bucket)
                 if not below or await self._sweep(bucket, below):
                     self._swept_below[bucket] = below

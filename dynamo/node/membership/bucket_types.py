@@ -54,7 +54,7 @@ class BucketTypes(Part):
         self._gossip = ctx.gossip
         self._peers = ctx.peers
         self._tasks = ctx.tasks
-        self._activating: set[bytes] = set()
+        self._types_being_activated: set[bytes] = set()
 
     def handlers(self) -> Handlers:
         return {
@@ -123,11 +123,11 @@ class BucketTypes(Part):
         # Store the activation before the type is used. Otherwise a crash could forget it, and a
         # type that already has keys could be created again with other properties.
         activation = registry.activation_fact(name, self._view.me)
-        self._activating.add(fact.name)
+        self._types_being_activated.add(fact.name)
         try:
             await self._memory.write(activation)
         finally:
-            self._activating.discard(fact.name)
+            self._types_being_activated.discard(fact.name)
         if self._is_activated_meanwhile(fact):
             return True
         log.info("a bucket type is activated", extra={"bucket_type": name.decode()})
@@ -195,28 +195,28 @@ class BucketTypes(Part):
             newest = decode_fact(held.fact)
             if newest.name == fact.name:
                 self._view.learn(newest)
-            if not self._knows(held.members):
+            if not self._knows_members(held.members):
                 await self._gossip.exchange(node, timeout_s)
-            if not self._knows(held.members):
+            if not self._knows_members(held.members):
                 return "it knows nodes that are not known here"
         except DynamoError as error:
             return str(error)
         return None if newest == fact else "it knows another version"
 
-    def _knows(self, members: list[bytes]) -> bool:
+    def _knows_members(self, members: list[bytes]) -> bool:
         return all(self._view.facts.get(name) is not None for name in members)
 
     async def confirm(self, asked: ConfirmType, respond: Respond) -> None:
         """Store the bucket type that a peer has sent, and confirm it to that peer."""
         try:
-            respond(await self._confirmed(decode_fact(asked.fact)))
+            respond(await self._store_and_confirm(decode_fact(asked.fact)))
         except DynamoError as error:
             respond(error)
         except Exception:
             respond(OutcomeUnknown(f"{self._view.me} failed at confirming a type"))
             raise
 
-    async def _confirmed(self, fact: Fact) -> TypeHeld:
+    async def _store_and_confirm(self, fact: Fact) -> TypeHeld:
         if fact.name[:1] != TYPE:
             raise BadRequest("not a bucket type")
         self._check_not_activating(fact)
@@ -229,7 +229,7 @@ class BucketTypes(Part):
 
     def _check_not_activating(self, fact: Fact) -> None:
         """Refuse a fact that would replace an activation which is being stored."""
-        if fact.name in self._activating:
+        if fact.name in self._types_being_activated:
             raise NotReady(f"{self._view.me} is activating the type now")
 
 

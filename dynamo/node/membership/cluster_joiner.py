@@ -167,10 +167,10 @@ class ClusterJoiner:
         for node in sorted(self._seeds - {self._view.me} - self._gossip.heard):
             if node in self._peers.connected:
                 await self._ask(node)
-        if not self._has_heard():
+        if not self._has_all_facts():
             await self._ask_one_of(self._informed_peers())
 
-    def _has_heard(self) -> bool:
+    def _has_all_facts(self) -> bool:
         """Whether a full gossip exchange has succeeded: with a member, if any is connected."""
         heard, holders = self._gossip.heard, self._other_holders()
         return bool(heard & holders) or (bool(heard) and holders.isdisjoint(self._peers.connected))
@@ -236,7 +236,7 @@ class ClusterJoiner:
         Without this, the node would begin to serve with stand-ins for peers that it has just not
         dialled yet, and after a downtime with an old ring.
         """
-        if await self._dial_all() and not self._has_heard():
+        if await self._dial_all() and not self._has_all_facts():
             await self._exchange_with_one_of(self._informed_peers)
             await self._dial_all()  # the exchange may have brought new nodes
 
@@ -247,10 +247,10 @@ class ClusterJoiner:
             peers = self._view.peers()
             connected = peers & self._peers.connected
             met = met or bool(connected)
-            if not self._has_heard():
+            if not self._has_all_facts():
                 await self._ask_one_of(self._informed_peers())
             tried = all(node in connected or self._peers.was_tried(node) for node in peers)
-            if tried and (self._has_heard() or not met):
+            if tried and (self._has_all_facts() or not met):
                 break
             await self._pause()
         return met

@@ -48,7 +48,7 @@ _DRIFT_MS_PER_S: Final = 1.0  # NTP slews a clock by at most 0.5 ms per second
 _VOTES_ENOUGH: Final = 3  # to outvote one wrong clock
 
 
-class _Heard(NamedTuple):
+class _OffsetSample(NamedTuple):
     offset: ClockOffset
     at_s: float
 
@@ -67,16 +67,16 @@ class ClusterTime(Part):
         self._send = send
         self._stopwatch_s = stopwatch_s
         self._wall_ms = wall_ms
-        self._heard: dict[NodeId, _Heard] = {}
+        self._peer_offsets: dict[NodeId, _OffsetSample] = {}
         self._ask_again: set[NodeId] = set()
-        self._own_ms = self._own_offset_ms()  # this node's offset when `_heard` was measured
-        self._agreed = ClockAgreement()
+        self._own_ms = self._own_offset_ms()  # this node's offset when `_peer_offsets` was measured
+        self._agreement = ClockAgreement()
         self._is_alone = True
         self._why_unsynchronised = ""
         self._wake = asyncio.Event()
         self._returned_s = -math.inf
         view.on_return.append(self._on_return)
-        view.on_placement.append(self._on_news)
+        view.on_placement.append(self._recount_and_wake)
 
     def handlers(self) -> Handlers:
         return {AskTime: answered_by(lambda _: WallClock(self._wall_ms()))}
@@ -100,7 +100,7 @@ class ClusterTime(Part):
 
     def now_ms(self) -> int:
         """The best estimate of the cluster time, for reports and background work. Never raises."""
-        low_ms, high_ms = self._agreed.offset
+        low_ms, high_ms = self._agreement.offset
         clock_ms = 1000 * self._stopwatch_s()
         return int(min(max(self._wall_ms(), clock_ms + low_ms), clock_ms + high_ms))
 
@@ -108,7 +108,7 @@ class ClusterTime(Part):
         """An instant that the clocks of a majority of machines have passed; 0 if too few answer."""
         if self._is_alone:
             return self._wall_ms()
-        return int(max(1000 * self._stopwatch_s() + self._agreed.passed_ms, 0))
+        return int(max(1000 * self._stopwatch_s() + self._agreement.passed_ms, 0))
 
     def settled_ms(self) -> int:
         """`passed_ms` if all members have been in reach for so long that repair is done; else 0."""
@@ -119,7 +119,7 @@ class ClusterTime(Part):
     @property
     def why_unsynchronised(self) -> str:
         """Why the time must not be used now; "" if it may."""
-        if self._heard and self._has_jumped(self._own_ms):
+        if self._peer_offsets and self._has_jumped(self._own_ms):
             self._wake.set()
             return "its clock has jumped, and no other node has confirmed the time yet"
         return self._why_unsynchronised
@@ -157,16 +157,16 @@ class ClusterTime(Part):
 
     def _on_return(self) -> None:
         self._returned_s = self._stopwatch_s()
-        self._on_news()
+        self._recount_and_wake()
 
-    def _on_news(self) -> None:
+    def _recount_and_wake(self) -> None:
         self._count_votes()
         self._wake.set()
 
     def _due(self, asked: set[NodeId]) -> list[NodeId]:
         view, now_s, has_jumped = self._view, self._stopwatch_s(), self._has_jumped(self._own_ms)
         heard_s = {
-            node: self._heard[node].at_s if node in self._heard else -math.inf
+            node: self._peer_offsets[node].at_s if node in self._peer_offsets else -math.inf
             for node in sorted(self._voters().keys() & view.reachable - asked - {view.me})
         }
         due = [
@@ -187,42 +187,42 @@ class ClusterTime(Part):
             return
         # Widen the range by a millisecond on each side, since clocks count whole milliseconds.
         offset = ClockOffset(clock.wall_ms - 1000 * came_s - 1, clock.wall_ms - 1000 * sent_s + 1)
-        before = self._heard.get(node)
+        before = self._peer_offsets.get(node)
         has_moved = before is not None and offset.gap_ms(before.offset) > JUMP_MS
         has_jumped = self._has_jumped(self._own_ms)
         if has_jumped and (has_moved or before is None):
-            self._heard.clear()
+            self._peer_offsets.clear()
         # This machine may have been paused, with its wall and monotonic clocks both stopped.
         elif has_moved:
-            self._ask_again = self._heard.keys() - {node}
+            self._ask_again = self._peer_offsets.keys() - {node}
         elif before is not None:
             offset = offset.narrowed(before.offset, _DRIFT_MS_PER_S * (came_s - before.at_s))
-        self._own_ms, self._heard[node] = own_ms, _Heard(offset, came_s)
+        self._own_ms, self._peer_offsets[node] = own_ms, _OffsetSample(offset, came_s)
         # Recount now if something has changed. Otherwise `compare` does it after all answers.
         if before is None or has_moved or has_jumped or self._why_unsynchronised:
             self._count_votes()
 
     def _count_votes(self) -> None:
         view, voters, now_s = self._view, self._voters(), self._stopwatch_s()
-        self._heard = {
+        self._peer_offsets = {
             node: heard
-            for node, heard in sorted(self._heard.items(), key=lambda one: one[1].at_s)
+            for node, heard in sorted(self._peer_offsets.items(), key=lambda one: one[1].at_s)
             if node in voters and now_s - heard.at_s < KEPT_S
         }
-        if not (self._heard and self._has_jumped(self._own_ms)):
+        if not (self._peer_offsets and self._has_jumped(self._own_ms)):
             self._own_ms = self._own_offset_ms()
-        votes = {voters[node]: heard.offset for node, heard in self._heard.items()}
+        votes = {voters[node]: heard.offset for node, heard in self._peer_offsets.items()}
         if view.me in voters:
             votes[voters[view.me]] = ClockOffset(self._own_ms - 1, self._own_ms + 1)
         machines = len(set(voters.values()))
         self._is_alone = machines == 1 and view.me in voters
-        is_compared = bool(self._heard) and not self._is_alone
-        self._agreed = agreement(votes.values(), machines) if is_compared else ClockAgreement()
+        is_compared = bool(self._peer_offsets) and not self._is_alone
+        self._agreement = agreement(votes.values(), machines) if is_compared else ClockAgreement()
         self._why_unsynchronised = ""
-        if self._agreed.tie_ms > TIE_MS_MAX:
+        if self._agreement.tie_ms > TIE_MS_MAX:
             self._why_unsynchronised = (
-                f"half of the clocks that it knows are {self._agreed.tie_ms / 1000:.0f} s ahead of"
-                " the others; set the machines' clocks right, with NTP"
+                f"half of the clocks that it knows are {self._agreement.tie_ms / 1000:.0f} s ahead"
+                " of the others; set the machines' clocks right, with NTP"
             )
         elif len(votes) < min(majority(machines), _VOTES_ENOUGH) and any(
             machine not in votes for node, machine in voters.items() if node in view.reachable

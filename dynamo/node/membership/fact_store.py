@@ -31,7 +31,7 @@ class FactStore(Part):
         self._registry = registry
         # Names of the facts that could not be stored, as an ordered set. They must be retried here,
         # because gossip does not resend a fact that is already known in memory.
-        self._unsaved: dict[bytes, None] = {}
+        self._unsaved_names: dict[bytes, None] = {}
         self._failed = asyncio.Event()
         self.on_stored: list[Callable[[Fact], None]] = []
 
@@ -65,9 +65,9 @@ class FactStore(Part):
             self._save_later(name, error)
 
     def _save_later(self, name: bytes, error: DynamoError) -> None:
-        if not self._unsaved:
+        if not self._unsaved_names:
             log.warning("a fact is not on the disk yet", extra={"reason": str(error)})
-        self._unsaved[name] = None
+        self._unsaved_names[name] = None
         self._failed.set()
 
     async def step(self) -> None:
@@ -75,7 +75,7 @@ class FactStore(Part):
         await self._failed.wait()
         await asyncio.sleep(RETRY_S)
         self._failed.clear()
-        unsaved, self._unsaved = self._unsaved, {}
+        unsaved, self._unsaved_names = self._unsaved_names, {}
         for name in unsaved:
             self.save(name)
 

@@ -53,7 +53,7 @@ Rivals stop, but their data still has to be recovered.
 
 _MADE_BY_FOUNDING: Final = (MEMBER, PLACEMENT, LEVEL)
 
-_RIVALS: Final = (
+_RIVALS_MESSAGE: Final = (
     "the side of {me} and the side of {peer} have removed nodes of each other; the smaller side"
     ' stops and keeps its data: see "Removed on both sides" in the manual'
 )
@@ -85,7 +85,7 @@ class MembershipGate(Part):
         self._listed_in: int | None = None
         self._strangers_s: dict[NodeId, float] = {}
         self._rivals_s: dict[NodeId, float] = {}
-        self._smaller_since_s = self._smaller_s = -math.inf
+        self._smaller_since_s = self._last_smaller_s = -math.inf
         ctx.view.on_change.append(self._on_fact)
 
     def metrics(self) -> Sequence[Metric]:
@@ -267,7 +267,7 @@ class MembershipGate(Part):
         return refusal
 
     def _refuse_rival(self, peer: NodeId) -> str:
-        refusal = _RIVALS.format(me=self._view.me, peer=peer)
+        refusal = _RIVALS_MESSAGE.format(me=self._view.me, peer=peer)
         if self._view.membership.get(peer) is not None:
             if not self.rivals:
                 log.warning("nodes were removed on both sides", extra={"reason": refusal})
@@ -277,8 +277,8 @@ class MembershipGate(Part):
     def _yield_if_smaller(self, peer: NodeId, *, is_smaller: bool) -> None:
         """Stop this node once its side of a split has been the smaller one for `YIELD_S`."""
         now_s = self._clock_s()
-        if now_s - self._smaller_s > YIELD_S:
+        if now_s - self._last_smaller_s > YIELD_S:
             self._smaller_since_s = now_s
-        self._smaller_s = now_s if is_smaller else -math.inf
+        self._last_smaller_s = now_s if is_smaller else -math.inf
         if is_smaller and now_s - self._smaller_since_s >= YIELD_S:
-            self._shut_out(_RIVALS.format(me=self._view.me, peer=peer))
+            self._shut_out(_RIVALS_MESSAGE.format(me=self._view.me, peer=peer))

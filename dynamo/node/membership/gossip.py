@@ -60,22 +60,22 @@ class Gossip(Part):
         self._rng = ctx.rng
         self._interval_s = ctx.config.gossip_interval_s
         self._candidates = candidates
-        self._news = asyncio.Event()
+        self._has_new_facts = asyncio.Event()
         self._complaints = PeerWarnings()
         self.heard: set[NodeId] = set()
-        ctx.view.on_change.append(lambda _fact: self._news.set())
+        ctx.view.on_change.append(lambda _fact: self._has_new_facts.set())
 
     def jobs(self) -> Mapping[str, Job]:
         return {"gossip": self.step}
 
     async def step(self) -> None:
         """One round, and the pause after it."""
-        had_news = self._news.is_set()
-        self._news.clear()
+        had_news = self._has_new_facts.is_set()
+        self._has_new_facts.clear()
         await self.round(FANOUT if had_news else 1)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._interval_s * self._rng.uniform(0.8, 1.2)):
-                await self._news.wait()
+                await self._has_new_facts.wait()
                 await asyncio.sleep(NEWS_PAUSE_S)
 
     async def round(self, fanout: int) -> None:

@@ -50,7 +50,7 @@ class Heartbeats(Part):
         self._interval_s = ctx.config.heartbeat_interval_s
         self._opinions: dict[NodeId, Opinion] = {}
         # Peers that have answered their last heartbeat, and get none until their next turn.
-        self._resting: set[NodeId] = set()
+        self._idle_peers: set[NodeId] = set()
         self._intervals = 0
         ctx.view.on_change.append(self._on_fact)
 
@@ -64,8 +64,8 @@ class Heartbeats(Part):
 
     def watch(self, node: NodeId) -> None:
         """Send a peer heartbeats until it answers. The failure detector times it from now."""
-        if node in self._resting:
-            self._resting.remove(node)
+        if node in self._idle_peers:
+            self._idle_peers.remove(node)
             self._detector.heard(node, self._clock_s())
 
     async def step(self) -> None:
@@ -74,13 +74,13 @@ class Heartbeats(Part):
         peers, turn = self._view.peers(), self.turn_intervals
         for node in sorted(peers)[self._intervals % turn :: turn]:
             self.watch(node)
-        for node in sorted(peers - self._resting):
+        for node in sorted(peers - self._idle_peers):
             self._peers.send(node, Heartbeat(), self._interval_s * 4, self._answered)
         checks_left = CHECKS_PER_INTERVAL
         while checks_left:
             self.check()
             # If no peer owes an answer, none can become suspect within this interval.
-            checks = checks_left if self._resting >= peers else 1
+            checks = checks_left if self._idle_peers >= peers else 1
             checks_left -= checks
             pause_s = checks * self._interval_s / CHECKS_PER_INTERVAL
             began_s = self._clock_s()
@@ -95,7 +95,7 @@ class Heartbeats(Part):
             self._detector.heartbeat(node, self._clock_s())
             self._update(node)
             if self.turn_intervals > 1 and node in self._view.reachable:
-                self._resting.add(node)
+                self._idle_peers.add(node)
 
     def on_connected(self, node: NodeId) -> None:
         """The handshake with `node` succeeded, so it is up."""
@@ -113,23 +113,23 @@ class Heartbeats(Part):
 
     def on_lost(self, node: NodeId) -> None:
         """The connection to `node` broke."""
-        self._resting.discard(node)
+        self._idle_peers.discard(node)
         self._detector.lost(node, self._clock_s())
         self._update(node)
 
     def check(self) -> None:
         """Update the failure detector's verdict on every peer that owes a heartbeat reply."""
-        for node in sorted(self._view.peers() - self._resting):
+        for node in sorted(self._view.peers() - self._idle_peers):
             self._update(node)
 
     def phi(self, node: NodeId) -> float:
         """The phi of the accrual failure detector for a node; 0.0 if it owes no reply."""
-        owes = node != self._view.me and node not in self._resting
+        owes = node != self._view.me and node not in self._idle_peers
         return self._detector.phi(node, self._clock_s()) if owes else 0.0
 
     def opinion(self, node: NodeId) -> Opinion:
         """Whether this node considers `node` up, suspect or down."""
-        if node == self._view.me or node in self._resting:
+        if node == self._view.me or node in self._idle_peers:
             return Opinion.UP
         opinion = self._detector.opinion(node, self._clock_s())
         if opinion is Opinion.UP and node not in self._peers.connected:

@@ -84,7 +84,7 @@ class LineageTracker(Part):
         point = self.lineage.last_point
         for node in sorted(self._view.reachable - {self._view.me}):
             if self._shown.get(node) != point and self._is_accepted():
-                self._send(node, ShowMark(*point), TICK_S, partial(self._was_shown, point))
+                self._send(node, ShowMark(*point), TICK_S, partial(self._on_point_confirmed, point))
 
     async def _tick(self) -> None:
         before, batches = self.lineage, self._engine.commit_counts.batches
@@ -95,7 +95,9 @@ class LineageTracker(Part):
             if self.lineage is before:  # otherwise `rewrite` has replaced it meanwhile
                 self.lineage, self._batches = after, batches
 
-    def _was_shown(self, point: LineagePoint, node: NodeId, reply: Reply | DynamoError) -> None:
+    def _on_point_confirmed(
+        self, point: LineagePoint, node: NodeId, reply: Reply | DynamoError
+    ) -> None:
         if reply == DONE:
             self._shown[node] = point
 

@@ -63,7 +63,7 @@ class OwnRecord(Part):
         """
         self.has_joined = False
         self.removed = False
-        self._displaced = ""
+        self._stop_reason = ""
         self._gate = ctx.gate
         self._view = ctx.view
         self._peers = ctx.peers
@@ -78,7 +78,7 @@ class OwnRecord(Part):
         self._refused_s_max = refused_s_max
         self._refused_since_s = math.inf
         self._logged_s = -math.inf
-        self._published: MemberRecord | None = None
+        self._published_record: MemberRecord | None = None
         self._corrected_s = -math.inf
         self._correction_pause_s = CORRECTION_PAUSE_S_MIN
         ctx.view.on_change.append(self._on_change)
@@ -95,7 +95,7 @@ class OwnRecord(Part):
     def displaced(self) -> str:
         """Why this process must stop: its name is taken or its data refused. "" if neither."""
         shut_out = self._gate.shut_out
-        return explain_copy(shut_out, self._data_dir) if shut_out else self._displaced
+        return explain_copy(shut_out, self._data_dir) if shut_out else self._stop_reason
 
     @property
     def now(self) -> MemberRecord:
@@ -132,7 +132,7 @@ class OwnRecord(Part):
         now_s = self._clock_s()
         placement = self._view.ring.placement
         if placement and not placement.has_grown and (others := self._gate.strangers):
-            self._displaced = (
+            self._stop_reason = (
                 f"{self._view.me} has founded a cluster of its own, and {others[0]} is of"
                 " another; to join that, start it with an empty data directory; to keep its own,"
                 " change [node] seeds"
@@ -141,7 +141,7 @@ class OwnRecord(Part):
             if self.has_joined and self._peers.connected:
                 self._log_refusals("others know this node by other data", outdated, now_s)
             else:
-                self._displaced = explain_copy(_joined(outdated), self._data_dir)
+                self._stop_reason = explain_copy(_joined(outdated), self._data_dir)
             return
         refusals = self._peers.name_taken()
         if not refusals:
@@ -154,14 +154,14 @@ class OwnRecord(Part):
             message = "another process runs under this node_id: stop one of the two"
             self._log_refusals(message, refusals, now_s)
             return
-        self._displaced = f"{_joined(refusals)}; give this machine a node_id of its own"
+        self._stop_reason = f"{_joined(refusals)}; give this machine a node_id of its own"
 
     def _follow_placement(self) -> None:
         """Republish the member record if the placement has changed its state, weight or zone."""
         if (
-            self._published is not None
-            and self.now == self._published
-            and self._seated(self.now) != self.now
+            self._published_record is not None
+            and self.now == self._published_record
+            and self._with_placement_fields(self.now) != self.now
         ):
             self._publish(self.now)
 
@@ -171,7 +171,7 @@ class OwnRecord(Part):
         of_settings = Seat(self._weight, self._zone, state=SeatState.GONE)
         return placement.members.get(self._view.me, of_settings) if placement else of_settings
 
-    def _seated(self, record: MemberRecord) -> MemberRecord:
+    def _with_placement_fields(self, record: MemberRecord) -> MemberRecord:
         """`record` with the state, weight and zone that the placement gives this node."""
         seat = self._seat()
         state = _STATES.get(seat.state, record.state)
@@ -205,18 +205,18 @@ class OwnRecord(Part):
 
     def _publish(self, record: MemberRecord) -> None:
         """Publish `record` with the next incarnation and the current settings."""
-        self._published = replace(
-            self._seated(record),
+        self._published_record = replace(
+            self._with_placement_fields(record),
             incarnation=record.incarnation + 1,
             rpc=self._rpc,
             http=self._http,
             start=self._start,
         )
-        self._view.say(self._published)
+        self._view.say(self._published_record)
 
     def _on_change(self, fact: Fact) -> None:
         """Override a member record under this node's name that this process has not published."""
-        if self._published is None or self.removed or self.now == self._published:
+        if self._published_record is None or self.removed or self.now == self._published_record:
             return
         if fact.name == member_name(self._view.me) and self.now.state is MemberState.MEMBER:
             self._refill.disk_was_lost()
@@ -225,7 +225,7 @@ class OwnRecord(Part):
     def _correct(self) -> None:
         """Publish the own record again if the cluster has another, unless it was just done."""
         now = self.now
-        if now == self._published or self.removed:
+        if now == self._published_record or self.removed:
             return
         if now.state is MemberState.REMOVED:
             self.removed = True

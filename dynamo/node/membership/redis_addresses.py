@@ -44,8 +44,8 @@ class RedisAddresses(Part):
         self._view = ctx.view
         self._send = ctx.send
         self._own = ctx.config.advertised_redis
-        self._of_peers: dict[NodeId, Address] = {}
-        self._asked_in: dict[NodeId, int] = {}
+        self._peer_addresses: dict[NodeId, Address] = {}
+        self._last_asked_round: dict[NodeId, int] = {}
         self._rounds = 0
 
     def handlers(self) -> Handlers:
@@ -57,7 +57,7 @@ class RedisAddresses(Part):
     def ready(self) -> dict[NodeId, Address]:
         """This node and the peers that it reaches, if they take Redis clients."""
         view = self._view
-        found = {node: at for node, at in self._of_peers.items() if node in view.reachable}
+        found = {node: at for node, at in self._peer_addresses.items() if node in view.reachable}
         if self._own and self.is_ready():
             found[view.me] = self._own
         return found
@@ -73,22 +73,24 @@ class RedisAddresses(Part):
     def _is_steady(self, node: NodeId) -> bool:
         placement = self._view.ring.placement
         seat = placement.members.get(node) if placement else None
-        return node in self._of_peers and seat is not None and seat.state is SeatState.STAYS
+        return node in self._peer_addresses and seat is not None and seat.state is SeatState.STAYS
 
     async def _ask_next(self) -> None:
         peers = self._view.reachable - {self._view.me}
-        self._of_peers = {node: at for node, at in self._of_peers.items() if node in peers}
-        due = sorted(peers, key=lambda node: (self._asked_in.get(node, -math.inf), node))
+        self._peer_addresses = {
+            node: at for node, at in self._peer_addresses.items() if node in peers
+        }
+        due = sorted(peers, key=lambda node: (self._last_asked_round.get(node, -math.inf), node))
         if len(due) > PEERS_AT_ONCE:
             later = {*[*filter(self._is_steady, due)][STEADY_AT_ONCE:]}
             due = [node for node in due if node not in later][:PEERS_AT_ONCE]
         self._rounds += 1
-        self._asked_in |= dict.fromkeys(due, self._rounds)
+        self._last_asked_round |= dict.fromkeys(due, self._rounds)
         replies = await call_all(self._send, dict.fromkeys(due, AskRedisAddress()), INTERVAL_S)
         for node, reply in replies.items():
             if isinstance(reply, DynamoError):  # the heartbeats decide whether it is down
                 continue
             if reply.port:
-                self._of_peers[node] = Address(reply.host, reply.port)
+                self._peer_addresses[node] = Address(reply.host, reply.port)
             else:
-                self._of_peers.pop(node, None)
+                self._peer_addresses.pop(node, None)

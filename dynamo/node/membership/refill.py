@@ -57,15 +57,15 @@ class Refill:
         self._has_anti_entropy = has_anti_entropy
         self._has_joined = False
         stored = (engine.get(Table.META, _META_KEY) or b"").decode("ascii", "replace").split()
-        self._uncompared = {*stored} - {_ANYWHERE}
+        self._sources_left = {*stored} - {_ANYWHERE}
         self._asks_all = _ANYWHERE in stored
         self._listed = asyncio.Event()
         view.on_placement.append(self._on_placement)
 
     def _on_placement(self) -> None:
         """List the sources again, because the lost data may have moved to other nodes."""
-        if self._uncompared and self._has_joined:
-            self._list_others()
+        if self._sources_left and self._has_joined:
+            self._list_sources()
             with contextlib.suppress(Overloaded):  # the list is made anew at a restart too
                 self._save()
 
@@ -74,21 +74,21 @@ class Refill:
         """Whether this node has all its data."""
         if not self._has_anti_entropy:
             return True
-        return not self._uncompared and self._view.ring.placement is not None
+        return not self._sources_left and self._view.ring.placement is not None
 
     @property
     def nodes_left(self) -> int:
         """Number of nodes left to compare with; 1 while they are not known."""
-        return len(self._uncompared)
+        return len(self._sources_left)
 
     def disk_was_lost(self) -> None:
         """Begin a refill: the cluster knows a newer state of this node than its disk has."""
         if not self._has_anti_entropy:
             return
-        self._uncompared = {_ALL_OTHERS}
+        self._sources_left = {_ALL_OTHERS}
         self.on_begin()
         if self._has_joined:
-            self._list_others()
+            self._list_sources()
         with contextlib.suppress(Overloaded):  # `joined` and `compared` save it again
             self._save()
 
@@ -104,17 +104,17 @@ class Refill:
             Overloaded: too many writes wait for the disk.
         """
         self._has_joined = True
-        if self._uncompared:
+        if self._sources_left:
             self.on_begin()
-            self._list_others()
+            self._list_sources()
             self._save()
 
     async def sources(self) -> list[NodeId]:
         """The nodes left to compare with; waits until there are some."""
         await self._listed.wait()
-        if not self._uncompared:
+        if not self._sources_left:
             self._listed.clear()
-        return sorted(map(NodeId, self._uncompared))
+        return sorted(map(NodeId, self._sources_left))
 
     def partitions_of(self, source: NodeId) -> Sequence[int]:
         """The partitions to copy from a node."""
@@ -127,10 +127,10 @@ class Refill:
 
     def compared(self, node: NodeId) -> None:
         """Record that everything this node lacked has been copied from `node`."""
-        if node not in self._uncompared:
+        if node not in self._sources_left:
             return
-        self._uncompared.discard(node)
-        if not self._uncompared:
+        self._sources_left.discard(node)
+        if not self._sources_left:
             self._asks_all = False
             log.info(
                 "this node was compared with all others, and its answers count for reads again"
@@ -146,24 +146,24 @@ class Refill:
             return True
         bucket_type, bucket, _ = decode_key(key)
         properties = self._view.properties.known(Bucket(bucket_type, bucket))
-        if properties is None or _ALL_OTHERS in self._uncompared or not self._uncompared:
+        if properties is None or _ALL_OTHERS in self._sources_left or not self._sources_left:
             return True
         primaries = self._view.preference_list(key, properties.n_val).primaries
-        return not self._uncompared.isdisjoint(primaries)
+        return not self._sources_left.isdisjoint(primaries)
 
-    def _list_others(self) -> None:
+    def _list_sources(self) -> None:
         view = self._view
-        self._uncompared = {*map(str, view.peers() if self._asks_all else view.partners())}
+        self._sources_left = {*map(str, view.peers() if self._asks_all else view.partners())}
         self._listed.set()
         log.warning(
             "data is missing: the answers of this node do not count for reads until it was"
             " compared with the others",
-            extra={"others": " ".join(sorted(self._uncompared))},
+            extra={"others": " ".join(sorted(self._sources_left))},
         )
 
     def _save(self) -> None:
-        flag = [_ANYWHERE] if self._asks_all and self._uncompared else []
-        named = " ".join([*flag, *sorted(self._uncompared)]).encode()
+        flag = [_ANYWHERE] if self._asks_all and self._sources_left else []
+        named = " ".join([*flag, *sorted(self._sources_left)]).encode()
         self._engine.commit([PutRow(Table.META, _META_KEY, named)], _ignore)
 
 

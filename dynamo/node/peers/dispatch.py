@@ -31,7 +31,7 @@ from dynamo.rpc.messages.membership import GossipExchange, GossipOffer, Heartbea
 from dynamo.rpc.messages.replicas import ReplicaGet
 from dynamo.rpc.server import Respond
 
-_FOR_REMOVED: Final = frozenset({Heartbeat, GossipOffer, GossipExchange})
+_ALLOWED_FROM_REMOVED: Final = frozenset({Heartbeat, GossipOffer, GossipExchange})
 """The messages still accepted from a removed node.
 
 One of release 0.1.0 is not refused in the handshake, and learns of its removal only by gossip.
@@ -86,7 +86,7 @@ class Dispatch:
 
     def _answer(self, request: Request[Any], asked: Asked) -> None:
         peer = asked.node
-        if self._view.is_removed(peer) and type(request) not in _FOR_REMOVED:
+        if self._view.is_removed(peer) and type(request) not in _ALLOWED_FROM_REMOVED:
             raise NotReady(f"{peer} was removed from the cluster")
         if request.is_write and self._own_record.removed:
             raise NotReady(f"{self._view.me} was removed from the cluster")

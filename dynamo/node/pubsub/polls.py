@@ -30,7 +30,7 @@ class SubscriptionPolls(Part):
         self._has_failed = asyncio.Event()
         self._polled_nodes = {view.me}
         self._up_to_date_nodes = {view.me}
-        self._entered: set[NodeId] = set()
+        self._nodes_in_table: set[NodeId] = set()
         view.on_return.append(self._poll_all)
         view.on_change.append(lambda _fact: self._poll_all())
 
@@ -56,8 +56,8 @@ class SubscriptionPolls(Part):
     def _poll_all(self) -> None:
         if not self._is_started or self._view.level < Feature.PUBSUB.level:
             return
-        for node in sorted(self._entered - self._view.peers()):
-            self._entered.remove(node)
+        for node in sorted(self._nodes_in_table - self._view.peers()):
+            self._nodes_in_table.remove(node)
             self._table.clear(node)
         for node in sorted(self._view.reachable - self._polled_nodes):
             self._polled_nodes.add(node)
@@ -75,7 +75,7 @@ class SubscriptionPolls(Part):
             return
         if changes.is_first:
             self._table.clear(node)
-        self._entered.add(node)
+        self._nodes_in_table.add(node)
         for name, is_pattern, count in changes.counts:
             self._table.put(node, Topic(name, is_pattern), count)
         if not changes.has_more:

@@ -37,7 +37,7 @@ from dynamo.rpc.messages.sync import DigestsHeld
 FRESH_S: Final = 1.0
 """How long this node caches what its peers report about their lag towards another region."""
 
-_DIFFERENT: Final = 1
+_MISMATCH_DIGEST: Final = 1
 """The digest sent when local replicas disagree, so that the other region sees a difference.
 
 It equals the caller's digest as rarely as any other value would.
@@ -206,9 +206,11 @@ class RegionAnswers(Part):
         except NotReady:
             if len(asked) == 1:
                 raise
-            return DigestsHeld([_DIFFERENT] * len(request.nodes))  # other primaries may be a quorum
+            return DigestsHeld(
+                [_MISMATCH_DIGEST] * len(request.nodes)
+            )  # other primaries may be a quorum
         columns = zip(*(one.digests for one in held.values()), strict=False)
-        return DigestsHeld([one[0] if len({*one}) == 1 else _DIFFERENT for one in columns])
+        return DigestsHeld([one[0] if len({*one}) == 1 else _MISMATCH_DIGEST for one in columns])
 
     async def _digests_of_nodes(self, request: messages.RegionDigests, _: Asked) -> DigestsHeld:
         self._prefix(request.origin, request.keys, LISTED_MAX)

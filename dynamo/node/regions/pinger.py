@@ -65,7 +65,7 @@ class RegionPinger:
         ctx, sent_s = self._ctx, self._ctx.clock_s()
         pong = await ctx.link.ping(region) if region in ctx.region.config.linked else None
         if pong is not None:
-            await self._take_up(region, pong, ctx.ms_since(sent_s))
+            await self._apply_pong(region, pong, ctx.ms_since(sent_s))
         await self._update_fence(region, has_answered=pong is not None)
         await asyncio.sleep(PING_S if pong else PING_S / 2)
 
@@ -84,7 +84,7 @@ class RegionPinger:
             with suppress(Overloaded):  # the next refused dial leads to another try
                 await ctx.region.publish(facts.fences.refused(region, reason))
 
-    async def _take_up(self, region: RegionId, pong: Pong, took_ms: int) -> None:
+    async def _apply_pong(self, region: RegionId, pong: Pong, took_ms: int) -> None:
         ctx, facts, heard = self._ctx, self._ctx.view.regions, self.remote_statuses[region]
         self._on_answer(region)
         heard.terms = dict(zip(pong.origins, pong.terms, strict=False))

@@ -104,7 +104,7 @@ class Handoff(Part):
         self._delivers = ctx.config.hinted_handoff
         self._interval_s = ctx.config.handoff_interval_s
         self._replica_timeout_s = ctx.config.replica_timeout_s
-        self._delivering: set[NodeId] = set()
+        self._active_targets: set[NodeId] = set()
         # The sequence number after which the next round for a target begins, if not at the start.
         self._next: dict[NodeId, int] = {}
         self._waiters = 0
@@ -154,10 +154,10 @@ class Handoff(Part):
     def _begin(self, target: NodeId) -> None:
         """Start delivering the hints for `target`, unless that is running or it is unreachable."""
         can = self._serving() if self._view.is_removed(target) else target in self._view.reachable
-        if can and target not in self._delivering:
+        if can and target not in self._active_targets:
             with contextlib.suppress(Overloaded):  # the next step tries again
                 self._tasks.spawn(self._deliver_all(target), f"hints for {target}")
-                self._delivering.add(target)
+                self._active_targets.add(target)
 
     async def _deliver_all(self, target: NodeId) -> None:
         """Send all hints for `target`, in order, as long as it answers.
@@ -188,7 +188,7 @@ class Handoff(Part):
                 refused = [row for row, outcome in tried if outcome is _Outcome.REFUSED]
                 await asyncio.gather(*map(self._drop_if_known, refused))
         finally:
-            self._delivering.discard(target)
+            self._active_targets.discard(target)
             if delivered:
                 log.info("hints delivered", extra={"target": target, "hints": delivered})
 

@@ -48,7 +48,7 @@ PAUSE_S_MAX: Final = 60.0
 """The pause after each run is this many times the duration of the run, up to the maximum. Hints
 that must stay are checked in every run, which takes seconds for a million."""
 
-_PARTS: Final = 100
+_TIME_SLICES: Final = 100
 """The wall clock's offset from the loop's clock is tracked in this many slices of the age limit."""
 
 
@@ -77,7 +77,7 @@ class HintAge:
         """
         ahead_ms = wall_ms - now_s * 1000
         parts = self._parts
-        if not parts or now_s - parts[-1][0] >= self._age_s_max / _PARTS:
+        if not parts or now_s - parts[-1][0] >= self._age_s_max / _TIME_SLICES:
             parts.append((now_s, ahead_ms))
         else:
             began_s, least_ms = parts[-1]
@@ -107,7 +107,7 @@ class HintExpiry(Part):
         self._replica_timeout_s = ctx.config.replica_timeout_s
         self._age = HintAge(ctx.config.hint_age_s_max)
         # Only one state is transferred at a time, because states may be large.
-        self._sending = asyncio.Lock()
+        self._transfer_lock = asyncio.Lock()
         self._is_running = False
         self._paused_until_s = 0.0
 
@@ -205,7 +205,7 @@ class HintExpiry(Part):
             # the clock of a large copy without reading its record, which may be damaged.
             if is_small and await self._held(node, key, version_only=True) == clock:
                 continue
-            async with self._sending:
+            async with self._transfer_lock:
                 if not await self._confirms(node, row, clock, sends=sends):
                     return
         gone: asyncio.Future[None] = asyncio.get_running_loop().create_future()

@@ -29,7 +29,7 @@ class Journal:
         self._view = view
         self._wall_ms = wall_ms
         self._seen_nodes: set[NodeId] = set()
-        self._moves = False
+        self._is_moving = False
         heartbeats.on_opinion.append(self._on_opinion)
         view.on_placement.append(self._on_placement)
 
@@ -46,8 +46,8 @@ class Journal:
     def _on_placement(self) -> None:
         placement = self._view.ring.placement
         moves = placement is not None and bool(placement.targets)
-        if moves != self._moves:
-            self._moves = moves
+        if moves != self._is_moving:
+            self._is_moving = moves
             self._record_event("move began" if moves else "move ended")
 
     def _record_event(self, text: str) -> None:

@@ -30,7 +30,7 @@ _POSITIONS: Final = 2**32
 
 _Range = tuple[bytes, bytes]
 
-_Hashed = Callable[[int], tuple[list[bytes], float]]
+_SampleByHash = Callable[[int], tuple[list[bytes], float]]
 
 
 class KeySampler:
@@ -56,7 +56,7 @@ class KeySampler:
         return self._cached_samples[2]
 
     def _take_samples(self) -> list[KeySample]:
-        counted, hashed = cache(self._counted_here), cache(self._first_by_hash)
+        counted, hashed = cache(self._partitions_to_count), cache(self._first_by_hash)
         view, found = self._view, []
         has_data = view.ring.placement is not None and not self._stores.refill.nodes_left
         for database in DATABASES:
@@ -72,7 +72,7 @@ class KeySampler:
         keys_max = KEYS_MAX // max(sum(any(filled) for *_, filled in found), 1)
         return [self._sample(*one, keys_max, hashed) for one in found]
 
-    def _counted_here(self, n: int, count: ReplicaCount | None) -> list[int]:
+    def _partitions_to_count(self, n: int, count: ReplicaCount | None) -> list[int]:
         ring, me, up = self._view.ring, self._view.me, self._view.reachable
         return [
             partition
@@ -87,7 +87,7 @@ class KeySampler:
         partitions: Sequence[int],
         ranges: Sequence[_Range | None],
         keys_max: int,
-        hashed: _Hashed,
+        hashed: _SampleByHash,
     ) -> KeySample:
         """Count a database's keys in as many partitions as `keys_max` allows.
 

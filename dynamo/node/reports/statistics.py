@@ -19,13 +19,13 @@ from dynamo.version import VERSION
 RIAK_VERSION = "3.0.16"
 """The Riak release with this interface. Clients choose features by it."""
 
-_RECENT: Final = frozenset(
+_LAST_MINUTE_COUNTS: Final = frozenset(
     {"vnode_gets", "vnode_puts", "read_repairs", "node_get_fsm_rejected", "node_put_fsm_rejected"}
 )
 """Counts that `/stats` also shows for the last minute. The node itself counts the last minute of
 the requests that it coordinates."""
 
-_NOTHING_HERE: Final = dict.fromkeys(
+_UNUSED_RIAK_METRICS: Final = dict.fromkeys(
     (
         "index_fsm_active",
         "pbc_active",
@@ -70,7 +70,7 @@ class Statistics:
 
     def __init__(self, ctx: NodeContext, links: Links, recorder: Recorder) -> None:
         self.metrics: list[Metric] = []
-        self.last_minute = LastMinute((), _RECENT)
+        self.last_minute = LastMinute((), _LAST_MINUTE_COUNTS)
         self._view = ctx.view
         self._links = links
         self._stats = ctx.stats
@@ -81,14 +81,14 @@ class Statistics:
     def add(self, metrics: Sequence[Metric]) -> None:
         """Add metrics, before the node serves."""
         self.metrics += metrics
-        self.last_minute = LastMinute(self.metrics, _RECENT)
+        self.last_minute = LastMinute(self.metrics, _LAST_MINUTE_COUNTS)
         self._recorder.watch(metrics)
 
     def read(self) -> dict[str, object]:
         """All metrics now, by their names in `/stats`."""
         view = self._view
         return {
-            **_NOTHING_HERE,
+            **_UNUSED_RIAK_METRICS,
             **values_by_name(self.metrics),
             **self._stats.recent_counts(),
             **self.last_minute.increases(),

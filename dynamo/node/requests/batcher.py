@@ -142,14 +142,14 @@ class Batcher(Part):
             elif request.change is None:
                 request.phase = ROUTED
                 reads.append(request)
-            elif self._is_for_here(request, request.change):
+            elif self._route_write(request, request.change):
                 (writes if type(request.change) is Store else reads).append(request)
         if reads:
             self._reads.begin(reads)
         if writes:
             self._writes.begin(writes)
 
-    def _is_for_here(self, request: AnyKeyRequest, change: Store | Update) -> bool:
+    def _route_write(self, request: AnyKeyRequest, change: Store | Update) -> bool:
         """Whether a write stays in this batch. Otherwise it is forwarded or falls back."""
         ctx, quorum = self._ctx, request.write
         route = ctx.view.route(request.encoded, quorum.n, sloppy=quorum.sloppy)

@@ -86,7 +86,7 @@ class Evictor:
             with suppress(DynamoError):  # a disk or peer failed; the next pass retries the key
                 merged = await self._merged(victim.key, theirs)
                 state = encode_siblings(merged)
-                if self._may_go(victim, state, by_ms, evicts_small=evicts_small):
+                if self._may_evict(victim, state, by_ms, evicts_small=evicts_small):
                     self._store(victim.key, merged, state, commits)
         return await commits.any_stored()
 
@@ -135,7 +135,7 @@ class Evictor:
                 merged = self._stores.known(key).merge(theirs)
         return merged
 
-    def _may_go(self, victim: Victim, state: bytes, by_ms: int, *, evicts_small: bool) -> bool:
+    def _may_evict(self, victim: Victim, state: bytes, by_ms: int, *, evicts_small: bool) -> bool:
         at_ms = death_ms(state)
         by_ms -= self._view.regions.behind_ms(victim.key)
         if at_ms is not None and at_ms <= max(by_ms, 0):

@@ -63,7 +63,7 @@ class SpaceReclaimer(Part):
         self._victims = victims
         self._evictor = evictor
         self._is_serving = ctx.is_serving
-        self._chosen: deque[Victim] = deque()
+        self._victim_queue: deque[Victim] = deque()
         self._chosen_until_s = -math.inf
         self._pause_s = CHECK_S
 
@@ -99,13 +99,13 @@ class SpaceReclaimer(Part):
     async def _free(self) -> bool:
         """Free space until there is enough. Returns False if nothing more can be evicted."""
         if self._clock_s() >= self._chosen_until_s:
-            self._chosen.clear()
+            self._victim_queue.clear()
         choices = 0
         while self._is_needed() or self._has_many_hints:
-            if not self._chosen and choices < CHOICES_MAX:
+            if not self._victim_queue and choices < CHOICES_MAX:
                 choices += 1
                 await self._choose()
-            if not self._chosen:
+            if not self._victim_queue:
                 self._space.refresh()
                 return not (self._space.is_short or self._has_many_hints)
             if await self._replace_chosen():
@@ -123,7 +123,7 @@ class SpaceReclaimer(Part):
         if self._is_needed() or self._has_many_hints:
             only_hints, evicts_small = not self._is_needed(), self._evicts_small()
             chosen = await self._victims.choose(only_hints=only_hints, evicts_small=evicts_small)
-            self._chosen.extend(chosen)
+            self._victim_queue.extend(chosen)
         took_s = self._clock_s() - began_s
         self._pause_s = min(max(PAUSE_FACTOR * took_s, CHECK_S), PAUSE_S_MAX)
         self._chosen_until_s = self._clock_s() + self._pause_s
@@ -134,7 +134,7 @@ class SpaceReclaimer(Part):
     async def _replace_chosen(self) -> bool:
         """Evict the chosen keys while space is needed. Returns whether any space was freed."""
         is_freed = False
-        while self._chosen and (self._is_needed() or self._has_many_hints):
+        while self._victim_queue and (self._is_needed() or self._has_many_hints):
             batch = self._next_batch()
             is_stored = await self._evictor.replace(batch, evicts_small=self._evicts_small())
             # Keys that another replica has just evicted count as progress too: all replicas choose
@@ -154,8 +154,8 @@ class SpaceReclaimer(Part):
         missing_bytes, by_ms = self._space.missing_bytes(MARGIN), self._victims.expired_by_ms()
         left_bytes = min(missing_bytes or BYTES_AT_ONCE, BYTES_AT_ONCE)
         batch: list[Victim] = []
-        while self._chosen and len(batch) < KEYS_AT_ONCE and left_bytes > 0:
-            victim = self._chosen.popleft()
+        while self._victim_queue and len(batch) < KEYS_AT_ONCE and left_bytes > 0:
+            victim = self._victim_queue.popleft()
             if missing_bytes or victim.until_ms <= by_ms:
                 batch.append(victim)
                 size_bytes = victim.size_bytes or whole_bytes(

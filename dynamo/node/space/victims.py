@@ -45,7 +45,7 @@ class Victim(NamedTuple):
     size_bytes: int
 
 
-class _Lowest:
+class _LowestRanked:
     """Keeps the lowest-ranked of the victims that it is offered, in bounded memory."""
 
     def __init__(self) -> None:
@@ -92,7 +92,7 @@ class Victims:
         Raises:
             StorageError: the disk cannot be read.
         """
-        expired, nearest, drawn = _Lowest(), _Lowest(), _Lowest()
+        expired, nearest, drawn = _LowestRanked(), _LowestRanked(), _LowestRanked()
         by_ms, regions = self.expired_by_ms(), self._view.regions
         evicted_bytes_min = math.inf if only_hints else 0 if evicts_small else SMALL_BYTES + 1
         async for key, at_ms, size_bytes in self._listed(only_hints=only_hints):
@@ -108,7 +108,7 @@ class Victims:
                 elif policy is Eviction.ALLKEYS_RANDOM and not self._has_copy(key):
                     drawn.offer(self._rng.random(), Victim(key, math.inf, size_bytes))
         if not only_hints:
-            async for key in self._copies_to_draw():
+            async for key in self._random_eviction_keys():
                 size_bytes = self._stores.objects.large.size_bytes(key)
                 drawn.offer(self._rng.random(), Victim(key, math.inf, size_bytes))
         evicted = sorted(nearest.lowest(CHOSEN_ONE_IN) + drawn.lowest(CHOSEN_ONE_IN))
@@ -163,7 +163,7 @@ class Victims:
                     yield entry
                 await asyncio.sleep(0)
 
-    async def _copies_to_draw(self) -> AsyncIterator[bytes]:
+    async def _random_eviction_keys(self) -> AsyncIterator[bytes]:
         """The keys of buckets with `ALLKEYS_RANDOM` that are not deleted."""
         registry, objects = self._view.properties, self._stores.objects
         in_use = (*registry.in_use().values(), registry.of((REDIS_TYPE, b"")))

@@ -159,7 +159,7 @@ class _KeyPage:
     def __init__(self, trees: MerkleTrees, request: ListTreeKeys) -> None:
         self._trees = trees
         self._n = request.n
-        self._room = request.limit
+        self._keys_left = request.limit
         self._after = trees.index.storage_key(request.after) if request.after else b""
         self._found: list[tuple[bytes, int]] = []
         self._bytes = 0
@@ -167,14 +167,14 @@ class _KeyPage:
         self.is_full = False
 
     def add(self, partition: int, first: int, last: int) -> None:
-        entries, more = self._trees.index.span(partition, first, last, self._after, self._room)
+        entries, more = self._trees.index.span(partition, first, last, self._after, self._keys_left)
         for entry in entries:
             self._add(partition, entry)
             if self._bytes > KEYS_PAGE_BYTES_MAX:
                 self.is_full = True
                 return
-        self._room -= len(entries)
-        self.is_full = more or not self._room
+        self._keys_left -= len(entries)
+        self.is_full = more or not self._keys_left
 
     def _add(self, partition: int, entry: TreeEntry) -> None:
         _, key, digest = entry

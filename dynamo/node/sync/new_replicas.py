@@ -68,7 +68,7 @@ class IncomingMoves(Part):
         self._copier = copier
         self._pace = pace
         self._keys_copied = 0
-        self._moving: dict[int, _IncomingPartition] = {}
+        self._incoming: dict[int, _IncomingPartition] = {}
         self._queued = 0
         self._failed: set[NodeId] = set()
         self._copies_from = Counter[NodeId]()
@@ -88,7 +88,7 @@ class IncomingMoves(Part):
             Gauge(
                 "move_partitions_left",
                 "moving partitions that this node has yet to copy or compare",
-                lambda: self._queued + len(self._moving) - len(self.copied),
+                lambda: self._queued + len(self._incoming) - len(self.copied),
             ),
             Count("move_keys_copied", "keys fetched because they moved", lambda: self._keys_copied),
         ]
@@ -96,7 +96,7 @@ class IncomingMoves(Part):
     @property
     def copied(self) -> list[int]:
         """The incoming partitions that this node has copied from all their old replicas."""
-        return [partition for partition, copy in self._moving.items() if not copy.sources]
+        return [partition for partition, copy in self._incoming.items() if not copy.sources]
 
     @property
     def failing(self) -> frozenset[NodeId]:
@@ -107,7 +107,7 @@ class IncomingMoves(Part):
 
     def _on_placement(self) -> None:
         placement, me = self._view.placement, self._view.me
-        before, self._moving = self._moving, {}
+        before, self._incoming = self._incoming, {}
         for partition, nodes in placement.joint.items():
             if me not in nodes:
                 continue
@@ -125,12 +125,12 @@ class IncomingMoves(Part):
                 )
             for node in placement.gone:
                 copy.sources.pop(node, None)
-            self._moving[partition] = copy
+            self._incoming[partition] = copy
         was_queued = self._queued
         self._queued = sum(me in placement.targets[partition] for partition in placement.queued)
-        if (self._moving or self._queued) and not (before or was_queued):
+        if (self._incoming or self._queued) and not (before or was_queued):
             self._pace.begin()
-        self._failed &= {node for copy in self._moving.values() for node in copy.sources}
+        self._failed &= {node for copy in self._incoming.values() for node in copy.sources}
         if not self._failed:
             self.obstacle = ""
         self._changed.set()
@@ -148,21 +148,21 @@ class IncomingMoves(Part):
     async def step(self) -> None:
         """Try each partition that is left once, those with the fewest live replicas first."""
         self._changed.clear()
-        left = [partition for partition, copy in self._moving.items() if copy.sources]
+        left = [partition for partition, copy in self._incoming.items() if copy.sources]
         if not left:
             await self._changed.wait()
             return
         replicas, reachable = self._view.placement.replicas, self._view.reachable
         queue = deque(sorted(left, key=lambda p: len(reachable.intersection(replicas[p]))))
         await asyncio.gather(*(self._work(queue) for _ in range(PARTITIONS_AT_ONCE)))
-        if not self._changed.is_set() and len(self.copied) < len(self._moving):
+        if not self._changed.is_set() and len(self.copied) < len(self._incoming):
             await asyncio.sleep(RETRY_S)
             self._pace.stalled()
 
     async def _work(self, queue: deque[int]) -> None:
         while queue and not self._changed.is_set():
             partition = queue.popleft()
-            copy = self._moving[partition]
+            copy = self._incoming[partition]
             for source in self._in_order(copy):
                 if self._changed.is_set():
                     break

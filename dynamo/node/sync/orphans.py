@@ -63,13 +63,13 @@ class Orphans(Part):
         self._call_timeout_s = ctx.config.replica_timeout_s
         self._bytes_max = page_bytes_max // 2
         self._clock_s = ctx.clock_s
-        self._dropping: set[int] = set()  # partitions whose drop is not committed yet
+        self._pending_drops: set[int] = set()  # partitions whose drop is not committed yet
         self._refusal = ""
         self._aged_epoch = 1
         # For each recent placement: until when the keys that it moved away are kept, and its epoch.
-        self._ageing: deque[tuple[float, int]] = deque()
+        self._recent_epochs: deque[tuple[float, int]] = deque()
         ctx.view.on_placement.append(
-            lambda: self._ageing.append((ctx.clock_s() + keep_s, ctx.view.ring.epoch))
+            lambda: self._recent_epochs.append((ctx.clock_s() + keep_s, ctx.view.ring.epoch))
         )
 
     def handlers(self) -> Handlers:
@@ -101,20 +101,20 @@ class Orphans(Part):
             Gauge(
                 "orphan_partitions",
                 "partitions with keys that belong to other nodes and are not dropped yet",
-                lambda: len({partition for partition, _ in self.found()} | self._dropping),
+                lambda: len({partition for partition, _ in self.found()} | self._pending_drops),
             )
         ]
 
     async def step(self) -> None:
         """Look for orphans, and drop those whose primaries can be reached."""
         await asyncio.sleep(CHECK_S)
-        while self._ageing and self._ageing[0][0] <= self._clock_s():
-            _, self._aged_epoch = self._ageing.popleft()
+        while self._recent_epochs and self._recent_epochs[0][0] <= self._clock_s():
+            _, self._aged_epoch = self._recent_epochs.popleft()
         obstacle = self._refusal = ""
         for partition, n in self.found():
             try:
-                if self._ns_in(partition) == [n] and self._is_due(partition, n):
-                    await self._drop_range(partition, self._answering(partition, n))
+                if self._n_vals_in(partition) == [n] and self._is_due(partition, n):
+                    await self._drop_range(partition, self._reachable_primaries(partition, n))
                 await self._drop_by_key(partition, n)
             except DynamoError as error:
                 obstacle = f"cannot hand over partition {partition}: {error}"
@@ -133,11 +133,11 @@ class Orphans(Part):
             (partition, n)
             for partition in range(ring.partitions)
             if partition not in served and self._trees.trees_of(partition)
-            for n in self._ns_in(partition)
+            for n in self._n_vals_in(partition)
             if self._others(partition, n)
         ]
 
-    def _ns_in(self, partition: int) -> list[int]:
+    def _n_vals_in(self, partition: int) -> list[int]:
         """The `n_val`s of a partition's keys, plus the highest one for unknown bucket types."""
         ns = {n for n, tree in (self._trees.trees_of(partition) or {}).items() if tree.root}
         placement = self._view.ring.placement
@@ -155,7 +155,7 @@ class Orphans(Part):
         primaries = view.ring.preference_list(partition, n).primaries
         return () if view.me in primaries else primaries
 
-    def _answering(self, partition: int, n: int) -> tuple[NodeId, ...]:
+    def _reachable_primaries(self, partition: int, n: int) -> tuple[NodeId, ...]:
         """The primaries that must confirm the orphans. Raises `NotReady` if one is unreachable."""
         primaries = self._others(partition, n)
         if silent := [node for node in primaries if node not in self._view.reachable]:
@@ -205,7 +205,7 @@ class Orphans(Part):
     async def _drop_by_key(self, partition: int, n: int) -> None:
         after, more = b"", True
         while more and self._is_due(partition, n):
-            primaries = self._answering(partition, n)
+            primaries = self._reachable_primaries(partition, n)
             stage = self._view.ring.changed(partition)
             confirmed, after = await self._page(partition, after, primaries)
             more = bool(after)
@@ -231,11 +231,11 @@ class Orphans(Part):
     async def _dropped(self, partition: int, keys: int) -> None:
         """Wait for the commit of a drop."""
         self._counters.orphans_handed_over += keys
-        self._dropping.add(partition)
+        self._pending_drops.add(partition)
         try:
             await committed(self._trees.barrier)
         finally:
-            self._dropping.clear()
+            self._pending_drops.clear()
 
     async def _page(
         self, partition: int, after: bytes, primaries: tuple[NodeId, ...]

@@ -54,7 +54,7 @@ class PartitionCopier:
         self._trees = ctx.stores.trees
         self._objects = ctx.stores.objects
         self._pulling = pulling
-        self._streaming = streaming
+        self._streamer = streaming
         self._budget = budget
         self._acceptor = ctx.terms.acceptor
         self._send = ctx.send
@@ -95,7 +95,7 @@ class PartitionCopier:
         if not self._objects.has_free_space:
             cursor.is_sampled, cursor.to_stream = True, None
         if cursor.to_stream is not None:
-            fetched, cursor.to_stream = await self._streaming.fetch_page(source, cursor.to_stream)
+            fetched, cursor.to_stream = await self._streamer.fetch_page(source, cursor.to_stream)
             return fetched
         page = await self._listed(partition, source, cursor.after)
         await self._budget.pause(partition, len(page.keys) / PAGE_KEYS_MAX, page.pause_ms)

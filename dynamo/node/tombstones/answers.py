@@ -114,7 +114,7 @@ class TombstoneAnswers(Part):
         _check_count(request.partitions, PARTITIONS_MAX, "partitions")
         if any(not 0 <= one < self._view.ring.partitions for one in request.partitions):
             raise BadRequest(f"partitions are 0 to {self._view.ring.partitions - 1}")
-        self._when_durable(respond, lambda: HeldPartitions(self._held_of(request)))
+        self._when_durable(respond, lambda: HeldPartitions(self._held_partitions(request)))
 
     def _when_durable(self, respond: Respond, answer: Callable[[], Reply]) -> None:
         """Answer after all pending writes are on disk."""
@@ -128,7 +128,7 @@ class TombstoneAnswers(Part):
 
         self._trees.barrier(on_commit)
 
-    def _held_of(self, request: TombstonePartitions) -> list[int]:
+    def _held_partitions(self, request: TombstonePartitions) -> list[int]:
         """The partitions in which this node may have held something since the given round."""
         if self._has_detached():
             return request.partitions
@@ -165,7 +165,7 @@ class TombstoneAnswers(Part):
         standings = [
             _SETTLED
             if state and digest_of(state) == wanted and is_collectable(state, now_ms)
-            else self._unusual(key, wanted, state)
+            else self._mismatch_state(key, wanted, state)
             for key, wanted, state in rows
         ]
         # Check for recent removals only after the reads above, because a damaged record that they
@@ -182,7 +182,7 @@ class TombstoneAnswers(Part):
                 standings[at] = TombstoneState.SETTLING
         return TombstoneStands(standings)
 
-    def _unusual(self, key: bytes, wanted: bytes, state: bytes) -> TombstoneState:
+    def _mismatch_state(self, key: bytes, wanted: bytes, state: bytes) -> TombstoneState:
         """The answer for a key whose local state is not the dead state with the digest `wanted`."""
         check_encoded_key(key)
         if not state:

@@ -142,7 +142,7 @@ class Proof(Protocol):
     def questions(self, partitions: Sequence[int], settled: Round, /) -> TombstoneInquiry: ...
 
 
-class _Checked(NamedTuple):
+class _CollectionBatch(NamedTuple):
     """Dead keys that are ready to be confirmed by the other nodes through `questions`.
 
     This node has removed no value of them since `since`.
@@ -260,7 +260,7 @@ class TombstoneCollector(Part):
         self, partitions: Sequence[int], found: TombstoneTally, left: Counter[Proof | None]
     ) -> None:
         """Check and collect the tombstones of some partitions."""
-        checks: dict[Proof | None, _Checked | None] = {}
+        checks: dict[Proof | None, _CollectionBatch | None] = {}
         async for partition, page in self._paced(partitions):
             if not (listed := self._store.keys_in(page)):
                 continue
@@ -287,7 +287,7 @@ class TombstoneCollector(Part):
             if check is not None and check.collectable:
                 left[proof] -= await self._collect_all(check.questions, check.collectable, found)
 
-    def _begin(self, proof: Proof | None, partitions: Sequence[int]) -> _Checked | None:
+    def _begin(self, proof: Proof | None, partitions: Sequence[int]) -> _CollectionBatch | None:
         """Start a batch of keys to collect; None while the grace period has not passed.
 
         `proof` is that of a shared bucket, or None for keys of this region only.
@@ -295,7 +295,7 @@ class TombstoneCollector(Part):
         if (settled := (proof or self._rounds).settled) is None:
             return None
         questions = (proof.questions if proof else self._questions)(partitions, settled)
-        return _Checked(questions, settled.clocks[self._view.me], [])
+        return _CollectionBatch(questions, settled.clocks[self._view.me], [])
 
     async def _paced(self, partitions: Iterable[int]) -> AsyncIterator[tuple[int, DuePage]]:
         """The dead keys of some partitions, read page by page with pauses."""
@@ -316,7 +316,11 @@ class TombstoneCollector(Part):
         return NEVER_MS
 
     def _collectable(
-        self, partition: int, keys: Mapping[bytes, bytes], check: _Checked, found: TombstoneTally
+        self,
+        partition: int,
+        keys: Mapping[bytes, bytes],
+        check: _CollectionBatch,
+        found: TombstoneTally,
     ) -> Iterator[Collectable]:
         """Yield the keys that were already deleted or expired here before the grace period.
 

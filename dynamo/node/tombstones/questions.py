@@ -85,7 +85,7 @@ class Questions:
         self._view = view
         self._send = send
         self._partitions = list(partitions)
-        self._settled = settled
+        self._settled_round = settled
         self._call_timeout_s = call_timeout_s
         self._holders: dict[int, list[NodeId]] | None = None
 
@@ -105,7 +105,7 @@ class Questions:
         """Ask the nodes about dead keys. Returns those that must stay for now, with the reasons."""
         if self._holders is None:
             self._holders = await self._find_holders()
-        if self._view.members_hash != self._settled.members:
+        if self._view.members_hash != self._settled_round.members:
             return {one.key: "the members changed meanwhile" for one in collectable}
         return await self._ask(collectable, self._holders)
 
@@ -123,7 +123,7 @@ class Questions:
         """The nodes that may hold anything in each partition, including those without an answer."""
         requests = {
             node: TombstonePartitions(self._partitions, *since)
-            for node, since in self._settled.clocks.items()
+            for node, since in self._settled_round.clocks.items()
         }
         holders = defaultdict[int, list[NodeId]](list)
         for node, reply in (await call_all(self._send, requests, self._call_timeout_s)).items():
@@ -138,7 +138,7 @@ class Questions:
         """Ask all nodes that may hold something of these keys. Returns the keys that must wait."""
         waits: dict[bytes, str] = {}
         questions: dict[NodeId, TombstoneAsk] = {}
-        clocks = self._settled.clocks
+        clocks = self._settled_round.clocks
         for partition, primaries, keys, digests in self._groups(collectable):
             if not primaries:
                 waits |= dict.fromkeys(keys, "its bucket type is unknown here")

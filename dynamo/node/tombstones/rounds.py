@@ -115,7 +115,7 @@ class ClockRounds(Part):
         self._add(Round(members, clocks))
 
     def _add(self, latest: Round) -> None:
-        if self._past and not _is_continued(self._past[-1], latest):
+        if self._past and not _has_same_processes(self._past[-1], latest):
             self._past.clear()
         self._past.append(latest)
         middle = self._wait_before(len(self._past) - 1)
@@ -137,7 +137,7 @@ class ClockRounds(Part):
         )
 
 
-def _is_continued(before: Round, after: Round) -> bool:
+def _has_same_processes(before: Round, after: Round) -> bool:
     """Whether the same processes answered both rounds, with the same members."""
     return before.members == after.members and all(
         after.clocks[node].process == since.process for node, since in before.clocks.items()

@@ -153,7 +153,7 @@ class WaitQueues(Part):
             raise Overloaded(f"{node} has too many tickets")
         lease.tickets[ticket.number] = ticket
         lease.size_bytes += ticket_bytes(ticket.key)
-        insort(self._queues[ticket.key].turns, _turn_of(node, ticket))
+        insort(self._queues[ticket.key].turns, _queued_ticket(node, ticket))
         self._schedule_check(ticket.key)
 
     def _remove(self, node: NodeId, lease: _TicketLease, number: int) -> None:
@@ -161,7 +161,7 @@ class WaitQueues(Part):
             return
         lease.size_bytes -= ticket_bytes(ticket.key)
         queue = self._queues[ticket.key]
-        queue.woken.discard(queue.turns.pop(bisect_left(queue.turns, _turn_of(node, ticket))))
+        queue.woken.discard(queue.turns.pop(bisect_left(queue.turns, _queued_ticket(node, ticket))))
         if queue.turns:
             self._schedule_check(ticket.key)
         else:
@@ -228,5 +228,5 @@ class WaitQueues(Part):
             self._end_lease(node)
 
 
-def _turn_of(node: NodeId, ticket: Ticket) -> _QueuedTicket:
+def _queued_ticket(node: NodeId, ticket: Ticket) -> _QueuedTicket:
     return _QueuedTicket(ticket.since_ms, node, ticket.number, ticket.kind)

@@ -78,11 +78,11 @@ class ShareChanges:
         if asked.deletes == "win":
             self._view.require(Feature.WINNING_DELETES)
         for _ in range(TRIES_MAX):
-            if await self._has_shared(asked):
+            if await self._try_share(asked):
                 return
         raise NotReady("the shares have changed meanwhile: try again")
 
-    async def _has_shared(self, asked: Sharing) -> bool:
+    async def _try_share(self, asked: Sharing) -> bool:
         """Try once to enter a shared bucket in the region config.
 
         Returns False if the region config changed while other nodes were asked, as when another
@@ -104,7 +104,9 @@ class ShareChanges:
         is_joining = theirs and before is None
         prospects = await ctx.region.ask_all(ReadProspect(share.prefix if is_joining else b""))
         asked_s = ctx.clock_s()
-        is_undone = bool(before and is_growing and await self._is_undone(before, share, theirs))
+        is_undone = bool(
+            before and is_growing and await self._undoes_removal(before, share, theirs)
+        )
         if ctx.region.config.entries != region_config.entries:
             return False
         is_empty = not any(one.holds for one in prospects.values())
@@ -126,7 +128,7 @@ class ShareChanges:
         await ctx.region.publish_config(join_configs(ctx.region.config, changed))
         return True
 
-    async def _is_undone(
+    async def _undoes_removal(
         self, before: Share, share: Share, theirs: Mapping[RegionId, Share]
     ) -> bool:
         """Whether the request only undoes the removal of a region from a shared bucket.

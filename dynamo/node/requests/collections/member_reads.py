@@ -126,10 +126,10 @@ class MemberReads(Part):
             return
         now_ms = time_for(values_of(key_request.state), ctx.time.sure_ms)
         if ctx.me not in ctx.view.primaries(key_request.encoded):
-            key_request.seen = await self._at_a_primary(key_request, key_request.queries, now_ms)
+            key_request.seen = await self._query_primary(key_request, key_request.queries, now_ms)
         if key_request.seen is None:
             async with AsyncExitStack() as held:
-                key_request.seen = await self._in_slices(
+                key_request.seen = await self._query_in_slices(
                     key_request, key_request.queries, now_ms, held
                 )
 
@@ -153,7 +153,7 @@ class MemberReads(Part):
     def _begin_turn(self) -> None:
         self._turn_steps = 0
 
-    async def _in_slices(
+    async def _query_in_slices(
         self,
         key_request: AnyKeyRequest,
         queries: Sequence[MemberQuery],
@@ -185,7 +185,7 @@ class MemberReads(Part):
                 work = None
         raise DeadlineExceeded(definite=True)
 
-    async def _at_a_primary(
+    async def _query_primary(
         self, key_request: AnyKeyRequest, queries: Sequence[MemberQuery], now_ms: int
     ) -> Seen | None:
         """Have a primary run the member queries.

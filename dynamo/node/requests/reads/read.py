@@ -101,7 +101,7 @@ class Read:
         self._asked_s: dict[NodeId, float] = {}
         self._replies: Replies = {}
         self._copies = Copies()
-        self._incomplete: set[NodeId] = set()
+        self._refilling_nodes: set[NodeId] = set()
         self._fetching_from: set[NodeId] = set()
         self._object_from: set[NodeId] = set()
         self._awaits_object = True
@@ -173,8 +173,8 @@ class Read:
             self._awaits_object = False
         clock = self._record(node, reply, whole=whole)
         if type(reply) is CopyHeld and reply.may_lack:
-            self._incomplete.add(node)
-        if clock is None or node in self._incomplete:
+            self._refilling_nodes.add(node)
+        if clock is None or node in self._refilling_nodes:
             self._tally.failed(node)
         elif clock == MISSING:
             self._tally.missing(node)
@@ -293,7 +293,7 @@ class Read:
 
     def primaries(self) -> int:
         """The number of primaries that have answered from a complete copy of the partition."""
-        lacking = self._incomplete.union(self.route.preference.newcomers)
+        lacking = self._refilling_nodes.union(self.route.preference.newcomers)
         return sum(
             self._stands_in_for[node] is None and node not in lacking
             for node in self._copies.clocks

@@ -90,7 +90,7 @@ class WriteForwarder:
         while True:
             try:
                 nodes = coordinators_before(ctx.me, route)
-                is_done = await self._to_one_of(request, nodes, route.epoch)
+                is_done = await self._forward_to_any(request, nodes, route.epoch)
             except PlacementPassed:  # nothing was stored
                 await ctx.epochs.catch_up(route, request.deadline_s)
             except QuorumError as error:
@@ -134,7 +134,7 @@ class WriteForwarder:
         later = [*dropwhile(self._ctx.me.__ne__, route.preference.primaries)][1:]
         nodes = [node for node in later if node in self._ctx.view.reachable]
         with suppress(PlacementPassed):
-            return await self._to_one_of(request, nodes, route.epoch)
+            return await self._forward_to_any(request, nodes, route.epoch)
         return False
 
     async def relay(self, request: AnyKeyRequest, route: Route, sender: NodeId) -> None:
@@ -146,14 +146,16 @@ class WriteForwarder:
         earlier = [*takewhile(sender.__ne__, route.preference.primaries)]
         nodes = [node for node in coordinators_before(self._ctx.me, route) if node in earlier]
         try:
-            if await self._to_one_of(request, nodes, route.epoch):
+            if await self._forward_to_any(request, nodes, route.epoch):
                 return
         except QuorumError as error:
             if not error.definite:
                 raise
         raise NotReady(f"{self._ctx.me} reaches no coordinator that comes before {sender}")
 
-    async def _to_one_of(self, request: AnyKeyRequest, nodes: list[NodeId], epoch: int) -> bool:
+    async def _forward_to_any(
+        self, request: AnyKeyRequest, nodes: list[NodeId], epoch: int
+    ) -> bool:
         """Offer the write to each node in turn. Returns whether one has coordinated it.
 
         If a primary reaches too few replicas, the next one is asked, because it may reach more.

@@ -123,8 +123,8 @@ class Write:
         # no hint was kept.
         self._is_definite = True
         self._bad_request: BadRequest | None = None
-        self._is_passed = False
-        self._asked_again = 0
+        self._has_placement_changed = False
+        self._no_space_retries = 0
         self.route = route
         # Each node that was asked, with the primary that it stands in for, if any.
         self._waiting: dict[NodeId, NodeId | None] = dict(route.slots)
@@ -204,7 +204,7 @@ class Write:
         """Handle the answer of a node; called once for each node that was asked."""
         stands_in_for = self._waiting[node]
         if type(reply) is NoRoom and self._may_ask_again():
-            self._asked_again += 1
+            self._no_space_retries += 1
             self._is_definite = False
             self._ask(node, stands_in_for or NodeId(""))
             return
@@ -214,7 +214,7 @@ class Write:
         if self._notes is not None:
             self._notes.acknowledged(node, reply)
         place = stands_in_for or node
-        if self._is_passed:
+        if self._has_placement_changed:
             return
         self._replies[node] = reply, self._ctx.stopwatch_s()
         if not isinstance(reply, DynamoError):
@@ -263,7 +263,7 @@ class Write:
 
     def _may_ask_again(self) -> bool:
         ctx = self._ctx
-        if self._asked_again == ASKED_AGAIN_MAX or ctx.loop.time() > self._replaces_until_s:
+        if self._no_space_retries == ASKED_AGAIN_MAX or ctx.loop.time() > self._replaces_until_s:
             return False
         properties = ctx.view.properties.of(decode_key(self._key)[:2])
         return properties is not None and properties.eviction is not Eviction.NONE
@@ -277,7 +277,7 @@ class Write:
                 request = ReplicaPut(self._key, self._state, "")
                 self._ctx.send_batched(node, request, self._ctx.config.replica_timeout_s, _ignore)
             return
-        self._is_passed = True
+        self._has_placement_changed = True
         self.done.set_exception(PlacementPassed("the placement has changed"))
 
     def _quorum_error(self) -> RequestError:
