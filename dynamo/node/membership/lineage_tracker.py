@@ -57,9 +57,8 @@ class LineageTracker(Part):
         self._is_accepted = is_accepted
         self._batches = 0
         self._shown: dict[NodeId, LineagePoint] = {}
-        ctx.view.on_return.append(
-            self._shown.clear
-        )  # the peer may have restarted and lost the point
+        # Send the point again when a peer returns: it may have restarted and lost it.
+        ctx.view.on_return.append(self._shown.clear)
 
     def handlers(self) -> Handlers:
         return {ShowMark: self._remember}

@@ -34,9 +34,8 @@ class Acceptor(Part):
         self._refill = ctx.stores.refill
         self._lock = ctx.level_lock
         self._send = ctx.send
-        self._fetched_promises: set[tuple[int, NodeId]] = (
-            set()
-        )  # the partitions and nodes whose promises this refill has fetched
+        # The partitions and nodes whose promises the current refill has fetched.
+        self._fetched_promises: set[tuple[int, NodeId]] = set()
 
     def handlers(self) -> Handlers:
         return {ReadPromises: answered_by(lambda request: self.promised(request.partitions))}

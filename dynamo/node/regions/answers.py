@@ -206,9 +206,8 @@ class RegionAnswers(Part):
         except NotReady:
             if len(asked) == 1:
                 raise
-            return DigestsHeld(
-                [_MISMATCH_DIGEST] * len(request.nodes)
-            )  # other primaries may be a quorum
+            # Report a difference, not an error: other primaries may still form a quorum.
+            return DigestsHeld([_MISMATCH_DIGEST] * len(request.nodes))
         columns = zip(*(one.digests for one in held.values()), strict=False)
         return DigestsHeld([one[0] if len({*one}) == 1 else _MISMATCH_DIGEST for one in columns])
 

@@ -278,9 +278,8 @@ async def confirm(
             second.change, second.write = Update((won.confirm,)), request.write
             second.phase, second.attempt = HAS_READ, WriteAttempt(sends_until_s=sends_until_s)
             await write(second)
-            if (
-                second.attempt.minted_by is None and second.attempt.updated is not None
-            ):  # nothing left to confirm
+            # If the second write found nothing to confirm, a rival may have replaced the first.
+            if second.attempt.minted_by is None and second.attempt.updated is not None:
                 check_alone(second.attempt.updated.state)
     except DynamoError as error:
         raise OutcomeUnknown(f"the update was stored, but not confirmed: {error}") from error

@@ -123,9 +123,8 @@ class Writer:
             return would_outbid and await self._forwarder.detour(
                 request, self._batches.route_of(request)
             )
-        if (
-            request.return_state and not request.attempt.written
-        ):  # the reply could not hold the state
+        # Read the new state if it was too large for the coordinator's reply.
+        if request.return_state and not request.attempt.written:
             n, sloppy = request.write.n, request.write.sloppy
             read = ReadQuorum(n=n, r=n - request.write.needed + 1, sloppy=sloppy)
             try:
