@@ -8,12 +8,13 @@ import pytest
 from dynamo.core.ids import encode_key
 from dynamo.node import pacing
 from dynamo.node.calls import committed
+from dynamo.node.sync.state_puller import UNIT_BYTES
 from dynamo.rpc.messages.replicas import ReplicaPut, ReplicaPuts
 from dynamo.storage.engine import Table
 from tests.simulation.support.copies import unsettled
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.world import Options, until
-from tests.simulation.test_streams import KEYS, V, asked, filled, held_by, hold  # noqa: F401
+from tests.simulation.test_streams import KEYS, V, asked, filled, grown, held_by, hold  # noqa: F401
 from tests.unit.storage.samples import A, state
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
@@ -162,5 +163,23 @@ def test_many_hints_travel_in_batches_and_anti_entropy_does_not_repeat_them(aske
         await until(lambda: not world.node("n1").stores.hints.hints_held, within_s=30)
         assert not unsettled(world, KEYS)
         assert asked[ReplicaPut] + asked[ReplicaPuts] < len(KEYS) / 10
+
+    in_world(1, options(), scenario)
+
+
+def test_a_slow_source_gives_little_of_a_move():
+    slow_units = []
+
+    def charge_copy_ms(units, _rate_min):
+        slow_units.append(units)
+        return int(100 * units)
+
+    async def scenario(world):
+        await world.start_all()
+        await hold(world, world.names, KEYS, LARGE)
+        await asyncio.sleep(5)
+        world.node("n1").maintenance.pacer.charge_copy_ms = charge_copy_ms
+        await grown(world)
+        assert 0 < sum(slow_units) * UNIT_BYTES < len(held_by(world, "n4")) * len(LARGE) / 6
 
     in_world(1, options(), scenario)
