@@ -30,6 +30,19 @@ from tests.unit.resp.talk import Error, connected
 CLIENTS = 32
 
 
+@asynccontextmanager
+async def three_nodes(folder):
+    """A cluster, and its Redis ports."""
+    ports = dict(zip(("n1", "n2", "n3"), free_ports(3), strict=True))
+    async with LocalCluster(
+        folder,
+        nodes=3,
+        base_port=free_base_port(3),
+        adjust=lambda config: replace(config, redis_port=ports[config.node_id]),
+    ) as cluster:
+        yield cluster, [*ports.values()]
+
+
 class Leaderboard:
     def __init__(self, cluster, ports, source, options):
         self._cluster, self._ports, self._source, self._options = cluster, ports, source, options
@@ -103,8 +116,8 @@ class Leaderboard:
         await asyncio.gather(get(), *map(play, range(CLIENTS)))
         return taken_ms
 
-    async def run(self):
-        nodes, file = self._cluster.nodes, self._cluster.data_dir / "all.dump"
+    async def use_and_dump(self, file):
+        nodes = self._cluster.nodes
         async with self.step("at rest"), connected(self._source) as talk:
             for at in range(0, self._options.players, 1000):
                 pairs = scores(range(at, at + 1000)).items()
@@ -125,9 +138,10 @@ class Leaderboard:
             await self.compare(self._ports[2])
         async with self.step("dumped"):
             await self.command("dump", file)
-        async with self.step("deleted and restored"), connected(self._ports[0]) as talk:
-            assert await talk.ask("DEL", "board") == 1
-            await self.command("restore", file, "--undelete")
+
+    async def restore(self, file):
+        async with self.step("restored into a new cluster"):
+            await self.command("restore", file)
         async with self.step("compared"):
             await self.compare(self._ports[1])
 
@@ -143,15 +157,10 @@ async def main():
     parser.add_argument("--rate", type=float, default=200)
     parser.add_argument("--duration-s", type=float, default=5)
     options = parser.parse_args()
-    ports = dict(zip(("n1", "n2", "n3"), free_ports(3), strict=True))
     with tempfile.TemporaryDirectory() as name, redis_server(name) as source:
-        async with LocalCluster(
-            Path(name, "nodes"),
-            nodes=3,
-            base_port=free_base_port(3),
-            adjust=lambda config: replace(config, redis_port=ports[config.node_id]),
-        ) as cluster:
-            await Leaderboard(cluster, [*ports.values()], source, options).run()
+        for part in Leaderboard.use_and_dump, Leaderboard.restore:
+            async with three_nodes(Path(name, part.__name__)) as (cluster, ports):
+                await part(Leaderboard(cluster, ports, source, options), Path(name, "all.dump"))
 
 
 if __name__ == "__main__":

@@ -48,7 +48,8 @@ class EmptiedKeys(Part):
         ctx, key = self._ctx, decode_key(await self._waiting.get())
         await ctx.pacer.admit()
         with suppress(DynamoError):
-            properties = ctx.view.properties.of(Bucket(*key[:2]))
+            if (properties := ctx.view.properties.of(Bucket(*key[:2]))) is None:
+                return
             read, write = properties.read_quorum(), properties.write_quorum()
             (request := self._coordinator.get(key, read, timeout_s=JOIN_S_MAX)).queries = ()
             await request
