@@ -50,7 +50,7 @@ def in_bulk(draft: Draft, update: op.Update) -> Iterator[Result | None]:
         if kind is not None and _is_bulk(draft, kind, operations, removes=removes):
             yield from _applied(draft, kind, operations, update)
         else:
-            yield from [None] * len(operations)
+            yield from (_restored(draft, one, update) for one in operations)
 
 
 def may_be_bulk(draft: Draft, update: op.Update) -> bool:
@@ -89,6 +89,8 @@ def _count(operation: Operation) -> int:
         return len(operation.names)
     if type(operation) is op.Assign and not operation.path:
         return len(operation.texts)
+    if type(operation) is op.Restore:
+        return len(operation.content.root.children)
     return len(operation.texts) if type(operation) is op.PushElements else 1
 
 
@@ -103,6 +105,9 @@ def _split(operation: Operation) -> Iterator[tuple[bytes, Operation]]:
             return ((name, op.Add(kind, (name,))) for name in members)
         case op.Remove(_, names):
             return ((name, replace(operation, names=(name,))) for name in dict.fromkeys(names))
+        case op.Restore(Content(kind, root)):
+            roots = ((name, ContentNode((), {name: node})) for name, node in root.children.items())
+            return ((name, op.Restore(Content(kind, its))) for name, its in roots)
     assert type(operation) is op.Assign
     return ((name, replace(operation, texts={name: t})) for name, t in operation.texts.items())
 
@@ -135,6 +140,19 @@ def _applied(
         _rewrite(draft, kind, [op.Assign(kind, texts)], update, forest)
         results.append(Result(length + len(texts)))
     return results
+
+
+def _restored(draft: Draft, operation: Operation, update: op.Update) -> Result | None:
+    """Apply a `Restore` of many members: first the empty key, then these. None for all else."""
+    if type(operation) is not op.Restore or _count(operation) <= PLAIN_AT_ONCE_MAX:
+        return None
+    content, forest = operation.content, draft.moment.forest
+    if forest is None or forest.refusal or content.kind not in CHUNKED_KINDS:
+        return None
+    result = draft.apply(op.Restore(replace(content, root=ContentNode(content.root.entries))))
+    if draft.content is not None:  # its expiry may have passed
+        _rewrite(draft, content.kind, [operation], update, forest)
+    return result
 
 
 def _rewrite(

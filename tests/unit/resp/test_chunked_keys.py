@@ -50,7 +50,7 @@ async def test_a_bulk_read_shows_the_members_and_counts_their_size(monkeypatch):
 async def test_it_is_exported_as_one_record_which_an_import_finds_equal(tmp_path):
     async with door() as at, serving(at.node) as server:
         at.url, file = f"http://127.0.0.1:{server.port}", tmp_path / "k.jsonl"
-        await at.talk.ask("SADD", "k", *range(1100))
+        assert await at.talk.ask("SADD", "k", *range(1100)) == 1100
         await run(at, "export", "0", str(file), "--type", "redis")
         assert len(file.read_text().splitlines()) == 1
         again = await run(at, "import", "0", str(file), "--type", "redis")

@@ -6,6 +6,7 @@ from collections import Counter
 
 import pytest
 
+import dynamo.commands.transfer.commands  # noqa: F401  a later import would keep a patched limit
 from dynamo import Client, Increment
 from dynamo.api.databases import DATABASES
 from dynamo.client.paths import admin_path
@@ -101,6 +102,9 @@ async def test_commands_that_are_split_by_member_keep_their_replies(monkeypatch)
     async with door() as at:
         pushes = ("RPUSH", "l", *NAMES[:30]), ("LPUSH", "l", *NAMES[:30]), ("LRANGE", "l", 28, 31)
         assert await at.talk.pipeline(*pushes) == [30, 60, [b"m1", b"m0", b"m0", b"m1"]]
+        await at.talk.pipeline(("EXPIRE", "l", 99), ("SET", "new", 1), ("RENAME", "l", "new"))
+        moved = ("LLEN", "new"), ("LINDEX", "new", 28), ("PERSIST", "new")
+        assert await at.talk.pipeline(*moved) == [60, b"m1", 1]
         assert await at.talk.ask("SADD", "k", *NAMES, "m1") == 100
         anew = ("EXPIRE", "k", 99), ("SREM", "k", *NAMES, "m1"), ("SADD", "k", *NAMES), ("TTL", "k")
         assert await at.talk.pipeline(*anew) == [1, 100, 100, -1]
