@@ -102,7 +102,7 @@ class Supervisor:
         async with asyncio.TaskGroup() as group:
             for node in self._commands:
                 group.create_task(self._keep_running(node))
-        if self._is_hopeless:
+        if self._all_failed_to_start:
             raise StartupError("no process could start; their messages are above")
 
     async def _keep_running(self, node: NodeId) -> None:
@@ -117,7 +117,7 @@ class Supervisor:
             if self._stopping.is_set():
                 return
             self._untried_nodes.discard(node)
-            if self._is_hopeless:
+            if self._all_failed_to_start:
                 self.stop()
             if status == REMOVED_STATUS:
                 log.warning("a node has left, and is not started again", extra={"member": node})
@@ -130,7 +130,7 @@ class Supervisor:
                     await asyncio.wait_for(self._stopping.wait(), pause_s)
 
     @property
-    def _is_hopeless(self) -> bool:
+    def _all_failed_to_start(self) -> bool:
         return not (self._untried_nodes or self._has_served)
 
     async def _run_once(self, command: Sequence[str]) -> int:
