@@ -7,7 +7,8 @@ connections, each connection with one operation at a time, and keep their files 
 
 * Redis: a primary and a replica with `appendfsync always`, and no snapshots or rewrites. A write is
   SET and `WAIT 1` in one packet. `redis-benchmark` cannot send this pair, so it only reads.
-* This store: three nodes, N=3, R=W=2, loaded by `dynamo bench`.
+* This store: three nodes, N=3, R=W=2, loaded by the same clients, and over HTTP by
+  `dynamo bench`. Its SET is on two disks without a WAIT.
 
 The CPU time of each load generator is printed too: one that needs a whole core limits its figure.
 """
@@ -20,6 +21,7 @@ import tempfile
 import time
 from collections import defaultdict
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 from random import Random
 from statistics import median
@@ -38,7 +40,6 @@ VALUE_BYTES = 1024
 CONNECTIONS = 32
 
 _KEY = b"key:%012d"  # as redis-benchmark names them
-_WRITTEN = b"+OK\r\n:1\r\n"
 _READS_A_SECOND = 100_000  # about; redis-benchmark takes a count, not a time
 
 
@@ -63,7 +64,8 @@ def _encoded(*words):
 class _Writer(asyncio.Protocol):
     """Sends the next prepared write when the replica has confirmed the last one."""
 
-    def __init__(self, writes):
+    def __init__(self, writes, confirmation):
+        self._confirmation = confirmation
         self.ended = asyncio.get_running_loop().create_future()
         self._writes = writes
         self._count = 0
@@ -76,11 +78,11 @@ class _Writer(asyncio.Protocol):
 
     def data_received(self, data):
         self._received += data
-        if self._received == _WRITTEN:
+        if self._received == self._confirmation:
             self._received = b""
             self._count += 1
             self._next()
-        elif not _WRITTEN.startswith(self._received):
+        elif not self._confirmation.startswith(self._received):
             self._transport.close()
 
     def connection_lost(self, error):
@@ -99,12 +101,14 @@ class _Writer(asyncio.Protocol):
 
 
 class Redis:
-    """A running primary and its replica."""
+    """Running servers of the Redis protocol. If `waits`, each SET is followed by `WAIT 1`."""
 
-    def __init__(self, port, pids):
+    def __init__(self, port, pids, *, waits=True):
         self._port = port
         self._pids = pids
-        value, wait = Random(1).randbytes(VALUE_BYTES), _encoded(b"WAIT", b"1", b"10000")
+        self._confirmation = b"+OK\r\n:1\r\n" if waits else b"+OK\r\n"
+        value = Random(1).randbytes(VALUE_BYTES)
+        wait = _encoded(b"WAIT", b"1", b"10000") if waits else b""
         self._writes = [_encoded(b"SET", _KEY % key, value) + wait for key in range(KEYS)]
 
     async def preload(self):
@@ -138,7 +142,8 @@ class Redis:
     async def _write(self, writes):
         dial = asyncio.get_running_loop().create_connection
         made = [
-            await dial(lambda: _Writer(writes), "127.0.0.1", self._port) for _ in range(CONNECTIONS)
+            await dial(lambda: _Writer(writes, self._confirmation), "127.0.0.1", self._port)
+            for _ in range(CONNECTIONS)
         ]
         return sum(await asyncio.gather(*(writer.ended for _, writer in made)))
 
@@ -184,15 +189,18 @@ async def over_http(urls, duration_s, *flags, read_fraction=0):
     return Measured(result["ok_per_s"], result["cpu"]["nodes_us"], result["cpu"]["load_us"])
 
 
-async def _compare(redis, urls, rounds, duration_s):
+async def _compare(redis, ours, urls, rounds, duration_s):
+    await ours.preload()
     await redis.preload()
     await over_http(urls, 0.5)
     runs = {
         "Redis SET, WAIT 1": lambda: redis.writes(duration_s),
+        "SET through one node": lambda: ours.writes(duration_s),
         "PUT through one node": lambda: over_http(urls[:1], duration_s, "--no-preload"),
         "PUT, 96 connections, three nodes": lambda: over_http(urls, duration_s, "--no-preload"),
         "Redis GET": lambda: redis.reads(duration_s),
-        "GET through one node": lambda: over_http(
+        "GET through one node": lambda: ours.reads(duration_s / 10),
+        "HTTP GET through one node": lambda: over_http(
             urls[:1], duration_s, "--no-preload", read_fraction=1
         ),
     }
@@ -211,17 +219,25 @@ async def main():
     parser.add_argument("--duration-s", type=float, default=10.0)
     options = parser.parse_args()
     tell(interpreter())
-    port = free_base_port(5)
+    port = free_base_port(6)
     follows = ("--replicaof", "127.0.0.1", str(port))
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
         async with (
             redis_server(directory / "primary", port, "Ready to accept") as primary,
             redis_server(directory / "replica", port + 1, "rewrite finished", *follows) as replica,
-            LocalCluster(directory / "nodes", nodes=3, base_port=port + 2) as cluster,
+            LocalCluster(
+                directory / "nodes",
+                nodes=3,
+                base_port=port + 2,
+                adjust=lambda config: replace(
+                    config, redis_port=(port + 5) * (config.node_id == "n1")
+                ),
+            ) as cluster,
         ):
             redis = Redis(port, [primary, replica])
-            await _compare(redis, cluster.urls, options.rounds, options.duration_s)
+            ours = Redis(port + 5, [node.pid for node in cluster.nodes.values()], waits=False)
+            await _compare(redis, ours, cluster.urls, options.rounds, options.duration_s)
 
 
 if __name__ == "__main__":
