@@ -168,9 +168,9 @@ def test_every_history_keeps_the_rule_and_ends_with_all_copies_on_members_that_s
 @pytest.mark.parametrize(
     ("step", "flaw", "broken"),
     [
-        ("switched", lambda before, _: {"changed": before.changed}, "another stage"),
-        ("resized", lambda *_: {"resizing": frozenset()}, "share a set"),
-        ("dealt", lambda _, after: {"replicas": after.wanted}, "share a set"),
+        ("finish_moves", lambda before, _: {"changed": before.changed}, "another stage"),
+        ("begin_resize", lambda *_: {"resizing": frozenset()}, "share a set"),
+        ("begin_rebalance", lambda _, after: {"replicas": after.wanted}, "share a set"),
     ],
 )
 def test_the_histories_find_a_step_that_breaks_the_rule(monkeypatch, step, flaw, broken):
