@@ -32,7 +32,7 @@ class GenerationGuard(Part):
     def __init__(self, ctx: NodeContext) -> None:
         self._view = ctx.view
         self._generations = ctx.view.generations
-        self._memory = ctx.facts
+        self._fact_store = ctx.facts
         self._gossip = ctx.gossip
         self._refill = ctx.stores.refill
         self._tasks = ctx.tasks
@@ -59,7 +59,7 @@ class GenerationGuard(Part):
     async def _save(self, buckets: Iterable[bytes]) -> None:
         for bucket in buckets:
             if not self._generations.is_stored(bucket):
-                await self._memory.save_durably(GENERATION + bucket)
+                await self._fact_store.save_durably(GENERATION + bucket)
 
     def guarded(self, request: Request[Any], asked: Asked) -> Asked:
         """Wrap `asked` so that its reply waits if either node may have missed a bucket flush."""

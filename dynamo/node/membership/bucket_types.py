@@ -50,7 +50,7 @@ class BucketTypes(Part):
         self._type_defaults = ctx.cluster.type_defaults
         self._view = ctx.view
         self._publisher = ctx.publisher
-        self._memory = ctx.facts
+        self._fact_store = ctx.facts
         self._gossip = ctx.gossip
         self._peers = ctx.peers
         self._tasks = ctx.tasks
@@ -110,7 +110,7 @@ class BucketTypes(Part):
         if self._is_active(name):
             return False
         fact = registry.awaits_activation(name)
-        await self._memory.save_durably(fact.name)
+        await self._fact_store.save_durably(fact.name)
         unconfirmed = await self._unconfirmed(fact)
         if self._is_activated_meanwhile(fact):
             return True
@@ -125,7 +125,7 @@ class BucketTypes(Part):
         activation = registry.activation_fact(name, self._view.me)
         self._types_being_activated.add(fact.name)
         try:
-            await self._memory.write(activation)
+            await self._fact_store.write(activation)
         finally:
             self._types_being_activated.discard(fact.name)
         if self._is_activated_meanwhile(fact):
@@ -221,7 +221,7 @@ class BucketTypes(Part):
             raise BadRequest("not a bucket type")
         self._check_not_activating(fact)
         self._view.learn(fact)
-        await self._memory.save_durably(fact.name)
+        await self._fact_store.save_durably(fact.name)
         newest = self._view.facts.get(fact.name)
         assert newest is not None, "the fact is not learnt"
         present = sorted(self._view.peers() | {self._view.me})

@@ -23,7 +23,7 @@ from dynamo.rpc.peers import Peers
 CHECK_S = 0.5
 
 
-async def forget_originals(tracker: LineageTracker, memory: FactStore) -> None:
+async def forget_originals(tracker: LineageTracker, fact_store: FactStore) -> None:
     """Remove the original cluster's start numbers from the disk of a detached clone.
 
     The clone is linked to no region. The buckets that its original shared are fenced
@@ -34,10 +34,10 @@ async def forget_originals(tracker: LineageTracker, memory: FactStore) -> None:
         Overloaded: too many writes wait for the disk.
     """
     if tracker.lineage.knows_originals:
-        facts = [*memory.load()]
+        facts = [*fact_store.load()]
         # Store the fences before the region config is cleared.
         for changed in (_fences(facts), _without_starts(facts)):
-            await asyncio.gather(*map(memory.write, changed))
+            await asyncio.gather(*map(fact_store.write, changed))
         tracker.rewrite(replace(tracker.lineage, knows_originals=False))
 
 

@@ -11,9 +11,9 @@ from dynamo.node.membership.gossip import Gossip
 class Publisher:
     """Publishes facts that clients and operators create."""
 
-    def __init__(self, view: ClusterView, memory: FactStore, gossip: Gossip) -> None:
+    def __init__(self, view: ClusterView, fact_store: FactStore, gossip: Gossip) -> None:
         self._view = view
-        self._memory = memory
+        self._fact_store = fact_store
         self._gossip = gossip
 
     async def publish(self, fact: Fact, *, peers_max: int = PUSH_PEERS_MAX) -> None:
@@ -29,7 +29,7 @@ class Publisher:
         """
         self._view.learn(fact)
         try:
-            await self._memory.save_durably(fact.name)
+            await self._fact_store.save_durably(fact.name)
         except (StorageError, Overloaded) as error:
             raise OutcomeUnknown(
                 f"the change is in effect, but not on this node's disk yet: {error}"

@@ -81,8 +81,8 @@ again, or the node that refused it is gone.
 class Epochs(Part):
     """Sends requests that name an epoch, and checks those of others."""
 
-    def __init__(self, view: ClusterView, memory: FactStore, peers: Peers) -> None:
-        """`memory` is the store of facts, which calls back when a placement is on disk."""
+    def __init__(self, view: ClusterView, fact_store: FactStore, peers: Peers) -> None:
+        """`fact_store` is the store of facts, which calls back when a placement is on disk."""
         self._view = view
         self._peers = peers
         self._clock_s = asyncio.get_running_loop().time
@@ -91,7 +91,7 @@ class Epochs(Part):
         # Who waits for a placement to reach the disk: peers that sent it, and local requests.
         self._waiting_senders: dict[NodeId, tuple[int, Respond]] = {}
         self._epoch_waiters: dict[asyncio.Future[None], int] = {}
-        memory.on_stored.append(self.stored)
+        fact_store.on_stored.append(self.stored)
         view.on_placement.append(self._on_placement)
 
     def handlers(self) -> Handlers:
