@@ -74,12 +74,12 @@ class Elasticity:
         self._seat = Seat(
             ctx.config.weight, ctx.config.zone, state=state, machine=ctx.config.machine
         )
-        pulling = maintenance.pulling
+        puller = maintenance.puller
         self.voter = Voter(ctx)
         budget = CopyBudget(ctx)
-        meter = RefillMeter(ctx.clock_s, lambda: pulling.pulled_bytes)
-        streaming = RangeStreamer(ctx, pulling, budget)
-        copier = PartitionCopier(ctx, pulling, streaming, budget)
+        meter = RefillMeter(ctx.clock_s, lambda: puller.pulled_bytes)
+        streaming = RangeStreamer(ctx, puller, budget)
+        copier = PartitionCopier(ctx, puller, streaming, budget)
         self._pace = MoveMeter(ctx.engine, ctx.clock_s)
         self.incoming_moves = IncomingMoves(ctx.view, copier, self._pace)
         self.decommissioner = Decommissioner(ctx)
@@ -97,7 +97,7 @@ class Elasticity:
             self._move_driver,
             streaming,
             Refiller(ctx, copier, meter),
-            Inventory(ctx, budget, page_bytes_max=pulling.page_bytes_max),
+            Inventory(ctx, budget, page_bytes_max=puller.page_bytes_max),
         ]
 
     @property

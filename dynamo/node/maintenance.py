@@ -42,7 +42,7 @@ class Maintenance:
     Attributes:
         parts: all parts that are switched on.
         pacer: limits the rate of background work.
-        pulling: fetches keys from other nodes.
+        puller: fetches keys from other nodes.
         handoff: delivers hints.
         anti_entropy: compares this node with others.
         orphans: drops keys of which this node is no replica.
@@ -63,14 +63,14 @@ class Maintenance:
         # After this time, no earlier request or message can still take effect.
         settle_s = 3 * ctx.cluster.stragglers_s_max + HANDSHAKE_S_MAX
         self.pacer = ctx.pacer
-        self.pulling = StatePuller(ctx)
+        self.puller = StatePuller(ctx)
         self.handoff = Handoff(
             ctx, PutBatches(view.me, ctx.send, state_bytes_max=config.siblings_bytes_max).send
         )
         hint_expiry = HintExpiry(ctx)
         tree_answers = TreeAnswers(ctx.view, stores.trees, ctx.counters, stores.inflow)
-        self.anti_entropy = AntiEntropy(ctx, tree_answers, self.pulling)
-        self.orphans = Orphans(ctx, keep_s=keep_moved_s, page_bytes_max=self.pulling.page_bytes_max)
+        self.anti_entropy = AntiEntropy(ctx, tree_answers, self.puller)
+        self.orphans = Orphans(ctx, keep_s=keep_moved_s, page_bytes_max=self.puller.page_bytes_max)
         self.scrubber = Scrubber(
             stores.trees, stores.objects, self.pacer, partitions=view.ring.partitions
         )
@@ -109,7 +109,7 @@ class Maintenance:
             upkeep,
             tree_answers,
             tombstone_answers,
-            self.pulling,
+            self.puller,
             self.orphans,
             self.expired,
             SpaceReclaimer(ctx, hint_expiry, victims, replacing),

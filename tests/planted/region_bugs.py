@@ -245,7 +245,7 @@ def forgets_removed_nodes():
 
 def keeps_no_marks():
     """Nobody notices that a region's disks are from the past."""
-    return _instead(RollbackGuard, "remember", lambda marking, region, mark: None)
+    return _instead(RollbackGuard, "remember", lambda rollback_guard, region, mark: None)
 
 
 def pieces_of_any_age():

@@ -206,7 +206,7 @@ def test_writes_of_three_of_five_outlive_two_nodes_that_die_while_n_val_rises():
     async def scenario(world):
         await world.start_all()
         for node in world.running():  # copying takes long, as with much data
-            node.maintenance.pulling.pause = lambda *_: asyncio.sleep(5)
+            node.maintenance.puller.pause = lambda *_: asyncio.sleep(5)
         await set_n_val(world, 5)
         await until(lambda: all(n.ring.placement.resizing for n in world.running()), within_s=10)
         split(world, ["n3"], [name for name in world.names if name != "n3"])
@@ -216,7 +216,7 @@ def test_writes_of_three_of_five_outlive_two_nodes_that_die_while_n_val_rises():
         world.retire("n2")
         world.network.heal_all()
         for node in world.running():
-            del node.maintenance.pulling.pause
+            del node.maintenance.puller.pause
         await asyncio.sleep(2)
         await changed(world, Changes(dead=["n1", "n2"]), at="n4")
         await world.all_well(within_s=60)

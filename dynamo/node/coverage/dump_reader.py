@@ -53,14 +53,14 @@ class DumpReader:
     def __init__(
         self,
         ctx: NodeContext,
-        gathering: BulkReplicaClient,
+        replica_client: BulkReplicaClient,
         chunks: DumpedChunks,
         hints: Callable[[], Awaitable[Mapping[NodeId, Hints | None]]],
     ) -> None:
         """`hints` asks all members which hints they hold."""
         self.chunks = chunks
         self._view = ctx.view
-        self._gathering = gathering
+        self._gathering = replica_client
         self._hints = hints
         self._cluster_ms = ctx.time.passed_ms
         self._clock_s = asyncio.get_running_loop().time

@@ -40,9 +40,9 @@ class _RestoreGroup(NamedTuple):
 class DumpRestorer:
     """Restores dumps."""
 
-    def __init__(self, ctx: NodeContext, gathering: BulkReplicaClient) -> None:
+    def __init__(self, ctx: NodeContext, replica_client: BulkReplicaClient) -> None:
         self._view = ctx.view
-        self._gathering = gathering
+        self._gathering = replica_client
         self._cluster_ms = ctx.time.passed_ms
         self._stragglers_s_max = ctx.cluster.stragglers_s_max
         self._batch_bytes_max = min(ctx.config.siblings_bytes_max, BATCH_BYTES_MAX)

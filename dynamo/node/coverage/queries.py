@@ -80,11 +80,11 @@ class IndexSearch:
                 raise DeadlineExceeded(definite=True)
             chosen = self._choose_nodes()
             requests = [*self._requests(chosen, limit)]
-            gathering = BulkReplicaClient(
+            replica_client = BulkReplicaClient(
                 coverage.view.me, coverage.send, replica_timeout_s=timeout_s
             )
             try:
-                replies = await gathering.ask_all(requests)
+                replies = await replica_client.ask_all(requests)
             except PlacementPassed:
                 await asyncio.sleep(CATCH_UP_S)
                 continue

@@ -52,7 +52,7 @@ class RegionAnswers(Part):
         ctx: NodeContext,
         channels: ReplicationChannels,
         relay: TombstoneRelay,
-        searching: SessionSearch,
+        session_search: SessionSearch,
         assembling: PieceAssembler,
         tasks: Tasks,
     ) -> None:
@@ -60,7 +60,7 @@ class RegionAnswers(Part):
         self._view = ctx.view
         self._channels = channels
         self._relay = relay
-        self._session_search = searching
+        self._session_search = session_search
         self._piece_assembler = assembling
         self._authority = ctx.region_wire.authority
         self._tasks = tasks

@@ -52,12 +52,12 @@ class RegionPinger:
     """
 
     def __init__(
-        self, ctx: NodeContext, marking: RollbackGuard, on_answer: Callable[[RegionId], None]
+        self, ctx: NodeContext, rollback_guard: RollbackGuard, on_answer: Callable[[RegionId], None]
     ) -> None:
         self.remote_statuses: dict[RegionId, RemoteRegionStatus] = {}
         self._ctx = ctx
         self._wire = ctx.region_wire
-        self._rollback_guard = marking
+        self._rollback_guard = rollback_guard
         self._on_answer = on_answer
 
     async def step(self, region: RegionId) -> None:

@@ -53,7 +53,11 @@ class RegionReplication:
     """
 
     def __init__(
-        self, ctx: NodeContext, maintenance: Maintenance, searching: SessionSearch, broker: Broker
+        self,
+        ctx: NodeContext,
+        maintenance: Maintenance,
+        session_search: SessionSearch,
+        broker: Broker,
     ) -> None:
         self._ctx = ctx
         self._view = ctx.view
@@ -74,10 +78,10 @@ class RegionReplication:
         self.report = reporting.report
         self.commands = RegionCommands(ctx, self.channels, reporting)
         self._piece_assembler = assembling = PieceAssembler(ctx)
-        answers = RegionAnswers(ctx, self.channels, self._relay, searching, assembling, tasks)
+        answers = RegionAnswers(ctx, self.channels, self._relay, session_search, assembling, tasks)
         self._bridge = bridge = RegionBridge(ctx, broker)
         ctx.link.handlers = {**answers.for_regions(), **bridge.for_regions()}
-        searching.abroad = self._searches
+        session_search.abroad = self._searches
         for collector in self._collectors:
             collector.proof_of = self._proof_of
         self.parts: list[Part] = [

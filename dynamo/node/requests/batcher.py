@@ -73,7 +73,7 @@ class Batcher(Part):
         ctx: NodeContext,
         versions: VersionGenerator,
         contexts: WholeContexts,
-        searching: SessionSearch,
+        session_search: SessionSearch,
         observers: Observers,
     ) -> None:
         self._ctx = ctx
@@ -82,7 +82,7 @@ class Batcher(Part):
         self._reads = ReadBatches(ctx, self._were_read, self._fall_back)
         self._writes = WriteBatches(ctx, versions, self._accept, self._fall_back)
         self._forwarder = WriteForwarder(ctx, self._accept, self._fall_back)
-        self._reader = Reader(ctx, searching)
+        self._reader = Reader(ctx, session_search)
         self.members = MemberReads(ctx)
         self.writer = Writer(ctx, self._reader, self._writes, self._forwarder, contexts)
         self._open: list[AnyKeyRequest] = []

@@ -99,7 +99,7 @@ class Coordinator:
         ctx: NodeContext,
         versions: VersionGenerator,
         contexts: WholeContexts,
-        searching: SessionSearch,
+        session_search: SessionSearch,
         observers: Observers,
     ) -> None:
         self._ctx = ctx
@@ -108,7 +108,7 @@ class Coordinator:
         self._wall_ms = ctx.wall_ms
         self._observers = observers
         self.on_notable, self.on_sample = observers.on_notable, observers.on_sample
-        self.batcher = Batcher(ctx, versions, contexts, searching, observers)
+        self.batcher = Batcher(ctx, versions, contexts, session_search, observers)
         self._begin = self.batcher.begin
         self.forwarded = ForwardedWrites(ctx, self._begin, ctx.is_serving)
 

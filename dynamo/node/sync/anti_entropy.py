@@ -52,12 +52,12 @@ EXCHANGE_S_MAX = 60.0
 class AntiEntropy(Part):
     """Compares this node with its peers."""
 
-    def __init__(self, ctx: NodeContext, answers: TreeAnswers, pulling: StatePuller) -> None:
+    def __init__(self, ctx: NodeContext, answers: TreeAnswers, puller: StatePuller) -> None:
         self._view = ctx.view
         self._trees = ctx.stores.trees
         self._answers = answers
         self._objects = ctx.stores.objects
-        self._pulling = pulling
+        self._puller = puller
         self._send = ctx.send
         self._pacer = ctx.pacer
         self._counters = ctx.counters
@@ -250,7 +250,7 @@ class AntiEntropy(Part):
         return held_clock(held.data)
 
     async def _pull(self, peer: NodeId, keys: Sequence[bytes]) -> None:
-        pulled = await self._pulling.pull(peer, keys)
+        pulled = await self._puller.pull(peer, keys)
         self._counters.exchange_keys_pulled += pulled
 
     async def _push(self, peer: NodeId, key: bytes) -> None:

@@ -48,12 +48,12 @@ class PartitionCopier:
     """Copies a partition page by page."""
 
     def __init__(
-        self, ctx: NodeContext, pulling: StatePuller, streaming: RangeStreamer, budget: CopyBudget
+        self, ctx: NodeContext, puller: StatePuller, streaming: RangeStreamer, budget: CopyBudget
     ) -> None:
         self._view = ctx.view
         self._trees = ctx.stores.trees
         self._objects = ctx.stores.objects
-        self._pulling = pulling
+        self._puller = puller
         self._streamer = streaming
         self._budget = budget
         self._acceptor = ctx.terms.acceptor
@@ -104,7 +104,7 @@ class PartitionCopier:
         cursor.is_sampled = True
         if cursor.to_stream is not None:
             return 0
-        fetched = await self._pulling.pull(source, [*compress(page.keys, self._are_lacking(page))])
+        fetched = await self._puller.pull(source, [*compress(page.keys, self._are_lacking(page))])
         cursor.after, cursor.is_compared = page.last, not page.last
         return fetched
 

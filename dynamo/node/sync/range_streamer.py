@@ -73,10 +73,10 @@ def range_to_stream(partition: int, sample: Iterable[tuple[bytes, bool]]) -> Ran
 class RangeStreamer(Part):
     """Fetches ranges from peers, and answers their requests for ranges."""
 
-    def __init__(self, ctx: NodeContext, pulling: StatePuller, budget: CopyBudget) -> None:
+    def __init__(self, ctx: NodeContext, puller: StatePuller, budget: CopyBudget) -> None:
         self._view = ctx.view
         self._objects = ctx.stores.objects
-        self._pulling = pulling
+        self._puller = puller
         self._budget = budget
         self._page_bytes_max = min(PAGE_BYTES_MAX, ctx.config.siblings_bytes_max // 2)
         self._asked_bytes = PAGE_BYTES_MIN  # doubles with each page that arrives
@@ -142,7 +142,7 @@ class RangeStreamer(Part):
             return own
 
         try:
-            page = await self._pulling.merged(source, request, states_in)
+            page = await self._puller.merged(source, request, states_in)
         except DynamoError:
             self._asked_bytes = PAGE_BYTES_MIN
             raise
@@ -158,7 +158,7 @@ class RangeStreamer(Part):
                 bucket = wanted.start[:PARTITION_BYTES] + prefixes_of(last[0])[0]
                 rest = rest and max(rest, after_prefix(bucket) or b"")
             elif page.states[-1] == MISSING:
-                states.append(await self._pulling.pull_large(source, last[0]))
+                states.append(await self._puller.pull_large(source, last[0]))
         await self._budget.pause(partition, state_units(states), page.pause_ms)
         # A damaged storage key at the source may point backwards. The stream then ends, and the
         # comparison that follows fetches the remaining keys.

@@ -129,8 +129,8 @@ class Node:
         )
         ctx.pacer.rate, ctx.chunks = 1e6, ChunkCopier(ctx)
         self.replica = Replica(ctx)
-        self.pulling = StatePuller(ctx)
-        self.anti_entropy = AntiEntropy(ctx, self.answers, self.pulling)
+        self.puller = StatePuller(ctx)
+        self.anti_entropy = AntiEntropy(ctx, self.answers, self.puller)
 
     def _send(self, node: NodeId, request: Request, timeout_s: float, on_reply: OnReply) -> None:
         assert self.peer is not None
@@ -147,7 +147,7 @@ class Node:
             respond(error)
 
     def answer(self, request: Request, respond: Respond) -> None:
-        parts = self.answers, self.pulling, self.replica
+        parts = self.answers, self.puller, self.replica
         ask(next(part for part in parts if type(request) in part.handlers()), request, respond)
 
     def trees_equal(self, other: "Node") -> bool:
