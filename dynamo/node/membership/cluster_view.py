@@ -346,7 +346,7 @@ class ClusterView:
             return ()
         return self.preference_list(key, properties.n_val).primaries
 
-    def still_goes_by(self, route: Route) -> bool:
+    def is_route_current(self, route: Route) -> bool:
         """Whether a route consists of all primaries, and is still current."""
         preference = route.preference
         is_whole = route.slots is preference.slots and route.epoch == self.ring.epoch

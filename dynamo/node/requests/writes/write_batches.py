@@ -70,7 +70,7 @@ class WriteBatches:
         view, last = ctx.view, None
         for request in requests:
             route, quorum = request.attempt.route, request.write
-            if route is None or (request.phase is HAS_READ and not view.still_goes_by(route)):
+            if route is None or (request.phase is HAS_READ and not view.is_route_current(route)):
                 route = request.attempt.route = self.route_of(request)
             if (
                 now_s >= request.deadline_s
