@@ -141,7 +141,7 @@ class Objects:
         shown: Callable[[KeyRequest[Any]], _T],
         trace: Trace | None = None,
         session: SessionState | None = None,
-        shown_in_steps: Callable[[KeyRequest[Any]], Coroutine[Any, Any, _T]] | None = None,
+        make_result_in_steps: Callable[[KeyRequest[Any]], Coroutine[Any, Any, _T]] | None = None,
         queries: Sequence[MemberQuery] = (),
     ) -> Work[_T]:
         """Read a key, and build the result with `shown`; see `KeyRequest`.
@@ -153,10 +153,10 @@ class Objects:
         request: KeyRequest[Any] = self._coordinator.get(
             key, properties.read_quorum(asked), timeout_s=timeout_s, trace=trace, session=session
         )
-        request.conflicts, request.shown, request.shown_in_steps = (
+        request.conflicts, request.shown, request.make_result_in_steps = (
             properties.conflicts,
             shown,
-            shown_in_steps,
+            make_result_in_steps,
         )
         request.queries = queries
         return (

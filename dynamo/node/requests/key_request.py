@@ -67,7 +67,7 @@ class KeyRequest(Struct, Generic[_T], eq=False):
         is_timed: its latency is recorded. A bulk request times only a few of its keys.
         turns: limits how many key requests of one request read on the slow path, as their values
             may be large.
-        shown_in_steps: an asynchronous `shown`, used instead if the request is awaited.
+        make_result_in_steps: an asynchronous `shown`, used instead if the request is awaited.
         queries: the members that a read wants of a large collection; None if the heads are enough.
 
         on_done: the callback; None once the request has ended or was cancelled.
@@ -104,7 +104,7 @@ class KeyRequest(Struct, Generic[_T], eq=False):
     is_counted: bool = True
     is_timed: bool = True
     turns: asyncio.Semaphore | None = None
-    shown_in_steps: Callable[["KeyRequest[Any]"], Awaitable[_T]] | None = None
+    make_result_in_steps: Callable[["KeyRequest[Any]"], Awaitable[_T]] | None = None
     queries: Sequence[MemberQuery] | None = None
 
     on_done: Callable[["KeyRequest[Any]"], None] | None = None
@@ -133,7 +133,7 @@ class KeyRequest(Struct, Generic[_T], eq=False):
     def showing(self, shown: Callable[["KeyRequest[Any]"], _U]) -> "KeyRequest[_U]":
         """Set the function that makes the result, and return this key request."""
         request: KeyRequest[Any] = self
-        request.shown, request.shown_in_steps = shown, None
+        request.shown, request.make_result_in_steps = shown, None
         return request
 
     def begin(self, on_done: Callable[["KeyRequest[Any]"], None]) -> None:
@@ -166,9 +166,9 @@ class KeyRequest(Struct, Generic[_T], eq=False):
             except asyncio.CancelledError:
                 self.cancel()
                 raise
-        if self.shown_in_steps is None or self.error is not None:
+        if self.make_result_in_steps is None or self.error is not None:
             return self.result()
-        return (yield from self.shown_in_steps(self).__await__())
+        return (yield from self.make_result_in_steps(self).__await__())
 
 
 AnyKeyRequest = KeyRequest[Any]
