@@ -28,7 +28,7 @@ from dynamo.node.sync.state_puller import StatePuller
 from dynamo.node.tombstones.answers import TombstoneAnswers
 from dynamo.node.tombstones.collector import TombstoneCollector
 from dynamo.node.tombstones.expired import Expired
-from dynamo.node.tombstones.questions import Questions
+from dynamo.node.tombstones.questions import TombstoneQuestions
 from dynamo.node.tombstones.rounds import ClockRounds
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX
 from dynamo.storage.tombstones import KeyList
@@ -87,7 +87,9 @@ class Maintenance:
                 ctx,
                 listed,
                 rounds,
-                partial(Questions, view, ctx.send, call_timeout_s=config.replica_timeout_s),
+                partial(
+                    TombstoneQuestions, view, ctx.send, call_timeout_s=config.replica_timeout_s
+                ),
                 Allowance(
                     ctx.clock_s, lambda: listed.stored, units_each=2.0, spread_s=3 * settle_s
                 ),

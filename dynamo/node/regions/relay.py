@@ -7,7 +7,7 @@ from dynamo.core.regions.region_config import NAME
 from dynamo.errors import BadRequest, NotReady
 from dynamo.node.context import NodeContext
 from dynamo.node.tombstones.answers import KEYS_MAX
-from dynamo.node.tombstones.questions import Collectable, Questions
+from dynamo.node.tombstones.questions import Collectable, TombstoneQuestions
 from dynamo.node.tombstones.rounds import Round
 from dynamo.node.tombstones.watch import Since
 from dynamo.rpc.messages.regions import Clocks, Obstacles, RegionAsk, RegionCollect
@@ -81,7 +81,9 @@ class TombstoneRelay:
             raise BadRequest(f"at most {KEYS_MAX} keys at once, and a digest for each")
         return [*map(Collectable, keys, map(self._view.ring.partition_of, keys), digests)]
 
-    def _questions(self, collectable: Sequence[Collectable], settled: Round) -> Questions:
+    def _questions(self, collectable: Sequence[Collectable], settled: Round) -> TombstoneQuestions:
         partitions = sorted({one.partition for one in collectable})
         timeout_s = self._ctx.config.replica_timeout_s
-        return Questions(self._view, self._ctx.send, partitions, settled, call_timeout_s=timeout_s)
+        return TombstoneQuestions(
+            self._view, self._ctx.send, partitions, settled, call_timeout_s=timeout_s
+        )

@@ -99,7 +99,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.pacing import Allowance
 from dynamo.node.part import Job, Part
 from dynamo.node.tombstones.answers import KEYS_MAX, PARTITIONS_MAX, digest_of
-from dynamo.node.tombstones.questions import SETTLING, Collectable, Questions
+from dynamo.node.tombstones.questions import SETTLING, Collectable, TombstoneQuestions
 from dynamo.node.tombstones.rounds import ClockRounds, Round
 from dynamo.node.tombstones.watch import Since
 from dynamo.storage.tombstones import DuePage, KeyList
@@ -126,7 +126,7 @@ SWITCHED_OFF = "collection is switched off"
 
 
 class TombstoneInquiry(Protocol):
-    """Asks the nodes whether dead keys can be collected, and collects them (see `Questions`)."""
+    """Asks the nodes whether dead keys can be collected, and collects them (see `TombstoneQuestions`)."""
 
     def obstacle(self, state: bytes) -> str: ...
 
@@ -166,7 +166,7 @@ class TombstoneCollector(Part):
         ctx: NodeContext,
         store: KeyList,
         rounds: ClockRounds,
-        questions: Callable[[Sequence[int], Round], Questions],
+        questions: Callable[[Sequence[int], Round], TombstoneQuestions],
         allowance: Allowance,
     ) -> None:
         """Prepare the collector; `step` runs it.

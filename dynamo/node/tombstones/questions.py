@@ -61,7 +61,7 @@ COLLECT_TRIES = 3
 """How often a silent node is asked to remove tombstones. After that the grace period restarts."""
 
 
-class Questions:
+class TombstoneQuestions:
     """Collects deleted keys of some partitions, if all nodes confirm that this is possible."""
 
     def __init__(
