@@ -144,7 +144,7 @@ class Datatypes:
             is_ordered = not (overwrites and reads_all_writes(read, write))
         return self._node.coordinator.update(
             key, update, read, write, timeout_s=timeout_s, is_ordered=is_ordered
-        ).showing(_RESULTS)
+        ).with_result(_RESULTS)
 
     async def change(
         self,

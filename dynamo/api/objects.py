@@ -138,13 +138,13 @@ class Objects:
         key: Key,
         asked: RequestOptions,
         timeout_s: float,
-        shown: Callable[[KeyRequest[Any]], _T],
+        make_result: Callable[[KeyRequest[Any]], _T],
         trace: Trace | None = None,
         session: SessionState | None = None,
         make_result_in_steps: Callable[[KeyRequest[Any]], Coroutine[Any, Any, _T]] | None = None,
         queries: Sequence[MemberQuery] = (),
     ) -> Work[_T]:
-        """Read a key, and build the result with `shown`; see `KeyRequest`.
+        """Read a key, and build the result with `make_result`; see `KeyRequest`.
 
         Raises:
             Overloaded: too many large values are being read.
@@ -153,9 +153,9 @@ class Objects:
         request: KeyRequest[Any] = self._coordinator.get(
             key, properties.read_quorum(asked), timeout_s=timeout_s, trace=trace, session=session
         )
-        request.conflicts, request.shown, request.make_result_in_steps = (
+        request.conflicts, request.make_result, request.make_result_in_steps = (
             properties.conflicts,
-            shown,
+            make_result,
             make_result_in_steps,
         )
         request.queries = queries
@@ -271,8 +271,8 @@ class Objects:
             session=session,
         )
         if at_ms is None and not return_object:
-            return request.showing(_empty_put_result)
-        return request.showing(partial(self._put_result, at_ms, return_object))
+            return request.with_result(_empty_put_result)
+        return request.with_result(partial(self._put_result, at_ms, return_object))
 
     def _put_result(
         self, at_ms: int | None, return_object: bool, request: KeyRequest[Any]
@@ -349,14 +349,16 @@ class Objects:
                     f"an answer holds {BYTES_MAX} bytes of values: ask for this key again, or alone"
                 )
 
-        def shown(request: KeyRequest[Any]) -> ObjectView:
+        def make_result(request: KeyRequest[Any]) -> ObjectView:
             size_bytes = request.size_bytes + (request.seen.size_bytes if request.seen else 0)
             take(sizes_bytes.setdefault(request.key.key, size_bytes), _AHEAD_BYTES)
             return self._count_read(request)
 
         def get(at: int, left_s: float) -> Work[ObjectView]:
             take(0)
-            return self.read(Key(*bucket, names[at]), asked, left_s, shown, queries=(EVERY_MEMBER,))
+            return self.read(
+                Key(*bucket, names[at]), asked, left_s, make_result, queries=(EVERY_MEMBER,)
+            )
 
         views = await self._keys.many(names, get, timeout_s, admitted=1, is_read=lambda _: True)
         left_bytes = BYTES_MAX  # count again, now in request order and including repeated keys

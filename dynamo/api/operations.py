@@ -143,13 +143,13 @@ class Operations:
         if is_read(operations):
             if not self._datatypes.orders_reads(key):
                 queries = () if operations == _ONLY_LOOK else _queries_of(operations)
-                shown = partial(self._read_outcome, memory)
-                return self._objects.read(key, NO_OPTIONS, timeout_s, shown, queries=queries)
+                make_result = partial(self._read_outcome, memory)
+                return self._objects.read(key, NO_OPTIONS, timeout_s, make_result, queries=queries)
             self._datatypes.require_strict(key)
         if memory is not None and Pop in map(type, operations):
             memory.admit_pop()
         request = self._datatypes.update(key, Update(tuple(operations)), NO_OPTIONS, timeout_s)
-        return request.showing(partial(self._update_results, operations, memory))
+        return request.with_result(partial(self._update_results, operations, memory))
 
     def _read_outcome(
         self, memory: AnswerMemory | None, request: KeyRequest[Any]

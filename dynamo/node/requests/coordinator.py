@@ -262,7 +262,9 @@ class Coordinator:
                     return bool(result.number)
             touch = touch_until(expires_at_ms), state.context(), write, conflicts
             try:
-                state = await self.put(key, *touch, return_state=True, **terms()).showing(_STATE)
+                state = await self.put(key, *touch, return_state=True, **terms()).with_result(
+                    _STATE
+                )
             except NotReady:
                 if not pauses_s or self._clock_s() + pauses_s[0] >= deadline_s:
                     raise

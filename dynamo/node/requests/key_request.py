@@ -54,7 +54,7 @@ class KeyRequest(Struct, Generic[_T], eq=False):
 
     Attributes:
         begins: starts the request; it is `Batcher.begin`.
-        shown: makes the result of a key request that has succeeded.
+        make_result: makes the result of a key request that has succeeded.
         encoded: the encoded key.
         deadline_s: by the loop's clock.
         change: what to write; None for a read. An update reads first.
@@ -67,7 +67,7 @@ class KeyRequest(Struct, Generic[_T], eq=False):
         is_timed: its latency is recorded. A bulk request times only a few of its keys.
         turns: limits how many key requests of one request read on the slow path, as their values
             may be large.
-        make_result_in_steps: an asynchronous `shown`, used instead if the request is awaited.
+        make_result_in_steps: an asynchronous `make_result`, used instead if the request is awaited.
         queries: the members that a read wants of a large collection; None if the heads are enough.
 
         on_done: the callback; None once the request has ended or was cancelled.
@@ -86,7 +86,7 @@ class KeyRequest(Struct, Generic[_T], eq=False):
     """
 
     begins: Callable[["KeyRequest[Any]"], None]
-    shown: Callable[["KeyRequest[Any]"], _T]
+    make_result: Callable[["KeyRequest[Any]"], _T]
     key: Key
     encoded: bytes
     deadline_s: float
@@ -130,10 +130,10 @@ class KeyRequest(Struct, Generic[_T], eq=False):
         """Whether the request has ended, with a result or an error."""
         return self.phase is ENDED
 
-    def showing(self, shown: Callable[["KeyRequest[Any]"], _U]) -> "KeyRequest[_U]":
+    def with_result(self, make_result: Callable[["KeyRequest[Any]"], _U]) -> "KeyRequest[_U]":
         """Set the function that makes the result, and return this key request."""
         request: KeyRequest[Any] = self
-        request.shown, request.make_result_in_steps = shown, None
+        request.make_result, request.make_result_in_steps = make_result, None
         return request
 
     def begin(self, on_done: Callable[["KeyRequest[Any]"], None]) -> None:
@@ -150,7 +150,7 @@ class KeyRequest(Struct, Generic[_T], eq=False):
     def result(self) -> _T:
         """Return the result of a key request that has ended, or raise its error."""
         if self.error is None:
-            return self.shown(self)
+            return self.make_result(self)
         try:
             raise self.error
         finally:

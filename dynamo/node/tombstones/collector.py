@@ -126,7 +126,7 @@ SWITCHED_OFF = "collection is switched off"
 
 
 class TombstoneInquiry(Protocol):
-    """Asks the nodes whether dead keys can be collected, and collects them (see `TombstoneQuestions`)."""
+    """Asks the nodes whether dead keys can be collected, and collects them (`questions.py`)."""
 
     def obstacle(self, state: bytes) -> str: ...
 

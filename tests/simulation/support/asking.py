@@ -127,7 +127,7 @@ def overhearing(coordinator: Coordinator, listeners: Listeners) -> Coordinator:
         return job.state
 
     stand_in = copy.copy(coordinator)
-    stand_in.get = lambda *what, **how: coordinator.get(*what, **how).showing(shown)
+    stand_in.get = lambda *what, **how: coordinator.get(*what, **how).with_result(shown)
     return stand_in
 
 
