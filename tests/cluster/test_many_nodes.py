@@ -86,8 +86,9 @@ async def lose(cluster, client, victims):
 async def test_many_nodes_lose_five_and_take_five_more(tmp_path, pytestconfig):
     nodes, began_s = pytestconfig.option.nodes, time.monotonic()
     assert nodes >= 2 * REPLACED, "--nodes is too small"
-    witnesses, base_port = Witnesses("b", keys=2000, pause_s=0.1), free_base_port(nodes + REPLACED)
-    slowdown = CROWDED_SLOWDOWN if nodes > NODES_PER_CORE_MAX * os.cpu_count() else 1
+    is_crowded = nodes > NODES_PER_CORE_MAX * os.cpu_count()
+    slowdown, keys = (CROWDED_SLOWDOWN, 500) if is_crowded else (1, 2000)
+    witnesses, base_port = Witnesses("b", keys=keys, pause_s=0.1), free_base_port(nodes + REPLACED)
     adjust, saved_per_s = partial(slowed, slowdown), HEARTBEATS_PER_S_MAX * (1 - 1 / slowdown)
     async with (
         LocalCluster(
@@ -97,7 +98,7 @@ async def test_many_nodes_lose_five_and_take_five_more(tmp_path, pytestconfig):
     ):
         tell(f"{nodes} nodes serve after {time.monotonic() - began_s:.0f} s")
         assert await rest(cluster) <= REQUESTS_PER_S_MAX - saved_per_s
-        await witnesses.write_all(urls := cluster.urls[:CLIENTS], timeout_s=60)
+        await witnesses.write_all(urls := cluster.urls[:CLIENTS], in_bulk=not is_crowded)
         async with witnesses.asking(urls):
             # In a small cluster most nodes have keys in common, so they are lost in several turns.
             while left := len(cluster.nodes) - (nodes - REPLACED):
