@@ -39,7 +39,7 @@ A restarted node serves at once, but has no connections for about 100 ms.
 
 SETTLED_S_MAX: Final = 60.0
 
-_READY_S_EACH: Final = 1.0
+_READY_S_EACH: Final = 2.0
 """Each node extends the time for a start by this, since all share the machine."""
 
 _FOUNDER: Final = NodeId("n1")

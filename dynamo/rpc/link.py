@@ -18,8 +18,14 @@ REDIAL_S_MAX = 1.0
 within the maximum plus the time of a dial; one that stays away costs one dial a second."""
 
 REDIALS_AT_ONCE = 8
-"""Limits the dials that follow a failed one. A busy node that dials a hundred peers at once ends no
-handshake in time, and the next attempts keep it as busy."""
+"""Peers that were silent at their last dial take turns, so with more of them each waits longer.
+
+A busy node that dials a hundred peers at once ends no handshake in time, and the next attempts keep
+it as busy. A peer that restarts refuses dials at once, and so waits for no turn.
+"""
+
+_SILENT_S = 0.5
+"""A dial that took this long to fail has met silence."""
 
 
 class Dialler(Protocol):
@@ -57,18 +63,18 @@ class PeerLink:
         self.task.add_done_callback(lambda _task: self._end_attempt())
 
     async def _run(self) -> None:
-        redial_s, caller = REDIAL_S_MIN, await self._dial()
+        redial_s, was_silent = REDIAL_S_MIN, False
         while True:
+            async with self._peers.redials if was_silent else nullcontext():
+                self.attempt = self.attempt or self._loop.create_future()
+                began_s, caller = self._loop.time(), await self._dial()
+            was_silent = caller is None and self._loop.time() - began_s >= _SILENT_S
             # A connection that ended sooner counts as a failed dial.
             if caller is not None and await self._hold(caller) >= REDIAL_S_MAX:
                 redial_s = REDIAL_S_MIN
-            turn = self._peers.redials if caller is None else nullcontext()
             del caller  # frees its buffers
             await asyncio.sleep(self._peers.pause_s(redial_s))
             redial_s = next_pause_s(redial_s, REDIAL_S_MIN, REDIAL_S_MAX)
-            async with turn:
-                self.attempt = self._loop.create_future()
-                caller = await self._dial()
 
     async def _dial(self) -> OutgoingConnection | None:
         try:

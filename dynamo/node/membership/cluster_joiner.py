@@ -22,12 +22,12 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError, StartupError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.own_record import OwnRecord
-from dynamo.rpc.link import REDIAL_S_MAX
+from dynamo.rpc.link import REDIAL_S_MAX, REDIALS_AT_ONCE
 
 log = logging.getLogger(__name__)
 
 FOUNDER_WAIT_S = 3.0
-"""How long the founder waits for the other seeds."""
+"""How long the founder waits for the other seeds, for each turn in which they are dialled."""
 
 DIALLED_S_MAX = 1.25 * REDIAL_S_MAX
 """How long a sole seed waits for nodes of an existing cluster to dial it, before it founds one."""
@@ -159,9 +159,8 @@ class ClusterJoiner:
         # Seeds that are still starting should be known first. And a seed that is connected but did
         # not exchange facts may be in a cluster that this node has forgotten.
         unheard = self._seeds - {self._view.me} - self._gossip.heard
-        return not unheard or (
-            waited_s >= FOUNDER_WAIT_S and unheard.isdisjoint(self._peers.connected)
-        )
+        wait_s = FOUNDER_WAIT_S * math.ceil(len(self._seeds) / REDIALS_AT_ONCE)
+        return not unheard or (waited_s >= wait_s and unheard.isdisjoint(self._peers.connected))
 
     async def _ask_seeds(self) -> None:
         for node in sorted(self._seeds - {self._view.me} - self._gossip.heard):

@@ -5,6 +5,7 @@ import gc
 import logging
 import random
 import sys
+from collections import defaultdict
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 
@@ -27,6 +28,7 @@ from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet, ReplicaPut
 from dynamo.rpc.peers import Peers
 from dynamo.rpc.server import Respond, ServerLimits
 from dynamo.rpc.wire import ProtocolFactory, TcpWire
+from tests.simulation.support.loop import simulate
 from tests.unit.rpc import harness
 from tests.unit.rpc.harness import (
     N1,
@@ -323,22 +325,25 @@ async def test_a_connection_that_ends_at_once_does_not_shorten_the_pauses() -> N
         assert peers.pauses_s[:3] == [0.05, 0.1, 0.2]
 
 
-async def test_a_node_too_busy_to_dial_all_peers_at_once_reaches_them_in_turns() -> None:
-    nodes, dialling, in_time = [NodeId(f"p{number}") for number in range(100)], set(), set()
+def test_silent_peers_are_dialled_in_turns_and_do_not_delay_one_that_restarts() -> None:
+    silent, dials_s = [NodeId(f"p{number}") for number in range(40)], defaultdict(list)
 
-    class BusyPeers(HastyPeers):
+    class FailingPeers(Peers):
         async def dial(self, node):
-            dialling.add(node)
-            await asyncio.sleep(0.001)
-            if len(dialling) <= REDIALS_AT_ONCE:
-                in_time.add(node)
-            await asyncio.sleep(0.001)
-            dialling.remove(node)
+            dials_s[node].append(asyncio.get_running_loop().time())
+            await asyncio.sleep(1.0 if node in silent else 0)
             raise PeerUnreachable(node)
 
-    async with peering({}, kind=BusyPeers) as peers:
-        peers.keep(nodes)
-        await until(lambda: in_time == {*nodes})
+    async def dial_for_ten_seconds(_loop):
+        async with peering({}, kind=FailingPeers) as peers:
+            peers.keep([N2, *silent])
+            await asyncio.sleep(10)
+
+    simulate(dial_for_ten_seconds, limit_s=20)
+    redials = [len(dials_s[node]) - 1 for node in silent]
+    assert all(redials)
+    assert sum(redials) <= 10 * REDIALS_AT_ONCE
+    assert len(dials_s[N2]) >= 10 / REDIAL_S_MAX
 
 
 async def test_pauses_between_dials_are_randomized() -> None:
