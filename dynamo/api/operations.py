@@ -13,6 +13,7 @@ from dynamo.api.datatypes import Datatypes
 from dynamo.api.keys import KeyRequest, Keys, Work
 from dynamo.api.objects import Objects
 from dynamo.core.buckets.properties import NO_OPTIONS
+from dynamo.core.datatypes.bulk import extra_time_s
 from dynamo.core.datatypes.content import Content, ContentNode, Kind
 from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.datatypes.members.queries import MemberQuery
@@ -148,6 +149,7 @@ class Operations:
             self._datatypes.require_strict(key)
         if memory is not None and Pop in map(type, operations):
             memory.admit_pop()
+        timeout_s += extra_time_s(operations)
         request = self._datatypes.update(key, Update(tuple(operations)), NO_OPTIONS, timeout_s)
         return request.with_result(partial(self._update_results, operations, memory))
 

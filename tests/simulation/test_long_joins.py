@@ -9,6 +9,7 @@ from dynamo.core.chunks import forest
 from dynamo.core.datatypes.members import rewrite
 from dynamo.core.metrics import values_by_name
 from dynamo.node.chunks import copier
+from dynamo.resp.commands.command import TIMEOUT_S
 from tests.simulation.support.chunks import wrong_chunks
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.world import Options, until
@@ -109,3 +110,13 @@ def test_a_command_with_many_members_runs_in_slices_beside_other_writes(monkeypa
         await until(lambda: not wrong_chunks(world), within_s=90, every_s=1)
 
     assert max(made_in_a_turn) < 250
+
+
+def test_a_command_with_thousands_of_members_gets_more_time(monkeypatch):
+    monkeypatch.setattr(copier, "PAGE_BYTES_MAX", 4096)
+
+    @story(Options(nodes=3, commit_s=(0.05, 0.05)), level=4)
+    async def _(world, first, *_):
+        began_s = (loop := asyncio.get_running_loop()).time()
+        assert await say(world, first, adding(range(4000))) == 4000
+        assert loop.time() - began_s > TIMEOUT_S

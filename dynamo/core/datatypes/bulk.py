@@ -34,6 +34,11 @@ Each direct change makes new chunks from the leaf up to the root.
 PLAIN_AT_ONCE_MAX: Final = 400
 """The most members that one operation adds to an unchunked key without a `Rewrite`."""
 
+_BY_NAME: Final = op.Add, op.AddScores, op.Assign, op.Remove
+_USUAL_MEMBERS_MAX: Final = 1000
+_MEMBER_S: Final = 0.002
+_EXTRA_S_MAX: Final = 6.0
+
 _SPLIT_STEPS: Final = 4
 _APPLY_STEPS: Final = 10
 
@@ -56,6 +61,18 @@ def in_bulk(draft: Draft, update: op.Update) -> Iterator[Result | None]:
 def may_be_bulk(draft: Draft, update: op.Update) -> bool:
     """A quick test that spares most updates the cost of `in_bulk`."""
     return draft.moment.forest is not None and sum(map(_count, update.operations)) > AT_ONCE_MAX
+
+
+def extra_time_s(operations: Sequence[Operation]) -> float:
+    """How much longer than usual an update may take, since it names thousands of members.
+
+    Pushes get no more time: they are quick, and a client that gives up would repeat them.
+    """
+    count = -_USUAL_MEMBERS_MAX
+    for operation in operations:
+        if type(operation) in _BY_NAME:
+            count += _count(operation)
+    return min(count * _MEMBER_S, _EXTRA_S_MAX) if count > 0 else 0.0
 
 
 def _group_of(operation: Operation, update: op.Update) -> tuple[Kind | None, bool]:

@@ -52,9 +52,12 @@ class EmptiedKeys(Part):
                 return
             read, write = properties.read_quorum(), properties.write_quorum()
             (request := self._coordinator.get(key, read, timeout_s=JOIN_S_MAX)).queries = ()
+            request.is_counted = False
             await request
             if request.seen is not None and request.seen.found is None:
                 # Any update stores the merged siblings. One without operations removes no
                 # concurrent write.
                 timeout_s = ctx.config.request_timeout_s
-                await self._coordinator.update(key, Update(()), read, write, timeout_s=timeout_s)
+                update = self._coordinator.update(key, Update(()), read, write, timeout_s=timeout_s)
+                update.is_counted = False
+                await update
