@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+from collections.abc import Set
 from contextlib import nullcontext
 from typing import Protocol
 
@@ -32,6 +33,7 @@ class Dialler(Protocol):
     """What a link needs of its owner."""
 
     redials: asyncio.Semaphore
+    urgent: Set[NodeId]
 
     async def dial(self, node: NodeId) -> OutgoingConnection: ...
 
@@ -65,7 +67,8 @@ class PeerLink:
     async def _run(self) -> None:
         redial_s, was_silent = REDIAL_S_MIN, False
         while True:
-            async with self._peers.redials if was_silent else nullcontext():
+            takes_turn = was_silent and self._node not in self._peers.urgent
+            async with self._peers.redials if takes_turn else nullcontext():
                 self.attempt = self.attempt or self._loop.create_future()
                 began_s, caller = self._loop.time(), await self._dial()
             was_silent = caller is None and self._loop.time() - began_s >= _SILENT_S

@@ -67,6 +67,7 @@ class Peers(CallerOwner):
         self.dials = 0
         self.dials_failed = 0
         self.redials = asyncio.Semaphore(REDIALS_AT_ONCE)
+        self.urgent: Set[NodeId] = frozenset()  # peers that never wait for `redials`
         self._wire = wire
         self._resolve = resolve
         self._rng = rng

@@ -21,6 +21,7 @@ from dynamo.node.part import Handlers, Job, Part, answered_by
 from dynamo.rpc.caller import PeersLimits
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX, Identity
 from dynamo.rpc.instances import Instances
+from dynamo.rpc.link import REDIALS_AT_ONCE
 from dynamo.rpc.messages.membership import GossipExchange, GossipOffer, Heartbeat
 from dynamo.rpc.peers import Peers
 from dynamo.rpc.server import Handle, RpcServer, ServerLimits
@@ -88,6 +89,9 @@ class Links(Part):
                 dial_timeout_s=HANDSHAKE_S_MAX + (TLS_S_MAX if ctx.config.dials_with_tls else 0),
             ),
         )
+        if len(self.seeds) <= REDIALS_AT_ONCE:
+            # An only seed that has lost its disk founds a new cluster unless it is dialled soon.
+            self.peers.urgent = self.seeds.keys()
         self.server = RpcServer(
             ctx.wire,
             identity,

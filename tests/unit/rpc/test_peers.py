@@ -325,18 +325,19 @@ async def test_a_connection_that_ends_at_once_does_not_shorten_the_pauses() -> N
         assert peers.pauses_s[:3] == [0.05, 0.1, 0.2]
 
 
-def test_silent_peers_are_dialled_in_turns_and_do_not_delay_one_that_restarts() -> None:
+def test_silent_peers_are_dialled_in_turns_and_delay_no_restarting_or_urgent_one() -> None:
     silent, dials_s = [NodeId(f"p{number}") for number in range(40)], defaultdict(list)
 
     class FailingPeers(Peers):
         async def dial(self, node):
             dials_s[node].append(asyncio.get_running_loop().time())
-            await asyncio.sleep(1.0 if node in silent else 0)
+            await asyncio.sleep(0 if node == N2 else 1.0)
             raise PeerUnreachable(node)
 
     async def dial_for_ten_seconds(_loop):
         async with peering({}, kind=FailingPeers) as peers:
-            peers.keep([N2, *silent])
+            peers.urgent = {N3}
+            peers.keep([N2, N3, *silent])
             await asyncio.sleep(10)
 
     simulate(dial_for_ten_seconds, limit_s=20)
@@ -344,6 +345,7 @@ def test_silent_peers_are_dialled_in_turns_and_do_not_delay_one_that_restarts() 
     assert all(redials)
     assert sum(redials) <= 10 * REDIALS_AT_ONCE
     assert len(dials_s[N2]) >= 10 / REDIAL_S_MAX
+    assert len(dials_s[N3]) >= 10 / (1.0 + REDIAL_S_MAX)
 
 
 async def test_pauses_between_dials_are_randomized() -> None:
