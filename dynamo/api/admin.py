@@ -92,7 +92,7 @@ class Admin:
         return self._certificates.why_invalid() if self._certificates else ""
 
     async def health_if_known(self) -> Health | None:
-        """The cluster's health; None while this node is not serving or has too many inquiries."""
+        """The cluster's health; None while this node is not serving or is too busy to report."""
         if self._node.serving:
             with suppress(DynamoError):
                 return cast("Health", await self.cluster_reports["health"]())
@@ -169,7 +169,7 @@ class Admin:
         )
 
     async def _coordinator_of(self, key: Key) -> tuple[int, NodeId | None]:
-        """The highest term that a node holds for a key, and that node."""
+        """The highest leadership term that any node holds for a key, and the node that holds it."""
         if not self._node.modes.claims_need_terms(key):
             return 0, None
         terms = await self._node.reports.report_requests.ask("term", int, encode_key(key))

@@ -31,10 +31,10 @@ BURST_QUEUES: Final = 2
 """An overload counts as a burst for this many times `queue_s_max`."""
 
 BURST_MIN: Final = 1024
-"""This many requests of a burst are admitted, since the capacity may not be known yet."""
+"""During a burst at least this many requests are admitted, as the capacity may be unknown."""
 
 STOOD_STILL_S: Final = 1.0
-"""A longer gap means that the process or machine was paused, so the sample is ignored."""
+"""A longer gap between two lag samples means that the process was paused; it is ignored."""
 
 _LATE_S_MAX: Final = 4 * LATE_S  # caps each sample, so one long turn is not an overload
 _LATE_MEMORY_S: Final = 0.4
@@ -62,22 +62,23 @@ class Admission:
         self.limit = in_flight_max
         self._queue_s_max = queue_s_max
         self._burst_s_max = BURST_QUEUES * queue_s_max
-        self._in_time = min(IN_FLIGHT_MIN, in_flight_max)  # requests served in `queue_s_max`
-        self._peak_in_flight = 0  # most requests in flight since the last beat
+        # How many requests the node can serve within `queue_s_max`.
+        self._in_time = min(IN_FLIGHT_MIN, in_flight_max)
+        self._peak_in_flight = 0  # most requests in flight since the last `update_limit`
         self._overloaded_s = 0.0
-        self._late_s = 0.0  # moving average
-        self._finished_count = 0  # since the last beat
-        self._done_per_s = 0.0  # moving average
+        self._late_s = 0.0  # moving average of the event loop's lag
+        self._finished_count = 0  # requests finished since the last `update_limit`
+        self._done_per_s = 0.0  # moving average of the throughput
         self._capacity_per_s = 0.0
 
     @property
     def is_closed(self) -> bool:
-        """Whether requests for data are refused."""
+        """Whether the adaptive limit is reached, so that requests for data are refused."""
         return self.in_flight >= self.limit
 
     @property
     def is_full(self) -> bool:
-        """Whether all requests are refused."""
+        """Whether the fixed limit is reached, so that all requests are refused."""
         return self.in_flight >= self.in_flight_max
 
     def begin(self, requests: int = 1) -> None:
@@ -92,7 +93,7 @@ class Admission:
         self._finished_count += requests
 
     def update_limit(self, elapsed_s: float) -> None:
-        """Recompute the limit. `elapsed_s` is the time since the last beat, ideally `BEAT_S`."""
+        """Recompute the limit. `elapsed_s` is the time since the last call, ideally `BEAT_S`."""
         done, self._finished_count = self._finished_count, 0
         peak, self._peak_in_flight = self._peak_in_flight, self.in_flight
         if elapsed_s > STOOD_STILL_S:

@@ -14,7 +14,10 @@ from dynamo.errors import DynamoError, NotReady
 
 
 class OutOfTurn(Exception):
-    """A key request tried to push or publish before its turn, and had no effect."""
+    """A request tried to push or publish before the earlier requests of its pipeline had ended.
+
+    The attempt had no effect.
+    """
 
 
 def withheld_error() -> DynamoError:
@@ -25,12 +28,12 @@ def withheld_error() -> DynamoError:
 class AnnouncementOrder:
     """Decides when each key request of a pipeline, given by its index, may push or publish.
 
-    A key request has its turn when all earlier ones have ended, and the others of its MULTI have
-    ended or wait for their own turns.
+    A key request has its turn when all earlier ones have ended, and the other key requests of its
+    MULTI have ended or wait for their own turns.
     """
 
     def __init__(self, ends: Sequence[int]) -> None:
-        """`ends[i]` is the first index after the command or MULTI of key request i."""
+        """`ends[i]` is the index just past the last key request of i's command or MULTI."""
         self._ends = ends
         self._ended_steps: set[int] = set()
         self._waiting_steps: set[int] = set()
@@ -38,11 +41,17 @@ class AnnouncementOrder:
         self._first_failed_write = len(ends)
 
     def may_announce(self, at: int) -> bool:
-        """Whether a key request has its turn, and no write that it must follow has failed."""
+        """Whether the key request at index `at` may push or publish now.
+
+        The requests that it must follow have ended, and none of their writes has failed.
+        """
         return self._has_turn(at) and self._first_failed_write >= self._ends[at]
 
     def wait(self, at: int) -> None:
-        """Queue a request that was `OutOfTurn`. Raises `withheld_error()` after a failed write."""
+        """Queue a request that raised `OutOfTurn`, to be retried after the earlier requests.
+
+        Raises `withheld_error()` if an earlier write has failed.
+        """
         if self._first_failed_write < self._ends[at]:
             raise withheld_error()
         self._waiting_steps.add(at)

@@ -21,7 +21,7 @@ class AnswerMemory:
         self._may_exceed = False
 
     def admit_pop(self) -> None:
-        """Let the next answers exceed the node's limit, since a refusal would lose an element.
+        """Let the next answers exceed the node's limit, since refusing one loses a popped item.
 
         Raises:
             Overloaded: the limit is exceeded already, so the pop must not begin.

@@ -77,7 +77,7 @@ class Api:
         """Serve a node.
 
         Args:
-            node: what is served.
+            node: the node to serve.
             local_password: of the user `local-admin`; "" if there is none.
             certificates: for TLS.
             secret_bytes: draws passwords and salts. The node's randomness is not secret.
@@ -133,7 +133,7 @@ class Api:
 
     @property
     def level(self) -> int:
-        """The cluster's level, as the node knows it."""
+        """The cluster's feature level, as this node knows it."""
         return self._node.view.level
 
     def wall_ms(self) -> int:

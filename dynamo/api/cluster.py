@@ -22,7 +22,7 @@ class Cluster:
         self._upgrade = node.upgrade
 
     def explain_quorum_error(self, error: QuorumError) -> None:
-        """Add a reason to the error if its quorum is larger than the cluster, so no retry helps."""
+        """If the quorum exceeds the cluster's size, say so in the error, since no retry helps."""
         if (members := len(self._view.peers()) + 1) < error.needed:
             error.reason = (
                 f"this needs {error.needed} nodes, and the cluster has {members}:"
@@ -39,6 +39,6 @@ class Cluster:
         )
 
     async def upgrade(self) -> UpgradeStatus:
-        """Raise the level; for errors see `Upgrade.run`."""
+        """Raise the cluster's feature level; for errors see `Upgrade.run`."""
         await self._upgrade.run()
         return await self.check_upgrade()

@@ -29,7 +29,7 @@ _NAME_BYTES: Final = 48  # memory overhead of each name in a list
 
 
 class Databases:
-    """Requests for whole databases, and for two keys. Only a flush is atomic.
+    """Requests on whole databases (scan, count, flush), and RENAME. Only a flush is atomic.
 
     Listings take time in proportion to the number of keys, up to `request_timeout_s`.
 
@@ -49,7 +49,7 @@ class Databases:
         self.counts: dict[Bucket, KeyCount | None] = {}
 
     def require_usable(self) -> None:
-        """Check that the databases can be used. All other requests rely on it.
+        """Check that the databases can be used. Call this before any other method.
 
         Raises:
             NotReady: the node has not joined yet.
@@ -101,7 +101,7 @@ class Databases:
         memory: AnswerMemory,
         prefix: bytes = b"",
     ) -> tuple[int, list[bytes]]:
-        """The next cursor, and the selected names of whole partitions from `cursor` on.
+        """Scan whole partitions from `cursor` on. Returns (next cursor, names that `select` kept).
 
         A cursor is the number of a partition, so any node can go on with it; after the last comes
         0. The scan ends when it has looked at `count` keys; None for all. It looks only at those
@@ -233,7 +233,10 @@ class Databases:
     async def run_all(
         self, steps: Sequence[Step], deadline_s: float, memory: AnswerMemory | None = None
     ) -> list[Outcome]:
-        """The first outcome of each step. Raises unless all succeed."""
+        """Run the steps, and return the outcome of each step's first operation.
+
+        Raises if any step fails.
+        """
         done = await self._operations.run(steps, deadline_s - self._clock_s(), memory)
         if (failure := failure_of(steps, done)) is not None:
             raise failure

@@ -42,7 +42,7 @@ _RESULTS = attrgetter("results")
 
 
 class DatatypeView(NamedTuple):
-    """What a key holds.
+    """The result of reading a data type.
 
     Attributes:
         content: None if the key is missing, deleted or expired, or if it was not requested.
@@ -50,7 +50,7 @@ class DatatypeView(NamedTuple):
         left_ms: the time until it expires; None if it does not.
         is_from_stand_ins: no primary has answered, so older updates may be missing.
         selected: the members that the query selected, if `content` does not have all. If they were
-            too many, `content` is only an outline.
+            too many, `content` has no members.
     """
 
     content: Content | None
@@ -124,9 +124,9 @@ class Datatypes:
     ) -> KeyRequest[list[Result]]:
         """Apply operations, and return the result of each.
 
-        One node orders all such updates of a key while it can be reached, so that two clients do
-        not get the same result. An update that only overwrites has no such result, so any primary
-        takes it if the next update is sure to read it. The bucket's TTL is not applied.
+        One node, while it is reachable, orders the updates of a key, so that two INCRs do not
+        return the same number. A blind overwrite needs no order, so any primary may coordinate it
+        if the read and write quorums overlap. The bucket's TTL is not applied.
         """
         view = self._node.view
         if len(update.operations) > 1:
@@ -138,7 +138,8 @@ class Datatypes:
             if feature := feature_of_level_3(operation):
                 view.require(Feature.SORTED_SETS, feature)
         read, write = _update_quorums(self._properties(key.bucket_type, key.bucket), asked)
-        is_ordered = False  # in a strict database, the update's mode decides
+        # In a strict Redis database, the coordinator decides whether to order the update.
+        is_ordered = False
         if asked is not NO_OPTIONS or key[:2] not in self._node.modes.strict:
             overwrites = all(map(_only_overwrites, update.operations, repeat(view.level)))
             is_ordered = not (overwrites and reads_all_writes(read, write))
@@ -194,7 +195,7 @@ class Datatypes:
             at_ms = content.expires_at_ms
         if all(seen.get(actor, 0) >= counter for actor, counter in known.items()):
             return DatatypeView(content, seen, self._left_ms(at_ms), selected=selected)
-        try:  # the session has seen more than the coordinator
+        try:  # the session has seen writes that the coordinator lacks, so read the key again
             return await self.read(key, asked, timeout_s, session=session)
         except DynamoError as error:
             unknown = OutcomeUnknown(f"the update was stored, but its key cannot be read: {error}")

@@ -28,7 +28,10 @@ from dynamo.errors import BadRequest, OutcomeUnknown, Overloaded, UnknownBucketT
 from dynamo.node.node import Node
 
 AT_WORK_MAX: Final = 8
-"""The most concurrent requests. Each holds a page in memory; one command sends one at a time."""
+"""The most concurrent dump and restore requests at a node.
+
+Each request holds a page in memory. A `dynamo dump` or `restore` sends one request at a time.
+"""
 
 
 class Dumps:
@@ -55,14 +58,15 @@ class Dumps:
             self._running_count -= 1
 
     async def begin(self, selection: Selection) -> DumpStart:
-        """Begin a dump. The pages that follow have all that was acknowledged before this call.
+        """Begin a dump. Its pages contain every write that was acknowledged before this call.
 
         Raises:
             BadRequest: the selection is not valid, or its type is not active.
         """
         wanted = selection.encoded()
         for prefix in self._view.regions.region_config.closed:
-            if prefixes_overlap(prefix, wanted):  # a dump of a closed bucket would be incomplete
+            # If this region does not serve the bucket now, its dump would be incomplete.
+            if prefixes_overlap(prefix, wanted):
                 self._view.regions.check_serves(prefix)
         if not (entries := entries_of(self._view.properties, selection)):
             raise UnknownBucketType(selection.bucket_type)
@@ -113,7 +117,7 @@ class Dumps:
         return RestoreNotes(notes, [])
 
     async def restore(self, given: PageGiven) -> dict[Outcome, int]:
-        """Restore a page's keys, or only its first ones, and count the outcomes.
+        """Restore a page's keys, and count the outcomes. May stop before the end of the page.
 
         Raises:
             BadRequest: a key or state is not valid; nothing of the page was stored.

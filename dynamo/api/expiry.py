@@ -12,7 +12,8 @@ WARNINGS_MAX = 20
 def expires_at_ms(node: Node, properties: Properties, asked: RequestOptions) -> int | None:
     """The expiry time for a write that begins now; None if its value does not expire.
 
-    At level 1 the TTL of a bucket has no effect, as in the release that stored it.
+    At level 1 the TTL of a bucket has no effect, because releases of that level store it but ignore
+    it.
 
     Raises:
         BadRequest: the request has a jitter, and there is no TTL.

@@ -32,7 +32,7 @@ _KEY_REQUEST_STEPS: Final = 16
 
 
 class Keys:
-    """Requests for many keys, at all front ends."""
+    """Runs the multi-key requests of all front ends, under admission control."""
 
     def __init__(self, admission: Admission) -> None:
         self._admission = admission
@@ -99,7 +99,7 @@ class _MultiKeyRun(Generic[_T]):
         self._order = order
         self._waiting_lanes: dict[
             int, list[int]
-        ] = {}  # lanes that wait for their turn, by next index
+        ] = {}  # lanes whose next request must wait to push or publish, by that request's index
         self._deadline_s = self._loop.time() + timeout_s
         self._work_budget = WorkBudget()
         self._announcement_order = asyncio.Semaphore(_ALONE_AT_ONCE)
@@ -176,7 +176,10 @@ class _MultiKeyRun(Generic[_T]):
         return len(finished_indexes)
 
     def _hold_lane(self, lane: list[int]) -> int:
-        """Let a lane wait for its turn. Returns how many requests failed instead of waiting."""
+        """Park a key's requests until the next of them may push or publish.
+
+        Returns how many requests failed instead, because an earlier write had failed.
+        """
         assert self._order is not None, "see `Keys.many`"
         try:
             self._order.wait(lane[-1])

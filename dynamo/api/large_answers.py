@@ -23,7 +23,7 @@ class LargeAnswers:
     """Reserves memory for large answers.
 
     Attributes:
-        reserved_bytes: of answers that are not sent yet.
+        reserved_bytes: the total size of the large answers that are not sent yet.
     """
 
     def __init__(self, bytes_max: int) -> None:
@@ -90,7 +90,7 @@ class LargeAnswers:
         self._wake_waiters()
 
     def overload_error(self, *, definite: bool = True) -> Overloaded:
-        """The error for an answer that exceeds the limit; not definite if a write was done."""
+        """The error for an answer over the memory limit. Pass `definite=False` after a write."""
         error = Overloaded(f"large answers take more than {self._bytes_max} bytes of memory")
         error.definite = definite
         return error
@@ -98,7 +98,7 @@ class LargeAnswers:
     def _wake_waiters(self) -> None:
         while self._wait_queue and self._fits(self._wait_queue[0][0]):
             size, turn = self._wait_queue.popleft()
-            if turn.done():  # cancelled, but its task has not run yet
+            if turn.done():  # the waiter was cancelled, and has not left the queue yet
                 continue
             self.reserved_bytes += size
             turn.set_result(None)

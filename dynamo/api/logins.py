@@ -34,7 +34,7 @@ from dynamo.errors import (
 log = logging.getLogger(__name__)
 
 LOG_PAUSE_S: Final = 60.0
-"""A refusal is logged once in this time for each user and kind."""
+"""At most one refusal is logged in this interval for each user and error type."""
 
 _NO_USERS: Final = (
     "this node knows no user yet: run logins/install of `dynamo prepare`, or on a node's machine"
@@ -128,12 +128,12 @@ class Logins:
         *,
         keys: int = 1,
     ) -> Awaitable[None] | None:
-        """Check a request that needs these permissions on a scope; with none, only the login.
+        """Check the login, and that its user has the permissions `needs` (if any) on `scope`.
 
         The rate limit is charged for `keys` keys. A front end that learns their number only later
         calls `count`.
 
-        Returns None if it may go ahead now. Otherwise the result has to be awaited first.
+        Returns None if the request may go ahead now. Otherwise the result has to be awaited first.
 
         Raises:
             AccessRefused: it may not go ahead, now or when the result is awaited.
@@ -171,7 +171,7 @@ class Logins:
             self._refuse(refusal, credentials, origin, self.is_required)
 
     def charge(self, credentials: LoginCredentials | None) -> None:
-        """Count a request that cannot be refused any more, such as a message of a script."""
+        """Charge the rate limit for work that is too late to refuse, such as a script's PUBLISH."""
         if user := self._rate_limited_user(credentials):
             name, limit = user.info.name, user.info.requests_per_s
             self._requests.charge(name, limit, self._clock_s(), 1)
@@ -181,7 +181,7 @@ class Logins:
     ) -> tuple[int, TooManyRequests | None]:
         """Charge the rate limit key by key, for a bulk request; `check` has charged the first.
 
-        Returns how many of them are within the user's rate limit, and the refusal of the others.
+        Returns how many keys are within the user's rate limit, and the error for the other keys.
         """
         if (user := self._rate_limited_user(credentials)) is None:
             return keys, None
@@ -192,7 +192,7 @@ class Logins:
         return keys, None
 
     def has_permission(self, credentials: LoginCredentials | None, permission: Permission) -> bool:
-        """Whether a caller whose login was checked has a permission on anything."""
+        """Whether a logged-in caller has this permission on at least one scope."""
         if not self.is_required or (credentials and credentials.user == LOCAL_ADMIN):
             return True
         user = credentials and self._recognised_user(credentials)
@@ -247,7 +247,7 @@ class Logins:
         return name if name == LOCAL_ADMIN or name in self._users else None
 
     def _rate_limited_user(self, credentials: LoginCredentials | None) -> User | None:
-        """The caller, if a rate limit applies."""
+        """The logged-in user if that user has a rate limit, else None."""
         if credentials is None or not self._is_on:
             return None
         user = self._users.get(credentials.user)

@@ -41,7 +41,8 @@ from dynamo.node.requests.tracing import Trace as Trace
 
 _T = TypeVar("_T")
 
-_AHEAD_BYTES: Final = 2**22  # slack above an answer's limit, since reads end in any order
+# How far a bulk read may exceed its size limit while its keys complete out of order.
+_AHEAD_BYTES: Final = 2**22
 
 Condition = Callable[[ObjectView], bool]
 """Whether a write may be made to this object. Checked by a read before the write, so it is no
@@ -60,7 +61,7 @@ class PutResult(NamedTuple):
     """The result of a write.
 
     Attributes:
-        view: the object after it, if the client asked for that.
+        view: the object after the write, if the client asked for that.
         left_ms: the time until the value expires; None if it does not.
     """
 
@@ -191,7 +192,7 @@ class Objects:
         return view_of(*seen) if request.size_bytes <= VALUE_BYTES else await view_in_steps(*seen)
 
     def content_in(self, request: KeyRequest[Any]) -> Content | None:
-        """The data type that a `read` found. Counts a hit or miss, but builds no view."""
+        """The data type content that a finished `read` found, or None. Counts a hit or a miss."""
         values = values_of(request.state)
         content = content_now(values, self._sure_ms) if request.seen is None else request.seen.found
         if request.size_bytes > VALUE_BYTES and len(values[0].body) > VALUE_BYTES:
@@ -319,7 +320,7 @@ class Objects:
         trace: Trace | None = None,
         session: SessionState | None = None,
     ) -> Work[DeleteResult]:
-        """Delete what `context` covers, or without it what a read finds."""
+        """Delete the versions that `context` covers; without a context, those that a read finds."""
         properties = self._properties(key.bucket_type, key.bucket)
         terms = *properties.delete_quorums(asked), properties.conflicts
         is_typed = bool(properties.datatype) or key.bucket_type == REDIS_TYPE
@@ -333,7 +334,7 @@ class Objects:
             is_typed=is_typed,
         )
 
-    # -- many keys of one bucket; what is wrong for all is raised before any is touched ----------
+    # -- bulk requests; an error that affects all keys is raised before any key is touched -----
 
     async def get_many(
         self, bucket: Bucket, names: Sequence[bytes], asked: RequestOptions, timeout_s: float
@@ -393,7 +394,7 @@ class Objects:
         asked: RequestOptions,
         timeout_s: float,
     ) -> list[DeleteResult | DynamoError]:
-        """Delete what each context covers, or without one what a read finds."""
+        """Delete several keys of a bucket, each as `delete` does."""
         self._checked_properties(bucket).delete_quorums(asked)
 
         def delete(at: int, left_s: float) -> Work[DeleteResult]:
@@ -403,7 +404,7 @@ class Objects:
 
     def _checked_properties(self, bucket: Bucket) -> Properties:
         properties = self._properties(*bucket)
-        encode_bucket(bucket)  # checks the length of its name
+        encode_bucket(bucket)  # raises if the bucket's name is too long
         return properties
 
 

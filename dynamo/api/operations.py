@@ -42,11 +42,13 @@ Step: TypeAlias = tuple[Key, Sequence[Operation]]
 
 
 Done: TypeAlias = Sequence[Outcome] | DynamoError
-"""What became of a step: an outcome for each operation, or its error."""
+"""The result of a step: an outcome for each operation, or its error."""
 
 
 class Operations:
-    """Runs steps. The values read are charged to the argument `memory`, if it is not None.
+    """Runs reads and updates of data types (`Step`s) for Redis commands.
+
+    Each method charges the values that it reads to its argument `memory`, unless that is None.
 
     Attributes:
         hits: reads that found their key; `misses` counts the other reads.
@@ -101,7 +103,10 @@ class Operations:
         memory: AnswerMemory,
         on_done: Callable[[KeyRequest[Sequence[Outcome]]], None],
     ) -> KeyRequest[Sequence[Outcome]] | None:
-        """Start one operation without a task; `end` must follow. None means: use `run` instead."""
+        """Start one operation without an asyncio task; the caller must call `end` afterwards.
+
+        Returns None if the operation cannot start this way; the caller then uses `run`.
+        """
         try:
             work = self._key_request_for(key, (operation,), timeout_s, memory)
         except DynamoError:
@@ -223,7 +228,7 @@ def _before_their_turn(operations: Sequence[Operation]) -> Sequence[Operation]:
 def failure_of(steps: Sequence[Step], done: Sequence[Done]) -> DynamoError | None:
     """One error for the steps that make up a client's request; None if all succeeded.
 
-    It is definite only if none of the steps can have had an effect.
+    The error is `definite` only if none of the steps can have had an effect.
     """
     errors = [one for one in done if isinstance(one, DynamoError)]
     if not errors:

@@ -10,7 +10,10 @@ TURN_STEPS: Final = 2**14
 
 
 class WorkBudget(Steps):
-    """The work for one client or request, which several tasks may share."""
+    """Counts the CPU work of one client or request, and says when to yield to the event loop.
+
+    Several tasks may share one budget.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -19,11 +22,11 @@ class WorkBudget(Steps):
 
     @property
     def is_due(self) -> bool:
-        """Whether it is time for a `pause`."""
+        """Whether the budget for this event loop iteration is used up, so `pause` is needed."""
         return self.steps >= self._due_at
 
     async def pause(self) -> None:
-        """Yield to the event loop until a turn has budget left."""
+        """If the budget is used up, yield to the event loop until it is renewed."""
         while self.is_due:
             if not self._is_pausing:
                 self._is_pausing = True

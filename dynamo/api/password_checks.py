@@ -1,8 +1,9 @@
 """Checks passwords, so that neither guessing nor slow hashes hold up working applications.
 
-A generated password is checked by one SHA-256. A chosen one is hashed in a thread the first time,
-and recognised by a quick keyed hash from then on. Only passwords that are not recognised count
-against a limit, so nobody can lock out a client that has logged in, or has a generated password.
+A generated password is checked by one SHA-256. A user-chosen password is hashed in a thread the
+first time, and recognised by a quick keyed hash from then on. Only passwords that are not
+recognised count against a limit, so nobody can lock out a client that has logged in, or has a
+generated password.
 """
 
 import asyncio
@@ -23,7 +24,7 @@ ATTEMPTS_S: Final = 60.0
 """One address may try `ATTEMPTS_MAX` distinct unrecognised passwords for a user in this time."""
 
 HASHES_MAX: Final = 16
-"""Slow hashes that may wait for the thread."""
+"""The most slow password hashes that may be queued for the hashing thread."""
 
 _REMEMBERED_MAX: Final = 8192  # twice the passwords that can be valid at one time
 
@@ -32,7 +33,7 @@ _V = TypeVar("_V")
 
 
 class PasswordChecks:
-    """Compares passwords with their stored forms."""
+    """Compares passwords with their stored hashes."""
 
     def __init__(self, secret_bytes: Callable[[int], bytes]) -> None:
         self._secret_bytes = secret_bytes
@@ -60,7 +61,7 @@ class PasswordChecks:
         return False
 
     async def verify(self, user: str, password: bytes, stored: Sequence[bytes], host: str) -> None:
-        """Try a password that is not recognised; if it is right, `recognises` says so afterwards.
+        """Check a password with the slow hash. If it is right, `recognises` accepts it from now on.
 
         Raises:
             TooManyRequests: this address has tried too many for this user.

@@ -1,7 +1,7 @@
 """Pops from the first of several keys that has an element, and waits until one has.
 
-Each attempt is an ordinary update of one key. Between attempts a pop counts as no request in
-flight, and `node/waiting/` wakes it.
+Each attempt is an ordinary update of one key. A waiting pop does not count for admission control;
+`node/waiting/` wakes it.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from dynamo.node.tasks import woken
 from dynamo.node.waiting.waiters import Waiter as Waiter
 
 RETRYING_S_MAX: Final = 5.0
-"""How long definite failures are retried: longer than another primary needs to take over."""
+"""How long a pop retries after failures that had no effect; longer than a failover takes."""
 
 _RETRY_PAUSE_S: Final = 0.25
 _SLEEP_S_MAX: Final = 3600.0  # timers take no infinite delay
@@ -34,7 +34,7 @@ class PopResult(NamedTuple):
 
 
 class PopClient(NamedTuple):
-    """What a pop needs of its client.
+    """The parts of a client's connection that a pop uses.
 
     Attributes:
         waiter: the front end ends it when the client disconnects.

@@ -41,7 +41,7 @@ class PubSub:
         self._broker = node.broker
         self._matching_work = node.broker.table.work
         self._logins = logins
-        # Each subscription with the login that has made it.
+        # For each connection: its topics, and the credentials with which it subscribed to each.
         self._subscriptions: dict[Recipient, dict[Topic, LoginCredentials | None]] = {}
         self.require_capacity = node.broker.require_capacity
         self.confirmed = node.broker.feed.confirmed
@@ -63,8 +63,8 @@ class PubSub:
     ) -> int:
         """Publish a message whose grant was checked. Returns the number of receivers.
 
-        The client's answer waits for the events in `pending`. So it publishes no faster than the
-        nodes take its messages, and whatever is published after that answer arrives later.
+        The client's answer waits for the events in `pending`. This slows a publisher to the speed
+        at which other nodes accept its messages, and keeps later messages from overtaking this one.
         """
         before = self._matching_work.steps
         receivers, ended = self._broker.publish(channel, message)
@@ -101,7 +101,7 @@ class PubSub:
     def subscribe(
         self, recipient: Recipient, credentials: LoginCredentials | None, topics: Iterable[Topic]
     ) -> None:
-        """Add subscriptions that were checked; they hold on all nodes after `confirmed`.
+        """Add subscriptions whose grants were checked. Await `confirmed` until all nodes have them.
 
         Raises:
             BadRequest: they exceed a limit, and none was added.
@@ -121,7 +121,10 @@ class PubSub:
         return bool(ended)
 
     def _on_fact(self, fact: Fact) -> None:
-        """Close subscribers that have lost a grant, since they send no command to be checked."""
+        """When a user changes, disconnect its subscribers that have lost a grant.
+
+        A subscriber sends no further command at which its grants would be checked.
+        """
         if fact.name[:1] != USER or not self._logins.is_required:
             return
         user = fact.name[1:].decode()

@@ -14,7 +14,8 @@ from dynamo.core.queries.term_patterns import TermPattern
 from dynamo.errors import BadRequest
 from dynamo.node.node import Node
 
-_MATCHED_PER_STEP: Final = 128  # row bytes times pattern items that count as one step
+# Matching costs (row bytes * pattern items); this much is one `WorkBudget` step.
+_MATCHED_PER_STEP: Final = 128
 
 
 class TermFilter:

@@ -6,8 +6,9 @@ heartbeats, so the answer costs no message.
 A node passes while it can meet the default quorums for most keys. Asking for all keys would fail
 every node once two of five are down, and could not tell the larger side of a split from the other.
 
-A balancer falls back to nodes that fail, but a Redis client that is sent away may find no other
-node. So a node sends clients away only if it also reaches fewer than half of the members.
+A load balancer can fall back to nodes that fail the check, but a disconnected Redis client may find
+no other node. So a node disconnects Redis clients only if it also reaches fewer than half of the
+members.
 """
 
 import enum
@@ -31,7 +32,7 @@ class FrontEnd(enum.StrEnum):
 
 
 _BUCKET_TYPES: Final = {FrontEnd.HTTP: DEFAULT_BUCKET_TYPE, FrontEnd.REDIS: REDIS_TYPE}
-"""The type whose properties are the default quorums of a front end."""
+"""For each front end, the bucket type whose properties give its default quorums."""
 
 
 class Readiness:
@@ -71,7 +72,7 @@ class Readiness:
             return (
                 self._lack_of_quorum(Bucket(_BUCKET_TYPES[front_end], b"")) if with_quorums else ""
             )
-        except DynamoError as error:  # also a default quorum above n_val
+        except DynamoError as error:  # for example, a default quorum is larger than n_val
             return str(error)
 
     def redis_nodes(self) -> dict[NodeId, Address]:
@@ -85,7 +86,7 @@ class Readiness:
         try:
             self._databases.require_usable()
             return set(filter(self._lack_of_quorum, among))
-        except DynamoError:  # clients get this error from their commands
+        except DynamoError:  # keep the clients connected, since their commands report this error
             return set()
 
     def _lack_of_quorum(self, bucket: Bucket) -> str:

@@ -45,7 +45,7 @@ class Scripts:
         self._clock_s = asyncio.get_running_loop().time
 
     def require_usable(self) -> None:
-        """Raise `LevelTooLow` while a node of the cluster may not know scripts."""
+        """Raise `LevelTooLow` unless the cluster's feature level supports scripts."""
         self._node.view.require(Feature.SCRIPTS)
 
     def cached_source(self, sha: bytes) -> bytes | None:
@@ -127,7 +127,7 @@ def _checked_sha(source: bytes) -> bytes:
 
 
 def key_of(sha: bytes) -> Key:
-    """The hash that stores a script."""
+    """The key of the Redis hash in which the script with this SHA-1 is stored."""
     return _key(int(sha[:2], 16) % HASHES)
 
 

@@ -62,7 +62,7 @@ class UserAdmin:
         return await self._publish(name, self._registry.removal(name), UserChange(), None)
 
     async def _new_password(self, change: UserChange) -> tuple[str | None, bytes]:
-        """The password if it is generated, and its stored form."""
+        """Returns (the generated password, or None if `change` gives one; the hash to store)."""
         if change.password is None:
             password = generate_password(self._secret_bytes(GENERATED_BYTES))
             return password, hash_generated(password.encode())

@@ -45,7 +45,7 @@ class ObjectView(msgspec.Struct, frozen=True):
 
     def is_version(self, context: Context) -> bool:
         """Whether a context names exactly this version. A tombstone is a version, too."""
-        # Clients may still have a whole context from a release that did not shorten long ones.
+        # Accept the shortened context, and the full one that older releases gave to clients.
         return bool(self.values) and context in (self.state.context(), self.state.seen())
 
 
@@ -58,7 +58,7 @@ def view_of(
 ) -> ObjectView:
     """The client's view of a stored state, after expiry and the bucket's conflict resolution.
 
-    A large collection has only its outline, unless `seen` supplies the members that were read.
+    A large collection is shown without members, unless `seen` supplies the members that were read.
     """
     values, context = visible_values(state, conflicts), encoded_context_of(state)
     exists = may_expire = is_typed = False

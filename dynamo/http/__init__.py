@@ -5,5 +5,5 @@
     router.py         finds the handler for a path (`routes/`) and a method
     resources/        the handlers
 
-To add a path, add a `Route` to `routes/`. The router and `/openapi.json` follow from it.
+To add a path, add an `HttpRoute` to `routes/`. The router and `/openapi.json` follow from it.
 """

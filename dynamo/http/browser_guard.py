@@ -9,8 +9,8 @@ Browsers add headers that a page cannot forge:
     Host             the name that was asked for. The owner of a page can let its name resolve to
                      this machine (DNS rebinding), and the other headers look right then
 
-`Host` is the only one of them that other programs send as well. It is checked only on nodes that
-listen on loopback, because all names of those are known.
+Clients other than browsers send only `Host`. It is checked only on a node that listens on loopback,
+because only then are all of the node's host names known.
 """
 
 import ipaddress
@@ -25,7 +25,7 @@ Headers = Mapping[str, str]
 
 _OWN_PAGE: Final = "same-origin"
 _NO_PAGE: Final = "none"
-"""The user typed the address or chose a bookmark."""
+"""The value of `Sec-Fetch-Site` when the user typed the address or chose a bookmark."""
 
 _PORTS: Final = {"http": 80, "https": 443}
 
@@ -56,7 +56,8 @@ def refusal_reason(headers: Headers, hosts: frozenset[str] | None) -> str | None
     site = headers.get("Sec-Fetch-Site", _NO_PAGE)
     if site not in (_OWN_PAGE, _NO_PAGE):
         return _other_site("Sec-Fetch-Site")
-    if site != _OWN_PAGE:  # same-origin is true even if a proxy has changed Host
+    # `same-origin` is trusted without comparing hosts, since a proxy may have rewritten `Host`.
+    if site != _OWN_PAGE:
         for name in ("Origin", "Referer"):
             page = headers.get(name)
             if page is not None and not _is_of(page, host):

@@ -28,7 +28,7 @@ from dynamo.core.ids import Actor
 from dynamo.errors import BadRequest, CodecError
 
 CHANGES_MAX: Final = 2 * MEMBERS_MAX
-"""Members and fields that one request may name: enough to replace all of a key."""
+"""The most members and fields in one request: enough to remove all and add as many."""
 
 PATHS_BYTES_MAX: Final = 32 * 2**20
 """The limit on all field paths of an update, since each operation is sent with its full path."""
@@ -168,7 +168,8 @@ class _UpdateParser:
 
     def _count(self, changes: int) -> None:
         self._changes += changes
-        if self._changes > CHANGES_MAX + 1:  # the key itself counts as one change
+        # + 1, because the update of the key itself is counted too.
+        if self._changes > CHANGES_MAX + 1:
             raise BadRequest(f"a request names at most {CHANGES_MAX} members and fields")
 
 

@@ -115,7 +115,10 @@ class Dispatcher:
     def answer_now(
         self, request: HttpRequest, ended: PendingReply
     ) -> HttpReply | Awaitable[HttpReply]:
-        """The reply to a finished key request if it is small; else an awaitable for `answer`."""
+        """Render a finished key request.
+
+        Returns a small reply directly; otherwise an awaitable that must be passed to `answer`.
+        """
         key_request = ended.key_request
         if key_request.size_bytes > AT_ONCE_BYTES_MAX or key_request.return_state:
             return ended
@@ -143,7 +146,7 @@ class Dispatcher:
                 reply = await handled
             except Exception as error:
                 reply = self._failure_reply(request, error)
-            del handled  # it may hold the value
+            del handled  # the finished request may still reference a large value
             if (
                 type(reply) is HttpReply
                 and (size := len(reply.body)) > LARGE_BYTES
@@ -151,7 +154,7 @@ class Dispatcher:
             ):
                 if self.large_answers.reserve(size):
                     return await self._large_answer(request, reply, size)
-                del reply  # an answer that waits for memory must not take any
+                del reply  # free the body while waiting for memory; it is read again later
                 return await self._large_answer_later(request, size)
             if request.derived[_takes_gzip]:
                 reply = await self._compressor.compressed(reply)
@@ -162,7 +165,10 @@ class Dispatcher:
     async def _large_answer(
         self, request: HttpRequest, reply: HttpReply | Stream, size: int
     ) -> tuple[HttpReply | Stream, OnSent | None]:
-        """Compress an answer for which `size` bytes are reserved, and release what that saves."""
+        """Compress a large answer if the client accepts gzip.
+
+        Of the `size` bytes reserved for it, those that compression saves are released at once.
+        """
         try:
             if request.derived[_takes_gzip]:
                 reply = await self._compressor.compressed(reply)
@@ -176,7 +182,10 @@ class Dispatcher:
     async def _large_answer_later(
         self, request: HttpRequest, size: int
     ) -> tuple[HttpReply | Stream, OnSent | None]:
-        """Wait until `size` bytes are free, then read again. A write is never done twice."""
+        """Wait until `size` bytes of answer memory are free, then run the read again.
+
+        A write cannot be repeated, so it gets an overload error with an unknown outcome.
+        """
         try:
             if request.method in WRITING:
                 raise self.large_answers.overload_error(definite=False)
@@ -238,7 +247,10 @@ class Dispatcher:
     # -- admission -------------------------------------------------------------------------------
 
     def admit(self, request: HttpRequest) -> HttpReply | None:
-        """The refusal of a request, or None if it is admitted; then `admission.end` must follow."""
+        """Return the overload reply, or None if the request is admitted.
+
+        An admitted request must be finished with `admission.end`.
+        """
         admission = self.admission
         if admission.is_closed and (admission.is_full or is_data_path(request.raw_path)):
             return self.refuse(request.method)

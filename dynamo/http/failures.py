@@ -48,10 +48,13 @@ from dynamo.http.reply import HTML, PLAIN, RETRY, HttpReply, receipt_line, text
 WRITING: Final = frozenset({"PUT", "POST", "DELETE"})
 
 _UNTYPED: Final = frozenset({"PW", "node_confirms"})
-"""Riak answers these errors to a DELETE as `text/html`."""
+"""When a DELETE fails one of these quorums, Riak sends the error as `text/html`."""
 
 _BEYOND_N_HEADS: Final = {"PUT": PLAIN, "POST": PLAIN, "DELETE": HTML}
-"""Riak's content types for the error "quorum above `n_val`", by method. A read has none."""
+"""Riak's content types for the error "quorum above `n_val`", by method.
+
+Reads get no such header.
+"""
 
 _CHALLENGE: Final = 'WWW-Authenticate: Basic realm="Riak"\r\n'
 

@@ -52,7 +52,7 @@ def accepts_anything(headers: Headers) -> bool:
 
 
 def choose(accept: str | None, offers: tuple[str, ...]) -> str | None:
-    """The offer that `accept` prefers; None if it admits none.
+    """The media type in `offers` that the `Accept` header prefers; None if it allows none.
 
     Of types with equal quality the last one wins, as in Riak: its Java client sends
     `*/*, multipart/mixed` to get siblings whole. A wildcard stands for the first offer it matches.
@@ -88,7 +88,7 @@ def _matches(wanted: str, offer: str) -> bool:
 
 
 def _by_quality(listed: str) -> list[str]:
-    """The names in an `Accept...` header by falling quality, in lower case, without those of 0.
+    """The names in an `Accept...` header in lower case, by descending `q`, omitting `q=0`.
 
     Among equals the last comes first.
     """
@@ -224,7 +224,10 @@ def precondition_status(
 
 
 def _matching_etag(tags: str, tag: str, *, weak: bool) -> str | None:
-    """The form of `tag` that a header lists, if any. With `weak`, a tag marked `W/` counts too."""
+    """The plain or gzip form of the ETag `tag`, if the header value `tags` lists it.
+
+    With `weak`, an ETag marked `W/` counts too.
+    """
     if tags.strip() == "*":
         return tag
     listed = [one for marked, one in _TAG.findall(tags) if weak or not marked]

@@ -28,7 +28,7 @@ QUORUM_PARAMETERS = ("r", "w", "dw", "rw", "pw", "pr", "node_confirms")
 BOOLEAN_PARAMETERS = ("basic_quorum", "notfound_ok", "asis")
 SYNC_WORDS = frozenset({"default", "backend", "one", "all"})
 _SLOPPY = {"true": True, "false": False}
-"""Riak has no such parameter and ignores it, so other words are ignored."""
+"""The values of `sloppy_quorum`. Others are ignored, since Riak ignores this parameter."""
 
 _BAD_SYNC = (
     "sync_on_write query parameter must be one of the following words: [default,\n"
@@ -69,10 +69,10 @@ class Parameters(msgspec.Struct, frozen=True):
     session: SessionState | None = None
 
     def check_without_ttl(self) -> None:
-        """Check that a request which sets no expiry was not given one.
+        """Refuse `ttl_s` and `ttl_jitter` on a request that cannot set an expiry.
 
         Raises:
-            BadRequest: it was.
+            BadRequest: one of them was given.
         """
         if self.asked.ttl_s is not None or self.asked.ttl_jitter is not None:
             raise BadRequest("ttl_s and ttl_jitter are for writes, and for POST .../touch")

@@ -16,12 +16,18 @@ from msgspec.structs import replace
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 
 DATA_PATHS: Final = ("/buckets", "/types", "/riak")
-"""How the paths of data begin. An overloaded node still answers the others (`/ping`, `/stats`,
-`/metrics`, `/admin`): operators need them then, and they cost little."""
+"""The path prefixes of data requests, which are refused during an overload.
+
+The other paths (`/ping`, `/stats`, `/metrics`, `/admin`) are still answered: operators need them
+then, and they cost little.
+"""
 
 
 class PathStyle(enum.IntEnum):
-    """The three styles of paths. Paths in an answer have the style of the request's path."""
+    """Riak's three URL styles: `/riak/...`, `/buckets/...` and `/types/...`.
+
+    Paths in an answer have the style of the request's path.
+    """
 
     OLD = enum.auto()
     BUCKETS = enum.auto()
@@ -29,7 +35,7 @@ class PathStyle(enum.IntEnum):
 
 
 class PathNames(msgspec.Struct, frozen=True):
-    """The names in a path. A name that the path lacks is empty."""
+    """The bucket type, bucket, key and other names parsed from a path; empty if absent."""
 
     style: PathStyle = PathStyle.BUCKETS
     bucket_type: bytes = DEFAULT_BUCKET_TYPE
@@ -51,7 +57,7 @@ _FIELDS: Final = {
     "{folder}": "bucket",
     "{file}": "key",
 }
-"""The names that a template may have, and where each is found in a `PathNames`."""
+"""Maps each placeholder of a path template to the `PathNames` field that gets its value."""
 
 _CACHED_CHARS_MAX: Final = 512
 
@@ -93,7 +99,10 @@ class PathTable(Generic[_T]):
         return None
 
     def _child_templates(self, parent: str) -> list[tuple[str, _T, PathNames]]:
-        """For each template one segment below `parent`: that segment, its entry, and the names."""
+        """The templates that match `parent` plus one more segment.
+
+        Returns (last segment, table entry, names parsed from `parent`) for each.
+        """
         given = [part for part in parent.split("/") if part]
         fitting = []
         for parts, found in self._templates:

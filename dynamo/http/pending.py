@@ -22,7 +22,7 @@ class PendingReply(Struct):
 
 
 def render_when_done(work: Work[_T], render: Callable[[_T], HttpReply]) -> Awaitable[HttpReply]:
-    """The answer that `render` makes of a result."""
+    """An awaitable that runs `work`, and turns its result into a reply with `render`."""
     return (
         PendingReply(work, render)
         if isinstance(work, KeyRequest)

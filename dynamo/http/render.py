@@ -59,7 +59,7 @@ def http_date(at_ms: int) -> str:
     at_s = at_ms // 1000
     hour = _date_and_hour(at_s // 3600)
     if hour is None:
-        return http_date(0)  # written by a clock beyond the year 9999
+        return http_date(0)  # the time is beyond the year 9999, and cannot be formatted
     return f"{hour}{_TWO_DIGITS[at_s // 60 % 60]}:{_TWO_DIGITS[at_s % 60]} GMT"
 
 
@@ -100,7 +100,7 @@ def _link_up(style: PathStyle, bucket: bytes) -> str:
 
 
 def link_line(target: PathNames, links: Iterable[Link]) -> str:
-    """The `Link` header line of a value, without its line end: the bucket's link, then its own.
+    """The `Link` header line of a value, without its line end: the bucket, then `links`.
 
     Links have no bucket type, so their paths are those of the default type.
     """

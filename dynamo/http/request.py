@@ -20,7 +20,9 @@ _UNKNOWN: Final = ConnectionOrigin("", is_local=False, is_encrypted=False)
 
 
 class HeaderCache(dict[Callable[[Headers], object], object]):
-    """`derived[function]` is `function(headers)`, computed once for requests with equal headers.
+    """Caches functions of a request's headers: `cache[function]` is `function(headers)`.
+
+    Requests with equal headers share one cache.
 
     The function must be pure. It does not see the `VARYING` headers.
     """
@@ -43,11 +45,11 @@ class Body(Protocol):
     """The body of a request, as far as it has arrived."""
 
     def is_eof(self) -> bool:
-        """Whether all of it has arrived."""
+        """Whether the whole body has arrived."""
         ...
 
     def read_nowait(self) -> bytes:
-        """What has arrived and was not read yet."""
+        """Take the body bytes that have arrived and are still unread, without waiting."""
         ...
 
     async def readany(self) -> bytes:
@@ -65,11 +67,11 @@ class HttpRequest(msgspec.Struct):
     Attributes:
         raw_path: with the query, not decoded.
         headers: names are compared without regard to case, and each name occurs once.
-        derived: what follows from the headers.
+        derived: cached values that are computed from the headers.
         content_length: None if it is not announced.
         keeps_alive: whether the client may send another request on the connection.
         is_http_1_0: or older; such a client knows no chunks.
-        large_head_bytes: what its head adds to the memory of large heads.
+        large_head_bytes: the bytes reserved for its head in `LargeHeads`.
         origin: of its connection.
     """
 

@@ -35,7 +35,7 @@ class Router:
     """The routes with the handlers of one node."""
 
     def __init__(self, api: Api, metrics: Sequence[Metric]) -> None:
-        """`metrics` is what the HTTP interface counts."""
+        """Bind each route to its handler. `metrics` are the HTTP server's own metrics."""
         self._api = api
         self._logins = api.logins
         self._guard = partial(refusal_reason, hosts=hosts_of(api.config))

@@ -34,7 +34,8 @@ _LINK_UP = re.compile(r"\s*<(?:/buckets|/riak)/([^/>]+)>\s*;\s*rel=\"up\"\s*")
 FIELDS_CHARS_MAX = 2**20
 """The limit on index field names in total: a value repeats the field name for each term."""
 
-_WRONG_TERMS_MAX = 16  # each line of the error repeats its field, which may be long
+# The most invalid index terms that an error lists, since each line repeats the field name.
+_WRONG_TERMS_MAX = 16
 
 _OURS = "x-riak-"
 _META = "x-riak-meta-"

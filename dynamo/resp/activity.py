@@ -26,7 +26,7 @@ Call: TypeAlias = tuple[CommandSpec[Any], Words, CommandPlan | None]
 
 @dataclass(slots=True)
 class CommandUsage:
-    """How often a command was run, and how long its clients have waited in all."""
+    """How often a command was run, and how long its clients have waited for it in total."""
 
     calls: int = 0
     took_s: float = 0.0
@@ -58,7 +58,7 @@ class CommandStats:
     Attributes:
         usage: by the name of the command.
         slow: the last slow commands, the newest first.
-        slow_total: how many were kept.
+        slow_total: how many commands were ever added to the slow log.
     """
 
     def __init__(self) -> None:

@@ -29,7 +29,7 @@ FREE_BYTES: Final = 64 * 1024
 """The input that any connection may buffer. The excess counts towards the node-wide limit."""
 
 STALL_S_MAX = 60.0
-"""How long a client may take to log in, to send a large command or MULTI, or to read a batch."""
+"""How long a client may take to log in, to send a large command or MULTI, or to read replies."""
 
 LINGER_S: Final = 2.0
 """How long input is discarded after the last reply.
@@ -45,14 +45,17 @@ _BROKEN: Final = b"-ERR outcome unknown: internal error\r\n"
 
 
 class ConnectionRegistry(Protocol):
-    """The connections of all front ends, which share the open files and are drained together."""
+    """The client connections of all front ends.
+
+    They share the limit on open files, and are drained together at shutdown.
+    """
 
     tasks: set[asyncio.Task[None]]
     is_stopped: bool
 
     @property
     def open(self) -> Iterable[object]:
-        """The connections."""
+        """The open connections."""
 
     def add(self, client: "RedisConnection") -> bool:
         """Register a new connection; False if the connection limit is reached."""
@@ -81,7 +84,7 @@ class RedisConnection(asyncio.Protocol):
         self._has_key_request = self._is_wake_due = self._is_broken = False
         self._is_blocked = self._is_paused = self._has_ended = self._is_over_limit = False
 
-    # -- what the transport and the server tell --------------------------------------------------
+    # -- callbacks of the transport and the server -----------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
@@ -120,7 +123,7 @@ class RedisConnection(asyncio.Protocol):
             self._wake()
 
     def _on_done(self, _key_request: object) -> None:
-        """Finish a single command that ran without the task, and send its reply if possible."""
+        """Finish a command that ran on the fast path, outside `_serve`; reply now if possible."""
         session, self._has_key_request = self._session, False
         assert session is not None, "otherwise the key request is cancelled"
         try:
@@ -140,7 +143,7 @@ class RedisConnection(asyncio.Protocol):
     def eof_received(self) -> bool:
         self._has_ended = True
         self._wake()
-        # Commands that have arrived are still answered, unless TLS cannot stay half open.
+        # Stay half open to answer the commands already received. TLS does not support that.
         return self._session is not None and self._transport.can_write_eof()
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -229,7 +232,7 @@ class RedisConnection(asyncio.Protocol):
             self._set_timer(None)
         if mailbox := self.client.mailbox:
             mailbox.hold()
-            while self._is_blocked:  # until the earlier messages are out
+            while self._is_blocked:  # wait until earlier pub/sub messages are written
                 await self._wait(session)
         for start in range(0, len(replies), _PIECE_BYTES):
             self._send(replies[start : start + _PIECE_BYTES])
@@ -241,10 +244,14 @@ class RedisConnection(asyncio.Protocol):
             mailbox.release()
         if session.has_input:
             self._apply_backpressure(session)
-            await asyncio.sleep(0)  # yield to other clients, since commands without keys never do
+            # Let other clients run, since commands without keys never await anything.
+            await asyncio.sleep(0)
 
     async def _wait(self, session: RedisSession) -> None:
-        """Wait for the client, which has a deadline if it holds memory or has not logged in."""
+        """Wait until the client sends input or reads its replies.
+
+        The wait has a deadline if the client holds buffer memory or has not logged in.
+        """
         self._apply_backpressure(session)
         if self._is_over_limit and not self._is_blocked:
             return
@@ -264,7 +271,10 @@ class RedisConnection(asyncio.Protocol):
         self._end_needless_wait()
 
     def _end_needless_wait(self) -> None:
-        """End a blocking pop if its client is leaving, or a disconnect would go unnoticed."""
+        """Cancel a blocking pop if the connection is closing, or if reading is paused.
+
+        While reading is paused a disconnect goes unnoticed, so a popped element could be lost.
+        """
         if self._session is not None and (waiter := self.client.waiter) is not None:
             is_sent_away = self.client.is_closing or self._clients.is_stopped
             if is_sent_away or self._has_ended or self._is_paused:

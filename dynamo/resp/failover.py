@@ -22,8 +22,8 @@ LOOK_S = 0.5
 REPEAT_LOOKS: Final = 6
 """`+switch-master` is repeated after this many checks.
 
-Jedis follows the latest message of any Sentinel, and a node that is being cut off may name itself
-just before it notices.
+Jedis follows the latest message of any Sentinel, and a node that is being cut off may announce
+itself as master just before it notices the partition.
 """
 
 

@@ -1,7 +1,8 @@
 """Splits a client's bytes into commands: arrays of strings, or inline commands. Pure.
 
 hiredis would be faster, but it refuses inline commands, and allocates whatever a header claims.
-Here memory is taken only by bytes that have arrived. The result never depends on how they were cut.
+Here memory is taken only by bytes that have arrived. The result never depends on how the input was
+split into packets.
 """
 
 import re
@@ -10,7 +11,7 @@ from typing import Final, NamedTuple
 from dynamo.core.datatypes.content import parse_number
 
 WORD_BYTES: Final = 64
-"""What a word takes in memory besides its own bytes."""
+"""The memory overhead that is counted for each word (command name or argument)."""
 
 _HEADER_BYTES_MAX: Final = 24  # a type byte, a 64-bit number, CRLF
 _ARRAY, _STRING = b"*$"
@@ -85,7 +86,7 @@ class Parser:
         """The words of the next command; [] if it is empty, None if it is incomplete.
 
         Raises:
-            Malformed: it is no command, or exceeds the limits.
+            MalformedCommand: the input is no command, or exceeds the limits.
         """
         while (joined := len(self._data) - self._offset) + self._chunks_bytes >= self._wanted_bytes:
             if joined < self._wanted_bytes:
@@ -170,7 +171,8 @@ class Parser:
 
     def _parse_inline(self, limits: CommandLimits) -> list[bytes] | None:
         data, at = self._data, self._offset
-        if data.startswith(b"\0\0", at):  # the hello of a node, which has no line end
+        # A node's RPC handshake, sent to the wrong port; no newline would follow.
+        if data.startswith(b"\0\0", at):
             raise MalformedCommand("this port is for Redis clients, not for nodes")
         end = data.find(b"\n", at, at + limits.line_bytes_max)
         if end < 0:

@@ -68,14 +68,16 @@ def failure_reply(client: RedisClient, error: Failure | DynamoError) -> Failure:
     if isinstance(error, QuorumError):
         client.api.cluster.explain_quorum_error(error)
         if client.api.readiness.databases_without_quorum([client.database]):
-            client.is_closing = True  # see failover.py
+            # A disconnect makes the client look for another node; see failover.py.
+            client.is_closing = True
     return reply_to(error)
 
 
 def _key_requests(plan: CommandPlan) -> list[Step]:
     """Group a plan's steps by key.
 
-    Keys with a push or script come last, in the order of their last push, or else last script.
+    Keys with a list push or a script come last, because a push waits for the writes before it. They
+    are ordered by the position of their last push; without a push, of their last script.
     """
     by_key: dict[Key, list[Operation]] = {}
     for key, operation in plan.steps:

@@ -19,7 +19,7 @@ class RespServer:
     """
 
     def __init__(self, api: Api, clients: ConnectionRegistry, backlog: int) -> None:
-        """Called on the running loop; `start` listens.
+        """Create the server on the running event loop; `start` begins to listen.
 
         Args:
             api: what is served.

@@ -28,13 +28,13 @@ from dynamo.resp.parser import CommandLimits, MalformedCommand, Parser
 from dynamo.resp.transaction import Transaction
 
 BATCH_MAX: Final = 64
-"""Commands of a pipeline that are run together."""
+"""The most commands of a pipeline that run as one batch."""
 
 WORDS_MAX: Final = 2**16
 """The most words in one command, and in all commands of a MULTI together."""
 
 BEFORE_LOGIN: Final = CommandLimits(words_max=10, bytes_max=4096, line_bytes_max=4096)
-"""Enough for HELLO with a user, a password and a name."""
+"""The limits before a login: just enough for HELLO with a user, a password and a name."""
 
 _LINE_BYTES_MAX: Final = 64 * 1024
 
@@ -75,7 +75,8 @@ class RedisSession:
         self._activity = client.totals.activity
         self._calls: list[Call] = []  # the commands of the batch that were not refused
         self._began_s = 0.0
-        # The batch's last command, if the command or its check must be awaited.
+        # The command that ends the batch because it, or its login check, must be awaited: (command,
+        # words, pending check).
         self._waiting_command: tuple[Command, Words, Awaitable[None] | None] | None = None
         self._key_request: KeyRequest[Sequence[Outcome]] | None = None
         self._replies: list[Reply] | None = None  # set if the batch has run but is not encoded yet
@@ -112,7 +113,7 @@ class RedisSession:
         return self._logins.is_required and self._client.credentials is None
 
     def begin(self, on_done: Callable[[object], None]) -> bool:
-        """Start the next batch without a task, if it is a single operation.
+        """Fast path: if the next batch is a single operation, start it without an asyncio task.
 
         After True the caller must call `end`, and after False `answer`.
         """
@@ -128,7 +129,10 @@ class RedisSession:
         return self._key_request is not None
 
     def end(self, *, may_send: bool) -> bytes | None:
-        """The reply to the operation from `begin`, if short. After None, `answer` must follow."""
+        """Finish the operation that `begin` started, and return its encoded reply.
+
+        Returns None if the reply is large or may not be sent yet; the caller then calls `answer`.
+        """
         client, key_request, self._key_request = self._client, self._key_request, None
         if key_request is None:
             return None
@@ -147,7 +151,7 @@ class RedisSession:
         return data
 
     async def answer(self) -> bytearray:
-        """Run the next batch. Returns its replies, which `RedisClient.memory` holds."""
+        """Run the next batch, and return its encoded replies, charged to `RedisClient.memory`."""
         client, batch = self._client, self._batch
         if not self.is_begun:
             self._collect_batch()
@@ -246,7 +250,10 @@ class RedisSession:
         return words
 
     def _check(self, command: Command, words: Words) -> Awaitable[None] | None:
-        """Raise if a command may not be run, now or when the result is awaited."""
+        """Raise if the client may not run a command.
+
+        If part of the check has to wait, it is returned as an awaitable, which may raise too.
+        """
         client = self._client
         client.last_command, client.active_s = command.name, self._began_s
         if self.is_stopping:
@@ -327,7 +334,10 @@ class RedisSession:
             transaction.add(command, words, self._parser.command_bytes, self._limits)
 
     def _abort(self, failed: Command | None) -> None:
-        """After an error inside a MULTI, its EXEC runs nothing. A refused EXEC ends it too."""
+        """After a command fails inside a MULTI, mark the MULTI so that its EXEC runs nothing.
+
+        If the failed command is the EXEC or DISCARD itself, the MULTI ends.
+        """
         if self._transaction is None:
             return
         if failed is not None and failed.name in ("exec", "discard"):

@@ -30,7 +30,7 @@ class BodyReader:
         self._reading_bytes = 0
 
     def read_if_complete(self, request: HttpRequest) -> bytes | HttpReply | None:
-        """What `read` returns, if the whole body has arrived already; else None."""
+        """Like `read`, but returns None instead of waiting for the rest of the body."""
         if "Content-Range" in request.headers and not _is_complete(request):
             return _PARTIAL
         if not request.content.is_eof():

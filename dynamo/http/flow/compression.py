@@ -17,7 +17,10 @@ from dynamo.http.negotiation import GZIP_TAG
 from dynamo.http.reply import VARY, VARY_SIBLINGS, HttpReply, Stream
 
 LEVEL: Final = 1
-"""The zlib level, from 1 to 9. Levels 2 to 4 take up to three times as long and save a tenth."""
+"""The zlib level, from 1 to 9.
+
+Levels 2 to 4 take up to three times as long and save only 10% more.
+"""
 
 LOOP_BYTES_MAX: Final = 64 * 1024
 """Longer answers are compressed in a thread; this much blocks the event loop for about 1 ms."""
@@ -25,13 +28,13 @@ LOOP_BYTES_MAX: Final = 64 * 1024
 AT_ONCE_MAX: Final = 2
 """The number of threads. Each holds one answer twice, plain and compressed."""
 
-# A stream takes 48 KiB, and 2 us to begin. zlib's defaults, 15 and 8, take 256 KiB and 45 us, and
-# make text a sixth smaller.
-_WINDOW_BITS: Final = 16 + 13  # 16 asks zlib for the frame of gzip
+# With these two settings a compressor takes 48 KiB, and 2 us to create. zlib's defaults (15 and 8)
+# take 256 KiB and 45 us, and compress text only a sixth smaller.
+_WINDOW_BITS: Final = 16 + 13  # adding 16 selects the gzip format
 _MEMORY_LEVEL: Final = 5
 
 WAITING_MAX: Final = 8
-"""Large answers that wait for a thread or are in one. The largest take a second or two each."""
+"""The most large answers that may be queued or being compressed; each can take a second or two."""
 
 _BODY_AS_IT_IS: Final = frozenset({204, 206, 304})
 _ENCODED: Final = "\r\nContent-Encoding: "

@@ -7,7 +7,7 @@ from dynamo.http.epoch_header import EPOCH
 from dynamo.http.openapi.parts import BASE64, TEXT, WHOLE, Json, reference, schema_ref
 
 Answers = Mapping[str, Json]
-"""Answers by status."""
+"""OpenAPI responses by HTTP status."""
 
 _HEADERS: Final[Mapping[str, tuple[str, Json]]] = {
     "X-Riak-Vclock": ("The context: send it back with a write that supersedes this.", BASE64),
@@ -199,7 +199,7 @@ ALWAYS: Final[Answers] = {
     "403": response_ref("Forbidden"),
     "503": response_ref("Unavailable"),
 }
-"""The answers that every operation has."""
+"""The error responses that every operation can give."""
 
 WITH_FORMS: Final[Answers] = {**ALWAYS, "406": response_ref("NotAcceptable")}
 """The responses of reads whose format depends on `Accept`."""

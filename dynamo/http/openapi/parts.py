@@ -19,7 +19,7 @@ def schema_ref(schema: str) -> Json:
 
 
 def reference(kind: str, name: str, there: Mapping[str, Json]) -> Json:
-    """A reference to a component of this kind; `there` holds all of them.
+    """A `$ref` to an OpenAPI component. `there` has all components of this kind, by name.
 
     Raises:
         KeyError: there is none of that name.
@@ -35,7 +35,7 @@ def schema_of(description: str, schema: Json) -> Json:
 
 
 def array(items: Json) -> Json:
-    """An array of such items."""
+    """The schema of an array whose items have the schema `items`."""
     return {"type": "array", "items": items}
 
 
@@ -45,12 +45,12 @@ def or_null(schema: Json) -> Json:
 
 
 def map_of(values: Json, keys: str) -> Json:
-    """An object with arbitrary names; `keys` describes names and values."""
+    """The schema of a JSON object with arbitrary property names; `keys` is its description."""
     return {"type": "object", "additionalProperties": values, "description": keys}
 
 
 def record(description: str, required: Mapping[str, Json], **optional: Json) -> Json:
-    """An object with fixed names and no others."""
+    """The schema of a JSON object that has only the given properties."""
     return {
         "type": "object",
         "description": description,

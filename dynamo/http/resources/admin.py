@@ -39,7 +39,7 @@ def key_report_handler(make: Callable[[Key], object]) -> _Handler:
 
 
 class AdminRequests:
-    """The handlers that read parameters or headers."""
+    """The `/admin` handlers that need query parameters or headers, unlike plain reports."""
 
     def __init__(self, api: Api) -> None:
         self._admin = api.admin

@@ -34,7 +34,7 @@ class BucketTypeHandlers:
         return report_reply(TypeList(types=types))
 
     async def status(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-        """GET of the state of a type. Nodes that do not know it are told of it."""
+        """GET of a bucket type's status. Also sends the type to the nodes that lack it."""
         status = await self._types.status(target.bucket_type)
         return _unknown_type_reply(target) if status is None else report_reply(status)
 

@@ -161,7 +161,7 @@ class BucketHandlers:
         given = parse_query(query)
         wanted = given.get("keys")
         lists = wanted in ("true", "stream")
-        # A path of the old style without `keys` asks for properties, which have no timeout.
+        # `/riak/BUCKET` without `keys` reads only properties, so `timeout` is ignored.
         asks_keys = lists or target.style is not PathStyle.OLD
         timeout_s = _timeout_s(given, KEYS_TIMEOUT_MS) if asks_keys else 0.0
         if form_for(request.headers, ("application/json",)) is None:
@@ -268,7 +268,7 @@ async def _stream_pages(
 
 
 def listing_failure(error: DynamoError) -> Mapping[str, str]:
-    """The error of a list, in Riak's words where it has some, and the reason if it is known."""
+    """The JSON error of a failed listing: Riak's text if there is one, and any known reason."""
     if isinstance(error, DeadlineExceeded):
         return {"error": "timeout"}
     if isinstance(error, QuorumError):

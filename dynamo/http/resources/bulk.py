@@ -150,7 +150,8 @@ def render_failure(api: Api, result: BulkResult, error: DynamoError, *, is_read:
     """Fill in the result of a key that has failed."""
     if isinstance(error, QuorumError):
         api.cluster.explain_quorum_error(error)
-    # as for a GET, since `definite` and `acks` have their own fields
+    # Rendered as for a GET, which omits the note on a write's outcome: the result has the fields
+    # `definite` and `acks` for that.
     reply = reply_to(error, "GET")
     result.status = reply.status
     result.error = reply.body.decode("utf-8", "replace").strip()

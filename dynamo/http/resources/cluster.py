@@ -53,11 +53,11 @@ class ClusterChanges:
         return _reply(await self._plans.abort())
 
     async def check_upgrade(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-        """GET of the cluster's level, and of the obstacles to an upgrade."""
+        """GET of the cluster's feature level, and of the obstacles to an upgrade."""
         return _reply(await self._cluster.check_upgrade())
 
     async def upgrade(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-        """Raise the level."""
+        """Raise the cluster's feature level."""
         return _reply(await self._cluster.upgrade())
 
 

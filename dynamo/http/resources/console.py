@@ -54,7 +54,7 @@ def _page() -> str:
 
 @cache
 def _files() -> dict[tuple[bytes, bytes], tuple[str, HttpReply]]:
-    """The tag and the answer of each file, by folder and name."""
+    """The ETag and the prepared reply for each console file, by (folder, file name)."""
     found = {}
     for folder in (files("dynamo.http") / "console").iterdir():
         for file in folder.iterdir() if folder.is_dir() else ():

@@ -23,7 +23,7 @@ _T = TypeVar("_T")
 
 MEDIA_TYPE: Final = "application/octet-stream"
 
-# one page or header, plus the request's other fields
+# Room for one page or header of a dump, plus the request's other fields.
 _BODY_BYTES_MAX: Final = ENCODED_BYTES_MAX + 2**20
 _HEAD: Final = f"Content-Type: {MEDIA_TYPE}\r\n{VARY}Cache-Control: no-store\r\n"
 

@@ -72,10 +72,10 @@ class MetricsHandler:
 
 
 def _best_first(accept: str) -> str:
-    """The formats in `accept`, best first, up to the first that the text format satisfies.
+    """Sort an `Accept` header by `q`, and cut it after the first `text/plain` or `*/*`.
 
-    The library ignores `q` and takes the first format it knows; it does not know a `text/plain`
-    without a version.
+    The Prometheus client library ignores `q` and takes the first format it knows; it does not know
+    a `text/plain` without a version.
     """
     entries: list[str] = []
     for entry in sorted(accept.split(","), key=quality_of, reverse=True):
@@ -88,7 +88,7 @@ def _best_first(accept: str) -> str:
 
 
 def _valid_accept_header(accept: str) -> str:
-    """The header, or "" if a version in it is malformed: the library raises an error then."""
+    """The `Accept` header, or "" if it has a malformed version, on which the library raises."""
     if all(_VERSION.fullmatch(version.strip()) for version in _VERSIONS.findall(accept)):
         return accept
     return ""

@@ -59,7 +59,8 @@ class ObjectReads:
     ) -> Awaitable[HttpReply]:
         """GET or HEAD of an object."""
         api, key = self._api, Key(target.bucket_type, target.bucket, target.key)
-        if wanted.timeout_ms == 0:  # Riak refuses a wrong type or quorum first
+        # As in Riak, an unknown bucket type or invalid quorum is reported before the timeout.
+        if wanted.timeout_ms == 0:
             api.buckets.properties(target.bucket_type, target.bucket).read_quorum(wanted.asked)
         timeout_s = wanted.within_s(api.config.request_timeout_s)
         work = api.objects.get(key, wanted.asked, timeout_s, trace, wanted.session)
@@ -81,7 +82,8 @@ class ObjectReads:
         if view.content is not None:
             view = with_datatype_rendered(view)
         if wanted.vtag is not None:
-            tag = wanted.vtag.removesuffix(GZIP_TAG)  # clients take it from an ETag
+            # A vtag copied from an ETag may have the gzip suffix.
+            tag = wanted.vtag.removesuffix(GZIP_TAG)
             chosen = [entry for entry in view.values if vtag(entry[0]) == tag]
             if not chosen:
                 return NO_PATH
@@ -108,7 +110,7 @@ class ObjectReads:
         ):
             return refusal
         part = byte_range(wanted_range(headers, resource_state_of(view).tag), len(value.body))
-        if part is None or request.method != "GET":  # RFC 9110, 14.2
+        if part is None or request.method != "GET":  # `Range` applies only to GET (RFC 9110, 14.2)
             return HttpReply(200, head, value.body)
         start, end = part
         head += f"Content-Range: bytes {start}-{end - 1}/{len(value.body)}\r\n"

@@ -41,7 +41,7 @@ def with_datatype_rendered(view: ObjectView) -> ObjectView:
 
 
 def resource_state_of(view: ObjectView) -> ResourceState:
-    """What conditions are checked against: the one value, or all siblings together."""
+    """The ETag and time for `If-...` headers: of the single value, or of all siblings together."""
     if not view.exists:
         return ResourceState(False, "", 0)
     if len(view.values) == 1:

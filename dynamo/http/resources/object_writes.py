@@ -49,10 +49,10 @@ _PARTS_OR_TEXT = ("multipart/mixed", "text/plain")
 
 
 class _PutHeaders(msgspec.Struct, frozen=True):
-    """What follows from the headers of a PUT or POST.
+    """The parsed headers of a PUT or POST.
 
     Attributes:
-        stored: the answer, unless the client asks for more.
+        stored: the prepared 204 reply to a successful write without `returnbody`.
     """
 
     described: ValueHeaders
@@ -230,7 +230,7 @@ class ObjectWrites:
 
 
 def _conditional_methods(headers: Headers) -> tuple[str, ...]:
-    """The methods that these headers make conditional."""
+    """The HTTP methods for which these headers contain a precondition to check."""
     if guards_write(headers):
         return ("PUT", "POST", "DELETE")
     return ("PUT",) if IF_NOT_MODIFIED in headers else ()

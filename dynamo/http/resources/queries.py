@@ -59,7 +59,10 @@ class _ResultRenderer:
         return [{as_text(term_in(field, row)): as_text(name_in(field, row))} for row in rows]
 
     def final_fields(self) -> dict[str, str]:
-        """A full page has a continuation even if nothing follows; Riak's clients rely on that."""
+        """The fields after the results: a continuation, if `max_results` rows were returned.
+
+        It is sent even if no more rows exist, because Riak's clients rely on that.
+        """
         return (
             {"continuation": self._query.continuation(self._last_row)}
             if self._rows_left == 0
@@ -83,7 +86,7 @@ class QueryHandlers:
             return NO_PATH
         try:
             wanted, with_terms = _parse_max_results(given), _parse_flag("return_terms", given)
-            _parse_flag("pagination_sort", given)  # results are always in order
+            _parse_flag("pagination_sort", given)  # only validated: results are always sorted
         except BadRequest as error:
             return text(400, str(error))  # Riak ends these texts without a line break
         asked = term_query(bucket, target.field, target.key, target.last or target.key)

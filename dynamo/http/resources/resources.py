@@ -1,4 +1,4 @@
-"""The handlers of one node, from which each route picks its own."""
+"""Builds all HTTP handlers of a node. Each route names one of them."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final

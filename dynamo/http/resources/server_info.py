@@ -25,7 +25,10 @@ _RESOURCES = {
     "riak_kv_wm_props": "/buckets",
     "riak_kv_wm_stats": "/stats",
 }
-"""What `/` lists. Clients use the first path of a name, so paths of the old style are left out."""
+"""The resources that `GET /` lists.
+
+Riak's clients use the first path listed for a name, so the old `/riak` paths are left out.
+"""
 
 _RESOURCE_LINKS = (
     "Link: " + ",".join(f'<{path}>; rel="{name}"' for name, path in _RESOURCES.items()) + "\r\n"
@@ -70,11 +73,13 @@ class ServerInfo:
         )
 
     async def ping(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-        """GET: the node serves. Before it has joined, the router refuses this."""
+        """GET /ping: 200 if the node serves. Before it has joined, the router answers 503."""
         return _OK
 
     async def ready(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-        """GET: the node serves, and has its data; with `quorum`, it also reaches enough replicas.
+        """GET /ready: 200 if the node serves and has its data.
+
+        With `quorum`, the node must also reach enough replicas.
 
         `quorum` is a query parameter, which earlier releases ignore. With a new path, their nodes
         would fail the load balancer's check during an upgrade.

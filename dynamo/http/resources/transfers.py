@@ -100,7 +100,10 @@ class TransferRequests:
         writes = [decode(bytes(write), RedisWrite) for _, write in page]
 
         def work(at: int, _left_s: float) -> Work[list[Result]]:
-            """Each key gets the full timeout, so that a late start leaves no outcome unknown."""
+            """Write one key with the full timeout, even if it starts late.
+
+            A timeout in the middle of a write would leave its outcome unknown.
+            """
             update = Update(writes[at].operations(now_ms), is_atomic=True, confirms=False)
             return api.datatypes.update(keys[at], update, wanted.asked, timeout_s)
 

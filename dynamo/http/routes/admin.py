@@ -39,7 +39,7 @@ _KEYS: Final = {
     "WholePath": "buckets/{bucket}/keys/{key}",
     "TypedWholePath": "types/{bucket_type}/buckets/{bucket}/keys/{key}",
 }
-"""The ways to name a key in a path, by the suffix of the operation's name."""
+"""The path templates that name a key, by the suffix that they add to the OpenAPI operation id."""
 
 _HINTS_WAITED: Final[Answers] = {
     **WHEN_WRITING,

@@ -105,7 +105,7 @@ _KEYS: Final = {
     "Typed": "/types/{bucket_type}/buckets/{bucket}/keys",
     "Old": "/riak/{bucket}",
 }
-"""The path above a key in each style. The style is a part of the names of operations."""
+"""The parent path of keys in each URL style, by the style's name in OpenAPI operation ids."""
 
 
 def routes() -> Iterator[HttpRoute]:
@@ -123,7 +123,7 @@ def routes() -> Iterator[HttpRoute]:
             needs=(Permission.PUT,),
             tag=OBJECTS,
             body=_VALUE,
-            is_advertised=False,  # as in Riak
+            is_advertised=False,  # as in Riak, the `Allow` header omits this POST
         )
         if style != "Old":
             yield HttpRoute(

@@ -31,7 +31,7 @@ _SHOWING: Final = {
     "returnvalue": Permission.GET,
     "keys": Permission.LIST_KEYS,
 }
-"""Parameters that make an answer show more, and the permission that this needs."""
+"""Query parameters that add data to an answer, and the extra permission that each needs."""
 
 _REFUSED: Final[Answers] = {
     "401": response_ref("NotLoggedIn"),
@@ -59,7 +59,7 @@ class HttpRoute:
         body: describes the body of the request.
         before_join: it is answered before the node has joined its cluster.
         any_site: it has no data and changes nothing, so pages of other sites may ask for it.
-        is_advertised: `Allow` names it.
+        is_advertised: the `Allow` header of a 405 lists this method.
     """
 
     method: str

@@ -53,7 +53,8 @@ UNPARSED_BYTES_MAX: Final = 64 * 1024
 
 _CLOSE: Final = "Connection: close\r\n"
 _KEEP_ALIVE: Final = "Connection: keep-alive\r\n"
-_ANY_METHOD: Final = "PUT"  # a request that was not read may have been a write
+# The method assumed for a request that was not parsed, since it may have been a write.
+_ANY_METHOD: Final = "PUT"
 _STOPPING: Final = reply_to(NotReady("this node is stopping"), _ANY_METHOD)
 
 
@@ -73,14 +74,14 @@ class HttpConnection(asyncio.Protocol):
         self._overload_replies = shedding
         self._loop = asyncio.get_running_loop()
         self._reader = RequestReader(clients.heads, self._on_body_wanted)
-        # the admitted request, until it is answered or passed to the task
+        # The admitted request, until it is answered or handed to the `_serve` task.
         self._admitted_request: HttpRequest | None = None
         self._pending_reply: list[
             Awaitable[HttpReply | Stream]
         ] = []  # the pending answer to `_admitted_request`
         self._is_idle = True  # all input is answered, and the next byte begins a request
         self._is_busy = False  # from admission until the answer is sent
-        self._is_ending = False  # the last answer has begun
+        self._is_ending = False  # the connection closes after the current answer
         self._is_reading = True
         self._is_half_closed = False
         # the body of an answered request, to be discarded
@@ -172,7 +173,7 @@ class HttpConnection(asyncio.Protocol):
             self._apply_backpressure()
 
     def _shed_request(self, data: bytes) -> bool:
-        """Refuse a request without the parser, if that is possible."""
+        """Under overload, refuse a simple request without parsing it. Returns whether it did."""
         if not self._is_idle or self._is_ending or self._clients.is_draining:
             return False
         if (refusal := self._overload_replies.refusal_of(data)) is None:
@@ -281,8 +282,8 @@ class HttpConnection(asyncio.Protocol):
         lines = self._dispatcher.common_lines(request)
         reader, body = self._reader, cast("ArrivingBody", request.content)
         if body is reader.arriving_body:
-            # Close if the body is broken or withheld: the start of the next request is then
-            # unknown.
+            # Close if the body is malformed, or the client still waits for `100 Continue`: it is
+            # then unknown where the next request starts.
             closes = closes or reader.error is not None or body.expects_continue
         if body.expects_continue:
             self._sender.send_continue()
@@ -332,7 +333,7 @@ class HttpConnection(asyncio.Protocol):
             self._deadline_s = self._loop.time() + IDLE_S_MAX
         return body.is_eof()
 
-    # -- the end ---------------------------------------------------------------------------------
+    # -- closing ---------------------------------------------------------------------------------
 
     def abort(self) -> None:
         """Close the connection now, whatever is under way."""
@@ -351,7 +352,8 @@ class HttpConnection(asyncio.Protocol):
         self._reader.close()
         if self._transport.is_closing():
             return
-        # the TLS shutdown waits for the client
+        # No lingering is needed if the input has ended, or with TLS, whose shutdown waits for the
+        # client.
         if self._is_half_closed or self._origin.is_encrypted:
             self._close()
         else:
@@ -380,5 +382,5 @@ class HttpConnection(asyncio.Protocol):
 
     def _close(self) -> None:
         self._is_ending = True
-        self._close_in(IDLE_S_MAX)  # for a client that never reads the rest
+        self._close_in(IDLE_S_MAX)  # abort later if the client never reads the buffered output
         self._transport.close()

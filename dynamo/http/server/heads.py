@@ -13,17 +13,20 @@ from dynamo.errors import BadRequest, Overloaded
 from dynamo.http.request import VARYING, HeaderCache
 
 HEADER_LINE_BYTES_MAX: Final = 64 * 1024
-"""Riak accepts 8 KiB. Its clients put all links into one line, and 300 links take 15 KiB."""
+"""The longest header line.
+
+Riak accepts only 8 KiB, but its clients put all links into one line, and 300 links take 15 KiB.
+"""
 
 HEADERS_MAX: Final = 1000
 
 HEAD_BYTES_MAX: Final = 256 * 1024
 
 HEAD_BYTES_COMMON: Final = 64 * 1024
-"""Heads that take up to this much memory are not counted."""
+"""A request head up to this size does not count towards `HEADS_BYTES_MAX`."""
 
 HEADS_BYTES_MAX = 64 * 2**20
-"""Memory of all larger heads together."""
+"""The memory limit for all request heads larger than `HEAD_BYTES_COMMON`, together."""
 
 LINE_BYTES: Final = 256
 """Memory that a header line takes besides its own bytes."""
@@ -75,7 +78,7 @@ def fields_of(lines: tuple[Line, ...], *, is_short: bool = False) -> HeaderField
     For a short head, the decoding of all lines but the `VARYING` ones is cached.
 
     Raises:
-        Unreadable: a header that may occur once occurs twice, `Host` is invalid, or the body
+        UnreadableRequest: a unique header occurs twice, `Host` is invalid, or the body
             cannot be decoded.
     """
     steady: list[Line] = []
@@ -85,7 +88,7 @@ def fields_of(lines: tuple[Line, ...], *, is_short: bool = False) -> HeaderField
     base = (_cached_steady_fields if is_short else _steady_fields)(tuple(steady))
     headers = _with_lines(base.headers.copy(), varying)
     announced = headers.get("Content-Length")
-    # The parser allows more leading zeros than `int` does.
+    # Strip leading zeros: the parser accepts more digits than `int` does.
     length = None if announced is None else int(announced.lstrip("0") or 0)
     has_body = base.has_body or bool(length)
     return HeaderFields(
@@ -141,10 +144,10 @@ def _with_lines(headers: CIMultiDict[str], lines: Iterable[Line]) -> CIMultiDict
 
 
 def check_bounds(target: bytes, lines: list[Line], size_bytes: int) -> None:
-    """Check a head, whole or not, of which `size_bytes` have arrived.
+    """Check the size limits of a request head, of which `size_bytes` have arrived so far.
 
     Raises:
-        Unreadable: it is too large.
+        UnreadableRequest: it is too large.
     """
     if size_bytes > HEAD_BYTES_MAX:
         raise UnreadableRequest(f"a head has at most {HEAD_BYTES_MAX} bytes", 431)
@@ -160,7 +163,7 @@ def check_lines(lines: list[Line]) -> None:
     """Check the header lines of a whole head.
 
     Raises:
-        Unreadable: one is too long.
+        UnreadableRequest: a line is too long.
     """
     for name, value in lines:
         if (size_bytes := len(name) + len(value)) > HEADER_LINE_BYTES_MAX:
@@ -170,13 +173,13 @@ def check_lines(lines: list[Line]) -> None:
 
 
 def check_length(method: bytes, fields: HeaderFields) -> None:
-    """Check a head of HTTP/1.0, where a body may follow unannounced (RFC 1945, 7.2.2).
+    """Refuse an HTTP/1.0 write whose body has no declared length (RFC 1945, 7.2.2).
 
     The parser would take such a body for empty. A request without `Content-Type` stores no value,
     and may be one that has no body.
 
     Raises:
-        Unreadable: it has content of an unknown length.
+        UnreadableRequest: it has content of an unknown length.
     """
     has_content = method in (b"PUT", b"POST") and "Content-Type" in fields.headers
     if has_content and fields.content_length is None and not fields.has_body:
@@ -191,7 +194,7 @@ def with_host_of(target: str, lines: list[Line]) -> tuple[Line, ...]:
     RFC 9112, 3.2.2.
 
     Raises:
-        Unreadable: the target is neither a path nor a URL.
+        UnreadableRequest: the target is neither a path nor a URL.
     """
     try:
         host = urlsplit(target).netloc.encode()

@@ -225,7 +225,7 @@ class RequestReader:
         if self.arriving_body is not None and not self._skipped_framing:
             self.arriving_body.end()
             self.arriving_body = None
-            if self._lines or self._held_bytes:  # trailers
+            if self._lines or self._held_bytes:  # discard the trailers of a chunked body
                 self._drop_lines()
 
 

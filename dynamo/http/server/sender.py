@@ -77,7 +77,7 @@ class Sender:
         for start in range(0, len(body), TLS_PIECE_BYTES):
             self._write(body[start : start + TLS_PIECE_BYTES])
             await self.drain(deadline_s - asyncio.get_running_loop().time())
-            await asyncio.sleep(0)  # TLS does not show at once that its socket has failed
+            await asyncio.sleep(0)  # yield, so that the TLS transport can notice a failed socket
 
     async def send_stream(self, method: str, stream: Stream, lines: str, *, chunked: bool) -> None:
         """Send an answer of unknown length. If it is not `chunked`, the connection must end."""

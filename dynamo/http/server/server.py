@@ -22,7 +22,7 @@ class HttpServer:
     """
 
     def __init__(self, api: Api, clients: ClientFileBudget = CLIENTS_MOST) -> None:
-        """Called on the running loop; `start` listens.
+        """Create the server on the running event loop; `start` begins to listen.
 
         Args:
             api: what is served.
@@ -56,7 +56,7 @@ class HttpServer:
 
     @property
     def metrics(self) -> Sequence[Metric]:
-        """What the HTTP interface counts."""
+        """The metrics of the HTTP interface."""
         return self.dispatcher.metrics
 
     async def start(self) -> None:

@@ -32,7 +32,10 @@ _HEAD: Final = re.compile(
 
 
 def method_if_plain(data: bytes, epoch: int) -> str | None:
-    """The method, if `data` is exactly one data request that the standard refusal can answer."""
+    """The HTTP method, if `data` is exactly one simple data request; else None.
+
+    A request with an outdated epoch is not simple, since its refusal needs an extra header.
+    """
     if (head := _HEAD.match(data, 0, HEAD_BYTES_MAX)) is None:
         return None
     method, body_bytes, known_epoch = head.groups()
@@ -50,7 +53,7 @@ class OverloadReplies:
         self._encoded_replies: dict[tuple[str, bytes], bytes] = {}
 
     def refusal_of(self, data: bytes) -> bytes | None:
-        """The refusal of `data`, which an idle connection has read; None if it must be parsed."""
+        """The encoded 503 for the request in `data`; None if the request needs the full parser."""
         dispatcher = self._dispatcher
         if (method := method_if_plain(data, dispatcher.epoch)) is None:
             return None

@@ -1,1 +1,1 @@
-"""The commands: one table, and a function for each row."""
+"""The Redis commands: the command table, and the functions that implement them."""

@@ -23,14 +23,14 @@ _CATEGORIES: Final = {b"write": b"@write", b"readonly": b"@read", b"admin": b"@a
 
 
 class Catalogue:
-    """The subcommands of COMMAND, which are rows of the table that they describe."""
+    """Implements the subcommands of COMMAND, which describe the command table."""
 
     def __init__(self, rows: Callable[[], Sequence[CommandSpec[Any]]]) -> None:
         self._rows = rows
 
     @cached_property
     def _rows_by_name(self) -> dict[bytes, CommandSpec[Any]]:
-        """The rows by name, plus a row for each command that has only subcommands."""
+        """The command specs by name, plus one for each container command, such as CLIENT."""
         rows = {row.name.encode(): row for row in self._rows()}
         families = (name.partition(b"|")[0] for name in rows if b"|" in name)
         return {name: CommandSpec[Any](name.decode(), -2, ()) for name in families} | rows

@@ -1,7 +1,7 @@
 """CLIENT LIST and CLIENT INFO: the Redis connections of this node, a line for each.
 
 A user sees its own connections, and with `dynamo.observe` those of all. A line has only fields that
-Redis has, since some clients refuse others, and all that redis-py takes for granted.
+Redis has, since some clients reject unknown fields. It includes all fields that redis-py requires.
 """
 
 import re

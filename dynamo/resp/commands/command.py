@@ -84,7 +84,7 @@ class RedisClient:
     """The state of one connection, as commands see it. Times are from `Api.stopwatch_s`.
 
     Attributes:
-        library: what CLIENT SETINFO has told, by the names in CLIENT LIST.
+        library: the `lib-name` and `lib-ver` that CLIENT SETINFO has set.
         outlet: its connection, for the `mailbox` that it gets with its first subscription.
         published: counts its messages.
         deliveries: pending deliveries of its messages, which the batch's replies wait for.
@@ -141,7 +141,7 @@ class RedisClient:
         """
         key = Key(*self.database, name)
         if not 0 < len(name) <= KEY_BYTES_MAX or name[0] == TAG_BYTE:
-            encode_key(key)  # may raise, before any other key of the command is written
+            encode_key(key)  # raises for an invalid name, before any key of the command is written
         return key
 
     def has_permission(self, permission: Permission, scope: Scope = ANY) -> bool:

@@ -34,7 +34,8 @@ _SETTINGS: Final = {
 
 async def hello(client: RedisClient, words: Words) -> Reply:
     """HELLO [protocol [AUTH user password] [SETNAME name]]. If it fails, nothing changes."""
-    # Lettuce keeps to the first Sentinel whose handshake succeeds.
+    # A node without quorums hangs up, so that the client tries another node: the Lettuce client
+    # stays with the first Sentinel whose handshake succeeds.
     if len(client.api.readiness.databases_without_quorum()) == len(DATABASES):
         return hang_up(client)
     protocol, name, login = client.protocol, client.name, None

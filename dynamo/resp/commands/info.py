@@ -136,7 +136,10 @@ def _keyspace_section(client: RedisClient) -> _Fields:
 
 
 def _scopes_section(client: RedisClient) -> _Fields:
-    """Scope and accuracy of INFO. Not part of `Keyspace`, where tools expect only databases."""
+    """INFO's `Dynamo` section: which figures cover the cluster, and whether key counts are exact.
+
+    These fields are not in `Keyspace`, because tools expect only databases there.
+    """
     counts = _key_counts(client).values()
     accuracy = "estimated" if any(one and one.is_estimate for one in counts) else "counted"
     if not counts or None in counts:

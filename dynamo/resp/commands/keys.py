@@ -1,4 +1,4 @@
-"""Commands for two keys, and for whole databases."""
+"""RENAME, and the commands on whole databases: SCAN, KEYS, DBSIZE, FLUSHDB, FLUSHALL."""
 
 from functools import partial
 

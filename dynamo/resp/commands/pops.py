@@ -19,7 +19,8 @@ async def _run(
 ) -> Reply:
     request, logins, waiter = parse(client, words), client.api.logins, Waiter()
     login = client.credentials, client.origin
-    logins.count(*login, len(request.keys) - 1)  # the session has charged the first key
+    # The first key is already charged to the rate limit.
+    logins.count(*login, len(request.keys) - 1)
     check = partial(logins.check, *login, row.needs_for(words), client.database, keys=0)
     if request.wait_s:
         client.waiter = waiter

@@ -1,9 +1,10 @@
 """SENTINEL: every node answers as a Redis Sentinel that watches one master, named as the cluster.
 
-Any node serves all keys, so "the master" is only the node that this client should use: of those
-that take clients, the one with the highest hash of its name and the client's address (rendezvous
-hashing). Clients are spread, nodes that see the same give the same answer, and a failure moves only
-the clients of the failed node. If two nodes disagree, no promise of the store is affected.
+Any node serves all keys, so "the master" is only the node that this client should use: among the
+nodes that accept clients, the one with the highest hash of its name and the client's address
+(rendezvous hashing). Clients are spread, nodes with the same view of the cluster give the same
+answer, and a failure moves only the clients of the failed node. If two nodes disagree, no promise
+of the store is affected.
 
 "The replicas" are the nodes that follow in this order. They serve all keys too, and are not behind.
 """
@@ -62,7 +63,8 @@ def _subcommand_runner(render: Callable[[RedisClient, Sequence[_Server]], Reply]
         if servers := _ranked_servers(client, api.readiness.redis_nodes()):
             return render(client, servers)
         if api.serving:
-            api.databases.require_usable()  # report this error, since every node would have it
+            # Raise instead of hanging up, since no other node could serve the client either.
+            api.databases.require_usable()
         return hang_up(client)
 
     return run
@@ -73,7 +75,10 @@ def _other_servers(client: RedisClient, servers: Sequence[_Server]) -> Sequence[
 
 
 def _followers(servers: Sequence[_Server]) -> Sequence[_Server]:
-    """The nodes to report as replicas. A lone node is its own, since some clients need one."""
+    """The nodes to report as replicas.
+
+    The node of a one-node cluster is reported as its own replica, since some clients need one.
+    """
     return servers[1 : 1 + OTHERS_MAX] or servers
 
 

@@ -1,4 +1,7 @@
-"""SINTER and SDIFF outside MULTI, where a second read can ask a large set for only some members."""
+"""SINTER and SDIFF outside MULTI, where they also work on large sets.
+
+The small sets are read whole. A second read asks each large set only for the candidate members.
+"""
 
 from typing import Final
 
@@ -12,7 +15,7 @@ from dynamo.resp.commands.command import TIMEOUT_S, RedisClient, Runner
 
 
 async def sinter(client: RedisClient, words: Words) -> Reply:
-    """SINTER key [key ...]. One of the sets must fit an answer."""
+    """SINTER key [key ...]. One of the sets must be small enough to read whole."""
     small, large = await _read(client, words[1:], InRange(Kind.SET))
     if not small:
         raise too_many()
@@ -21,7 +24,7 @@ async def sinter(client: RedisClient, words: Words) -> Reply:
 
 
 async def sdiff(client: RedisClient, words: Words) -> Reply:
-    """SDIFF key [key ...]. The first set must fit an answer."""
+    """SDIFF key [key ...]. The first set must be small enough to read whole."""
     small, large = await _read(client, words[1:], InRange(Kind.SET))
     if words[1] in large:
         raise too_many()

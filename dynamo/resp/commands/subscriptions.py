@@ -3,8 +3,8 @@
 A message is published when the reply to its command is rendered. That is after the earlier commands
 of its pipeline and all writes of its MULTI, and never if its EXEC fails.
 
-Sentinel channels are local to the node, which sends each client its own message on them. They
-need neither a grant nor a level, and wait for no peer.
+Sentinel channels are local to the node, which sends each client its own message on them. They need
+neither a grant nor a feature level, and wait for no peer.
 """
 
 from collections.abc import Awaitable, Sequence
@@ -101,7 +101,10 @@ def introspect(client: RedisClient, words: Words) -> CommandPlan:
 
 
 def subscribe(*, is_pattern: bool) -> Runner:
-    """SUBSCRIBE channel [channel ...], or PSUBSCRIBE pattern [pattern ...]. All or none."""
+    """SUBSCRIBE channel [channel ...], or PSUBSCRIBE pattern [pattern ...].
+
+    If one topic is refused, none is subscribed to.
+    """
 
     async def run(client: RedisClient, words: Words) -> Reply:
         api, topics = client.api, [Topic(name, is_pattern) for name in words[1:]]
@@ -123,7 +126,10 @@ def subscribe(*, is_pattern: bool) -> Runner:
 
 
 def _is_of_cluster(client: RedisClient, topic: Topic) -> bool:
-    """Whether a topic gets published messages, not just Sentinel's. Raises if it is refused."""
+    """Whether a topic gets the cluster's published messages, rather than only Sentinel events.
+
+    Raises if the subscription is refused.
+    """
     pubsub = client.api.pubsub
     if topic.name in _OF_SENTINEL:
         return False
@@ -177,7 +183,7 @@ def _recipient(client: RedisClient) -> Recipient:
 
 
 def require_allowed(client: RedisClient, command: str) -> None:
-    """Refuse a command whose reply the client could not tell from a message."""
+    """In RESP2 subscriber mode, refuse commands whose replies would look like messages."""
     if client.is_in_subscriber_mode and command not in _WHILE_SUBSCRIBED:
         raise Failure(
             f"ERR Can't execute '{command}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT"

@@ -1,4 +1,4 @@
-"""The table of all commands, and the reasons for which well-known others are refused."""
+"""The table of all supported commands, and the error messages for well-known unsupported ones."""
 
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeAlias
@@ -30,7 +30,9 @@ _Check: TypeAlias = Awaitable[None] | None
 
 
 class Command(CommandSpec[RedisClient], frozen=True):
-    """A row of the table. One with neither `plan` nor `run` is carried out by the session.
+    """An entry of the command table.
+
+    `RedisSession` itself handles the commands with neither `plan` nor `run`, such as MULTI.
 
     Attributes:
         run: runs the command outside any batch. Inside a MULTI, `plan` is used instead.
@@ -96,7 +98,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command("sentinel|replicas", 3, _LOGIN, run=sentinel.replicas),
     Command("sentinel|slaves", 3, _LOGIN, run=sentinel.replicas),
     Command("role", 1, _LOGIN, lambda _, __: ready([b"master", 0, []])),
-    # channels, whose grants the commands check themselves
+    # publish and subscribe; these commands check their channel grants themselves
     Command("publish", 3, _LOGIN, subscriptions.publish, waits_for=subscriptions.admit_publish),
     Command("pubsub|channels", -2, _LOGIN, subscriptions.introspect),
     Command("pubsub|numsub", -2, _LOGIN, subscriptions.introspect),
@@ -166,7 +168,7 @@ _REASONS: Final = {name.encode(): why for names, why in _REFUSED.items() for nam
 
 
 def find(words: Words) -> Command:
-    """The row for a command.
+    """Look up a command in the command table.
 
     Raises:
         Failure: there is none, or the number of arguments is wrong.

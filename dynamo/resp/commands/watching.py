@@ -40,7 +40,10 @@ def unwatch(client: RedisClient, _: Words) -> CommandPlan:
 
 
 def with_ordered_reads(plan: CommandPlan, watched: WatchedKey) -> CommandPlan:
-    """Make reads of the watched key ordered. A plain read could see a write ordered after EXEC."""
+    """Make the plan's reads of the watched key linearizable.
+
+    A plain quorum read could return a write that is ordered after the EXEC, and so escapes WATCH.
+    """
     reads = any(key == watched.key and type(one) is Look for key, one in plan.steps)
     return (
         _with_version_check(plan, watched.key, None)

@@ -32,7 +32,10 @@ _MEANINGS: Final = {
 
 
 def _struct_schema(struct: type, description: str, *required: str, **narrower: Json) -> Json:
-    """The schema of a struct. A field that is None is left out, and no number is negative."""
+    """The JSON Schema of a struct, with no nullable fields and no negative numbers.
+
+    `narrower` replaces the schemas of single fields.
+    """
     fields = {}
     made = msgspec.json.schema_components([struct])[1][struct.__name__]
     for name, schema in made["properties"].items():
@@ -41,7 +44,8 @@ def _struct_schema(struct: type, description: str, *required: str, **narrower: J
         if field["type"] in ("integer", "number"):
             field["minimum"] = 0
         if (item := field.get("items")) and item.pop("prefixItems", None):
-            item["items"] = TEXT  # the tuples have only texts, and few tools know `prefixItems`
+            # Describe tuples of strings as plain arrays, since few tools support `prefixItems`.
+            item["items"] = TEXT
         field = narrower.get(name, field)
         fields[name] = schema_of(_MEANINGS[name], field) if name in _MEANINGS else field
     return record(description, {name: fields.pop(name) for name in required}, **fields)

@@ -51,7 +51,8 @@ _ATTRIBUTE: Final = re.compile(r"^ {4}(\w+): (.+(?:\n {8}.+)*)", re.MULTILINE)
 
 def schemas() -> Mapping[str, Json]:
     """The schemas by name."""
-    # A node sends all fields of a report; their defaults are for reading those of older nodes.
+    # All fields are marked as required, since a node always sends them. The structs have defaults
+    # only to decode the reports of older nodes.
     reports = {
         name: {**schema, "required": [*schema["properties"]], "additionalProperties": False}
         if "properties" in schema
@@ -59,7 +60,7 @@ def schemas() -> Mapping[str, Json]:
         for name, schema in _schemas_of_structs(_REPORTS).items()
     }
     reports["TypeStatus"]["properties"]["props"] = schema_ref("Properties")
-    # The schema keeps its published name, which a class of the Python client also has.
+    # The struct `MemberList` is published under its earlier name, `Members`.
     reports["Members"] = {**reports.pop("MemberList"), "title": "Members"}
     each = {
         f"Each{name}": map_of(
