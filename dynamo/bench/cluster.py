@@ -17,7 +17,7 @@ from dynamo.errors import CodecError, ConfigError
 _TIMEOUT = aiohttp.ClientTimeout(total=5.0)
 
 ANSWERS_S = 10.0
-"""The limit for all requests together, for each purpose."""
+"""The total timeout of one setup step, such as setting `n_val`, over all nodes that it asks."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,7 +41,7 @@ def _session(plan: BenchPlan) -> aiohttp.ClientSession:
 
 
 def _scheme(plan: BenchPlan) -> str:
-    """That of members whose address a node has told."""
+    """The URL scheme for discovered members: https if any of the given nodes uses it."""
     return "https" if any(node.scheme == "https" for node in plan.nodes) else "http"
 
 

@@ -169,7 +169,8 @@ def _quorum_options(command: _F) -> _F:
 @click.option(
     "--json",
     "json_path",
-    type=OutputPath(dir_okay=True),  # `_result_file` refuses it, with the status 1
+    # `_result_file` refuses a directory itself, so that the exit status is 1.
+    type=OutputPath(dir_okay=True),
     metavar="FILE",
     help="Write the parameters and the result to this file, or to standard output (-).",
 )

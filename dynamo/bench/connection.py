@@ -65,7 +65,10 @@ class BenchConnection(asyncio.Protocol):
         self._broken_by = "connection lost"
 
     def begin(self, began_s: float, now_s: float) -> None:
-        """Send the next request, whose latency counts from `began_s`. Becomes idle without one."""
+        """Send the next request, whose latency counts from `began_s`.
+
+        If the workload has none, the connection becomes idle.
+        """
         choice = self._phase.work.next()
         if choice is None:
             self._phase.idle.add(self._requests, self)
@@ -81,7 +84,7 @@ class BenchConnection(asyncio.Protocol):
     def close(self) -> None:
         """End the connection between two requests."""
         self.left = True
-        # Until `connection_lost` is called, it must not get another request.
+        # Leave the idle pool now, so that no request is assigned before `connection_lost`.
         self._phase.idle.discard(self._requests, self)
         if self._transport is not None:
             self._transport.abort()
@@ -147,7 +150,8 @@ class BenchConnection(asyncio.Protocol):
         self._began_s = began_s
         self.sent_s = now_s
         assert self._transport is not None
-        if not self._transport.is_closing():  # else `connection_lost` follows, and counts it
+        # If it is closing, `connection_lost` will count the request as failed.
+        if not self._transport.is_closing():
             self._transport.write(request)
 
     def _after_answer(self, ok: bool, now_s: float) -> None:
@@ -195,7 +199,7 @@ class ContextConnection(BenchConnection):
             self._next_request(now_s)
             return
         key = self._phase.keys[choice.key]
-        # Without a value there is no context.
+        # A missing key has no context, so its write is blind.
         request = (
             self._requests.write_after(key, self._context)
             if self._context

@@ -14,10 +14,13 @@ DIAL_S = 1.0
 """The time limit for connecting; then the connection tries another node."""
 
 DIALS_MAX = 256
-"""Dials of one node at once. Thousands would overflow its backlog, and time out together."""
+"""The most concurrent connection attempts per node.
+
+Thousands would overflow the node's listen backlog, and time out together.
+"""
 
 SENDS_MAX = 64
-"""Requests that an open loop sends before it reads answers again, which free connections."""
+"""The most requests that the open-loop sender issues before it yields to read answers."""
 
 CLOSE_S = 1.0
 """The time limit for closing a connection, which normally takes one tick of the event loop."""
@@ -26,12 +29,15 @@ SWEEP_S = 0.05
 """The interval of checks for overdue requests."""
 
 SWEPT_PER_S_MAX = 10_000
-"""Connections checked in a second, which takes 1 % of a core. More make the interval longer."""
+"""The most connections checked for timeouts per second, which takes 1 % of a core.
+
+With more connections, the checks are further apart than `SWEEP_S`.
+"""
 
 
 REST_S_MIN = 0.1
 REST_S_MAX = 2.0
-"""The pause after a failure of a node, doubled with every further failure in a row."""
+"""The longest backoff after a node fails. The backoff doubles with each failure in a row."""
 
 
 class NodeSelector:
@@ -72,10 +78,10 @@ class LoadPhase:
     def __init__(
         self, plan: BenchPlan, phases: Sequence[PhaseState], kind: type[BenchConnection]
     ) -> None:
-        """Dial nothing yet. `phases` is one for all nodes, or one for each with its own keys."""
+        """`phases` has one state shared by all nodes, or one per node if each has its own keys."""
         self._plan = plan
         self._phases = phases
-        self._phase = phases[0]  # for what all have in common
+        self._phase = phases[0]  # for the clock, schedule and tally, which all states share
         self._kind = kind
         has_tls = any(node.scheme == "https" for node in plan.nodes)
         self._tls = plan.credentials.tls or (ssl.create_default_context() if has_tls else None)
@@ -135,7 +141,8 @@ class LoadPhase:
                     ssl=self._tls if address.scheme == "https" else None,
                 )
         except OSError as error:
-            connection.connection_lost(error)  # uvloop omits this if it was made just too late
+            # Uvloop does not call this for a connection that completes just after the timeout.
+            connection.connection_lost(error)
             self._phase.tally.dials_failed[_failure_reason(error)] += 1
             return None
         return connection

@@ -33,7 +33,7 @@ class Pool(Generic[_C]):
         self._by_node.get(node, {}).pop(connection, None)
 
     def pop(self) -> _C:
-        """Take the next one.
+        """Take an idle connection, rotating through the nodes.
 
         Raises:
             KeyError: none is idle.

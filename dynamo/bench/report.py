@@ -16,7 +16,7 @@ from dynamo.credentials import Credentials
 
 
 def interpreter() -> str:
-    """The interpreter of this process, and its build: figures of two cannot be compared."""
+    """The Python version and build. Results from different builds are not comparable."""
     built = optimisations(sysconfig.get_config_var("CONFIG_ARGS"))
     return f"{platform.python_implementation()} {platform.python_version()}, {built}"
 

@@ -23,7 +23,7 @@ from dynamo.bench.summary import BenchSummary, CpuUse, summarize
 from dynamo.bench.tally import BenchResults
 from dynamo.errors import DynamoError
 
-_DIALS_PER_S = 2000  # on a slow machine
+_DIALS_PER_S = 2000  # the assumed rate of opening connections, on a slow machine
 _PROGRESS_S = 0.2  # interval of progress reports
 
 
@@ -108,7 +108,8 @@ async def _preload(plan: BenchPlan, env: BenchEnvironment, shares: list[list[byt
 async def _measure(
     plan: BenchPlan, env: BenchEnvironment, shares: list[list[bytes]], processes: NodeProcesses
 ) -> BenchSummary:
-    # Requests that fell due while connections are dialled would make all later ones late.
+    # With a fixed rate, start after the connections are open. Requests that fell due earlier would
+    # form a backlog, and inflate all later latencies.
     begin_s = env.now_s() + (0.0 if plan.rate is None else plan.connections / _DIALS_PER_S)
     start_s = begin_s + plan.warmup_s
     end_s = start_s + plan.duration_s

@@ -11,7 +11,7 @@ from math import inf
 
 from dynamo.bench.plan import RequestKind
 
-_FOLD_AT = 1 << 17  # number of single latencies before equal ones are counted together
+_FOLD_AT = 1 << 17  # raw latency samples are merged into a histogram above this count
 _STATUS_MAX = 1000
 
 
@@ -30,7 +30,7 @@ class OperationTally:
         self._counts_by_latency: Counter[int] = Counter()
 
     def fold(self) -> None:
-        """Count equal latencies together, so that memory does not grow with the run."""
+        """Merge the raw latency samples into the histogram, to bound memory."""
         self._counts_by_latency.update(self.latencies_us)
         del self.latencies_us[:]
 

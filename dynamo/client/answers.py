@@ -35,7 +35,7 @@ _UNSATISFIED = re.compile(r"(R|PR|W|PW|DW|node_confirms)-value unsatisfied: (\d+
 _COUNT = re.compile(r"\d{1,9}")
 _TEXT_MAX = 300  # characters of the server's text in an error
 
-_UNKNOWN_TYPE_REMEDY = (  # Riak's error text is the same for both causes
+_UNKNOWN_TYPE_REMEDY = (  # Riak's error does not say whether the type is missing or only inactive
     "it is not created or not yet active: see `dynamo bucket-type list`, and use"
     " `dynamo bucket-type activate` after `create`"
 )
@@ -144,7 +144,7 @@ def require_route(answer: Answer, feature: str) -> Answer:
 
 
 def is_not_found(answer: Answer) -> bool:
-    """Whether the key is missing, and not its bucket type or the route."""
+    """Whether the answer is a 404 for a missing key, not for an unknown bucket type or path."""
     return answer.status == 404 and (
         DELETED in answer.headers or _NOT_FOUND.fullmatch(answer.body.strip()) is not None
     )

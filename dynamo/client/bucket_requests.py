@@ -1,4 +1,4 @@
-"""Sends the requests of one bucket, with what they all carry: options, session and receipt."""
+"""Sends the requests of one bucket, adding the options, session token and tracing to each."""
 
 import contextlib
 from collections.abc import AsyncIterator, Callable, Mapping
@@ -26,7 +26,7 @@ LISTING_S = 300.0
 
 @dataclass(slots=True)
 class ClientParts:
-    """What a client shares with its buckets.
+    """The connections, defaults and state that a client shares with its bucket clients.
 
     Attributes:
         timeout_s: the default limit of a request.
@@ -43,7 +43,7 @@ class ClientParts:
     warned: set[Bucket] = field(default_factory=set)
 
     async def exchange(self, request: ClientRequest, timeout_s: float | None = None) -> Answer:
-        """The first answer with a status below 500."""
+        """Send a request with failover, and return the first answer with a status below 500."""
         time_s = self.timeout_s if timeout_s is None else timeout_s
         return await self.connections.exchange(request, time_s)
 
@@ -77,7 +77,7 @@ class BucketRequests:
     async def ask(
         self, key: Key, request: ClientRequest, options: KeyOptions, kind: type[KeyOptions]
     ) -> Answer:
-        """Send a request for `key` with the caller's `options`, which should be of this `kind`.
+        """Send a request for `key`. `kind` is the TypedDict that lists the allowed `options`.
 
         Raises:
             Unsupported: the node ignored the expiry or the session.

@@ -174,7 +174,7 @@ class BucketClient(WholeBucket, Generic[T]):
         """`delete` for keys, or for pairs of key and context. Returns the results in order.
 
         Raises:
-            BulkError: some failed; it has the results of the others.
+            BulkError: some keys failed; the error has the results of the others.
         """
         return await delete_many(self._requests, keys, options)
 
@@ -268,7 +268,7 @@ class BucketClient(WholeBucket, Generic[T]):
         async def read_again_or_load() -> Value:
             seen = await self.get(
                 key, **select_options(options, ReadOptions)
-            )  # a load may just have ended
+            )  # read again, since another caller may just have loaded the key
             if (cached := _newest(seen.siblings)) is not None:
                 return cached
             loaded = load()

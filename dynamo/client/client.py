@@ -184,7 +184,7 @@ class Client:
         return await self._get_report("/admin/hints")
 
     async def each(self, report: Literal["stats", "hints", "tombstones"]) -> JsonObject:
-        """A report of every member, by name, collected by one node; None if it gave none."""
+        """This report from every member, by node name; None for a member that did not answer."""
         return await self._get_report(f"/admin/each/{report}")
 
     async def wait_for_hints(self, wait_s: float) -> bool:
@@ -244,7 +244,7 @@ class Client:
         return await self._post("/admin/cluster/abort", {})
 
     async def check_upgrade(self) -> JsonObject:
-        """The cluster's level, and the obstacles to an upgrade. Changes nothing."""
+        """The cluster's feature level, and the obstacles to an upgrade. Changes nothing."""
         return await self._get_report("/admin/cluster/upgrade")
 
     async def upgrade(self) -> JsonObject:

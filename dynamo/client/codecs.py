@@ -11,7 +11,8 @@ from dynamo.core.values import Value
 from dynamo.errors import BadRequest
 
 if TYPE_CHECKING:
-    from typing_extensions import TypeVar  # has defaults before Python 3.13
+    # `typing.TypeVar` supports `default` only from Python 3.13.
+    from typing_extensions import TypeVar
 
     T = TypeVar("T", default=Value)
 else:
@@ -97,7 +98,7 @@ def _to_json(value: Value) -> object:
 
 
 NO_CODEC: Codec[Any] = Codec(_from_bytes, _as_stored)
-"""Writes take bytes or a `Value`, and reads give a `Value`, which is the default of `T`."""
+"""The default codec: writes take bytes or a `Value`, and reads return a `Value`."""
 
 TEXT: Codec[str] = Codec(_from_text, _to_text)
 """Strings: written as UTF-8, and read in the charset of their content type."""

@@ -82,7 +82,7 @@ class BulkError(ClientError):
 
 
 def _picklable(result: Any) -> object:  # noqa: ANN401 - a `Found`, whose module imports this one
-    """The result, or its values as they are stored if its resolver or codec cannot be pickled."""
+    """A picklable form of a read's result: if necessary, without its resolver and codec."""
     try:
         pickle.dumps(result)
     except (pickle.PicklingError, AttributeError, TypeError):

@@ -16,7 +16,10 @@ from dynamo.errors import BadRequest
 
 Term = str | int
 Indexes = Mapping[str, Term | Iterable[Term]]
-"""By field, a term or several. A field ends in `_bin` for text, or in `_int` for integers."""
+"""Maps each index field to one term or several.
+
+A field ends in `_bin` for text, or in `_int` for integers.
+"""
 
 PAGE_RESULTS = 1000
 

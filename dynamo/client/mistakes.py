@@ -11,7 +11,10 @@ _SIMILARITY_MIN = 0.8
 """The typo threshold: `n_vla` matches `n_val`, but `s3_enabled` does not match `dvv_enabled`."""
 
 _SHORT_NAME_LETTERS = 2
-"""Names such as `r` and `rw` are similar to too many words; only their case can be wrong."""
+"""Names this short, such as `r` and `rw`, are excluded from fuzzy matching.
+
+They resemble too many words, so only a difference in case counts as a typo.
+"""
 
 
 class UsageWarning(UserWarning):
@@ -19,7 +22,7 @@ class UsageWarning(UserWarning):
 
 
 def suspected_name(name: str, known: Iterable[str]) -> str | None:
-    """The known name that `name` is a near miss of, with or without its unit; else None."""
+    """The known name of which `name` is probably a typo, or None. A missing `_s` is a typo."""
     meant = {spelling: each for each in known for spelling in (each, each.removesuffix("_s"))}
     name = name.lower()
     if name in meant:

@@ -24,7 +24,8 @@ class ClientRequest:
     path: str
     options: Sequence[Option] = ()
     headers: Mapping[str, str] = field(default_factory=dict)
-    body: bytes | None = field(default=None, repr=False)  # it may have a password
+    # Hidden from repr, as it may contain a password.
+    body: bytes | None = field(default=None, repr=False)
     is_query: bool = False
     is_idempotent: bool = False
     encoded_key: bytes | None = None

@@ -32,7 +32,7 @@ class Session:
 
     @property
     def token(self) -> str:
-        """All that the session knows, as ASCII that needs no quoting in a cookie; "" at first."""
+        """The session's state, as ASCII that needs no quoting in a cookie; "" for a new session."""
         return _BETWEEN.join(self._parts)
 
     def parts(self) -> Sequence[str]:

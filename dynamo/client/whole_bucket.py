@@ -19,7 +19,7 @@ from dynamo.errors import DynamoError
 
 _CHECK_S = 1.0
 _CHECKED_MAX = 1000
-"""The most buckets remembered for a warning; an application may have one for each user."""
+"""The most buckets tracked for once-per-bucket warnings, since there may be one per user."""
 
 
 class WholeBucket:
@@ -135,7 +135,7 @@ class WholeBucket:
         try:
             properties = await self.properties(timeout_s=min(timeout_s or _CHECK_S, _CHECK_S))
         except DynamoError:
-            checked.discard(bucket)  # the write is tried anyway
+            checked.discard(bucket)  # check again at the next write; this write goes ahead
         else:
             warn_of_idle_resolver(bucket.bucket.decode(errors="replace"), properties)
 

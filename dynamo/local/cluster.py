@@ -40,11 +40,14 @@ A restarted node serves at once, but has no connections for about 100 ms.
 SETTLED_S_MAX: Final = 60.0
 
 _READY_S_EACH: Final = 2.0
-"""Each node extends the time for a start by this, since all share the machine."""
+"""The startup timeout grows by this much per node, since all nodes share one machine."""
 
 _FOUNDER: Final = NodeId("n1")
-"""The lowest seed may found a cluster. n1 stays a seed when it is gone, so that a new n10, which
-sorts before n2, never founds a second one."""
+"""The node that creates the cluster, which only the seed with the lowest id may do.
+
+n1 stays in the seed list even after its removal. Otherwise a new n10, which sorts before n2, could
+create a second cluster.
+"""
 
 Adjust = Callable[[NodeConfig], NodeConfig]
 
@@ -110,7 +113,7 @@ class LocalCluster:
 
     @property
     def credentials(self) -> CredentialOptions:
-        """The arguments with which a client may do anything at `urls`."""
+        """The `Client` keyword arguments that give full access to the nodes."""
         return locks.admin_credentials(self.data_dir) if self.is_secure else NO_LOGIN
 
     @property
@@ -171,7 +174,8 @@ class LocalCluster:
         self._issue_certificates(of_nodes)
         directory.add(node_ids)
         seeds = tuple(map(self._seed, node_ids))
-        for node in self.nodes.values():  # its present seeds may all be gone at its next start
+        # Add the new nodes as seeds, since a node's old seeds may all be gone when it restarts.
+        for node in self.nodes.values():
             node.reconfigure(lambda config: replace(config, seeds=config.seeds + seeds))
         added = [self._make_node(settings) for settings in of_nodes]
         await self._start(added)
@@ -207,7 +211,8 @@ class LocalCluster:
 
     async def drop(self, removed: Set[str]) -> list[NodeProcess]:
         """Stop the nodes that the cluster reports as removed, for good. Returns them."""
-        with suppress(StartupError):  # on a full disk; the next start finds them out again
+        # The disk may be full; the next start detects the removals again.
+        with suppress(StartupError):
             self._locked_directory().note_removed(removed)
         gone = [node for node in self.nodes.values() if node.node_id in removed]
         for node in gone:
@@ -235,12 +240,14 @@ class LocalCluster:
         return await why_unsettled(serving, expected)
 
     async def _start(self, nodes: Sequence[NodeProcess]) -> None:
-        for node in reversed(nodes):  # the founder last, since it waits only briefly for others
+        # Start n1 last: it creates the cluster, and waits only briefly for the other nodes.
+        for node in reversed(nodes):
             await node.start()
         now_s = asyncio.get_running_loop().time
         deadline_s = now_s() + READY_S_MAX + _READY_S_EACH * len(nodes)
         failures = {}
-        for node in nodes:  # in turn: pinging all at once takes CPU that they need
+        # One by one, since pinging all at once would take CPU from the starting nodes.
+        for node in nodes:
             try:
                 await node.ready(max(deadline_s - now_s(), _READY_S_EACH))
             except StartupError as error:

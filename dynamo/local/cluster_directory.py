@@ -61,7 +61,7 @@ class _ClusterHistory(msgspec.Struct, frozen=True):
 
 
 def number_of(node_id: str) -> int:
-    """The i of the node `ni`."""
+    """The number in a node id: 3 for `n3`."""
     return int(node_id[1:])
 
 
@@ -258,7 +258,8 @@ class ClusterDirectory:
         count = nodes or self._highest_number() or NODES_DEFAULT
         for number, directory in list(self._node_directories()):
             if number > count:
-                shutil.rmtree(directory)  # left by a start that ended before it stored anything
+                # Leftover of an earlier start that failed before any data was stored.
+                shutil.rmtree(directory)
         (self.path / HISTORY).unlink(missing_ok=True)
         return _ClusterHistory(count), _ids(count)
 

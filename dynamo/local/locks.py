@@ -54,7 +54,9 @@ def issue_certificates(directory: Path, cluster: str, configs: Sequence[NodeConf
 
 
 async def make_admin(directory: Path, node: NodeProcess) -> None:
-    """Give `admin` a password and a login file, unless it has one. A backup has none.
+    """Give the user `admin` a new password and a login file, unless that file exists.
+
+    The file is also missing after a restore, since backups omit it.
 
     Raises:
         StartupError: the cluster refuses, or the file cannot be written.

@@ -32,8 +32,8 @@ COMMAND: Final = own_command()
 
 _PING_S_MAX: Final = 1.0
 
-# Nodes trust only their cluster's authority, but aiohttp reads all root certificates when it is
-# imported. That is an eighth of a node's start.
+# Hides the system's root certificates, which nodes do not use. aiohttp would load them on import,
+# which takes an eighth of a node's startup time.
 _ENVIRONMENT: Final = {"SSL_CERT_FILE": os.devnull}
 
 
@@ -80,7 +80,7 @@ class NodeProcess(ServerProcess):
 
     @property
     def url(self) -> str:
-        """Its HTTP address; with https if it shows clients a certificate of its cluster."""
+        """The node's URL; https if it serves a certificate from the cluster's own CA."""
         has_tls = self.config.certs_dir and not self.config.http_cert
         return f"{'https' if has_tls else 'http'}://{local_address(self.config)}"
 
@@ -123,7 +123,7 @@ class NodeProcess(ServerProcess):
         return False
 
     async def restart(self, *, wiped: bool = False) -> None:
-        """Stop it if it runs, start it, on an empty disk if `wiped`, and wait until it serves.
+        """Restart the node, and wait until it serves. With `wiped`, delete its data first.
 
         Raises:
             StartupError: it does not start.
@@ -143,7 +143,7 @@ class NodeProcess(ServerProcess):
         self._settings = replace(self._settings, node=changed)
 
     def wipe(self) -> None:
-        """Delete its data, like a replaced disk. Settings and log stay.
+        """Delete the node's data, like a replaced disk. Settings and log stay.
 
         Raises:
             StartupError: the data cannot be deleted.

@@ -1,10 +1,11 @@
-"""The nodes of `dynamo serve --processes N`, which all follow from one node's settings.
+"""Derives the settings of the N nodes of `dynamo serve --processes N` from one settings file.
 
     process   node_id   ports     data_dir               certs_dir
     1         n1        as set    as set                 as set
     2         n1-2      each + 1  DATA_DIR/processes/2   CERTS_DIR/2
 
-The first is the node of the settings, so seeds name it, and a single node can get more processes.
+Process 1 keeps the configured id, ports and directory. So seed lists stay valid when a machine with
+one node gets more processes.
 """
 
 from dataclasses import replace
@@ -24,7 +25,7 @@ _PORTS: Final = ("http_port", "rpc_port", "redis_port", "link_port")
 
 
 class MachineProcess(NamedTuple):
-    """One of the processes of a machine; the first has the number 1."""
+    """Identifies a process as `number` (from 1) of the `among` processes of its machine."""
 
     number: int
     among: int
@@ -76,7 +77,7 @@ def _check_fit(config: NodeConfig, processes: int) -> None:
 
 
 def require_all_run(config: NodeConfig, processes: int) -> None:
-    """Check that no node with data here is left out, which would silently cost replicas.
+    """Refuse to start fewer processes than have data here, which would silently lose replicas.
 
     Raises:
         StartupError: the directory has data of more processes.

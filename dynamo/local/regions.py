@@ -45,7 +45,7 @@ class DelayProxy:
     async def listen_for(self, target: Address, port: int) -> AsyncIterator[Address]:
         """Proxy `port` on the target's host to the target.
 
-        Raises `StartupError` if it is in use.
+        Raises `StartupError` if the port is in use.
         """
         address = Address(target.host, port)
         try:
@@ -106,7 +106,7 @@ def with_link_port(config: NodeConfig) -> NodeConfig:
 
 
 def first_of(cluster: LocalCluster) -> NodeProcess:
-    """The node that operators ask."""
+    """The cluster's first node, to which admin requests are sent."""
     return next(iter(cluster.nodes.values()))
 
 

@@ -55,7 +55,7 @@ class ServerProcess(ABC):
 
     @abstractmethod
     async def _answers(self) -> bool:
-        """Whether something serves at its address."""
+        """Whether any process answers at the server's address."""
 
     @property
     def state(self) -> ProcessState:
@@ -75,7 +75,7 @@ class ServerProcess(ABC):
         return None if self._process is None else self._process.returncode
 
     def last_words(self) -> str:
-        """The last line of its log."""
+        """The last line of the server's log."""
         try:
             with self.log_path.open("rb") as file:
                 file.seek(max(0, file.seek(0, os.SEEK_END) - _LAST_WORDS_BYTES_MAX))
@@ -102,7 +102,7 @@ class ServerProcess(ABC):
         self._state = ProcessState.STARTING
 
     async def ready(self, timeout_s: float = READY_S_MAX) -> None:
-        """Wait until it serves.
+        """Wait until the server answers requests.
 
         Raises:
             StartupError: it ended, or did not serve in time.
@@ -116,14 +116,15 @@ class ServerProcess(ABC):
                 f"{self.name} does not serve on {self.url} after {timeout_s:.3g} s;"
                 f" its log is {self.log_path}"
             ) from None
-        # Checked after the answer, because another process on that port might have given it.
+        # Check that our process is still alive: the answer may have come from another process on
+        # the same port.
         if self.pid is None:
-            why = self.last_words().removeprefix("Error: ")  # this error gets its own prefix
+            why = self.last_words().removeprefix("Error: ")  # avoids printing "Error: " twice
             raise StartupError(f"{self.name} did not start: {why}")
         self._state = ProcessState.SERVING
 
     async def stop(self, timeout_s: float = STOP_S_MAX) -> None:
-        """Stop it with SIGTERM, or with SIGKILL after `timeout_s`. Does nothing if it is down."""
+        """Stop the server, if it runs, with SIGTERM, or with SIGKILL after `timeout_s`."""
         self._state = ProcessState.STOPPED
         self._signal(signal.SIGTERM)
         self._signal(signal.SIGCONT)  # a paused process gets SIGTERM only after this
@@ -134,7 +135,7 @@ class ServerProcess(ABC):
             await self._end(STOP_S_MAX)
 
     async def kill(self) -> None:
-        """End it with SIGKILL, like a crash."""
+        """End the server with SIGKILL, like a crash."""
         self._state = ProcessState.STOPPED
         self._signal(signal.SIGKILL)
         await self._end(STOP_S_MAX)

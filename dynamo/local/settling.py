@@ -45,7 +45,7 @@ async def until_connected(node: NodeProcess, peers: Set[str]) -> None:
 
 
 async def why_unsettled(nodes: Iterable[NodeProcess], expected: Set[str]) -> str:
-    """Why the cluster is not at rest; "" if it is.
+    """Why the cluster's membership or placement is still changing; "" if both are stable.
 
     Args:
         nodes: those to ask. All must know the same placement, in which nothing moves.

@@ -36,10 +36,13 @@ log = logging.getLogger(__name__)
 
 PAUSE_S_MIN: Final = 0.5
 PAUSE_S_MAX: Final = 30.0
-"""The pause before a restart. It doubles, until a process has run for twice the longest pause."""
+"""The longest delay before a restart.
+
+The delay doubles with each restart, and is reset once a process has run for twice this long.
+"""
 
 STOP_S_MAX: Final = 20.0
-"""A process that has not stopped by then is killed."""
+"""A process that has not exited this long after SIGTERM is killed."""
 
 
 def supervise(path: Path, processes: int, *, stop_on_eof: bool) -> None:
@@ -52,7 +55,7 @@ def supervise(path: Path, processes: int, *, stop_on_eof: bool) -> None:
     open_missing()
     settings = load(path, os.environ)
     configs = configs_of(settings.node, processes)
-    # Checked for all first, so that no machine joins with only some of its nodes.
+    # Check all nodes before starting any, so that no machine joins with only some of its nodes.
     require_all_run(settings.node, processes)
     for config in configs:
         require_free_ports(config)

@@ -42,7 +42,7 @@ class BulkEntry(Struct, Generic[_Given], frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class BulkOperation(Generic[_Given, _Done]):
-    """What differs between reads, writes and deletes.
+    """The parts of a bulk call that differ between get, put and delete.
 
     Attributes:
         kind: of the options that it takes.
@@ -92,7 +92,8 @@ class BulkCall(Generic[_Given, _Done]):
             Refused: as for `each`.
             BulkError: any other failure.
         """
-        self._items = list(self._items)  # so that an iterator cannot raise after some writes
+        # Consume the input first, so that its errors come before any write.
+        self._items = list(self._items)
         results: list[Any] = [None] * len(self._items)
         async for entry, result in self.each():
             results[entry.position] = result
@@ -159,7 +160,8 @@ class BulkCall(Generic[_Given, _Done]):
             if len(left_out) == len(asked):
                 yield await self._send_singly(left_out.pop(0))
             page = failed + left_out + page[at_once:]
-            if len(page) > len(failed):  # large values: ask for twice as many keys as just fitted
+            # The values did not all fit one answer: next, ask for twice as many keys as fitted.
+            if len(page) > len(failed):
                 left_s, at_once = self._timeout_s, 2 * (len(asked) - len(left_out))
 
     def _decode_result(self, result: BulkResult) -> _Done | DynamoError:

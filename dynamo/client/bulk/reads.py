@@ -23,7 +23,7 @@ def read_pages(
     resolve: Resolver[T] | None,
     get: Callable[..., Awaitable[Found[T]]],
 ) -> BulkCall[_Key, Found[T]]:
-    """The requests that read these keys; `get` reads one."""
+    """The bulk call that reads these keys. `get` is the fallback for a very large value."""
 
     def decode(result: BulkResult) -> Found[T]:
         siblings = result.values or ()

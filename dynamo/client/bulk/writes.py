@@ -42,7 +42,7 @@ async def put_many(
     codec: Codec[Any],
     put: Callable[..., Awaitable[None]],
 ) -> None:
-    """See `BucketClient.put_many`; `put` stores one value."""
+    """Implements `BucketClient.put_many`. `put` is the fallback for a very large value."""
 
     def encode(given: tuple[Name, Any] | Put) -> tuple[bytes, bytes]:
         key, value, context, ttl_s, indexes = _as_put(given)

@@ -150,7 +150,8 @@ class DataTypeKey(Generic[_V]):
         if answer.status == 409 and b"allow_mult" in answer.body:
             raise self._wrong_type_error("the bucket has no type, and not allow_mult")
         invalid = _INVALID.match(answer.body) if answer.status == 400 else None
-        # The error quotes the start of the update, so it is about the key and not a map's field.
+        # If the error quotes the start of the whole update, the key's own data type is wrong.
+        # Otherwise the error is about a field of a map.
         if invalid and (request.body or b"").startswith(invalid["start"]):
             held = invalid["kind"].decode()
             if held not in self._kinds or (held == "gset" and b"remove" in invalid["start"]):

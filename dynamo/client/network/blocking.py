@@ -27,7 +27,7 @@ _R = TypeVar("_R")
 
 
 def run_blocking(work: Awaitable[_R]) -> _R:
-    """The result of a coroutine that waits only for `BlockingConnections`."""
+    """Run a coroutine without an event loop. It may await only `BlockingConnections`."""
     steps = work.__await__()
     try:
         next(steps)
@@ -39,7 +39,7 @@ def run_blocking(work: Awaitable[_R]) -> _R:
 
 
 def iterate(items: AsyncIterator[_R]) -> Iterator[_R]:
-    """The items of an iterator that waits only for `BlockingConnections`."""
+    """Make an async iterator synchronous. It may await only `BlockingConnections`."""
     while True:
         try:
             yield run_blocking(anext(items))
@@ -68,7 +68,7 @@ class BlockingConnections:
     async def leave(self) -> None:
         process = self._process_state()
         with process.lock:
-            # A forked child may leave a block that its parent entered.
+            # Never below 0: a forked child may exit a `with` block that its parent entered.
             process.users = users = max(0, process.users - 1)
         if users == 0:
             process.close()

@@ -22,7 +22,7 @@ _R = TypeVar("_R")
 
 
 class Connections(Protocol):
-    """Everything that a client waits for: in an event loop here, or blocking in `blocking.py`."""
+    """All I/O and waiting of a client, either asynchronous or blocking (`blocking.py`)."""
 
     def __init__(self, connect: Callable[[], Transport]) -> None:
         """Open nothing yet; `connect` must be called in a running event loop."""

@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 from dynamo.errors import ConfigError
 
 SEEN_S = 0.4
-"""How long an observation of an endpoint counts as current."""
+"""How long an endpoint's last answer or failure is trusted without a new ping."""
 
 
 class _Observation(NamedTuple):
@@ -50,7 +50,7 @@ class Endpoints:
         return self.order_by_failure(list(urls))
 
     def forget_all_but(self, urls: Sequence[str]) -> None:
-        """Drop the observations of all other URLs, so that these are not pinged any more."""
+        """Forget the state of all endpoints except `urls`, so that they are no longer pinged."""
         self._observations = {url: seen for url in urls if (seen := self._observations.get(url))}
 
     def order_by_failure(self, urls: Sequence[str]) -> list[str]:

@@ -108,7 +108,8 @@ class Failover:
             return await ask(Attempt(url=url, dial_s=patience_s, answer_s=left_s))
         if self._endpoints.has_failed(url) and not await self._is_alive(urls, patience_s):
             raise NoAnswer(f"no answer from {url}", definite=request.is_read)
-        # Use only half of the time left, because an endpoint may answer pings and nothing else.
+        # Leave half of the time for other endpoints, since this one may answer pings but hang on
+        # requests.
         attempt = Attempt(url=url, dial_s=left_s / 2, answer_s=left_s / 2)
         asking = asyncio.create_task(ask(attempt))
         try:
@@ -156,7 +157,7 @@ class Failover:
 
 
 def _is_from_node(error: DynamoError) -> bool:
-    """Whether the error is the answer of a node."""
+    """Whether a node sent this error, as opposed to a network failure or timeout."""
     return not isinstance(error, Unreachable | Lost | NoAnswer)
 
 

@@ -26,7 +26,7 @@ class NameResolver(AbstractResolver):
             outcome: _Outcome
             try:
                 outcome = _addresses(host, port, family)
-            except Exception as error:  # raised in the caller
+            except Exception as error:  # passed to the awaiting coroutine, which raises it
                 outcome = error
             with suppress(RuntimeError):  # the loop was closed meanwhile
                 loop.call_soon_threadsafe(outcomes.put_nowait, outcome)

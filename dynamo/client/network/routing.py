@@ -110,7 +110,7 @@ class ClientRouter:
             return
         if self._table is None or table.epoch > self.epoch:
             self._table = table
-            # An address that led to a node that is gone may lead to its successor now.
+            # Forget endpoints whose node has left the cluster: a new node may use that address.
             self._node_by_endpoint = {
                 at: node for at, node in self._node_by_endpoint.items() if node in table.members
             }

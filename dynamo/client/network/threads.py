@@ -40,7 +40,7 @@ def start_thread(run: Callable[[], None], name: str) -> Callable[[float], object
         try:
             run()
         finally:
-            gevent.get_hub().destroy(destroy_loop=True)  # or its descriptors stay open
+            gevent.get_hub().destroy(destroy_loop=True)  # otherwise the hub's file descriptors leak
             running.release()
 
     running = unpatched(_thread, "allocate_lock")()

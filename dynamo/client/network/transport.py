@@ -27,7 +27,10 @@ from dynamo.errors import DynamoError
 
 _CONNECTIONS_MAX = 100
 _HEADER_BYTES_MAX = 2**20
-"""A node accepts lines of 64 KiB, but links may get longer when it returns them."""
+"""The longest header line accepted.
+
+A node accepts 64 KiB, but a `Link` header can be longer when the node returns it.
+"""
 
 _HEADERS_MAX = 2000  # a node accepts 1,000 and adds its own
 _ANSWER_BYTES_MAX = 1 << 30  # a hundred siblings of 10 MB each
@@ -38,8 +41,10 @@ _ONE_PIECE_BYTES_MAX = 2**20
 _PLACEMENT_S_MAX = 5.0
 
 _SERVER_FRACTION = 0.9
-"""The server's timeout as a share of the attempt's. It should answer first, because its answer
-tells how many replicas have a write."""
+"""The timeout sent to the server, as a fraction of the client's timeout for the attempt.
+
+The server should time out first, because its error tells how many replicas stored a write.
+"""
 
 
 class Transport:
@@ -177,7 +182,8 @@ def _time_left(request: ClientRequest) -> list[Option]:
     """The TTL options that make a value expire at `request.expires_at_s`, if sent now."""
     if request.expires_at_s is None:
         return []
-    left_s = max(request.expires_at_s - time.monotonic(), TTL_S_MIN)  # 0 would mean never
+    # A TTL of 0 would mean "never expires".
+    left_s = max(request.expires_at_s - time.monotonic(), TTL_S_MIN)
     return [("ttl_s", f"{left_s:.3f}"), ("ttl_jitter", 0)]
 
 
@@ -224,7 +230,8 @@ def _translate_errors(request: ClientRequest, url: str) -> Iterator[None]:
         raise Unreachable(f"cannot connect to {url} in time") from error
     except TimeoutError as error:
         raise NoAnswer(f"no answer from {url} in time", definite=read) from error
-    except aiohttp.ClientResponseError as error:  # its repr has the headers, with the password
+    # Not chained, because the error's repr shows the request headers with the password.
+    except aiohttp.ClientResponseError as error:
         said = f"{url} does not speak HTTP: give a node's http_port, not its redis_port or rpc_port"
         raise BadAnswer(f"{said} ({error.message})", definite=read) from None
     except (aiohttp.ClientError, OSError) as error:

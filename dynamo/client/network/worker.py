@@ -21,21 +21,23 @@ _R = TypeVar("_R")
 Work = Callable[[Transport], Awaitable[_R]]
 
 GRACE_S = 2.0
-"""How long a caller waits beyond the deadline of its request. The request's own error, which says
-more, comes less than a second after that deadline."""
+"""How long a caller waits for the background thread after its request's deadline.
+
+The request's own, more specific error arrives less than a second after the deadline.
+"""
 
 _START_S_MAX = 10.0
 
 
 def new_loop() -> asyncio.AbstractEventLoop:
     """An event loop that a fork does not disturb."""
-    # Not epoll: a forked child shares that with its parent, and would unregister the parent's
-    # sockets when it frees its copies of them.
+    # Uses poll, not epoll: a forked child shares the epoll instance with its parent, and would
+    # unregister the parent's sockets when it frees its own copies.
     return asyncio.SelectorEventLoop(selectors.PollSelector())
 
 
 class Call(Generic[_R]):
-    """Work that a caller hands to the thread.
+    """One request that a caller hands to the background thread, and waits for.
 
     Attributes:
         deadline_s: when the caller gives up, by `time.monotonic`.
