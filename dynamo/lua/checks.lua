@@ -34,13 +34,13 @@ box.string_at = checker("string", function(value)
   return kind == "string" and value or kind == "number" and value .. "" or nil
 end)
 
--- As C casts it to 64 bits.
+-- An integer argument, converted as by a cast to 64 bits in C.
 box.integer_at = checker("number", function(value)
   local number = tonumber(value)
   return number and (number > -2 ^ 63 and number < 2 ^ 63 and modf(number) + 0 or -2 ^ 63)
 end)
 
--- As C casts it to 32 bits.
+-- An integer argument, converted as by a cast to 32 bits in C.
 function box.int_at(...)
   local low = box.integer_at(...) % 2 ^ 32
   return low < 2 ^ 31 and low or low - 2 ^ 32

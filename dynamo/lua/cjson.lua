@@ -1,5 +1,5 @@
 -- The library `cjson` with its default settings. It is written in Lua, so that the hook runs.
--- No pattern here goes back in its text.
+-- No pattern here backtracks.
 
 local box = ...
 

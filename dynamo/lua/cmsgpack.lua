@@ -21,7 +21,7 @@ local function big_endian(number, size)
   return bytes
 end
 
--- nil if this form cannot hold the number exactly.
+-- Packs a number as a SINGLE or DOUBLE float; nil if that form cannot hold it exactly.
 local function as_float(number, form)
   local bits, exponent_max = form.fraction_bits, 2 * form.bias + 1
   local exponent, fraction = exponent_max, number ~= number and 2 ^ (bits - 1) or 0
@@ -145,7 +145,7 @@ local function value(input)
   return made
 end
 
--- A list: the offset of the rest or -1, and `count` values. With neither argument it has all.
+-- Returns `count` values, with the next offset (or -1) at index 0. If limit and offset are 0, unpacks all.
 local function unpacked(text, count_max, offset)
   if offset < 0 or count_max < 0 then
     fail("Invalid request to unpack with offset of " .. offset .. " and limit of " .. #text .. ".")

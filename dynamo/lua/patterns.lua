@@ -15,7 +15,7 @@ local OPEN, POSITION = -1, -2 -- in place of the length of a capture
 
 -- Parsing -------------------------------------------------------------------------------------
 
--- Says for a byte whether a class such as `a`, `%d` or `[^,]` has it.
+-- Returns a table that tells for each byte whether it is in a class such as `a`, `%d` or `[^,]`.
 local function members(class)
   local anchored = class == "$" and "^%$" or "^" .. class
   return setmetatable({}, {
@@ -187,7 +187,7 @@ end
 
 local function whole(search) return sub(search.text, search.start, search.behind - 1) end
 
--- Without captures, the first is the whole match.
+-- Returns a capture by number. If the pattern has none, capture 1 is the whole match.
 local function capture(search, number)
   if number > max(search.count, 1) then fail("invalid capture index") end
   if search.count == 0 then return whole(search) end

@@ -11,7 +11,7 @@ local function without_breaks(text)
   return (gsub(text, "[\r\n]", " "))
 end
 
--- Redis reads these as strings of C.
+-- Cuts a text at its first zero byte, as Redis does with errors and statuses, and joins its lines.
 local function one_line(text) return without_breaks(match(text, "^%Z*")) end
 
 local function field(t, name, kind)
@@ -46,7 +46,7 @@ local function scalar(value, is_resp3)
   end
 end
 
--- In version 2 or 3 of the protocol.
+-- Encodes a script's return value in RESP2 or RESP3.
 local function encoded(returned, protocol)
   local pieces, count, size, is_resp3 = {}, 0, 0, protocol == 3
 

@@ -21,7 +21,7 @@ collectgarbage("setstepmul", 0)
 
 local running, due_s, aborted
 
--- What the libraries get. `checks.lua` and `standard.lua` add to it.
+-- The helper functions passed to each library. `checks.lua` and `standard.lua` add more.
 local box = {}
 
 local function abort(why)
@@ -39,7 +39,7 @@ function box.python(...)
   return value
 end
 
--- This clock also counts the other threads of the process, so Python's has the last word.
+-- Enforces the CPU limit. `os.clock` counts all threads, so Python's thread clock decides.
 function box.tick()
   if clock() > due_s and not aborted then due_s = clock() + box.python("left_s") end
 end

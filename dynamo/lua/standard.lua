@@ -111,7 +111,7 @@ function globals.pcall(...)
   return with_error_as_text(protected(...))
 end
 
--- Lua's own would run the handler of an error of the hook with hooks turned off.
+-- Replaces the built-in xpcall, whose handler would run without the CPU limit after a hook's error.
 function globals.xpcall(...)
   local body, handler = ...
   require_value("xpcall", 2, ...)

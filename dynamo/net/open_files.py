@@ -17,7 +17,7 @@ class ClientFileBudget(NamedTuple):
 
 
 CLIENTS_MOST = ClientFileBudget(connections_max=8192, backlog=1024)
-"""An idle connection costs 8 KiB, and up to 4 KiB more for the last data read from it."""
+"""The largest client budget. An idle connection costs 8 KiB, plus up to 4 KiB of read data."""
 
 FILES_WANTED = 10 * 1024
 

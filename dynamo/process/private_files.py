@@ -15,7 +15,7 @@ FILE_MODE: Final = 0o600
 
 
 def private_opener(path: str, flags: int) -> int:
-    """An `opener` for `open`."""
+    """An `opener` for `open` that creates files which only their owner can read and write."""
     return os.open(path, flags, FILE_MODE)
 
 

@@ -94,7 +94,7 @@ class OutgoingConnection(PeerConnection):
     Attributes:
         node: the peer.
         handshake_done: the result of the handshake: None if accepted, else the error.
-        announced: `on_connected` was called, so `on_lost` must follow.
+        is_announced: `on_connected` was called, so `on_lost` must follow.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, owner: CallerOwner, node: NodeId) -> None:

@@ -161,7 +161,7 @@ class Greeter(Protocol):
 
 
 def hello(me: Identity, wanted: NodeId) -> bytes:
-    """The dialler's frame."""
+    """Encode the hello, the first frame that the dialling node sends."""
     who = (me.cluster, me.cluster_fingerprint, me.node_id, wanted)
     data = (me.lineage.last_start, me.address, me.lineage.originals, me.last_start_of(wanted))
     extras = me.program()._asdict() | _standing_field(me.gate.standing(wanted))

@@ -16,7 +16,7 @@ DRIFT_MAX = 0.001
 ppm, here in opposite directions."""
 
 WINDOW_S = 10.0
-"""Long enough for at least one undelayed request: heartbeats come every half second."""
+"""The interval of drift corrections. With two heartbeats a second, it has an undelayed request."""
 
 
 class SendTimeEstimator:

@@ -18,11 +18,13 @@ from typing import Final
 from dynamo.storage.tree_index import state_digest
 
 KEPT_S: Final = 10.0
-"""Longer than a collection with all its tries at the default time limits. If a replica has missed
+"""How long a collected tombstone is remembered.
+
+Longer than a collection with all its tries at the default time limits. If a replica has missed
 the collection, the tombstone can spread again after this time, which the next collection needs."""
 
 KEPT_MAX: Final = 2**14
-"""This many entries take 3 MB."""
+"""The most collected tombstones to remember. They take 3 MB."""
 
 
 class RecentlyCollected:
@@ -33,7 +35,7 @@ class RecentlyCollected:
         self._until_s: OrderedDict[int, float] = OrderedDict()
 
     def add(self, digests: Iterable[int], now_s: float) -> None:
-        """The tombstones with these `state_digest`s were collected."""
+        """Remember that the tombstones with these `state_digest`s were just collected."""
         until_s = self._until_s
         until_s.update(zip(digests, repeat(now_s + KEPT_S)))
         for _ in range(len(until_s) - KEPT_MAX):

@@ -67,7 +67,7 @@ class CommitQueue:
 
     @property
     def counts(self) -> CommitCounts:
-        """What became durable so far."""
+        """The numbers of flushes, batches and bytes committed since the engine was opened."""
         return CommitCounts(self._groups, self._batches, self._bytes_written)
 
     def add(self, batch: Batch, on_commit: OnCommit) -> None:
@@ -100,7 +100,7 @@ class CommitQueue:
         return group
 
     def end(self, group: Sequence[QueuedCommit], errors: Sequence[StorageError | None]) -> None:
-        """Tell the outcome to each commit of a group, in order."""
+        """Call the callback of each commit in a group, in order, with its error or None."""
         self._groups += None in errors
         for commit, error in zip(group, errors, strict=True):
             self.queued_bytes -= commit.size

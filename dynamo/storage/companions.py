@@ -16,7 +16,7 @@ class ObjectChange(msgspec.Struct, gc=False):
 
     Attributes:
         storage_key: the storage key of the object's record (`records.py`).
-        key: encoded.
+        key: the encoded key.
         before: the encoded state until now; b"" if there is none, or `UNREAD`.
         after: the encoded state from now on; b"" if there is none.
         before_digest: the digest of the old state, or 0. Required if `before` is `UNREAD`.

@@ -30,7 +30,7 @@ class DroppedBuckets:
         self._last: tuple[bytes, ...] = ()  # the storage key prefix of the last bucket added
 
     def add(self, storage_key: bytes, key: bytes) -> None:
-        """The object at a storage key is being dropped."""
+        """Remember the partition and bucket of an object that is being dropped."""
         # The prefix of generation 0 also matches later generations, so check for their tag.
         if storage_key.startswith(self._last) and not storage_key.startswith(
             TAG_START, len(self._last[0])
@@ -45,7 +45,7 @@ class DroppedBuckets:
                 self._start_anew()
 
     def before_write(self, storage_key: bytes, key: bytes) -> None:
-        """The actor is about to mint a dot for the object at a storage key."""
+        """Renew the actor before a write, if objects of this bucket and partition were dropped."""
         buckets = self._by_partition.get(storage_key[:PARTITION_BYTES])
         if buckets and generation_prefix(key) in buckets:
             self._start_anew()

@@ -58,7 +58,7 @@ class CommitCounts(NamedTuple):
     Attributes:
         groups: flushes to the disk.
         batches: calls of `Engine.commit`; divided by `groups`, how many shared a flush.
-        bytes_written: of keys and values, without what the engine's own structure adds.
+        bytes_written: the size of the keys and values, without the engine's own overhead.
     """
 
     groups: int
@@ -220,7 +220,7 @@ class Engine(Protocol):
 
     @property
     def commit_counts(self) -> CommitCounts:
-        """What became durable so far."""
+        """The numbers of flushes, batches and bytes committed since the engine was opened."""
         ...
 
     @property

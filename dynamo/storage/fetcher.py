@@ -131,7 +131,7 @@ class Fetcher:
         step()
 
     async def fetched(self, keys: Sequence[bytes], until_s: float) -> bool:
-        """`fetch` for a task, which is about to read and change the objects."""
+        """Await `fetch` before changing the objects. Returns False if the deadline passed."""
         ended: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self.fetch(keys, until_s, partial(_resolve, ended), indexed=True)
         return await ended

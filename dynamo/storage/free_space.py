@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from dynamo.storage.engine import Engine
 
 _LOG_BYTES: Final = 2 * 2**30
-"""A node keeps its log open while 1.4 GB are free."""
+"""Enough free space for the write-ahead log, which stays open while 1.4 GB are free."""
 
 _SCATTERED_S: Final = 300.0
 """After so long without a failed write, half as much space counts as scattered."""
@@ -144,7 +144,7 @@ class FreeSpace:
         self.demand.set()
 
     async def waited(self, size_bytes: int, until_s: float) -> None:
-        """`wait` for a task, if it `would_wait`."""
+        """Await free space for a write, as in `wait`. Returns at once unless it `would_wait`."""
         if self.would_wait(size_bytes):
             ended = asyncio.Event()
             self.wait(size_bytes, until_s, ended.set)

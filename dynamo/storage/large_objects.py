@@ -22,7 +22,7 @@ from dynamo.storage.records import after_prefix, seal, storage_key_of, unseal
 from dynamo.storage.tree_index import TreeIndex
 
 LARGE_BYTES_MIN: Final = 2**18
-"""To copy and check a smaller state costs the loop less than to hand it to a thread."""
+"""States of this size or more are read in a thread. Smaller ones cost less on the event loop."""
 
 KEYS_MAX: Final = 100_000
 """So many keys of large objects are kept in memory. For more, each key is looked up."""

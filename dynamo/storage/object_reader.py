@@ -37,7 +37,7 @@ class ObjectReader:
     """The durable objects of one node. Keys and states are encoded.
 
     Attributes:
-        corrupted: how many records were found lost.
+        corrupted: how many records were found lost (corrupt or missing).
         repaired: how many of them were replaced since, by another replica's copy or by a new write.
         large: which objects are large.
         fetcher: reads objects off the loop, ahead of the methods here.
@@ -89,7 +89,7 @@ class ObjectReader:
     # -- one object ------------------------------------------------------------------------------
 
     def get(self, key: bytes) -> bytes | None:
-        """The durable state; None if there is none, or it is lost.
+        """A key's durable state; None if there is none, or its record is corrupt.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -172,7 +172,7 @@ class ObjectReader:
     # -- pages -----------------------------------------------------------------------------------
 
     def keys(self, partition: int, bucket: bytes, after: bytes, limit: int) -> Page:
-        """The keys of a bucket in a partition, deleted ones included, lost ones left out.
+        """List a bucket's keys in a partition, including tombstones, skipping corrupt records.
 
         Args:
             partition: the partition to list.
@@ -214,7 +214,7 @@ class ObjectReader:
         return keys
 
     async def key_at(self, storage_key: bytes) -> bytes | None:
-        """The key of a record; None if it is lost.
+        """The encoded key of a record; None if the record is corrupt or missing.
 
         The record is read only if its storage key is truncated or damaged.
 
@@ -245,7 +245,7 @@ class ObjectReader:
         return found[0]
 
     def listed(self, partition: int, bucket: bytes, after: bytes, limit: int) -> Page:
-        """As `keys`, but with the lost keys, whose state is b"".
+        """Like `keys`, but includes the keys of corrupt records, with b"" as their state.
 
         Raises:
             Corrupted: a record is lost whose key is too long to be read from its storage key.
@@ -312,11 +312,11 @@ class ObjectReader:
     def read_range(
         self, start: bytes, stop: bytes | None, limit: int, bytes_max: int
     ) -> tuple[list[bytes], list[bytes], bytes]:
-        """The first objects from the storage key `start` to before `stop`, lost ones left out.
+        """Read a page of objects with start <= storage key < stop, skipping corrupt records.
 
         Returns:
-            At most `limit` keys, their states, and the storage key of the rest; b"" if there is
-            none. All but the last key and state have at most `bytes_max` bytes together.
+            (keys, states, next_start), with at most `limit` keys. next_start is b"" at the end.
+            All but the last key and state have at most `bytes_max` bytes together.
 
         Raises:
             StorageError: the disk cannot be read.

@@ -76,7 +76,7 @@ class ObjectStore(ObjectReader):
     Attributes:
         minter: mints the dots of its writes.
         chunks: the chunks of the large collections.
-        space: how much is free.
+        space: tracks the free disk space, and delays writes while it is low.
         on_written: called with the keys of each batch of writes that is coordinated here.
         is_flushed: whether a key is of a past generation, so that a merge need not store it.
     """
@@ -143,7 +143,7 @@ class ObjectStore(ObjectReader):
         return (self._committed(storage_key) or b"") if pending is None else pending[0]
 
     def inspect(self, key: bytes) -> bytes | None:
-        """`get`, which also corrects what `large` says of the key."""
+        """Like `get`, and also repairs the key's entry in the table of large objects."""
         state = self.get(key)
         if self._storage_key(key) not in self._pending:
             self.large.correct(key, state or b"")
@@ -316,7 +316,7 @@ class ObjectStore(ObjectReader):
         """Remove objects that other nodes hold, in one commit and without reading them.
 
         Args:
-            digests: of their durable states, read in this turn of the loop, by key.
+            digests: the digest of each key's durable state, read in this turn of the loop.
             on_done: called once they are durably gone.
 
         Returns:

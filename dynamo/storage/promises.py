@@ -44,7 +44,7 @@ class PromiseStore:
         self._durable_floor_us = self.floor_us
 
     def has_promised(self, partition: int, term: bytes, floor_us: int) -> bool:
-        """Whether exactly this is promised, and durable."""
+        """Whether exactly this term and stamp floor are promised for a partition, durably."""
         return (
             term == self.terms[partition] == self._durable_terms[partition]
             and floor_us == self.floor_us == self._durable_floor_us
@@ -98,7 +98,7 @@ class PromiseStore:
         return False
 
     def in_doubt(self, storage_key: bytes) -> None:
-        """A floor that is higher than needed does no harm."""
+        """Do nothing: a failed commit may leave the stamp floor too high, which is harmless."""
 
 
 def _floor_row(floor_us: int) -> PutRow:

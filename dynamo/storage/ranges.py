@@ -12,7 +12,7 @@ from dynamo.storage.records import PARTITION_BYTES, after_prefix, next_storage_k
 from dynamo.storage.trees import MerkleTrees
 
 DROP_KEYS_MAX: Final = 256
-"""Dropping this many keys takes the event loop about 1.5 ms."""
+"""The most keys dropped in one commit. They take the event loop about 1.5 ms."""
 
 
 class Range(NamedTuple):
@@ -33,7 +33,7 @@ class DroppedPage(NamedTuple):
     Attributes:
         keys: how many are removed.
         kept: how many stay, because they are being changed or are damaged.
-        rest: the range behind the page; None if the page is empty.
+        rest: the range that is still to be dropped; None if the page is empty.
     """
 
     keys: int

@@ -1,4 +1,4 @@
-"""What a key and its state look like on the disk: storage keys and sealed records.
+"""What a key and its state look like on the disk: storage keys, and records with checksums.
 
     storage key  prefix | encoded key                                    up to 510 bytes
                  its first 495 bytes | BLAKE2b-128 of the encoded key    if longer: 511 bytes

@@ -36,7 +36,7 @@ from dynamo.storage.records import storage_key_of
 _TABLE: Final = Table.TERMS
 
 _COMPLETE_MARK: Final = b"terms"
-"""In `META`: every object has its entries."""
+"""The key of the `META` row which records that all objects have been indexed."""
 
 _encode_storage_keys = msgspec.msgpack.Encoder().encode
 _decode_storage_keys = msgspec.msgpack.Decoder(list[bytes]).decode
@@ -59,7 +59,7 @@ class TermIndex:
         self._is_used = bool(engine.keys(_TABLE, b"", None, 1))
 
     def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
-        """Add the changes of the entries to their batch."""
+        """Append the secondary index updates for these object changes to their batch."""
         if self.is_kept:
             for change in changes:
                 after = index_entries(change.after)
@@ -115,7 +115,7 @@ class TermIndex:
         return False
 
     def in_doubt(self, storage_key: bytes) -> None:
-        """The entries of a lost object stay, so that queries ask other replicas about it."""
+        """Do nothing: a corrupt object stays indexed, so that queries ask other replicas for it."""
 
     def is_right(self, owner: bytes, key: bytes, state: bytes) -> bool:
         """Whether the object at the storage key `owner` has the durable entries of this state.

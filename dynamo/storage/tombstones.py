@@ -44,9 +44,9 @@ class Tombstone(NamedTuple):
     """A key that is deleted or expires.
 
     Attributes:
-        key: encoded.
+        key: the encoded key.
         since_ms: when the tombstone was stored here, by the wall clock; or the instant of expiry.
-        size_bytes: of a state that expires; 0 for tombstones.
+        size_bytes: the size of an expiring state; 0 for tombstones.
     """
 
     key: bytes
@@ -58,7 +58,7 @@ _Row = tuple[bytes, bytes]
 
 
 class DuePage(NamedTuple):
-    """Entries as they are stored, how many were read to find them, and the end of their page."""
+    """A page of entries that are due: their raw rows, the number scanned, and the page's cursor."""
 
     rows: list[_Row]
     read: int
@@ -202,7 +202,7 @@ class KeyList:
         ]
 
     def _decoded(self, storage_key: bytes, entry: bytes) -> Tombstone | None:
-        """None if the entry is damaged."""
+        """Decode an entry of the list; None if it is damaged."""
         is_cut = len(storage_key) == KEY_BYTES_MAX
         key = entry[self._key_at :] if is_cut else storage_key[PARTITION_BYTES:]
         if is_cut and storage_key_of(storage_key[:PARTITION_BYTES], key) != storage_key:
@@ -244,7 +244,7 @@ class TombstoneStore(KeyList):
         self._on_gone = on_gone
 
     def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
-        """Add the changes of the entries to their batch."""
+        """Append the updates of the tombstone and expiry lists to the objects' batch."""
         # storage keys, with the list that each enters
         gone: list[tuple[bytes, KeyList | None]] = []
         removed: list[bytes] = []
@@ -289,7 +289,7 @@ class TombstoneStore(KeyList):
         return False
 
     def in_doubt(self, storage_key: bytes) -> None:
-        """A value may be lost. An entry without an object is removed when it is read."""
+        """Report a possibly lost value to `on_gone`. A stale entry is removed when it is read."""
         self._on_gone(storage_key)
 
 

@@ -81,7 +81,7 @@ class TreeIndex:
             partition: the partition to list.
             after: a storage key in it; b"" for the first page.
             limit: at most this many.
-            bytes_max: of all keys but the last.
+            bytes_max: the limit on the total size of the keys, not counting the last.
 
         Raises:
             StorageError: the disk cannot be read.

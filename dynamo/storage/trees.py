@@ -40,7 +40,7 @@ from dynamo.storage.tree_index import TreeEntry, TreeIndex, entry_for, state_dig
 
 _COMPLETE_MARK = b"trees"
 _COMPLETE_VERSION = b"1"
-"""In `META`: every object has its entry. It is missing on a disk that is older than the index."""
+"""Stored in `META` once all objects are indexed. A disk older than the index lacks it."""
 
 _BUCKETS_MAX = 10_000
 _DOUBTS_MAX = 100
@@ -49,9 +49,9 @@ _DOUBTS_MAX = 100
 
 
 _Toggle = tuple[bytes, int, int, bytes, int, int]
-"""Key, partition, position, storage key, the XOR of old and new digest, new digest. A plain tuple
-is the
-fastest, and one is made for every write."""
+"""One change to a hash tree. A plain tuple for speed, since every write makes one.
+
+Key, partition, position, storage key, the XOR of old and new digest, new digest."""
 
 
 class _Trees(dict[int, HashTree]):
@@ -102,7 +102,7 @@ class MerkleTrees:
 
         Args:
             engine: where objects and index are.
-            partitions: of the cluster.
+            partitions: the cluster's number of partitions.
             partition_of: the partition of an encoded key.
             n_of: how many replicas the keys of a bucket have.
 
@@ -130,7 +130,7 @@ class MerkleTrees:
     # -- in step with the objects ----------------------------------------------------------------
 
     def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
-        """Add the entries of these changes to their batch."""
+        """Append the hash tree index updates for these object changes to their batch."""
         toggles: list[_Toggle] = []
         for change in changes:
             key, storage_key = change.key, change.storage_key
@@ -197,7 +197,7 @@ class MerkleTrees:
         return sum(self._keys) if len(self._loaded) == self._partitions else None
 
     def ns(self) -> list[int]:
-        """Each n that some key has, or had since the last change of properties; in order."""
+        """The sorted `n_val`s of all keys seen since the last change of bucket properties."""
         return sorted(self._ns_met)
 
     def n_of(self, key: bytes) -> int:

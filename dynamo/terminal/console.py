@@ -12,7 +12,7 @@ _COLUMNS_MAX: Final = 100_000
 
 
 class _EscapingConsole(Console):
-    """Escapes each text itself, since its colours have to pass `guard_terminal`."""
+    """Escapes control characters itself, since it bypasses `guard_terminal` to print colours."""
 
     def render_str(self, text: str, **options: Any) -> Text:  # noqa: ANN401  as rich has them
         return super().render_str(escaped(text), **options)

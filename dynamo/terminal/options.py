@@ -105,7 +105,7 @@ def blames_variable(ctx: click.Context, message: str) -> bool:
 
 
 def credentials() -> CredentialOptions:
-    """What the options of the running command say. The rest comes from the environment."""
+    """The login and CA options on the command line. Missing ones come from the environment."""
     ctx = click.get_current_context(silent=True)
     given: CredentialOptions = ctx.meta.get(_CREDENTIALS, {}) if ctx else {}
     return given
@@ -153,7 +153,7 @@ _CREDENTIAL_HELP = {
 
 
 def asks_nodes(command: _F, *, several: str = "are tried in turn") -> _F:
-    """The options of all commands that ask a cluster. It gets `urls`, and calls `credentials`."""
+    """Add `--node` and the login options. The command gets `urls`, and calls `credentials`."""
     for flag, text in reversed(_CREDENTIAL_HELP.items()):
         is_name = flag == "--user"
         command = click.option(

@@ -26,7 +26,7 @@ from dynamo.tls.names import CA_FILE, NODE_FILE, node_uri
 CA_KEY_FILE: Final = "ca.key"
 
 NODE_LIFE: Final = timedelta(days=800)
-"""Apple's systems refuse server certificates that are valid for more than 825 days."""
+"""The lifetime of a node's certificate. Apple's systems refuse more than 825 days."""
 
 CA_LIFE: Final = timedelta(days=3650)
 

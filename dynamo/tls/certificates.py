@@ -21,7 +21,7 @@ from dynamo.tls.names import node_uri
 log = logging.getLogger(__name__)
 
 LOOK_S = 5.0
-"""How often the files are looked at."""
+"""How often the certificate files are checked for changes."""
 
 WARNING_S: Final = 30 * 86_400.0
 """The log warns once a day during this period before a certificate expires."""
@@ -33,7 +33,7 @@ class Certificates:
     """The certificates of one node.
 
     Attributes:
-        contexts: for the next connection.
+        contexts: the TLS contexts that new connections use.
     """
 
     def __init__(self, config: NodeConfig, cluster: str, wall_ms: Callable[[], int]) -> None:

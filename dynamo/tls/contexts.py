@@ -18,7 +18,7 @@ from dynamo.tls.names import CA_FILE, NODE_FILE, uri_in
 RENEW: Final = "`dynamo cert create` makes and renews certificates"
 
 _SEPARATE_FILES: Final = ("tls.crt", "tls.key", "ca.crt")
-"""The names in a Kubernetes secret of cert-manager."""
+"""The file names of certificate, key and CA in a Kubernetes secret made by cert-manager."""
 
 
 class CertificateFiles(NamedTuple):
@@ -75,7 +75,7 @@ class TlsContexts(NamedTuple):
 
 
 def files_of(config: NodeConfig) -> dict[str, CertificateFiles]:
-    """The files of a node, by the setting that names them. Clients are shown the last."""
+    """A node's certificate files by setting name. Clients get the last entry's certificate."""
     found = {}
     if config.certs_dir:
         home = Path(config.certs_dir)
@@ -91,7 +91,7 @@ def files_of(config: NodeConfig) -> dict[str, CertificateFiles]:
 
 
 def read_contexts(named: Mapping[str, CertificateFiles], uri: str) -> TlsContexts:
-    """The contexts of the node with this name, from `files_of`.
+    """Build TLS contexts from the result of `files_of`. `uri` is the node's certificate name.
 
     Raises:
         ConfigError: the files are not usable.

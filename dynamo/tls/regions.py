@@ -17,7 +17,7 @@ from dynamo.tls.names import node_uri, proven_uri
 
 
 class RegionTrust:
-    """The contexts for other regions.
+    """Provides TLS contexts that trust the certificate authorities of other regions.
 
     Attributes:
         cards: returns the cards of the regions that are trusted.

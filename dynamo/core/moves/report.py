@@ -36,7 +36,7 @@ _STATES: Final[Mapping[SeatState, State]] = {
 
 
 class NodeShare(msgspec.Struct, frozen=True, kw_only=True):
-    """A member's part of the data, now and at the end. Sizes that it did not tell are null.
+    """A member's share of the data, now and after the move. Sizes it did not report are null.
 
     `last_copies` counts the partitions in which some keys are lost if this member is removed.
     `refills` says that it lost its disk, and may not have all its data back.
@@ -71,7 +71,7 @@ class Move(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Wait(msgspec.Struct, frozen=True, kw_only=True):
-    """A node that holds up some partitions, or with 0 of them another step of a change, and why."""
+    """A node that blocks a move, and why. `partitions` is 0 if it blocks another step instead."""
 
     node: NodeId
     partitions: int
@@ -79,7 +79,7 @@ class Wait(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Majority(msgspec.Struct, frozen=True, kw_only=True):
-    """The voters that the next placement needs, and those that answer."""
+    """How many voters are needed to decide the next placement, and how many can be reached."""
 
     needed: int
     reached: int
@@ -116,7 +116,7 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Preview(msgspec.Struct, frozen=True, kw_only=True):
-    """What a plan does.
+    """The expected effect of a planned membership change: the data to move, and the duration.
 
     `risks` says in sentences what is less safe, or what the plan waits for. `notes` says where it
     brings less than one may expect. If `is_pace_measured`, `assumed_bytes_per_s` is the pace of

@@ -39,8 +39,9 @@ class Naming(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """Asks for the card of this region, and names the region if it has no name yet.
 
     Attributes:
-        name: of the region.
-        addresses: those for the card, if other regions cannot dial those that the nodes advertise.
+        name: the name of the region.
+        addresses: the addresses to put on the card, if other regions cannot dial the ones that the
+            nodes advertise.
     """
 
     name: Name
@@ -70,10 +71,10 @@ class Sharing(
         bucket_type: its name; "default" for buckets without a type.
         bucket: empty for all buckets of the type.
         among: the names of its regions, with this one; empty to end the share.
-        claims: the region that decides claims, or "each"; "" if none may.
+        claims: the region that decides conditional writes, or "each"; "" if none may.
         deletes: whether a delete in this region wins against concurrent updates of what it deletes.
             If left out, a share keeps what it has, and a new one has "lose".
-        even_if_paused: take the claims over although a paused region may still decide them.
+        even_if_paused: take over conditional writes although a paused region may still decide them.
     """
 
     bucket_type: Annotated[str, msgspec.Meta(min_length=1, max_length=64)]

@@ -25,10 +25,10 @@ _KNOWN_MAX: Final = 256  # the most prefixes ever shared; unshared ones keep the
 
 
 class ChannelSharing(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Shares the channels of publish and subscribe that begin alike.
+    """Shares the pub/sub channels whose names begin with a prefix.
 
     Attributes:
-        prefix: their beginning. It is no pattern.
+        prefix: the prefix of the channel names. It is not a pattern.
         among: the names of the regions, with this one; empty to end the share.
     """
 

@@ -49,10 +49,10 @@ class Card(msgspec.Struct, frozen=True, kw_only=True):
     """What another region must know to link with this one. It holds no secret.
 
     Attributes:
-        name: of the region.
-        identity: of the region.
+        name: the name of the region.
+        identity: the region's random id, which is never reused.
         cluster: the name of its cluster, which the certificates of its nodes have.
-        partitions: of its cluster.
+        partitions: the number of partitions of the region's cluster.
         addresses: the `host:port` of some of its nodes. Any of them serves for the whole region.
         authority: in PEM, the issuers of its nodes' certificates; "" without TLS.
     """

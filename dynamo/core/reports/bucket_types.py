@@ -12,7 +12,7 @@ class ListedType(Struct, frozen=True, kw_only=True):
     """A bucket type.
 
     Attributes:
-        active: it can be used.
+        active: whether the bucket type can be used.
     """
 
     name: str
@@ -29,7 +29,7 @@ class TypeStatus(Struct, frozen=True, kw_only=True):
     """State and properties of a bucket type.
 
     Attributes:
-        active: it can be used.
+        active: whether the bucket type can be used.
         created: it was created by a request, not by the settings.
         unaware: nodes that have not confirmed that they know it, and why.
         props: all its properties.
@@ -46,7 +46,7 @@ class TypeActivated(Struct, frozen=True, kw_only=True):
     """A bucket type that is active now.
 
     Attributes:
-        was_active: it was active before.
+        was_active: whether the bucket type was already active before this request.
     """
 
     name: str

@@ -27,7 +27,7 @@ class DivergentKey(KeyName, frozen=True):
     """A key whose replicas differed in two comparisons, a moment apart.
 
     Attributes:
-        digests: of the copy at each primary that answered, null if it holds none. Equal digests
+        digests: the digest of each answering primary's copy, null if it holds none. Equal digests
             mean equal copies.
     """
 

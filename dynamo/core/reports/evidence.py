@@ -25,7 +25,7 @@ class Finding(Struct, frozen=True):
 
     Attributes:
         meaning: what it means, in a few words.
-        sentence: what is the case.
+        sentence: the observed facts, in one sentence.
         can_wait: whether it can wait, and why.
         presses: it cannot wait. This follows from `can_wait`, and the critical alert from this, so
             what an operator reads and what wakes them cannot differ.

@@ -16,10 +16,10 @@ class KeptHints(Struct, frozen=True, kw_only=True, rename={"target": "for", "siz
     """The hints that a node keeps for another.
 
     Attributes:
-        hints: how many writes.
-        oldest_age_s: null while the oldest is being repaired.
-        reachable: whether the node that keeps them reaches the other.
-        removed: the other was removed, so its hints go to the new replicas.
+        hints: the number of hints.
+        oldest_age_s: the age of the oldest hint; null while that hint is being repaired.
+        reachable: whether the node that keeps the hints can reach their target.
+        removed: the target node was removed, so its hints go to the new replicas.
     """
 
     target: NodeId
@@ -38,7 +38,7 @@ class Hints(Struct, frozen=True, kw_only=True):
 
 
 class HintsWaited(Struct, frozen=True, kw_only=True, rename={"targets": "for"}):
-    """How a wait for hints ended; `for` counts those that are left by the node they wait for.
+    """The result of waiting for hinted handoff; `for` counts the remaining hints by target.
 
     Attributes:
         waited_for: hints that were held when it began.
@@ -56,8 +56,8 @@ class HeldValue(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"
 
     Attributes:
         dot: the write that made it: actor and counter.
-        deleted: a tombstone.
-        modified_at_ms: the wall clock of its coordinator.
+        deleted: whether this is a tombstone.
+        modified_at_ms: when the value was written, by its coordinator's wall clock.
         expires_in_ms: the time left; 0 if it has expired, null if it never does.
     """
 
@@ -87,7 +87,7 @@ class Held(_Copy, frozen=True, kw_only=True):
 
     Attributes:
         held: whether it has a copy.
-        digest: equal digests are equal copies.
+        digest: a hash of the copy; equal digests mean equal copies.
     """
 
     hints: Sequence[HeldHint]

@@ -42,14 +42,15 @@ class Sibling(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"})
     """One value of a key.
 
     Attributes:
-        deleted: a tombstone.
+        deleted: whether this is a tombstone.
         expires_in_ms: the time left; 0 if it has expired, null if it never does.
-        size_bytes: of the whole body.
+        size_bytes: the size of the whole body.
         is_whole: if not, this has only the beginning of the body, and no metadata.
         links: bucket, key and tag of each.
-        datatype: its kind, and then the body is this version's value; empty for a plain object.
-        stamp: in hex, if it is of a strict Redis database. Only a key's highest stamp counts.
-        members: how many a large collection has, if the body was made of only its first ones.
+        datatype: the name of the data type, whose value is then the body; empty for a plain object.
+        stamp: orders the writes of a strict Redis database, in hex. Only a key's highest stamp
+            counts.
+        members: the member count of a large collection, if the body shows only its first members.
     """
 
     deleted: bool
@@ -111,9 +112,9 @@ class Copy(Struct, frozen=True, kw_only=True):
         role: a `newcomer` still copies the partition; a `former` replica has yet to hand it over.
         asked: whether it is a primary, or stands in now; others only keep what they got earlier.
         standing: `newest` if no other copy adds anything to it; `unknown` without an answer.
-        version: as in receipts; equal versions are equal copies.
-        values: how many, without tombstones.
-        modified_at_ms: of the newest value or tombstone.
+        version: a hash of the copy's clock, as in receipts; equal versions mean equal copies.
+        values: the number of siblings, without tombstones.
+        modified_at_ms: when the newest value or tombstone was written.
     """
 
     node: NodeId
@@ -130,11 +131,12 @@ class KeyCopies(Struct, frozen=True, kw_only=True):
     """All copies of a key, and their merge.
 
     Attributes:
-        hash: of the key, in hex; its first bits are the partition.
+        hash: the hash of the key, in hex; its first bits are the partition.
         copies: the primaries in order, each followed by its stand-ins.
-        siblings: of the merge, the newest first.
+        siblings: the siblings that remain when all copies are merged, the newest first.
         allow_mult: whether reads return all siblings, or only the first.
-        context: a write with this `X-Riak-Vclock` replaces them; null if no copy was found.
+        context: the `X-Riak-Vclock` with which a write replaces all siblings; null if no copy was
+            found.
     """
 
     hash: str

@@ -22,7 +22,7 @@ class Member(Struct, frozen=True, kw_only=True):
         rpc: where its peers reach it.
         http: where it serves HTTP.
         zone: replicas of a key are spread over zones.
-        machine: the one that it shares with other nodes; empty if it is a machine by itself.
+        machine: the machine that the node shares with other nodes; empty if it shares none.
         weight: its share of the data, relative to the weights of others.
         tokens: the number of partitions that it owns.
         phi: how certain the asked node is that it is down (phi-accrual).
@@ -48,7 +48,7 @@ class MemberList(Struct, frozen=True, kw_only=True):
 
     Attributes:
         node: the asked node.
-        level: of the cluster; null from version 0.1.0.
+        level: the cluster's feature level; null if the node runs version 0.1.0.
     """
 
     node: NodeId
@@ -66,8 +66,8 @@ class NodeLoad(Struct, frozen=True, kw_only=True):
     """The share of one node.
 
     Attributes:
-        partitions: of how many it is the first primary.
-        replicas: of how many it is a primary.
+        partitions: the number of partitions whose first primary is this node.
+        replicas: the number of partitions that have this node as a primary.
     """
 
     partitions: Whole
@@ -107,7 +107,8 @@ class Place(Struct, frozen=True, kw_only=True):
     Attributes:
         primaries: the nodes that hold it, in order.
         stand_ins: the nodes that replace unreachable primaries, in order.
-        coordinator: orders its commands now; null if none does, and outside of Redis databases.
+        coordinator: the node that now orders the key's commands; null if none does, and outside of
+            Redis databases.
         term: that node's term, which rises with each new coordinator of the partition.
     """
 
@@ -124,8 +125,8 @@ class Rights(Struct, frozen=True, kw_only=True):
 
     Attributes:
         authentication: `none` if whoever reaches the port may do everything but manage users.
-        may_read: the keys of at least one bucket.
-        may_write: the same.
+        may_read: whether the caller may read the keys of at least one bucket.
+        may_write: whether the caller may write the keys of at least one bucket.
     """
 
     authentication: Literal["none", "basic"] = "none"

@@ -8,14 +8,14 @@ from msgspec.structs import replace
 
 
 class SlowKey(msgspec.Struct, frozen=True, kw_only=True):
-    """A large key that takes long to cross to a region.
+    """A large key that takes long to replicate to another region.
 
     Attributes:
         bucket: its bucket type and bucket.
         key: its name; "" for a caller who may not list all keys.
-        size_bytes: of its state.
-        arrived_bytes: how much of that has crossed.
-        waited_ms: since it was written, or since a comparison found it.
+        size_bytes: the size of the key's stored state.
+        arrived_bytes: how many of these bytes have reached the other region.
+        waited_ms: the time since the key was written, or since anti-entropy found it.
         problem: why it is stuck; "" if it makes progress or waits for its turn.
     """
 
@@ -31,15 +31,16 @@ class RegionStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Another region, as this one sees it.
 
     Attributes:
-        name: of the region.
-        state: what the operators have said of it.
+        name: the name of the region.
+        state: whether operators have linked, paused or removed the region.
         problem: why a node cannot reach it; "" if all can.
-        lag_ms: it has all that was acknowledged here before so long ago. The rest would be lost
+        lag_ms: the replication lag. Older acknowledged writes have arrived; newer ones may be lost
             with this region. None if that is not known, as after a restart until a comparison.
-        queued_keys: wait to be sent to it.
-        compared_ms_ago: when all nodes had last compared with it; None if one has not yet.
+        queued_keys: the number of keys that wait to be sent to the region.
+        compared_ms_ago: the time since all nodes last ran anti-entropy with the region; None if one
+            has not yet.
         waits_for: what keeps the lag long or unknown although it can be reached; "" if nothing.
-        slow_key: the large key that has waited longest to cross, if that is long.
+        slow_key: the large key that has waited longest for replication, if the wait is long.
         clock_ahead_ms: its time is ahead of this region's by at least so much; behind if negative.
             None if that is not known.
         authority_left_s: the time until the authority on its card expires; None without TLS.
@@ -61,10 +62,10 @@ class ShareStatus(msgspec.Struct, frozen=True, kw_only=True):
     """A shared bucket or bucket type.
 
     Attributes:
-        bucket_type: its name.
+        bucket_type: the name of the bucket type.
         bucket: empty for all buckets of the type.
         among: the names of its regions.
-        claims: the region that decides claims, or "each"; "" if none may.
+        claims: the region that decides conditional writes, or "each"; "" if none may.
         stage: clients get 503 until it is "serving".
         problem: how another region's configuration differs; "" if none is known to.
         keys_received: copies that have come from other regions, since the nodes started.
@@ -94,9 +95,9 @@ class ChannelShareStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Channels that this region shares.
 
     Attributes:
-        prefix: their beginning.
+        prefix: the prefix of the channel names. It is not a pattern.
         among: the names of the regions, with this one.
-        refused_by: those that do not share them with this one, and so drop their messages.
+        refused_by: the regions that do not share these channels back, and so drop their messages.
     """
 
     prefix: str
@@ -108,13 +109,13 @@ class Regions(msgspec.Struct, frozen=True, kw_only=True):
     """The regions, as one node or all nodes of a region see them.
 
     Attributes:
-        name: of this region; "" if the cluster is none.
-        regions: the others.
+        name: the name of this region; "" if the cluster is not a region.
+        regions: the other regions.
         shares: what this region shares.
         channels: the channels that it shares; only in the report of all nodes.
         silent: its nodes that have not answered.
         fenced: for each bucket that takes no writes, why, and what to do.
-        warning: in the answer to a change, what may not be undone of it; otherwise "".
+        warning: after a change, a warning if the change may be irreversible; otherwise "".
     """
 
     name: str = ""

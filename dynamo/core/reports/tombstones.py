@@ -17,7 +17,7 @@ class WaitingKeys(Struct, frozen=True, kw_only=True):
     """Deleted keys that are kept for the same reason.
 
     Attributes:
-        keys: some of them.
+        keys: a sample of the keys.
     """
 
     reason: str
@@ -41,10 +41,10 @@ class Tombstones(Struct, frozen=True, kw_only=True):
     """The deleted and expired keys that one node holds.
 
     Attributes:
-        held: its tombstones.
+        held: the number of tombstones on the node.
         owned: those of them that this node has to collect. If there are very many, the number found
             at its last pass.
-        oldest_ms: since when the oldest of these waits.
+        oldest_ms: when the oldest of the owned tombstones began to wait.
         settling_s_max: the longest that collecting one takes if nothing delays it.
         waits: why the owned ones wait, the most frequent reason first.
     """

@@ -82,11 +82,11 @@ class NotableRequest(KeyName, frozen=True):
 
 
 class Traffic(Struct, frozen=True, kw_only=True):
-    """What clients ask for most, and what went badly.
+    """The cluster's hot keys, and its recent slow and failed requests.
 
     Attributes:
         requests_s: all requests a second, estimated from the same sample as `hot`.
-        hot: of the last half to whole minute, the hottest first.
+        hot: the most requested keys of the last 30 to 60 seconds, the hottest first.
         notable: the last slow and the last failed requests of the last hour, the newest first.
         silent: nodes that did not answer; their requests are missing.
     """

@@ -20,8 +20,8 @@ class Verdict(Finding, frozen=True, kw_only=True):
     """The state of a cluster in words: its most urgent finding, and the others.
 
     Attributes:
-        clients: whether clients notice.
-        next_failure: what they notice if one more machine fails; null from version 0.1.0.
+        clients: a sentence on whether clients are affected.
+        next_failure: the effect on clients if one more machine fails; null from version 0.1.0.
         also: the other findings, the most urgent first.
         unknown: what is not known because nodes are silent; empty if all answered.
         live: how many partitions have 0, 1, ... live replicas, up to the default `n_val`.
@@ -46,8 +46,8 @@ class Health(Struct, frozen=True, kw_only=True):
     Attributes:
         node: the asked node.
         at_ms: its wall clock when the others had answered.
-        epoch: of its placement.
-        level: of the cluster; null from version 0.1.0.
+        epoch: the epoch of the asked node's placement.
+        level: the cluster's feature level; null if the node runs version 0.1.0.
         can_upgrade: all members know a higher level, which `dynamo cluster upgrade` switches to.
     """
 

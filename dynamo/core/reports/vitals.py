@@ -64,26 +64,26 @@ class Latencies(Struct, frozen=True, kw_only=True):
 
 
 class Vitals(Struct, frozen=True, kw_only=True):
-    """What a node says of itself.
+    """A node's report on its own health.
 
     Attributes:
-        uptime_s: since its process started; null from version 0.1.0.
+        uptime_s: the time since the process started; null if the node runs version 0.1.0.
         unreached: the members that it cannot reach.
         recent: counts of the last five minutes, or since its start.
         requests_s: requests a second in the last minute.
         cpu_cores: how much of one core its process used in the last minute; null before 0.3.0.
-        memory_bytes: resident, without the cached pages of its data; likewise.
-        keys: of how many it holds a replica that is no tombstone; null while it counts them, and
+        memory_bytes: resident memory, without the cached pages of its data; null before 0.3.0.
+        keys: the number of keys on the node, without tombstones; null while it counts them, and
             from version 0.1.0.
         held_bytes: the size of its data.
-        room_bytes: how much more fits.
-        stalled_s: for at least so long writes have waited for its disk, and none was stored.
+        room_bytes: the free space for more data.
+        stalled_s: a lower bound on how long writes have waited for the disk with none stored.
         refills: it lost its disk and does not have all its data back.
         refill_bytes_per_s: how fast that data arrives; 0 if none does, and before 0.4.0.
-        refill_left_s: an estimate of the time until all has; null if unknown.
+        refill_left_s: the estimated time until the refill is complete; null if unknown.
         is_empty: it surely holds no key.
-        keys_repaired: by reads and by anti-entropy, since its start.
-        evicted_keys: that it deleted to free space, since its start; null before 0.4.0.
+        keys_repaired: the keys fixed by read repair and anti-entropy since the node started.
+        evicted_keys: the keys deleted to free space since the node started; null before 0.4.0.
         pacing_rate: units of background work that it allows a second.
         serves: it takes requests of clients; not while it starts or stops.
         duplicates: the names that it saw used by a second process, with that one's address.
@@ -92,7 +92,8 @@ class Vitals(Struct, frozen=True, kw_only=True):
         awaited: the nodes that it has to reach before it votes and is refilled.
         clock_error_s: how far its wall clock is from that of the majority.
         is_unprotected: other machines reach a port of it that needs no login or certificate.
-        certificate_left_s: until its first certificate expires, negative after; null without one.
+        certificate_left_s: the time until the node's first certificate expires; negative
+            afterwards, and null without a certificate.
         certificate_is_refused: its new certificate files are not usable.
         regions: the other regions, as it alone sees them.
     """
@@ -140,12 +141,12 @@ class NodeHealth(Struct, frozen=True, kw_only=True):
     Attributes:
         state: `waiting` to be taken in, `joining` until it serves a partition, `receiving` while it
             copies more, `leaving`, a `gateway` without a share, or just `member`.
-        machine: the one that it shares with other nodes; empty if it is a machine by itself.
-        partitions: of how many it serves a replica.
+        machine: the machine that the node shares with other nodes; empty if it shares none.
+        partitions: the number of partitions of which the node serves a replica.
         away_since_ms: since when the asked node has not reached it.
         answer_ms: the shortest time that it took to answer lately.
         duplicate: where a second process runs under its name.
-        version: of its program; null without a connection to it.
+        version: the node's software version; null without a connection to it.
         vitals: null if it did not answer.
     """
 

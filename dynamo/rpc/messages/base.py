@@ -1,6 +1,6 @@
 """How a message is declared, and the replies that any request can get.
 
-    @request(2, fence=Fence.KEY, is_write=True, awaits=Awaits.STATES)
+    @request(2, fence=EpochCheck.KEY, is_write=True, awaits=Awaits.STATES)
     class ReplicaPut(Request[Done]):
         key: bytes
 
@@ -122,7 +122,7 @@ def request(
     """Declare a request.
 
     Args:
-        number: on the wire.
+        number: identifies the message type on the wire.
         fence: how the receiver checks its epoch.
         is_write: it changes what the receiver stores, so a removed node refuses it.
         awaits: what the receiver waits for before it handles the request.

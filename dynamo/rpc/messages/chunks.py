@@ -12,10 +12,11 @@ class OfferChunks(Request[Done]):
 
 @reply(211)
 class ChunksWanted(Reply):
-    """The progress of a `FillTries`.
+    """The reply to `FillTries`: which chunks of a large collection the peer still needs.
 
     Attributes:
-        is_complete: all their chunks are on the disk, so a head with these roots will be stored.
+        is_complete: the peer has stored all chunks under the request's `roots`, so it will accept a
+            head that refers to those roots.
         ids: some of the chunks that are lacking; perhaps none, if the peer is still searching.
         has_nothing: the peer has no trie of this key, so it also lacks all descendants of `ids`.
         took_ms: between regions, the processing time in the answering region.
@@ -29,7 +30,10 @@ class ChunksWanted(Reply):
 
 @request(212, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.STATES, level=4)
 class FillTries(Request[ChunksWanted]):
-    """Pins tries of an encoded key at the peer for `pin_s`, and stores these chunks of them."""
+    """Sends chunks of a large collection to the peer, before the head that refers to them.
+
+    The peer stores them, and keeps the tries under `roots` from being freed for `pin_s` seconds.
+    """
 
     key: bytes
     roots: Items[bytes]
@@ -49,10 +53,11 @@ class ReadChunks(Request[ChunksHeld]):
     """Reads the chunks among `ids` that the peer has, last id first, until a page is full.
 
     Attributes:
-        key: encoded.
-        roots: of the tries to which they belong. The peer pins these for `pin_s`, unless that is 0.
+        key: the encoded key.
+        roots: the roots of the tries that contain `ids`. The peer pins these tries for `pin_s`
+            seconds, unless that is 0.
         is_deep: each chunk is followed by all its descendants.
-        bytes_max: of the page, unless it has only one chunk.
+        bytes_max: the size limit of the reply, which a single chunk may exceed.
     """
 
     key: bytes
@@ -65,7 +70,7 @@ class ReadChunks(Request[ChunksHeld]):
 
 @request(215, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING, level=4)
 class RegionFill(Request[ChunksWanted]):
-    """`FillTries` for a key of the share `origin`, at one primary in another region."""
+    """`FillTries` for a key of the shared bucket `origin`, at one primary in another region."""
 
     origin: bytes
     key: bytes
@@ -75,7 +80,7 @@ class RegionFill(Request[ChunksWanted]):
 
 @request(216, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
 class RegionChunks(Request[ChunksHeld]):
-    """`ReadChunks` for a key of the share `origin`, at any primary in another region."""
+    """`ReadChunks` for a key of the shared bucket `origin`, at any primary in another region."""
 
     origin: bytes
     key: bytes

@@ -49,7 +49,7 @@ class ListKeys(Request[KeysPage]):
             Ignored for hints.
         stands_in_for: list the hints for this node; "" for the peer's own copies.
         policy: a `Conflicts` number; decides which keys are live.
-        epoch: of the sender's placement.
+        epoch: the epoch of the sender's placement.
     """
 
     partition: int
@@ -67,7 +67,7 @@ class RowsPage(Reply):
     """The first rows of a query (`core/queries/rows.py`), in order, without those of dead keys.
 
     Attributes:
-        rows: that the node's copies have.
+        rows: the matching rows in the node's own copies.
         digests: for each row, the digest of its state; or `UNSURE`.
         until: all rows before this one were examined; b"" if all were.
     """
@@ -86,7 +86,7 @@ class FindRows(Request[RowsPage]):
         partitions: at most `PARTITIONS_MAX`.
         limit: the most rows to return, at most `ROWS_MAX`.
         policy: a `Conflicts` number; decides which values are shown.
-        epoch: of the sender's placement.
+        epoch: the epoch of the sender's placement.
     """
 
     bucket: bytes

@@ -5,7 +5,7 @@ from dynamo.rpc.messages.base import Awaits, EpochCheck, Items, Reply, Request, 
 
 @reply(236)
 class GenerationsStored(Reply):
-    """The node has these generations or later ones on disk.
+    """Confirms that the node has stored the requested bucket generations, or later ones.
 
     Attributes:
         may_lack: it has lost its disk, and may have known later ones.
@@ -34,9 +34,9 @@ class RegionGeneration(Request[GenerationHeld]):
     """Has a flush quorum of another region store a generation.
 
     Attributes:
-        origin: the share.
+        origin: the id of the shared bucket.
         key: the encoded bucket.
-        number: of the generation.
+        number: the number of the bucket generation to store.
         among: the regions that a flush asks. The receiver refuses if it knows of others. Empty if
             no flush waits for the answer.
     """

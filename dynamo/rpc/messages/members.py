@@ -20,7 +20,10 @@ class MembersSelected(Reply):
 
 @request(205, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.STATES, level=4)
 class SelectMembers(Request[MembersSelected]):
-    """Answers packed queries on an encoded state, at this cluster time. The state is not stored."""
+    """Runs packed queries on the members of a large collection, at the cluster time `now_ms`.
+
+    `state` is the key's encoded state. The peer does not store it.
+    """
 
     key: bytes
     state: bytes

@@ -10,7 +10,7 @@ from dynamo.rpc.messages.base import Awaits, EpochCheck, Items, Reply, Request, 
 
 @reply(150)
 class Promised(Reply):
-    """A node's term for each partition that was named, and its floor."""
+    """A node's Paxos promises: the term of each requested partition, and its floor for stamps."""
 
     terms: Items[Annotated[bytes, Meta(max_length=TERM_BYTES)]]
     floor_us: Annotated[int, Meta(ge=0)]
@@ -18,7 +18,7 @@ class Promised(Reply):
 
 @request(151, fence=EpochCheck.KNOWN, is_write=False, awaits=Awaits.NOTHING, level=4)
 class ReadPromises(Request[Promised]):
-    """Asks what a node has promised."""
+    """Asks for the Paxos terms that a node has promised for these partitions."""
 
     partitions: Items[int]
     epoch: int

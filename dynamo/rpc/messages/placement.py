@@ -32,7 +32,7 @@ class ReadPlacement(Request[PlacementHeld]):
 
 @reply(85)
 class VoteGiven(Reply):
-    """A vote, which the node has stored.
+    """A node's Paxos vote on the next placement, which it has stored durably.
 
     Attributes:
         voter: identifies the disk that holds the node's votes.
@@ -57,7 +57,7 @@ class AskVote(Request[VoteGiven]):
     """Asks the peer to vote on the next placement.
 
     Attributes:
-        epoch: of the current placement.
+        epoch: the epoch of the current placement.
         number: with `by` the ballot (`core/moves/agreement.py`).
         by: the node that proposes.
         placement: the encoded fact to accept; b"" in the first phase.

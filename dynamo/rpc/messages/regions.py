@@ -29,12 +29,13 @@ class Pong(Reply):
     """The status of the contact's region, and of the shares that both regions have.
 
     Attributes:
-        origins: the shares.
-        terms: the terms of each share.
-        delivered_ms: the asker has all that was acknowledged there before this instant; 0 if none.
+        origins: the ids of the shared buckets.
+        terms: for each shared bucket, a hash of the settings on which the regions must agree.
+        delivered_ms: the asking region has received all writes that the answering region
+            acknowledged before this time; 0 if there is no such time.
         mark: the highest rollback counter that all nodes there have stored.
         is_apart: the contact reaches fewer than half of its region's nodes.
-        now_ms: the time by which values expire there.
+        now_ms: the answering region's cluster time, by which its values expire.
         offer: a hash of the contact's `SharesHeld`.
     """
 
@@ -117,11 +118,11 @@ class RegionPiece(Request[Assembled]):
     """A piece of a large state (`node/regions/sending/pieces.py`). The contact passes it on.
 
     Attributes:
-        origin: the share.
-        key: encoded.
+        origin: the id of the shared bucket.
+        key: the encoded key.
         sender: a number that no other sender has.
-        checksum: of the whole state.
-        size_bytes: of the whole state.
+        checksum: the checksum of the whole state.
+        size_bytes: the size of the whole state.
         offset: where the piece begins.
         data: the piece.
     """
@@ -137,7 +138,7 @@ class RegionPiece(Request[Assembled]):
 
 @request(163, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class RegionSearch(Request[CopyHeld]):
-    """Searches a region for what a session knows of a key; see `SessionEntry`."""
+    """Searches another region for a version of a key that a session saw; see `SessionEntry`."""
 
     origin: bytes
     key: bytes
@@ -153,7 +154,7 @@ class Owners(Reply):
         nodes: their names; those of a quorum are joined by "+".
         places: for each partition, its index in `nodes`; -1 if too few can be reached.
         are_quorums: whether the entries of `nodes` are quorums.
-        epoch: of the placement that was used.
+        epoch: the epoch of the placement that was used.
     """
 
     nodes: Items[str]
@@ -164,7 +165,10 @@ class Owners(Reply):
 
 @request(164, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class RegionOwners(Request[Owners]):
-    """Asks which node to compare each partition with; with an `origin`, which quorum."""
+    """Asks another region which of its nodes anti-entropy should compare each partition with.
+
+    With the `origin` id of a shared bucket, it asks for a write quorum instead of one node.
+    """
 
     origin: bytes = b""
 
@@ -199,7 +203,7 @@ class RegionDigests(Request[DigestsHeld]):
 
 @reply(183)
 class Flushed(Reply):
-    """Whether the asker has all that was acknowledged before the ticket was first shown."""
+    """Whether the asker has all writes acknowledged before its first request with this ticket."""
 
     is_done: bool
 
@@ -217,12 +221,12 @@ class Clocks(Reply):
     """The clocks of all nodes of a region, which agree on members and stored region config.
 
     Attributes:
-        terms: of the share, by that region config.
+        terms: a hash of the shared bucket's settings on which the regions must agree.
         book: a hash of the region config.
         members: as in `TombstoneClock`.
         nodes: all nodes.
-        processes: for each, as in `TombstoneClock`.
-        clocks_ms: likewise.
+        processes: the process id of each node, as in `TombstoneClock`.
+        clocks_ms: the monotonic time of each node.
         stragglers_ms: `stragglers_s_max` of the region.
     """
 
@@ -273,14 +277,14 @@ class RegionCollect(Request[TombstonesKept]):
 
 @reply(186)
 class InnerActors(Reply):
-    """The actors that a region's nodes have drawn under a seal."""
+    """The actors (writer ids) that a region's nodes drew during the pause named in the request."""
 
     actors: Items[bytes]
 
 
 @request(171, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class RegionInner(Request[InnerActors]):
-    """Asks for inner actors (`node/regions/pauses.py`)."""
+    """Asks for the actors drawn during the pause that `seal` names (`node/regions/pauses.py`)."""
 
     seal: bytes
 
@@ -292,7 +296,7 @@ class Passes(Reply):
     Attributes:
         process: identifies the node's channel, and changes at a restart.
         begun: how many it has begun.
-        done: the number of the last one that left nothing out.
+        done: the number of the last comparison that skipped no key.
         has_hints: whether it keeps any hint.
         problem: why its last comparison left something out, if it knows.
     """
@@ -306,7 +310,10 @@ class Passes(Reply):
 
 @request(172, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class ReadPasses(Request[Passes]):
-    """Reads a peer's `Passes`, and has it go on until `done` is at least `wanted`."""
+    """Reads a peer's progress in comparing a shared bucket with another region.
+
+    The peer keeps comparing until `Passes.done` is at least `wanted`.
+    """
 
     origin: bytes
     region: str
@@ -315,7 +322,7 @@ class ReadPasses(Request[Passes]):
 
 @reply(188)
 class Delivered(Reply):
-    """A region has all that a node acknowledged before this instant; 0 if it knows of none."""
+    """The time before which all writes acknowledged by a node reached the region; 0 if unknown."""
 
     at_ms: int
 
@@ -332,7 +339,7 @@ class Prospect(Reply):
     """What a node contributes to a change of the region config.
 
     Attributes:
-        address: of its port for other regions; "" if it has none.
+        address: where the node listens for other regions; "" if it does not.
         holds: whether it may hold a key with the prefix.
         report: its `Regions`, in JSON.
     """

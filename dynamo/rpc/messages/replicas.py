@@ -59,8 +59,9 @@ class ReplicaGet(Request[CopyHeld]):
         key: encoded key.
         stands_in_for: read the hint for this node; "" for the peer's own copy.
         version_only: answer with the clock instead of the whole state.
-        epoch: of the sender's placement.
-        ballot: of the update that reads (`node/ordering/`); b"" if it needs no promise.
+        epoch: the epoch of the sender's placement.
+        ballot: the Paxos ballot of an ordered update (`node/ordering/`); b"" if the read needs no
+            promise.
     """
 
     key: bytes
@@ -78,8 +79,9 @@ class ReplicaPut(Request[Done]):
         key: encoded key.
         state: encoded siblings.
         stands_in_for: store the state as a hint for this node; "" for the peer's own copy.
-        epoch: of the sender's placement.
-        stamp: of the update that writes (`node/ordering/`); b"" if no promise can refuse it.
+        epoch: the epoch of the sender's placement.
+        stamp: the stamp of an ordered update (`node/ordering/`); b"" if no promise can refuse the
+            write.
     """
 
     key: bytes
@@ -142,7 +144,7 @@ class HeldPart(Reply):
 
     Attributes:
         data: the part; b"" if the state is shorter than that.
-        size_bytes: of the whole state.
+        size_bytes: the size of the whole state.
         version: a digest of the state's clock; parts belong together if it is the same.
         may_lack: as in `CopyHeld`.
     """
@@ -183,7 +185,7 @@ class ReplicaPutPart(Request[Done]):
         stands_in_for: see `ReplicaPut`.
         transfer: a number that all parts of the state have in common.
         offset: where the part begins in the encoded state.
-        size_bytes: of the whole state.
+        size_bytes: the size of the whole state.
         data: the part.
         epoch: see `ReplicaPut`.
         stamp: see `ReplicaPut`.
@@ -226,7 +228,7 @@ class ForwardPut(Request[PutDone]):
         policy: the bucket's conflict policy, a `Conflicts` number.
         return_state: return the state after the write.
         trace: return a receipt.
-        epoch: of the sender's placement.
+        epoch: the epoch of the sender's placement.
     """
 
     key: bytes
@@ -246,7 +248,7 @@ class UpdateDone(Reply):
     Attributes:
         acks: see `PutDone`.
         results: encoded; one for each operation.
-        clock: encoded; that of the key after the update.
+        clock: the key's encoded clock after the update.
         receipt: see `PutDone`.
     """
 
@@ -268,7 +270,7 @@ class ForwardUpdate(Request[UpdateDone]):
         pr: primaries among them.
         quorum: see `ForwardPut`.
         trace: return a receipt.
-        epoch: of the sender's placement.
+        epoch: the epoch of the sender's placement.
         is_relay: only forward the update to a primary that precedes the sender, which cannot reach
             any of those itself.
     """

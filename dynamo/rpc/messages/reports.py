@@ -21,7 +21,7 @@ class AskReport(Request[ReportMade]):
     """Asks for the peer's part of a report for operators.
 
     Attributes:
-        name: of the report (`node/reports/report_requests.py`).
+        name: which report is wanted (`node/reports/report_requests.py`).
         key: encoded, if the report is about a key; otherwise empty.
     """
 
@@ -34,7 +34,7 @@ class LogRequest(Request[Done]):
     """Asks a replica to log the id of a client's request, with the version that it holds.
 
     Attributes:
-        key: encoded.
+        key: the encoded key.
         stands_in_for: the primary whose hint the receiver keeps; "" if it is a primary.
     """
 

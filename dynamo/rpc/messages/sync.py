@@ -37,7 +37,7 @@ class ReadTrees(Request[TreeDigests]):
         partitions: one bit for each partition, partition 0 in the lowest bit of the first byte. The
             trees of these partitions form one tree (`core/merkle.py`).
         nodes: numbers of the tree nodes to read.
-        epoch: of the sender's placement.
+        epoch: the epoch of the sender's placement.
     """
 
     n: int
@@ -154,7 +154,7 @@ class ListPartition(Request[PartitionPage]):
         partition: the partition.
         root: the digest of all that the sender holds of it. If the peer's is equal, it lists none.
         after: `last` of the previous page; b"" for the first page.
-        epoch: of the sender's placement.
+        epoch: the epoch of the sender's placement.
     """
 
     partition: int
@@ -188,7 +188,7 @@ class ReadRange(Request[RangePage]):
         start: the first storage key.
         stop: the storage key before which the range ends; b"": the end of the table.
         bytes_max: about how large the page may be.
-        epoch: of the sender's placement.
+        epoch: the epoch of the sender's placement.
     """
 
     start: bytes

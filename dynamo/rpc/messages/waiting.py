@@ -10,9 +10,9 @@ class Ticket(Struct, frozen=True, array_like=True, gc=False):
 
     Attributes:
         number: unique at the client's node.
-        key: encoded.
+        key: the encoded key.
         kind: the data type that the key must have.
-        since_ms: by the cluster's time. The oldest ticket is woken first.
+        since_ms: when the wait began, in cluster time. The oldest ticket is woken first.
     """
 
     number: int
@@ -37,6 +37,6 @@ class ChangeTickets(Request[Done]):
 
 @request(141, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
 class WakeTickets(Request[Done]):
-    """The sender's copies have an element for each of these tickets."""
+    """Wakes blocked clients by ticket number: the sender has an element for each one to pop."""
 
     numbers: Items[int]

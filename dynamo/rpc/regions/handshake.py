@@ -30,16 +30,16 @@ _RESTORED = (
 
 
 class Greeting(msgspec.Struct, frozen=True):
-    """What a node says of itself.
+    """How a node identifies itself in the handshake with another region.
 
     Attributes:
         region: the identity of its region.
-        name: of its region.
+        name: the name of its region.
         node: its id.
         wanted: the region that it talks to.
         slot: tells its connections to one region apart.
-        can: as in `Program`.
-        at: as in `Program`.
+        can: the highest level that its program supports.
+        at: the level at which its cluster runs.
         own_mark: the highest rollback counter that its region has begun to store.
         your_mark: the highest counter that all nodes of the other region are known to have stored.
     """
@@ -70,7 +70,7 @@ class RegionGreeter:
     """This node's part of handshakes with other regions, which it dials as `NAME/SLOT`.
 
     Attributes:
-        node_id: of this node.
+        node_id: the id of this node.
         answered: by the name dialled, the region and node that have answered last.
         expulsions: the last permanent refusal by each region.
     """
@@ -160,7 +160,7 @@ class RegionGreeter:
         return ""
 
     def hello(self, wanted: NodeId) -> bytes:
-        """The dialler's frame."""
+        """Encode the hello, the first frame that the dialling node sends."""
         name, slot = wanted.split("/")
         self._rollback_counters_sent[wanted] = self._facts.rollback_counters.own
         return self._frame(

@@ -14,7 +14,7 @@ from dynamo.core.chunks.chunk import ChunkId, InnerChunk, TrieChunk, decode_chun
 
 CACHE_BYTES_MAX: Final = 16 * 2**20
 DECODED_BYTES_MAX: Final = 2 * 2**20
-"""By their encoded size. Decoded chunks take about six times as much."""
+"""The limit for decoded chunks, by encoded size. In memory they take about six times as much."""
 
 _ENTRY_BYTES: Final = 256
 
@@ -51,7 +51,8 @@ class ChunkCache:
     def receive(self, chunks: Iterable[bytes], passes_on_from: str | None = None) -> None:
         """Cache received chunks.
 
-        With `passes_on_from`, their sender, they count as new and are sent on with their head.
+        If `passes_on_from` names the sender, the chunks count as new, so this node forwards them to
+        other nodes along with their head.
 
         Raises:
             CodecError: a new one does not decode.

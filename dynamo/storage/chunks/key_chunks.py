@@ -149,7 +149,7 @@ class KeyChunks:
         return self._cache.decode(chunk_id, data)
 
     def add(self, chunk_id: ChunkId, data: bytes, chunk: TrieChunk) -> None:
-        """Take a chunk that an update has made. It is stored and sent with a head that has it."""
+        """Cache a chunk made by an update. It is stored and sent with a head that refers to it."""
         self._cache.put(chunk_id, data)
         self._cache.decode(chunk_id, data, chunk)
         self._cache.receivers[chunk_id] = ()
@@ -170,11 +170,11 @@ class KeyChunks:
         return [root for roots, pin in pins if pin.is_complete == are_complete for root in roots]
 
     def _trusted(self, newest: Roots) -> TrieSet:
-        """Rule 1: the tries that are known to have all their chunks."""
+        """The tries known to have all their chunks: the newest head's, and complete pins (rule 1)."""
         return TrieSet(self.load, partial=[*newest, *self._pinned(are_complete=True)])
 
     def needed(self) -> TrieSet:
-        """Rule 3: the tries that a batch without a head must not delete from."""
+        """The tries whose chunks must be kept: of durable and pending heads, and of pins (rule 3)."""
         heads = [self._table.durable_roots(self.storage_key), *self._pending_heads()]
         whole = [root for roots in heads for root in roots] + self._pinned(are_complete=True)
         return TrieSet(self.load, whole, self._pinned(are_complete=False))
@@ -279,7 +279,7 @@ class KeyChunks:
             on_done(None)
 
     def unpin(self, roots: tuple[ChunkId, ...]) -> None:
-        """End a pin."""
+        """Remove the pin on these roots, and queue its chunks for garbage collection."""
         if not self.pins.pop(roots).walk.is_over:
             # The pin may have protected chunks whose parents were only in the cache.
             self.sweep_later()
@@ -288,7 +288,7 @@ class KeyChunks:
     # -- freeing ---------------------------------------------------------------------------------
 
     def _retire(self, ids: Iterable[ChunkId]) -> None:
-        """Look for garbage from these chunks down, once no earlier batch can store it again."""
+        """Queue these subtries for garbage collection, once no pending batch can rewrite them."""
         if self._pending:
             self._pending[-1].retired += ids
         else:
@@ -341,7 +341,7 @@ class KeyChunks:
         self._table.on_change(self)
 
     def ended(self, batch: ChunkBatch, then: OnCommit | None, error: StorageError | None) -> None:
-        """A batch is on the disk, or has failed."""
+        """Record that a batch was committed or has failed, and pass the outcome to `then`."""
         self._pending.remove(batch)
         if error is not None:
             self.sweep_later()

@@ -21,7 +21,7 @@ SWEEPS_MAX: Final = 10_000
 _POLL_S: Final = 0.01
 
 _Planned = list[tuple[KeyChunks, ChunkBatch, bool]]
-"""Each key with its batch, and whether its old head is unknown."""
+"""For each changed key: its chunks, its planned batch, and whether its old head was unread."""
 
 
 class ChunkStore:
@@ -138,4 +138,4 @@ class ChunkStore:
         return False
 
     def in_doubt(self, storage_key: bytes) -> None:
-        """The chunks of a lost head stay until it is replaced, so that they need not be sent."""
+        """Do nothing: a corrupt head's chunks stay, so that its repair need not resend them."""

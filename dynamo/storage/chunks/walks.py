@@ -26,7 +26,7 @@ class ChunkFinder(Protocol):
 
 
 class TrieSet:
-    """Some tries of one key, by their roots.
+    """The set of all chunks in some tries of one key, given by their roots.
 
     A missing chunk of a `whole` trie is an error, since it hides what that trie needs. A `partial`
     trie has only what can be reached.

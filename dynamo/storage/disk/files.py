@@ -10,7 +10,7 @@ NO_SPACE_CODES: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 """The errors of a full disk, a quota, and a limit on the size of files."""
 
 FULL_FSYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
-"""Only macOS has it. There, `fsync` and `O_DSYNC` leave the data in the drive's cache."""
+"""The macOS request to flush the drive's cache, which `fsync` and `O_DSYNC` do not do there."""
 
 _UNSUPPORTED_CODES: Final = frozenset({errno.ENOTSUP, errno.EINVAL, errno.ENOTTY})
 

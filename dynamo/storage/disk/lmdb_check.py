@@ -42,7 +42,7 @@ REMEDY: Final = (
 )
 
 TABLES_MAX: Final = len(Table) + 2
-"""Includes the checkpoint position's table, and the old hints table of `migration.py`."""
+"""The number of LMDB tables: each `Table`, the checkpoint position, and the old hints table."""
 
 _IN_USE: Final = "in-use"
 _UNREADABLE: Final = b"unreadable\n"
@@ -133,7 +133,7 @@ def open_without_lock(store: Path) -> lmdb.Environment:
 
 
 def damage_of(data: Path) -> str | None:
-    """What is wrong with the file; None if it is whole."""
+    """Verify an LMDB data file, and describe the first damage found; None if it is intact."""
     offset = 0
     try:
         with data.open("rb", buffering=0) as file:

@@ -32,7 +32,7 @@ from dynamo.storage.disk.lmdb_faults import exit_on_unreadable_page
 from dynamo.storage.disk.lmdb_files import COMPACTED_FILE, LOCK_FILE
 
 _TRANSACTION_BYTES: Final = 2**23
-"""LMDB keeps the pages of a transaction in memory."""
+"""The most bytes to copy in one transaction, because LMDB keeps its pages in memory."""
 
 _Row = tuple[bytes, bytes]
 

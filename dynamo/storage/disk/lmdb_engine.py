@@ -44,7 +44,7 @@ take it, and starts that thread's 5 ms anew.
 """
 
 _GROUP_BYTES_MAX: Final = 2**22
-"""Flushing this many bytes takes some milliseconds, so a larger group would save nothing."""
+"""The size limit of a group commit. Its flush takes milliseconds, so more would save nothing."""
 
 _LOG_LIMITS: Final = LogLimits()
 

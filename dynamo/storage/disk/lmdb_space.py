@@ -158,7 +158,7 @@ class LmdbSpace:
         self._reserved_end = end
 
     def release(self) -> None:
-        """Give back what is reserved. No transaction may be writing."""
+        """Release the disk space reserved beyond the file's end. No transaction may be writing."""
         self._reserved_end = self._allocated_end = 0
         with suppress(OSError):
             os.ftruncate(self._file, os.fstat(self._file).st_size)

@@ -35,7 +35,7 @@ def move_hints(store: Path, partitions: int, *, map_bytes_max: int) -> Iterator[
 
     Args:
         store: the directory of the store; no process has it open.
-        partitions: of the cluster.
+        partitions: the cluster's number of partitions.
         map_bytes_max: the most that the store may hold.
 
     Raises:

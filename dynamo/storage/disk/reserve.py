@@ -16,7 +16,7 @@ BYTES_MIN: Final = 2**20
 """The smallest disk reserve, however small the placements are."""
 
 _PARTITION_BYTES: Final = 32
-"""What a placement takes for a partition that moves: about 20 with three replicas."""
+"""The bytes reserved per partition in a placement. A moving one takes about 20 with N=3."""
 
 _VERSIONS: Final = 8
 """How many versions of a placement and its vote the reserve holds.

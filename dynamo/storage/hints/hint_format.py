@@ -38,8 +38,8 @@ class HintRow(msgspec.Struct, frozen=True, order=True, gc=False):
             hint moves it behind the hints of earlier commits.
         since: the sequence of the first write in it, which is undelivered while the hint exists.
         hinted_at_ms: when the last write in it came, by the wall clock.
-        size_bytes: of key and state.
-        key: encoded.
+        size_bytes: the size of the key and the state together.
+        key: the encoded key.
     """
 
     target: NodeId

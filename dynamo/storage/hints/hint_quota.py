@@ -35,7 +35,7 @@ class HintQuota:
         """Start with no space reserved.
 
         Args:
-            totals: of the durable hints.
+            totals: the counts and sizes of the durable hints.
             bytes_max: the most bytes of keys and states.
         """
         self.bytes_max = bytes_max
@@ -60,7 +60,7 @@ class HintQuota:
 
         Args:
             target: the node that the hint is for.
-            key: encoded.
+            key: the encoded key.
             state: the incoming state, encoded.
             held: reads the hint as it is; None if there is none.
 

@@ -52,7 +52,7 @@ class HintReader:
         self._sequence = 0  # the highest durable sequence number
 
     def _count_all(self) -> None:
-        """Count what is held, and find the last sequence.
+        """Count the stored hints, and find their highest sequence number.
 
         Raises:
             StorageError: the disk cannot be read.

@@ -56,7 +56,7 @@ class HintTotals:
     """The durable hints of one node, counted.
 
     Attributes:
-        size_bytes: of all keys and states.
+        size_bytes: the total size of the hints' keys and states.
     """
 
     def __init__(self, on_change: Callable[[bytes, int], None]) -> None:

@@ -51,7 +51,7 @@ _MERGE_BYTES: Final = 256
 
 _REMOVAL_BYTES: Final = 2**16
 _REMOVALS_MIN: Final = 64
-"""A removal needs free space for the pages that it rewrites, so a full disk gets fewer at once."""
+"""A batch may always remove this many hints. More need free space for the rewritten pages."""
 
 OnDone = Callable[[DynamoError | None], None]
 """Called once on the event loop: None if the change is durable, else why nothing of it is."""
@@ -61,7 +61,7 @@ Name = tuple[NodeId, bytes]
 
 
 class _Merge(NamedTuple):
-    """A state to join to a hint; its space is reserved."""
+    """A queued write to merge into a hint. Its space in the quota is already reserved."""
 
     name: Name
     state: bytes
@@ -75,7 +75,7 @@ class _Merge(NamedTuple):
 
 
 class _Removal(NamedTuple):
-    """Drops a hint if it still has this clock."""
+    """A queued request to delete a hint, provided that its clock is still `clock`."""
 
     clock: bytes
     outcome: Literal["delivered", "expired"]
@@ -93,9 +93,9 @@ class _HintBatch:
         changes: the hints that change.
         merges: the merges whose reserved space is released at the end.
         told: the callbacks, each with an error that overrides the commit's outcome, or None.
-        work_bytes: of what was read and is written for merges.
+        work_bytes: the bytes that the batch's merges read and write.
         corrupted: how many records and rows it repairs.
-        repaired: what it repairs, see `HintStore._unreadable`.
+        repaired: the unreadable hints that it repairs, each as target and key or sequence.
     """
 
     sequence: int
@@ -134,7 +134,7 @@ class HintStore(HintReader):
         Args:
             engine: the storage engine.
             partition_of: the partition of an encoded key.
-            bytes_max: of keys and states; hints that would need more are refused.
+            bytes_max: the quota for keys and states; hints that would exceed it are refused.
             siblings_max: the most siblings in one hint.
             siblings_bytes_max: the most bytes of these values, if there are several.
             queued_bytes_max: hints are refused while so much waits for the disk, objects included.

@@ -41,7 +41,7 @@ class LogSegment(NamedTuple):
     """The frames that were written to one file between two checkpoints.
 
     Attributes:
-        batches: of all whole frames, in order.
+        batches: the batches of all complete frames, in order.
         last: the offset of the last whole frame; `end` if there is none.
         end: the offset of the next frame.
         end_before: the `end` of the generation before; 0 if no frame says it.
@@ -113,7 +113,7 @@ def _require_block_at(content: bytes, offset: int) -> None:
 
 
 def _require_last(content: bytes, end: int, salt: bytes, generation: int) -> None:
-    """Nothing may have been written after the frame at `end`."""
+    """Raise `Corrupted` if a frame was written after the one at offset `end`."""
     for offset in range(end, len(content), BLOCK_BYTES):
         head = _head_at(content, offset, salt)
         if head is None or head.generation < generation:

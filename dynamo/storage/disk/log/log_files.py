@@ -33,7 +33,7 @@ _SPARE_BYTES: Final = 2**20
 
 
 class LogFile(NamedTuple):
-    """A file as it was read."""
+    """A log file's path, its raw content, and the frames decoded from it."""
 
     path: Path
     content: bytes

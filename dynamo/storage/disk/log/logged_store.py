@@ -61,10 +61,10 @@ class LogLimits(NamedTuple):
 
 
 class LoggedStore:
-    """LMDB and its log. Methods block, and must not overlap with each other or `overlay.show`.
+    """LMDB and its log. Methods block, and must not overlap each other or `make_visible`.
 
     Attributes:
-        overlay: serves reads. Batches that `write` made durable must be passed to `overlay.show`
+        overlay: serves reads. Batches that `write` made durable must go to `overlay.make_visible`
             before the next call.
         failure: why nothing can be stored any more.
     """
@@ -93,12 +93,12 @@ class LoggedStore:
 
     @property
     def is_settled(self) -> bool:
-        """Whether `rest` has nothing to do."""
+        """Whether no idle checkpoint is needed: the log is empty, or the disk has failed."""
         has_work = self._is_stuck or any(memtable.keys for memtable in self.overlay.memtables)
         return self.failure is not None or not has_work
 
     def write(self, batches: Sequence[Batch]) -> Errors:
-        """Store a group. Never raises."""
+        """Store a group of batches durably. Returns an error or None for each, and never raises."""
         if self.failure is None:
             try:
                 return self._write(batches) if any(batches) else [None] * len(batches)

@@ -61,7 +61,7 @@ class Memtable:
     Attributes:
         values: by table and key; None for a deleted key.
         keys: how many there are, in all tables.
-        size_bytes: of those keys and their values.
+        size_bytes: the total size of the keys and their values.
     """
 
     def __init__(self, batches: Iterable[Batch] = ()) -> None:
@@ -108,7 +108,7 @@ class Memtable:
         return first is not None and (stop is None or first < stop)
 
     def free_some(self) -> bool:
-        """Free a run of a memtable that nobody reads any more; returns whether there was one."""
+        """Free one run of keys of a discarded memtable. Returns False if none was left."""
         for table, values in self.values.items():
             if keys := self._orders[table].pop():
                 for key in keys:

@@ -51,7 +51,7 @@ class MemtableOverlay:
     def prepare_read(
         self, table: Table, key: bytes, convert: Callable[[bytes | memoryview], _T]
     ) -> Callable[[], _T | None]:
-        """The work of `Engine.read`, which any thread may do."""
+        """Return a function that does the lookup of `Engine.read`. Any thread may call it."""
         for memtable in self.memtables:
             if key in memtable.values[table]:
                 value = memtable.values[table][key]
