@@ -60,7 +60,7 @@ _TOO_LARGE: Final = (
     " its values and its reply"
 )
 
-_NO_CODE: Final = re.compile(
+_COMMENTS_AND_STRINGS: Final = re.compile(
     rb"""(?:--)?\[(=*+)\[.*?\]\1\]|--[^\r\n]*|"(?:\\.|[^"\\])*+"|'(?:\\.|[^'\\])*+'""", re.DOTALL
 )
 _MANY_PARAMETERS: Final = re.compile(rb"\bfunction\b[\w\s.:]*+\((?:\s*+\w++\s*+,){4,}+\s*+\.\.\.")
@@ -82,7 +82,7 @@ class Sandbox:
         self._runtime: Any = None
         self._compile: Any = None
         self._run: Any = None
-        self._compiled_shas: set[bytes] = set()
+        self._compiled_sources: set[bytes] = set()
         self._call: Call | None = None
         self._deadline_s = 0.0
         self._given_bytes = 0
@@ -146,15 +146,15 @@ class Sandbox:
         return left_s
 
     def _require_compiled(self, source: bytes) -> None:
-        if source in self._compiled_shas:
+        if source in self._compiled_sources:
             return
         if source.startswith((b"\x1b", b"#!")):
             raise unsupported("a script is Lua's source, with no #! line and no bytecode")
         if (failure := self._compile(source)) is not None:
             raise Failure(f"{NOT_COMPILED}: {_failure_text(failure)}")
-        if b"..." in source and _MANY_PARAMETERS.search(_NO_CODE.sub(b" ", source)):
+        if b"..." in source and _MANY_PARAMETERS.search(_COMMENTS_AND_STRINGS.sub(b" ", source)):
             raise unsupported("a function with ... has at most 3 other parameters")
-        self._compiled_shas.add(source)
+        self._compiled_sources.add(source)
 
     def _renew_runtime(self) -> None:
         self._runtime = runtime = lua51.LuaRuntime(
@@ -172,7 +172,7 @@ class Sandbox:
             chunks[name.encode()] = runtime.compile(_library_source(name), name="=library")
         limits = BYTES_MAX, _HEAP_BYTES_MAX, _TOO_LARGE.encode()
         self._compile, self._run = sandbox(self._handle_lua_call, chunks, *limits)
-        self._compiled_shas.clear()
+        self._compiled_sources.clear()
 
     def _handle_lua_call(self, question: bytes, given: Any = None) -> tuple[object, bytes | None]:  # noqa: ANN401
         """Handle a call from Lua. Returns a value, and an error if the script must be aborted.

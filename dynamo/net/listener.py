@@ -50,7 +50,7 @@ also keep an idle connection known to NAT gateways, which drop it after four min
 _TLS_HANDSHAKE: Final = b"\x16"
 _LOG_PAUSE_S: Final = 60.0
 
-_EXHAUSTED: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
+_OUT_OF_RESOURCES: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 
 
 class Listener:
@@ -127,7 +127,7 @@ class Listener:
             except BlockingIOError:
                 return
             except OSError as error:
-                if error.errno not in _EXHAUSTED:  # that connection is broken already
+                if error.errno not in _OUT_OF_RESOURCES:  # that connection is broken already
                     continue
                 log.warning("cannot accept clients", extra={"reason": error.strerror})
                 self._loop.remove_reader(port.fileno())

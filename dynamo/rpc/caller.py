@@ -115,7 +115,7 @@ class OutgoingConnection(PeerConnection):
         self._outbox_bytes = 0
         self._buffer_free_bytes = owner.limits.write_buffer_bytes_max
         self._hello_s = 0.0
-        self._peer_stops = False
+        self._is_peer_stopping = False
         self._level_max = 1
         self._id_holder: NodeIdHolder | None = None
 
@@ -172,7 +172,7 @@ class OutgoingConnection(PeerConnection):
         """Call the peer. `on_reply` is always called once, after this method has returned."""
         if (
             self._ended
-            or self._peer_stops
+            or self._is_peer_stopping
             or timeout_s <= 0
             or request.level > self._level_max
             or len(self._calls) >= self._calls_max
@@ -222,7 +222,7 @@ class OutgoingConnection(PeerConnection):
     def _send_error(self, request: Request[Any], timeout_s: float) -> PeerError | RequestError:
         if self._ended:
             return PeerUnreachable(f"the connection to {self.node} has ended")
-        if self._peer_stops:
+        if self._is_peer_stopping:
             return PeerUnreachable(f"{self.node} is shutting down")
         if timeout_s <= 0:
             return PeerUnreachable(f"no time was left to ask {self.node}")
@@ -260,7 +260,7 @@ class OutgoingConnection(PeerConnection):
             else:
                 raise ProtocolError(f"a reply to call {call_id}, which was never made")
         self._caller_owner.on_outcome(self.node, True)
-        if self._peer_stops and not self._calls:
+        if self._is_peer_stopping and not self._calls:
             self.abort()
 
     def _error_in(self, reply: Reply | None) -> DynamoError:
@@ -269,7 +269,7 @@ class OutgoingConnection(PeerConnection):
         return PeerLost(f"{self.node} sent an answer that does not fit the request")
 
     def _give_up_after(self, last_id: int) -> None:
-        self._peer_stops = True
+        self._is_peer_stopping = True
         for call_id in [call_id for call_id in self._calls if call_id > last_id]:
             on_reply, _, _ = self._calls.pop(call_id)
             self._deliver(on_reply, PeerUnreachable(f"{self.node} is shutting down"))

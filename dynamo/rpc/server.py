@@ -156,7 +156,7 @@ class _PeerConnection(PeerConnection):
         self._in_flight: set[int] = set()
         self._last_id = 0
         self._is_paused = False
-        self._unread = False
+        self._is_writing_paused = False
         self._is_resuming = False
 
     @property
@@ -232,7 +232,7 @@ class _PeerConnection(PeerConnection):
                 backlog
                 and len(in_flight) < most
                 and self._buffer_free_bytes > 0
-                and not self._unread
+                and not self._is_writing_paused
                 and not self._ended
             ):
                 self._handle(*backlog.popleft())
@@ -240,10 +240,10 @@ class _PeerConnection(PeerConnection):
             self.protocol_broken(error)
 
     def _is_full(self) -> bool:
-        return len(self._in_flight) >= self._in_flight_max or self._is_unread()
+        return len(self._in_flight) >= self._in_flight_max or self._is_reply_buffer_full()
 
-    def _is_unread(self) -> bool:
-        return self._unread or self._buffer_free_bytes <= 0
+    def _is_reply_buffer_full(self) -> bool:
+        return self._is_writing_paused or self._buffer_free_bytes <= 0
 
     def _handle(self, came_s: float, body: Body) -> None:
         call_id, timeout_ms, sent_ms, request = parse_request(body)
@@ -326,11 +326,11 @@ class _PeerConnection(PeerConnection):
             self._update_reading()
 
     def pause_writing(self) -> None:
-        self._unread = True
+        self._is_writing_paused = True
         self._update_reading()
 
     def resume_writing(self) -> None:
-        self._unread = False
+        self._is_writing_paused = False
         self._update_reading()
 
     def _update_reading(self) -> None:
@@ -341,7 +341,7 @@ class _PeerConnection(PeerConnection):
             if self._backlog or self._is_full():
                 self._is_paused = True
                 self._transport.pause_reading()
-        elif not self._is_resuming and not self._is_unread() and self._is_half_free():
+        elif not self._is_resuming and not self._is_reply_buffer_full() and self._is_half_free():
             # Later, because this may run inside a handler that `_handle_backlog` has called.
             self._is_resuming = True
             self._loop.call_soon(self._resume)

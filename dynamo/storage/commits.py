@@ -60,10 +60,10 @@ class CommitQueue:
         self._batches = 0
         self._bytes_written = 0
         self._bytes_max = bytes_max
-        self._gathered: list[QueuedCommit] = []
+        self._next_group: list[QueuedCommit] = []
 
     def __bool__(self) -> bool:
-        return bool(self._gathered)
+        return bool(self._next_group)
 
     @property
     def counts(self) -> CommitCounts:
@@ -86,16 +86,16 @@ class CommitQueue:
                 f"{self.queued_bytes} bytes wait for the disk, the most is {self._bytes_max}"
             )
         self.queued_bytes += size
-        self._gathered.append(QueuedCommit(batch, on_commit, size))
+        self._next_group.append(QueuedCommit(batch, on_commit, size))
 
     def take(self, bytes_max: int = sys.maxsize) -> list[QueuedCommit]:
         """The next group: all that has gathered, up to the commit that exceeds `bytes_max`."""
-        group, self._gathered = self._gathered, []
+        group, self._next_group = self._next_group, []
         if self.queued_bytes > bytes_max:
             for taken, commit in enumerate(group, 1):
                 bytes_max -= commit.size
                 if bytes_max < 0:
-                    self._gathered = group[taken:]
+                    self._next_group = group[taken:]
                     return group[:taken]
         return group
 

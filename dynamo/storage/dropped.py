@@ -42,15 +42,15 @@ class DroppedBuckets:
             buckets.add(bucket)
             self._count += 1
             if self._count > BUCKETS_MAX:
-                self._start_anew()
+                self._renew_actor()
 
     def before_write(self, storage_key: bytes, key: bytes) -> None:
         """Renew the actor before a write, if objects of this bucket and partition were dropped."""
         buckets = self._by_partition.get(storage_key[:PARTITION_BYTES])
         if buckets and generation_prefix(key) in buckets:
-            self._start_anew()
+            self._renew_actor()
 
-    def _start_anew(self) -> None:
+    def _renew_actor(self) -> None:
         self._renew()
         self._by_partition.clear()
         self._last = ()

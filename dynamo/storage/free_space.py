@@ -167,7 +167,7 @@ class FreeSpace:
         self._admitted_bytes += size_bytes
         loop = asyncio.get_running_loop()
         loop.call_soon(then)
-        loop.call_later(_QUEUED_S, self._is_queued, size_bytes)
+        loop.call_later(_QUEUED_S, self._on_write_queued, size_bytes)
 
-    def _is_queued(self, size_bytes: int) -> None:
+    def _on_write_queued(self, size_bytes: int) -> None:
         self._admitted_bytes -= size_bytes

@@ -114,14 +114,14 @@ class MerkleTrees:
         self._partition_of = partition_of
         self._n_of_bucket = n_of
         self._ns: dict[bytes, int] = {}
-        self._ns_dropped = False
+        self._was_n_cache_cleared = False
         self._last_n = b"", 0  # the last bucket and its n: most keys repeat the bucket
-        self._ns_met: set[int] = set()
+        self._n_vals_seen: set[int] = set()
         self._shared: tuple[bytes, ...] = ()
         self._leaves = leaves_of(partitions)
         self.index = TreeIndex(engine, partition_of)
         self._loaded: dict[int, _Trees] = {}
-        self._loading: dict[int, _Load] = {}
+        self._loads: dict[int, _Load] = {}
         self._keys = [0] * partitions  # key counts of the loaded and loading partitions
         self._doubts: dict[int, dict[bytes, None]] = {}
         self.on_doubt: list[Callable[[], None]] = []
@@ -149,7 +149,7 @@ class MerkleTrees:
             trees = self._loaded.get(partition)
             if trees is not None:
                 self._toggle(trees, key, position, toggled)
-            elif (load := self._loading.get(partition)) is None:
+            elif (load := self._loads.get(partition)) is None:
                 continue
             elif storage_key > load.last:
                 load.changed[storage_key] = key, position, digest
@@ -198,7 +198,7 @@ class MerkleTrees:
 
     def ns(self) -> list[int]:
         """The sorted `n_val`s of all keys seen since the last change of bucket properties."""
-        return sorted(self._ns_met)
+        return sorted(self._n_vals_seen)
 
     def n_of(self, key: bytes) -> int:
         """How many replicas an encoded key has."""
@@ -211,10 +211,10 @@ class MerkleTrees:
         if n is None:
             if len(self._ns) >= _BUCKETS_MAX:
                 self._ns.clear()
-                self._ns_dropped = True
+                self._was_n_cache_cleared = True
             bucket = Bucket(key[1:type_end], key[type_end + 2 : bucket_end])
             n = self._ns[key[:bucket_end]] = self._n_of_bucket(bucket)
-            self._ns_met.add(n)
+            self._n_vals_seen.add(n)
         if bucket_end <= len(key):
             self._last_n = key[:bucket_end], n
         return n
@@ -223,11 +223,11 @@ class MerkleTrees:
         """Load all trees anew if a bucket has another n now."""
         known, self._ns = self._ns, {}
         self._last_n = b"", 0
-        if self._ns_dropped or any(self.n_of(bucket) != n for bucket, n in known.items()):
+        if self._was_n_cache_cleared or any(self.n_of(bucket) != n for bucket, n in known.items()):
             self._ns = {}
             self._last_n = b"", 0
-            self._ns_dropped = False
-            self._ns_met = set()
+            self._was_n_cache_cleared = False
+            self._n_vals_seen = set()
             self.unload(range(self._partitions))
 
     # -- loading ---------------------------------------------------------------------------------
@@ -236,7 +236,7 @@ class MerkleTrees:
         """Drop the trees of these partitions, to be loaded anew."""
         for partition in partitions:
             self._loaded.pop(partition, None)
-            self._loading.pop(partition, None)
+            self._loads.pop(partition, None)
         for tell in self.on_doubt:
             tell()
 
@@ -249,7 +249,7 @@ class MerkleTrees:
     def begin_load(self, partitions: Iterable[int]) -> None:
         """Note all changes in these partitions from now on. `barrier` has to be called next."""
         for partition in partitions:
-            self._loading[partition] = _Load(partition_prefix(partition))
+            self._loads[partition] = _Load(partition_prefix(partition))
             self._keys[partition] = 0
 
     def barrier(self, on_done: OnCommit) -> None:
@@ -266,7 +266,7 @@ class MerkleTrees:
         Raises:
             StorageError: the disk cannot be read.
         """
-        load = self._loading.get(partition)
+        load = self._loads.get(partition)
         if load is None:
             return False
         entries, more = self.index.page(partition, load.last, limit)
@@ -283,7 +283,7 @@ class MerkleTrees:
             for key, position, digest in load.changed.values():
                 self._toggle(load.trees, key, position, digest)
                 self._keys[partition] += bool(digest)
-            del self._loading[partition]
+            del self._loads[partition]
             self._loaded[partition] = load.trees
         return more
 

@@ -40,8 +40,8 @@ FORMAT_OF_LEVEL: Final = {1: 6, 2: 7, 3: 8, 4: 9}
 FORMAT_VERSION: Final = FORMAT_OF_LEVEL[1]
 """The format of new directories, and what `migrate` makes of older ones."""
 
-_WITHOUT_LINEAGE: Final = 2
-_READABLE: Final = (_WITHOUT_LINEAGE, 3, 4, 5, *FORMAT_OF_LEVEL.values())
+_FORMAT_WITHOUT_LINEAGE: Final = 2
+_READABLE: Final = (_FORMAT_WITHOUT_LINEAGE, 3, 4, 5, *FORMAT_OF_LEVEL.values())
 
 _WHAT: Final = "data of a dynamo node"
 FORMAT_FILE: Final = "format.json"
@@ -115,7 +115,7 @@ class DataDirectory:
             StartupError: the disk has no free space for it, or failed.
         """
         try:
-            if self._format == _WITHOUT_LINEAGE and self.lineage.read() is None:
+            if self._format == _FORMAT_WITHOUT_LINEAGE and self.lineage.read() is None:
                 self.lineage.write(OF_FORMAT_2)
             if self._format < FORMAT_VERSION:
                 log.info("converting data", extra={"format": self._format, "to": FORMAT_VERSION})
@@ -220,7 +220,7 @@ def _lock(path: Path) -> int:
     lock = os.open(path / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        _name_holder(lock)
+        _write_pid(lock)
     except BlockingIOError as error:
         holder = os.pread(lock, 32, 0).decode("ascii", "replace").strip()
         os.close(lock)
@@ -233,7 +233,7 @@ def _lock(path: Path) -> int:
     return lock
 
 
-def _name_holder(lock: int) -> None:
+def _write_pid(lock: int) -> None:
     try:
         os.ftruncate(lock, os.pwrite(lock, b"%d\n" % os.getpid(), 0))
     except OSError as error:

@@ -37,7 +37,7 @@ The reserve file does not help when the map is full. The reserve for placements 
 """
 
 _NODE_BYTES: Final = 16  # what LMDB adds to a pair, at most
-_TRIED_BYTES: Final = 2**16
+_PROBE_BYTES: Final = 2**16
 _KEEP_SIZE: Final = 1  # FALLOC_FL_KEEP_SIZE
 
 _fallocate = getattr(ctypes.CDLL(None, use_errno=True), "fallocate", None)
@@ -169,7 +169,7 @@ class LmdbSpace:
         try:
             end = os.fstat(self._file).st_size
             try:
-                return os.pwrite(self._file, bytes(_TRIED_BYTES), end) == _TRIED_BYTES
+                return os.pwrite(self._file, bytes(_PROBE_BYTES), end) == _PROBE_BYTES
             finally:
                 os.ftruncate(self._file, end)
         except OSError as error:

@@ -11,7 +11,7 @@ from typing import Final
 MOUNTS: Final = Path("/proc/self/mountinfo")
 
 # fmt: off
-_OF_NETWORKS: Final = frozenset({
+_NETWORK_FILE_SYSTEMS: Final = frozenset({
     "9p", "afs", "beegfs", "ceph", "cifs", "coda", "davfs", "gpfs", "lustre", "ncpfs", "nfs",
     "nfs4", "orangefs", "smb3", "smbfs", "fuse.ceph", "fuse.ceph-fuse", "fuse.gcsfuse",
     "fuse.glusterfs", "fuse.juicefs", "fuse.mfs", "fuse.rclone", "fuse.s3fs", "fuse.sshfs",
@@ -38,7 +38,7 @@ def network_file_system(path: Path, mounts: str) -> str | None:
                 len(mount_point.parts),
                 after.split(" ")[0],
             )  # the last mount here hides the others
-    return found[1] if found[1] in _OF_NETWORKS else None
+    return found[1] if found[1] in _NETWORK_FILE_SYSTEMS else None
 
 
 def _unescape(text: str) -> str:

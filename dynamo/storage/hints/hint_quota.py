@@ -42,7 +42,7 @@ class HintQuota:
         self.refused = 0
         self._totals = totals
         self._reserved_bytes = 0
-        self._coming: dict[NodeId, Counter[bytes]] = {}
+        self._pending_keys: dict[NodeId, Counter[bytes]] = {}
 
     @property
     def fullness(self) -> float:
@@ -51,7 +51,7 @@ class HintQuota:
 
     def is_coming(self, key: bytes) -> bool:
         """Whether a hint of an encoded key is on its way to the disk."""
-        return any(key in keys for keys in self._coming.values())
+        return any(key in keys for keys in self._pending_keys.values())
 
     def growth_bytes(
         self, target: NodeId, key: bytes, state: bytes, held: Callable[[], bytes | None]
@@ -74,7 +74,7 @@ class HintQuota:
         free_bytes = max(self.bytes_max - self._totals.size_bytes - self._reserved_bytes, 0)
         # The hint grows by less if the state replaces a part of it. That takes a read, so it is
         # looked at only if space is short, and only while the hint is not being changed.
-        if needed_bytes > free_bytes and key not in self._coming.get(target, ()):
+        if needed_bytes > free_bytes and key not in self._pending_keys.get(target, ()):
             before = held()
             needed_bytes = needed_bytes if before is None else _growth_bytes(before, state)
         if needed_bytes > free_bytes:
@@ -85,9 +85,9 @@ class HintQuota:
         return needed_bytes
 
     def _has_space_for(self, target: NodeId) -> bool:
-        if self._totals.of(target).hints or target in self._coming:
+        if self._totals.of(target).hints or target in self._pending_keys:
             return True
-        return len(self._totals.targets().keys() | self._coming.keys()) < TARGETS_MAX
+        return len(self._totals.targets().keys() | self._pending_keys.keys()) < TARGETS_MAX
 
     def _refusal(self, reason: str) -> HintsFull:
         if self.refused % COMPLAINT_EVERY == 0:
@@ -98,17 +98,17 @@ class HintQuota:
     def reserve(self, target: NodeId, key: bytes, size_bytes: int) -> None:
         """Reserve space for a state that is queued for merging into its hint."""
         self._reserved_bytes += size_bytes
-        self._coming.setdefault(target, Counter())[key] += 1
+        self._pending_keys.setdefault(target, Counter())[key] += 1
 
     def release(self, target: NodeId, key: bytes, size_bytes: int) -> None:
         """Release a reservation, once the state is durable or its commit has failed."""
         self._reserved_bytes -= size_bytes
-        keys = self._coming[target]
+        keys = self._pending_keys[target]
         keys[key] -= 1
         if not keys[key]:
             del keys[key]
         if not keys:
-            del self._coming[target]
+            del self._pending_keys[target]
 
 
 def _growth_bytes(held: bytes, incoming: bytes) -> int:

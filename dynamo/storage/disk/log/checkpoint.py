@@ -27,7 +27,7 @@ _DENSE_KEYS_MAX: Final = 2048
 _DENSE_BYTES_MAX: Final = 2**21
 """The limits of a transaction whose rows share pages, as when a range is copied or dropped."""
 
-_OTHERS_MAX: Final = 32
+_KEYS_BETWEEN_MAX: Final = 32
 
 _PAUSE_STEPS: Final = 8.0
 _PAUSE_S_MAX: Final = 0.05
@@ -141,7 +141,7 @@ def _are_neighbours(store: LmdbStore, table: Table, rows: list[Row]) -> bool:
     deleted = {key for key, value in rows if value is None}
     with store.rows(table, rows[0][0], rows[-1][0], values=False) as stored:
         others = (key for key, _ in stored if key not in deleted)
-        return next(islice(others, _OTHERS_MAX, None), None) is None
+        return next(islice(others, _KEYS_BETWEEN_MAX, None), None) is None
 
 
 def _split_into_steps(rows: Iterable[Row], *, is_dense: bool = False) -> Iterator[list[Row]]:
