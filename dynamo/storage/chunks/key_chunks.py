@@ -170,11 +170,11 @@ class KeyChunks:
         return [root for roots, pin in pins if pin.is_complete == are_complete for root in roots]
 
     def _trusted(self, newest: Roots) -> TrieSet:
-        """The tries known to have all their chunks: the newest head's, and complete pins (rule 1)."""
+        """The tries with no missing chunk: those of the newest head and complete pins (rule 1)."""
         return TrieSet(self.load, partial=[*newest, *self._pinned_roots(are_complete=True)])
 
     def needed(self) -> TrieSet:
-        """The tries whose chunks must be kept: of durable and pending heads, and of pins (rule 3)."""
+        """The tries that must be kept: those of durable and pending heads, and of pins (rule 3)."""
         heads = [self._table.durable_roots(self.storage_key), *self._pending_heads()]
         whole = [root for roots in heads for root in roots] + self._pinned_roots(are_complete=True)
         return TrieSet(self.load, whole, self._pinned_roots(are_complete=False))
