@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from rich.console import Console
 
 DATA_DIR_DEFAULT = Path("dynamo-data")
-"""In the working directory and not hidden, so that users see the data and can delete it."""
+"""The default data directory: visible in the working directory, so users can find and delete it."""
 
 _OUTPUT_ERRORS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.EPIPE, errno.EBADF})
 
@@ -66,7 +66,7 @@ _DECLARED_IN = {
     "touch": "dynamo.commands.key_commands:touch",
     "user": "dynamo.commands.users:user",
 }
-"""Commands that are declared beside their code. Each module is imported when its command runs."""
+"""Lazily loaded commands, as "module:attribute". A module is imported when its command runs."""
 
 
 class Commands(click.Group):
@@ -97,8 +97,8 @@ class Commands(click.Group):
         try:
             return super().main(*args, **extra)
         except OSError as error:
-            # Errors of named files are handled where the files are used. Without a name, it is the
-            # standard output.
+            # Errors of named files are handled where those files are used. An error without a file
+            # name comes from standard output.
             if error.errno not in _OUTPUT_ERRORS or error.filename is not None:
                 raise
             _discard_output()
@@ -107,7 +107,7 @@ class Commands(click.Group):
 
 
 def _warning_line(message: Warning | str, *where: object, **more: object) -> str:
-    """A warning of the client library, without the line of Python that has caused it."""
+    """Format a warning of the client library without Python's file name and source line."""
     return f"Warning: {message}\n"
 
 
@@ -280,7 +280,7 @@ def serve(config: Path, stop_on_eof: bool, processes: int | None, process: int |
 
         supervise(config, processes, stop_on_eof=stop_on_eof)
         return
-    gc.disable()  # imports leave no garbage, and looking for it slows them down
+    gc.disable()  # garbage collection would only slow down the imports
     from dynamo.serve import serve as run_node
     from dynamo.serve import serve_supervised
 

@@ -1,4 +1,4 @@
-"""How a client logs in and whom it trusts: one rule for the Python clients and all commands.
+"""Finds a client's login and trusted CA, in the same way for the Python clients and all commands.
 
 A login comes from the first of these that is given:
 
@@ -49,7 +49,7 @@ class CredentialOptions(TypedDict, total=False):
 
 
 NO_LOGIN: Final[CredentialOptions] = {"user": ""}
-"""Whatever the environment says."""
+"""Client arguments that disable the login, even if environment variables give one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +65,7 @@ class Credentials:
     tls: ssl.SSLContext | None = None
 
     def may_go_to(self, url: str) -> bool:
-        """Whether a request to this URL keeps the password off the network."""
+        """Whether the password, if there is one, is safe to send to this URL: by TLS or locally."""
         parts = urlsplit(url)
         return not self.headers or parts.scheme == "https" or is_here(parts.hostname or "")
 
@@ -111,10 +111,10 @@ def _password_from_variable() -> str | None:
 
 
 def meant_password(password: str, source: str) -> str:
-    """A password that may have got blanks or a line feed from an editor or a secret's file.
+    """Handle whitespace around a password, which an editor or a secrets file may have added.
 
-    A generated one has none, so they are dropped. A chosen one may have been set with them, so they
-    stay, with a warning that names `source`.
+    A generated password never contains whitespace, so it is stripped. A user-chosen password may,
+    so it is kept as it is, with a warning that names `source`.
     """
     if (bare := password.strip()).startswith(GENERATED_PREFIX):
         return bare
@@ -169,7 +169,7 @@ def read_login(path: File) -> tuple[str, str]:
 
 
 def write_login(path: File, user: str, password: str, *, may_replace: bool = False) -> None:
-    """Write a login file, in one step.
+    """Write a login file atomically.
 
     Raises:
         OSError: it exists, or cannot be written.
@@ -181,12 +181,13 @@ def write_login(path: File, user: str, password: str, *, may_replace: bool = Fal
 
 def _trusting(ca_file: File) -> ssl.SSLContext:
     try:
-        with suppress(ssl.SSLError):  # OpenSSL reads more than `cadata` takes, but no UTF-16
+        # `cafile` accepts more than `cadata`, but not UTF-16; such a file is decoded below.
+        with suppress(ssl.SSLError):
             return ssl.create_default_context(cafile=ca_file)
         with open(ca_file, "rb") as file:
-            # An empty `cadata` would trust the authorities of the system.
+            # The newline keeps `cadata` non-empty; an empty one would trust the system's CAs.
             return ssl.create_default_context(cadata=f"{read_text(file)}\n")
-    except (OSError, NotText, TypeError) as error:  # the last for text that is not ASCII
+    except (OSError, NotText, TypeError) as error:  # TypeError: the text is not ASCII
         why = "it has no certificate"
         if isinstance(error, OSError) and not isinstance(error, ssl.SSLError):
             why = str(error.strerror)
@@ -196,7 +197,10 @@ def _trusting(ca_file: File) -> ssl.SSLContext:
 
 
 def is_here(host: str) -> bool:
-    """Whether a host is `localhost` or an IP address of this machine. Other names may change."""
+    """Whether a host is `localhost` or an IP address of this machine.
+
+    Other host names do not count, since what they resolve to can change.
+    """
     try:
         address = ipaddress.ip_address(host)
         if address.is_loopback:

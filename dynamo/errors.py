@@ -68,7 +68,7 @@ class ConfigError(DynamoError):
 
 
 class StartupError(DynamoError):
-    """The node cannot start. The text names the obstacle and its place."""
+    """The node cannot start. The text says why, and names the file or port concerned."""
 
     definite = True
 
@@ -84,7 +84,7 @@ class CodecError(DynamoError):
 
 
 class ProtocolError(CodecError):
-    """A peer's bytes break the protocol. Only its connection ends."""
+    """A peer's bytes break the protocol. Only the connection to that peer is closed."""
 
 
 class PeerError(DynamoError):
@@ -137,7 +137,7 @@ class CommitFailed(StorageError):
 
 
 class NoRoom(CommitFailed):
-    """A batch did not fit the disk, a quota or the map. Later ones may."""
+    """A batch exceeded the free disk space, a quota or LMDB's map size. Later batches may fit."""
 
 
 class HintsFull(StorageError):
@@ -216,7 +216,7 @@ class TooManyRequests(AccessRefused):
 
 
 class LevelTooLow(RequestError):
-    """The request needs a higher level than the cluster has, or than one of its nodes knows."""
+    """The request needs a higher feature level than the cluster has, or than a node supports."""
 
     definite = True
 

@@ -20,9 +20,13 @@ def local_address(config: NodeConfig) -> Address:
 
 
 def local_url(config: NodeConfig) -> str:
-    """The URL for `local-admin`: by IP address, which shows a client that it is this machine."""
+    """The URL for `local-admin`.
+
+    It has an IP address, since clients send a password without TLS only to a host known to be
+    local.
+    """
     address = local_address(config)
-    with suppress(OSError):  # the client says that the name is unknown
+    with suppress(OSError):  # keep a name that does not resolve; the client reports that error
         address = address._replace(host=str(socket.getaddrinfo(*address)[0][4][0]))
     return f"http://{address}"
 

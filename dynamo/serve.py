@@ -92,7 +92,8 @@ def serve(path: Path, *, stop_on_eof: bool, process: MachineProcess | None = Non
         node = configs_of(settings.node, process.among)[process.number - 1]
         settings = replace(settings, node=node)
     elif stop_on_eof:
-        # A process paused by SIGSTOP does not notice that its input has ended.
+        # Wake this process when its parent dies: if paused by SIGSTOP, it would not notice the end
+        # of its input.
         signal_when_parent_dies(signal.SIGCONT)
     # Checked first, so that a node that cannot start leaves no data directory behind.
     limits.require_enough(settings.node)
@@ -268,7 +269,7 @@ async def _serving(
         http = HttpServer(api, clients)
         put_away.push_async_callback(node.drain)
         put_away.push_async_callback(http.stop)
-        # Before the node has joined: clients then get an error that says so, not a closed port.
+        # Listen before joining, so that clients get a "joining" error instead of a closed port.
         await http.start()
         if config.redis_port:
             resp = RespServer(api, http.connections, clients.backlog)
@@ -360,7 +361,7 @@ async def _joined(node: Node) -> None:
 
 
 async def explain_wait(node: Node) -> None:
-    """Log why a node has not joined: what each seed does, and which one a new cluster needs."""
+    """Log why a node has not joined: whether each seed answers, and which must start first."""
     me = node.config.node_id
     seeds = sorted({seed.node_id for seed in node.config.seeds})
     said = await asyncio.gather(*(_try_seed(node, seed) for seed in seeds if seed != me))

@@ -41,7 +41,7 @@ _T = TypeVar("_T", ClusterConfig, NodeConfig)
 
 _TABLES: Final = {"cluster": ClusterConfig, "node": NodeConfig}
 
-# The settings that each node needs of its own, so that shared files cannot have them.
+# The settings that differ for each node, and so are not allowed in a shared settings file.
 OWN: Final = (
     "node_id",
     "data_dir",
@@ -116,7 +116,9 @@ def load_shared(path: Path) -> Settings:
 
 
 def write(settings: Settings, path: Path, *, without: Container[str] = ()) -> None:
-    """Write settings to a file for `load`. It has no defaults, so older releases can read it.
+    """Write settings to a file for `load`.
+
+    Default values are omitted, so that older releases can read the file.
 
     Raises:
         OSError: it cannot be written.
@@ -289,7 +291,8 @@ def _convert(path: Path, title: str, table: _Raw, cls: type[_T]) -> _T:
     except ConfigError as error:
         raise ConfigError(f"{path}: {error}") from error
     except msgspec.ValidationError as error:
-        # Only the end of the text, "at `$.setting...`", is of use; the rest is about Python types.
+        # Take the setting's name from the end of msgspec's message, "at `$.setting...`". The rest
+        # of that message is about Python types.
         (name,) = re.findall(r"\$\.(\w+)", str(error))
         raise ConfigError(
             f"{path}: [{title}] {name} is {_shown(table[name])}, but must be {_wanted(cls, name)}"

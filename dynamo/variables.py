@@ -29,7 +29,7 @@ _LEFTOVERS: Final = {
     "a comment behind it": re.compile(r"\s#"),
     "a ~ or $ that was not expanded": re.compile(r"\A~|\$[({A-Za-z_]"),
 }
-"""What a shell would have removed, but `docker run --env-file` or a template leaves in a value."""
+"""Patterns for shell syntax that `docker run --env-file` or a template leaves in a value."""
 
 
 class Setting(NamedTuple):
@@ -49,7 +49,10 @@ VARIABLES: Final = {
 
 
 def given(environment: Mapping[str, str]) -> list[str]:
-    """The variables that give a setting. An empty one gives none, as templates leave many empty."""
+    """The names of the setting variables that are set.
+
+    Empty variables are ignored, since templates leave many empty.
+    """
     return [
         variable
         for variable in VARIABLES
@@ -58,17 +61,20 @@ def given(environment: Mapping[str, str]) -> list[str]:
 
 
 def _is_service_link(variable: str, text: str) -> bool:
-    """Kubernetes sets `DYNAMO_REDIS_PORT=tcp://...` in all pods beside a service `dynamo-redis`."""
+    """Whether Kubernetes set this variable for a service, and not the user.
+
+    A service `dynamo-redis` gives the pods of its namespace `DYNAMO_REDIS_PORT=tcp://...`.
+    """
     return variable.endswith("_PORT") and text.startswith(("tcp://", "udp://", "sctp://"))
 
 
 def without_settings(environment: Mapping[str, str]) -> dict[str, str]:
-    """The environment for a child process whose file has all its settings."""
+    """The environment without setting variables, so that a child uses only its settings file."""
     return {name: text for name, text in environment.items() if name not in VARIABLES}
 
 
 def value_of(variable: str, text: str) -> object:
-    """A variable's value as a file would give it; the text itself if it has the wrong form.
+    """Parse a variable into its setting's type; return the text unchanged if that fails.
 
     Raises:
         ConfigError: it has bytes that are no text.
@@ -90,7 +96,7 @@ def value_of(variable: str, text: str) -> object:
 
 
 def check_data_dir(environment: Mapping[str, str], directory: Path) -> None:
-    """Check `directory`, which may be from a variable, before a node begins an empty store there.
+    """Refuse a new, empty data directory if DYNAMO_DATA_DIR has stray quotes or the like.
 
     Raises:
         ConfigError: the variable was probably meant to name another, and this one is not in use.
@@ -114,7 +120,7 @@ def _warning_about(variable: str, text: str) -> str:
 
 
 def warnings(environment: Mapping[str, str]) -> Iterator[str]:
-    """Sentences about variables with the prefix that mean nothing, or not what was intended.
+    """Warnings about `DYNAMO_` variables that are unknown, ignored, or look mistyped.
 
     They are no errors, because other programs set such names too, and a cluster may be running with
     a zone that has quotes in its name.

@@ -190,7 +190,8 @@ def write_options(
     w: Quorum | None, ttl_s: float | None, ttl_jitter: float | None = None
 ) -> PutOptions:
     """The client's write options for a command's flags."""
-    # Sets `dw` too, since the bucket's `dw` could exceed `w`. Every acknowledgement is durable.
+    # `dw` is set too, since a higher `dw` of the bucket would override `-w`. No durability is lost:
+    # replicas acknowledge only what is on disk.
     return PutOptions(w=w, dw=w, ttl_s=ttl_s, ttl_jitter=ttl_jitter)
 
 

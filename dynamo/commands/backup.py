@@ -67,8 +67,8 @@ def back_up(source: Path, copy: Path, console: Console, *, compact: bool) -> Non
         raise StorageError(f"{source} is neither a node's data directory nor a local cluster's")
     if any(is_own_pid_in_use(source / node / ENGINE) for node in _nodes_in(source)):
         options = ["--data-dir", source, *["--compact"] * compact, "--", copy]
-        # Another container uses the store under this same process id, which LMDB cannot tell apart.
-        # A child process has a different id.
+        # A process in another container has the store open under our process id, and LMDB cannot
+        # tell the two apart. So rerun the backup in a child process, which has another id.
         sys.exit(subprocess.call([*own_command(), "backup", *map(str, options)]))
     try:
         copy.mkdir(DIRECTORY_MODE, exist_ok=True)
@@ -133,7 +133,7 @@ def _copy(source: Path, copy: Path, console: Console, *, is_cluster: bool, compa
             raise damaged from error
         if suspicion and damage_of(copy / node / ENGINE / DATA_FILE):
             raise damaged
-    if is_cluster:  # the marker last: `dynamo up` refuses a directory without it
+    if is_cluster:  # copy the marker file last, so that `dynamo up` refuses an unfinished backup
         history = [HISTORY] if (source / HISTORY).exists() else []
         _copy_files(source, copy, [*history, SHARED, MARKER])
     for directory, _, _ in os.walk(copy):
@@ -188,7 +188,7 @@ def _copy_nodes(
             _write(copy / node / LINEAGE_FILE, [encode_lineage(lineage)])
             backup = Backup(changed_at_ms=store.changed_at_ms, made_at_ms=made_at_ms)
             _write(copy / node / BACKUP_FILE, [encode_backup(backup)])
-            # The format file last: a node refuses a directory without it.
+            # Copy the format file last, so that a node refuses an unfinished backup.
             files = [path for path in (source / node).iterdir() if path.suffix != ".new"]
             names = {file.name for file in files if file.is_file()}
             copied = sorted(

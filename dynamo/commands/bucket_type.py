@@ -29,7 +29,7 @@ from dynamo.errors import BadRequest
 from dynamo.terminal.options import asks_nodes, credentials
 
 ANSWER_S_MAX = 30.0
-"""Long, because an activation asks all nodes, and some may not answer."""
+"""The request timeout. It is long, because an activation waits for all nodes to answer."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -160,7 +160,7 @@ def _run(work: Coroutine[object, object, Exit]) -> None:
 
 
 async def _without_status(work: Coroutine[object, object, Exit]) -> Exit:
-    """Run `work`, and raise refusals without their HTTP status."""
+    """Run `work`, and remove the HTTP status code from the text of a refusal."""
     try:
         return await work
     except Refused as refused:

@@ -81,8 +81,8 @@ def _warn(authority: Authority, issued: Iterable[str]) -> None:
     hosts = {node: set(authority.hosts_of(node)) for node in authority.nodes()}
     for node in issued:
         others = [named for other, named in hosts.items() if other != node]
-        # At least two other certificates must name the host; in just one, it may be that node's own
-        # address.
+        # Warn of hosts that all other certificates name, such as a load balancer. This needs at
+        # least two other certificates: a host in only one may be that node's own address.
         if len(others) > 1 and (lacking := set.intersection(*others) - hosts[node]):
             click.echo(
                 f"Warning: all other certificates are also for {', '.join(sorted(lacking))}. If"

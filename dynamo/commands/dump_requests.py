@@ -53,7 +53,7 @@ _OPTIONS: Final = (
 
 
 def dump_options(command: _F) -> _F:
-    """Give a command the arguments of `selection_of`, and `retry_s`."""
+    """Decorator that adds the options `--type`, `--bucket`, `--prefix` and `--retry`."""
     for option in reversed(_OPTIONS):
         command = option(command)
     return command
@@ -76,7 +76,7 @@ def selection_of(bucket_type: str | None, bucket: str | None, prefix: str | None
 
 
 class DumpClient(Client):
-    """Makes requests that only commands make, such as those of `api/dumps.py`."""
+    """A client for internal endpoints that only the CLI uses, such as dump and restore."""
 
     def __init__(self, urls: Sequence[str], login: CredentialOptions | None = None) -> None:
         super().__init__(urls, timeout_s=ANSWER_S_MAX, direct=False, **(login or credentials()))
@@ -99,7 +99,10 @@ class DumpClient(Client):
 
 
 async def without_older_nodes(urls: list[str], path: str) -> list[str]:
-    """Leave out nodes whose release lacks a path, as during an upgrade, unless all lack it."""
+    """The URLs of the nodes whose release has the route `path`; all URLs if none has it.
+
+    Nodes differ in this during a rolling upgrade.
+    """
 
     async def is_older(url: str) -> bool:
         try:

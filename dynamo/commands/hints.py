@@ -19,7 +19,7 @@ from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import FiniteRange, asks_nodes, repeated_options
 
 OLD_AGE_S_MAX: Final = 2.8
-"""The greatest age of a report from 0.1.0, which collects for up to 1 s and caches for 1.8 s."""
+"""How stale a hints report of release 0.1.0 can be: 1 s to collect, plus 1.8 s in its cache."""
 
 _Each = dict[str, Hints | None]
 _Counts = Mapping[NodeId, int]
@@ -63,7 +63,8 @@ def _print(each: _Each) -> None:
     silent = [node for node, of in each.items() if of is None]
     heard = each.keys() - silent
     none = "no hints are held"
-    if silent or len(heard) == 1:  # name the nodes: one that has not joined reports only itself
+    # Say which nodes were asked, since a node that has not joined reports only itself.
+    if silent or len(heard) == 1:
         none = (
             f"{subject_and_verb(heard, 'holds', 'hold')} no hints" if heard else "no node answered"
         )
@@ -99,7 +100,9 @@ def wait(urls: list[str], timeout_s: float) -> None:
 
 
 async def _wait(urls: Sequence[str], timeout_s: float) -> Mapping[str, _Counts | None]:
-    """The nodes that are not done, with their hints by target; None if they do not answer.
+    """Poll until the current hints are delivered, or until the timeout.
+
+    Returns the unfinished nodes, each with its hint counts by target, or None if it did not answer.
 
     A node is done with a target once it was seen without hints for it. Later hints do not count.
     """
@@ -114,7 +117,7 @@ async def _wait(urls: Sequence[str], timeout_s: float) -> Mapping[str, _Counts |
                 if asked.is_old:
                     await asyncio.sleep(began_s + OLD_AGE_S_MAX - clock_s())
                 each = parse_report(await asked.client.each("hints"), _Each)
-        except DynamoError:  # it may be restarting
+        except DynamoError:  # the node may be restarting
             each = dict.fromkeys(each)
         for node, of in each.items():
             if of is not None:

@@ -34,7 +34,10 @@ class OneNode(NamedTuple):
         return self.members.level is None
 
     async def each(self, report: Literal["stats", "hints", "tombstones"]) -> JsonObject:
-        """A report of each member, or None. A node that does not serve gives only its own."""
+        """Each member's report by node name, or None for a member that did not answer.
+
+        If the asked node is not serving, only its own report is filled in.
+        """
         try:
             return await self.client.each(report)
         except DynamoError as error:

@@ -19,7 +19,7 @@ from dynamo.terminal.options import STANDARD_OUTPUT
 
 
 def is_stream(path: Path) -> bool:
-    """Whether it is standard output, a pipe, a device, or a file that the shell has opened."""
+    """Whether `path` is standard output, a pipe, a device, or a file that the shell has opened."""
     if path in (STANDARD_OUTPUT, Path("/dev/stderr")):
         return True
     is_descriptor = os.path.realpath(path.parent) == os.path.realpath("/dev/fd")

@@ -58,7 +58,7 @@ allows_unknown = click.option(
 
 
 def check_names(properties: JsonObject) -> None:
-    """Warn of the user's own properties, which are stored without effect.
+    """Warn of unknown property names, which the server stores but ignores.
 
     Raises:
         click.UsageError: a name is a near miss of a known one.

@@ -240,7 +240,7 @@ class _NodeSelfReport(NamedTuple):
 
 async def _ask(node: NodeProcess) -> _NodeSelfReport | None:
     try:
-        # a new client, since each start changes the login
+        # A new client each time, since a node gets a new `local-admin` password when it restarts.
         async with node.client(ASK_S_MAX) as client:
             members, stats = await members_of(client), await client.stats()
         pid = stats.get("os_pid")

@@ -67,7 +67,7 @@ def _print_requests(urls: list[str], console: Console) -> None:
 
 
 def _print_login(cluster: LocalCluster, urls: list[str], console: Console) -> None:
-    """Commands that read the password from its file, so that it is in no process list."""
+    """Print example commands that read the password from its file, keeping it out of `ps`."""
     directory = cluster.data_dir.absolute()
     login, ca = (shlex.quote(str(directory / name)) for name in (ADMIN_LOGIN, f"{CERTS}/{CA_FILE}"))
     console.print(

@@ -124,7 +124,7 @@ def update(directory: Path, before: Deployment, site: Deployment) -> WrittenFile
 
 
 def _move_all(paths: list[str], draft: Path, directory: Path) -> None:
-    """Move all of these from the draft into the directory, or none."""
+    """Move `paths` from the draft into the directory. On an error, undo the moves."""
     with ExitStack() as undo:
         for path in paths:
             target, former = directory / path, draft / f"{path}.former"

@@ -1,4 +1,4 @@
-"""What a prepared cluster consists of, and what a further run may change. Has no IO."""
+"""The description of a prepared cluster, and how later runs of `prepare` may change it. No IO."""
 
 import ipaddress
 import re
@@ -65,7 +65,8 @@ class PrepareArguments(NamedTuple):
 def parse_host(text: str) -> str:
     """A host in canonical form, safe to put into any generated file. Raises `ConfigError`."""
     with suppress(ValueError):
-        in_brackets = re.fullmatch(r"\[(.*:.*)\]", text)  # IPv6, as URLs and scp have it
+        # An IPv6 address in brackets, as in URLs and scp.
+        in_brackets = re.fullmatch(r"\[(.*:.*)\]", text)
         address = ipaddress.ip_address(in_brackets[1] if in_brackets else text)
         if not (address.is_unspecified or address.is_multicast or "%" in text):
             return str(address)

@@ -33,7 +33,9 @@ class Destination:
     """
 
     def __init__(self, bucket: SyncBucketClient, requests: Requests, *, as_objects: bool) -> None:
-        """Ask the cluster. With `as_objects`, a Redis database is a bucket like any other.
+        """Fetch the bucket's properties and limits.
+
+        With `as_objects`, a Redis database is treated as an ordinary bucket.
 
         Raises:
             BadRequest: nothing can be imported into the bucket.
@@ -58,7 +60,7 @@ class Destination:
         self.ttl_s = 0 if self.is_redis else lifetime_of(properties).ttl_s
 
     def storable(self, entries: Iterable[ImportEntry]) -> Iterator[ImportEntry]:
-        """The entries as they will be stored.
+        """Validate each entry against the bucket's limits, and convert it for Redis if needed.
 
         Raises:
             BadLine: the bucket would not keep one whole, or its clients could not read it.

@@ -29,7 +29,10 @@ _T = TypeVar("_T")
 
 
 def list_into(spool: IO[bytes], bucket: SyncBucketClient, prefix: str | None = None) -> int:
-    """Spool a bucket's keys to a file and count them. A listing times out if it is read slowly."""
+    """Write a bucket's keys to the file `spool`, and return their number.
+
+    They are spooled because a streamed listing times out if it is consumed slowly.
+    """
     count = 0
     for key in bucket.list_keys(prefix=prefix, timeout_s=LISTING_S, sloppy_quorum=False):
         spool.write(f"{name_bytes(key).hex()}\n".encode())
@@ -41,7 +44,7 @@ def list_into(spool: IO[bytes], bucket: SyncBucketClient, prefix: str | None = N
 
 
 def listed(spool: IO[bytes]) -> Iterator[list[bytes]]:
-    """The keys of `list_into`, for one bulk request at a time."""
+    """Read back the keys that `list_into` spooled, in pages of one bulk request each."""
     while keys := [bytes.fromhex(line.decode()) for line in itertools.islice(spool, KEYS_MAX)]:
         yield keys
 

@@ -28,7 +28,7 @@ def read_entries(
     columns: list[str] | None = None,
     is_redis: bool = False,
 ) -> Iterator[ImportEntry]:
-    """The entries of a file in this format; if None, in the one that its first line suggests.
+    """Parse the entries of a file. If `form` is None, the first line decides the format.
 
     `is_redis` says that they are for Redis clients, who have no null.
 

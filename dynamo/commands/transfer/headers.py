@@ -34,7 +34,7 @@ class HeaderRow(NamedTuple):
 
 
 def plain(name: str) -> str:
-    """A column's name as it is compared."""
+    """Normalize a column name for comparison: lower case, with `_` for spaces and dashes."""
     return name.strip().casefold().replace(" ", "_").replace("-", "_")
 
 

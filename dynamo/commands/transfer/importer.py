@@ -41,7 +41,7 @@ _NOTHING_SEEN: Final = Context(encode_context({}))
 
 
 class ImportOutcome(enum.Enum):
-    """What became of an entry."""
+    """The outcome of importing one key."""
 
     NEW = enum.auto()
     REPLACED = enum.auto()
@@ -66,7 +66,7 @@ class Importer:
         replaces: bool,
         retry_s: float,
     ) -> None:
-        # Stand-ins alone cannot tell whether a key exists.
+        # `pr=1`, because stand-in (fallback) nodes alone cannot tell whether a key exists.
         self._get = partial(bucket.get_each, pr=1)
         self._put = each_of(partial(bucket.put_many, **options))
         # The bucket's TTL jitter must not shift an absolute expiry time.
@@ -130,7 +130,8 @@ class Importer:
                     put = Put(key, sibling.value, found.context, _ttl_s(sibling, now_s))
                     (puts if sibling.expires_at_s is None else exact_puts).append((turn, put))
         for request, some in ((self._put, puts), (self._put_exactly, exact_puts)):
-            # A request takes a key only once, so the first siblings of all keys go first.
+            # A bulk request may contain a key only once. To keep requests full, send the first
+            # sibling of every key, then the second, and so on.
             some.sort(key=lambda one: one[0])
             for put, error in patiently(request, [put for _, put in some], self._retry_s):
                 if isinstance(error, DynamoError):

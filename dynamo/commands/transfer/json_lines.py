@@ -37,7 +37,7 @@ class _Null(str):
 
 
 def line_of(record: Record) -> bytes:
-    """A record with its line end."""
+    """Encode a record as one line of JSON, with its line end."""
     return to_json(record) + b"\n"
 
 
@@ -75,7 +75,9 @@ def record_fields(text: str) -> dict[str, Raw]:
     """
     if "\\ud" not in text:
         fields = _fields(text, Record.__struct_fields__, forbids_others=True)
-    else:  # msgspec rejects metadata's lone surrogates, so mask them with 0xff, never in UTF-8
+    # Metadata may contain lone surrogates, which msgspec rejects. Mask them during decoding with
+    # the byte 0xff, which never occurs in UTF-8.
+    else:
         hidden = Raw(text.encode().replace(b"\\ud", b"\\n\xff"))
         fields = {
             name: Raw(bytes(field).replace(b"\\n\xff", b"\\ud"))
@@ -165,7 +167,7 @@ def _fields(
 
 @functools.cache
 def _only(names: tuple[str, ...], forbids_others: bool) -> Decoder[Any]:
-    """A decoder of these fields, which it calls f0, f1 and so on."""
+    """A JSON decoder that extracts only the fields `names`, as attributes f0, f1, ..."""
     named = {f"f{names.index(name)}": name for name in names}
     fields = [(position, Raw, Raw()) for position in named]
     return Decoder(

@@ -47,7 +47,7 @@ _P = TypeVar("_P", RedisKey, _DatatypePage)
 
 
 def is_large(found: Found) -> bool:
-    """Whether a read has shown only the size of a collection."""
+    """Whether a read returned only a size summary, because the collection is too large."""
     return any(value.content_type == SUMMARY_TYPE for value in found.siblings)
 
 
@@ -67,7 +67,7 @@ class LargeKeyTransfer:
         return held is not None and held.equals(collection)
 
     def parts(self, key: bytes, *, is_redis: bool) -> Iterator[tuple[int, Value]]:
-        """A key's pages, each with the total page count; nothing if it is deleted meanwhile."""
+        """Yield (number of pages, page) for a large collection; nothing if it gets deleted."""
         pages = map(as_value, filter(None, self._redis_pages(key)))
         written: list[tuple[str, int]] = []
         with tempfile.TemporaryFile() as spool:
@@ -87,7 +87,10 @@ class LargeKeyTransfer:
     def store(
         self, key: bytes, collection: SpooledCollection, found: Found, ttl_s: float | None
     ) -> None:
-        """Store a collection in place of `found`, as a single write by a new, single-use actor."""
+        """Store a large collection, replacing the versions in `found`.
+
+        It is one write, by a new actor id that is never used again.
+        """
         dot, now_ms = Dot(Actor(secrets.token_bytes(ACTOR_BYTES)), 1), self._requests.cluster_ms()
         members = ChunkedMembers(collection.kind, collection.build(dot, now_ms))
         incarnation = Content(collection.kind, ContentNode((), members), now_ms)

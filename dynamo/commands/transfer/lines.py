@@ -26,7 +26,10 @@ _NO_TEXT: Final = {
 }
 
 _UNDECODABLE: Final = "\udfff"
-"""Replaces undecodable bytes. No valid text decodes to it, so it identifies the faulty line."""
+"""A lone surrogate that replaces undecodable bytes, so that their line can be reported.
+
+Valid text never decodes to it.
+"""
 
 codecs.register_error("dynamo.mark", lambda error: (_UNDECODABLE, getattr(error, "end", 0)))
 

@@ -51,7 +51,7 @@ class Record(ValueItem):
 
 
 class Layout(NamedTuple):
-    """The fields that the user names, in a file that is not made of `Record`s.
+    """The fields named by `--key` and `--value`, for a file that is not in the export format.
 
     Attributes:
         value: None if the whole record is the value.
@@ -119,7 +119,7 @@ def entries_of(records: Iterable[tuple[int, Record]]) -> Iterator[ImportEntry]:
 
 
 def _all_parts(line: int, first: Record, rest: Iterator[tuple[int, Record]]) -> SpooledCollection:
-    """The members of a record and of its further parts. Raises `BadLine`."""
+    """Spool the members of a collection that spans several records. Raises `BadLine`."""
     collection: SpooledCollection | None = None
     for count, (at, record) in enumerate(chain([(line, first)], rest), 1):
         try:

@@ -1,4 +1,4 @@
-r"""Keys of Redis clients as the values of records.
+r"""Converts Redis values to and from the values of exported records.
 
 A record has them as HTTP shows them: a string as it is, any other as JSON, with a content
 type that says which. But HTTP shows a byte that is no UTF-8 as the text `\xff`, which a member may
@@ -33,7 +33,7 @@ COLLECTIONS: Final = {
 _BYTE_OR_TEXT: Final = re.compile(rb"\\\\(?=x[89a-f][0-9a-f])")
 _KEY_BYTES: Final = 128
 _MEMBER_BYTES: Final = 40
-"""The most that a node stores for a key, and for each member, besides the texts."""
+"""Upper bounds on a node's storage overhead per key and per member."""
 
 
 def is_of_redis(value: Value) -> bool:

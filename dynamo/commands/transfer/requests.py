@@ -38,7 +38,7 @@ class Requests:
     def __init__(self, urls: list[str], bucket: Bucket) -> None:
         self.bucket = bucket
         self._limits_path = f"{bucket_path(bucket)}/limits"
-        self._login = credentials()  # other threads do not see the command's options
+        self._login = credentials()  # read now, since worker threads cannot see click's context
         self._urls = asyncio.run(without_older_nodes(urls, self._limits_path))
 
     def client(self) -> DumpClient:

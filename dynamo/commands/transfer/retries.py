@@ -18,7 +18,9 @@ def patiently(
     items: Sequence[_Item],
     retry_s: float,
 ) -> Iterator[tuple[_Item, _Done | DynamoError]]:
-    """Each item with its last result. It gives up when none has succeeded for `retry_s`.
+    """Run `request`, retry the items that fail temporarily, and yield each final result.
+
+    Retries stop when no item has succeeded for `retry_s`.
 
     A rate limit is waited for however long it takes.
     """
@@ -40,7 +42,7 @@ def patiently(
 def each_of(
     write: Callable[[Sequence[_Item]], object],
 ) -> Callable[[Sequence[_Item]], Iterable[tuple[_Item, Any]]]:
-    """`put_many` or `delete_many` as a request for `patiently`."""
+    """Adapt `put_many` or `delete_many` to return (item, result) pairs, as `patiently` needs."""
 
     def request(items: Sequence[_Item]) -> Iterable[tuple[_Item, Any]]:
         try:

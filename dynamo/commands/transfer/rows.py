@@ -44,7 +44,7 @@ class TableRow(NamedTuple):
 
 
 def row_from(first: Line, more: Iterator[Line], dialect: Dialect) -> TableRow:
-    """The row that begins with a line. It takes from `more` while a quoted cell goes on.
+    """Parse the row that starts at line `first`. A multi-line quoted cell continues in `more`.
 
     Raises:
         BadRow: its quotes are wrong, or it is too large.
@@ -66,8 +66,8 @@ def row_from(first: Line, more: Iterator[Line], dialect: Dialect) -> TableRow:
                 raise BadRow(_QUOTING)
             at += 1
             continue
-        # Split all cells before the cell with the next quote at once. If that quote is inside the
-        # current unquoted cell, take only this cell.
+        # Fast path: split all unquoted cells up to the next cell that contains a quote. If the
+        # current cell contains that quote, take only the current cell.
         quote = text.find('"', at)
         end = -1 if quote < 0 else text.rfind(separator, at, quote)
         if end < 0 <= quote:

@@ -1,4 +1,4 @@
-"""A large collection in a temporary database, and the chunks that a node would make of it.
+"""Spools a large collection to a temporary SQLite file, and builds its chunks for an import.
 
 An import builds the tries itself. In sorted order that takes a few microseconds for each member,
 and the key appears at once with its head, as in a restore.
@@ -101,7 +101,7 @@ class SpooledCollection:
 
     @_on_disk()
     def build(self, dot: Dot, now_ms: int) -> Tries:
-        """Make the chunks of one update that adds all members."""
+        """Build the collection's tries, as if the single update `dot` had added all members."""
 
         def node(value: bytes) -> ContentNode:
             if self.kind is Kind.ZSET:
@@ -150,7 +150,7 @@ class SpooledCollection:
 
 
 def spooled(pages: Iterable[RedisValue]) -> SpooledCollection | None:
-    """All members of some pages; None if they have none."""
+    """Spool the members of these pages into one collection; None if all pages are empty."""
     rest = filter(None, pages)
     if (first := next(rest, None)) is None:
         return None

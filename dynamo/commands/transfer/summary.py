@@ -22,7 +22,7 @@ class TransferSummary:
     """
 
     def __init__(self, bucket_ttl_s: float) -> None:
-        """`bucket_ttl_s` is what a value without an expiry gets from its bucket; 0 for none."""
+        """`bucket_ttl_s` is the bucket's default TTL; 0 for none."""
         self._bucket_ttl_s, self._given_ttl = bucket_ttl_s, 0
         self.total = self.failed = 0
         self._counts = Counter[ImportOutcome]()

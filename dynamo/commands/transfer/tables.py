@@ -39,7 +39,8 @@ _FORMS: Final = {
 }
 
 _NOT_KEPT: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f\ufeff\ud800-\udfff]")
-_TO_QUOTE: Final = re.compile(f'["\n{SEPARATORS}]')  # a spreadsheet may split at any of them
+# Quote any possible separator, since a spreadsheet may split at it.
+_TO_QUOTE: Final = re.compile(f'["\n{SEPARATORS}]')
 _TOTAL: Final = re.compile(r"\s*(grand )?(totals?|sum|summe|gesamt):?\s*", re.IGNORECASE)
 _NUMBER: Final = re.compile(r"[\d\W]+")
 _THOUSANDS: Final = re.compile(r"[1-9]\d{0,2}\.\d{3}")
@@ -57,7 +58,7 @@ def header_row(separator: str) -> bytes:
 
 
 def row_of(record: Record, separator: str) -> bytes:
-    """A record with its line end."""
+    """Encode a record as one CSV row, with its line end."""
     more = msgspec.to_builtins(record)
     cells = [
         guarded(more.pop(name)) if _fits_cell(name, more, separator) else "" for name in _TEXTS
@@ -138,7 +139,7 @@ def _column_names(header: HeaderRow, layout: Layout | None, wanted: Sequence[str
 def _data_rows(
     lines: Iterator[Line], header: HeaderRow, width: int, note: Note
 ) -> Iterator[TableRow]:
-    """The data rows, without empty rows, repeated headers, and a SQL shell's rules and counts."""
+    """The data rows, without empty rows, repeated headers, dash lines and "(5 rows)" footers."""
     is_first, has_rule, repeats = True, False, 0
     for line in lines:
         try:
@@ -284,7 +285,7 @@ def hides_formula(text: str, separator: str) -> bool:
 
 
 def without_formulas(json: str) -> str:
-    """Escape each formula that `hides_formula` would find.
+    """Escape, as JSON, the first character of each formula that `hides_formula` would find.
 
     The JSON must have no negative number.
     """

@@ -106,7 +106,11 @@ class Discovery:
         return self._servers.setdefault((address, login), SourceServer(self._url, address, logins))
 
     def _enter(self) -> tuple[SourceServer, Info]:
-        """The server of the URL. A Sentinel often needs no login, though its master does."""
+        """Connect to the server in the URL, and return it with its INFO.
+
+        If the login is refused, try without one: a Sentinel often needs none, though its master
+        does.
+        """
         server = self._server(self._url.address, self._url.sentinel_login)
         try:
             return server, info_of(server)
@@ -185,7 +189,8 @@ class Discovery:
                 " cluster. See `redis-cli --cluster check`"
             )
         for node_id, (address, slots) in sorted(masters.items()):
-            # Behind a tunnel or NAT, only the address in the URL may lead to that node.
+            # For the node in the URL, keep the URL's address: behind a tunnel or NAT, its
+            # advertised address may be unreachable.
             server = first if node_id == first_id else self._server(address)
             try:
                 info, own, their_view = info_of(server), _own_line(server), _masters(server)

@@ -127,7 +127,7 @@ class Migration:
                 _say(line)
 
     def compare(self, *, allows_unfit: bool) -> int:
-        """Returns how many keys of the server are missing here, or different."""
+        """The comparison. Returns how many source keys are missing or different in the cluster."""
         differing, further, equal = Findings(), Findings(), 0
         unfit, partly = (Findings(), Findings()) if allows_unfit else (differing, differing)
         for database, entries in self._databases("comparing", unfit, partly):
@@ -213,7 +213,10 @@ def _difference(
     began_s: float,
     ended_s: float,
 ) -> str | None:
-    """How an imported key differs from its source, or None. The two times bracket the read."""
+    """How an imported key differs from its source, or None.
+
+    The imported key was read between `began_s` and `ended_s`.
+    """
     at_s = theirs.expires_at_s
     if not found.exists:
         return None if at_s is not None and at_s < ended_s + EXPIRY_SLACK_S else "missing here"

@@ -42,7 +42,7 @@ class CommandRefused(SourceError):
 
     @property
     def is_unsupported(self) -> bool:
-        """Whether the cause is the command, and not the user's rights or the server's state."""
+        """Whether the server lacks the command, as opposed to a permission or state error."""
         return self.code in ("ERR", None)
 
 
@@ -73,7 +73,8 @@ class SourceServer:
         def attempt() -> list[object]:
             if self._connection is None:
                 self._connect()
-            if database not in (None, self._database):  # some servers refuse even SELECT 0
+            # Send SELECT only when needed, since some servers refuse even SELECT 0.
+            if database not in (None, self._database):
                 self._exchange([("SELECT", database)])
                 self._database = database
             return self._exchange(commands)

@@ -26,7 +26,7 @@ DATABASES_MAX: Final = 1024
 """How many databases are probed with SELECT. Higher ones are found through INFO."""
 
 EMPTY_PAGES_MAX: Final = 100_000
-"""The most empty SCAN pages in a row. Redis covers 500 million hash buckets with this many."""
+"""A SCAN is aborted after this many empty pages in a row (500 million hash buckets of Redis)."""
 
 _NO_DATABASE: Final = 2**31 - 1
 """A database number that no server has. A server that accepts it ignores SELECT, like Kvrocks."""
@@ -40,7 +40,7 @@ _MEMBER_BYTES: Final = 256
 
 
 class _Type(NamedTuple):
-    """The commands for a key's length and for its value."""
+    """The Redis commands that read the length and the value of one type of key."""
 
     length: str
     read: str
@@ -77,7 +77,7 @@ class Unfit(NamedTuple):
 
 
 class Source:
-    """The keys of all shards. Its methods raise `SourceError`."""
+    """Reads the keys of all shards of the source Redis. Its methods raise `SourceError`."""
 
     def __init__(self, shards: Sequence[Shard], warn: Callable[[str], None]) -> None:
         self._shards, self._warn = shards, warn

@@ -45,7 +45,7 @@ class Login(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False)
 class RedisUrl:
-    """What a URL says.
+    """The parsed `--from` URL.
 
     Attributes:
         address: of the server, or the path of its Unix socket.
@@ -122,7 +122,7 @@ _OPTIONS: Final = {
     "sentinel_password": _Option(),
     "ssl": _BOOLEAN,
     "skip_verify": _BOOLEAN,
-    # redis-py takes the following by these names.
+    # The options below are passed on to redis-py under the same names.
     "client_name": _Option(_word, "one word of ASCII"),
     "socket_timeout": _TIMEOUT,
     "socket_connect_timeout": _TIMEOUT,
