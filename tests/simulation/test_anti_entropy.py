@@ -445,6 +445,7 @@ def test_a_node_whose_disk_is_full_still_gives_what_it_has_and_counts_what_it_ca
     in_world(1, THREE, scenario, excused=FULL_DISK)
 
 
+@pytest.mark.slow
 def test_orphans_stay_while_one_of_their_replicas_is_away() -> None:
     async def scenario(world: World) -> None:
         await asyncio.gather(*(world.start(name) for name in world.names[:3]))

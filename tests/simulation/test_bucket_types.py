@@ -188,6 +188,7 @@ def test_a_node_that_only_a_confirming_one_knows_of_stands_in_the_way_as_well() 
 
 
 @pytest.mark.parametrize("seed", range(4))
+@pytest.mark.slow
 def test_what_was_in_use_for_a_moment_is_never_made_anew_as_something_else(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()

@@ -422,6 +422,7 @@ def test_a_key_that_is_written_anew_while_it_is_collected_keeps_the_new_value(se
     in_world(seed, FIVE, scenario)
 
 
+@pytest.mark.slow
 def test_writes_with_a_context_of_before_the_collection_are_siblings_of_each_other() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()

@@ -147,6 +147,7 @@ def test_a_restore_that_is_repeated_outlasts_crashes_and_a_move(seed):
     in_world(seed, replace(OTHER, settings=replace(OTHER.settings, anti_entropy=False)), target)
 
 
+@pytest.mark.slow
 def test_a_write_that_only_stand_ins_hold_is_waited_for():
     async def scenario(world):
         await world.start_all()
@@ -226,6 +227,7 @@ def test_damaged_records_count_as_silent_nodes():
     in_world(0, quiet, scenario, excused=["a stored record is damaged"])
 
 
+@pytest.mark.slow
 def test_a_selection_has_exactly_its_keys_however_long_and_large_they_are():
     long = b"x" * 600
     names = [b"a", b"ab", b"abc", b"b", long, *(long + b"%d" % number for number in range(40))]
@@ -252,6 +254,7 @@ def test_a_selection_has_exactly_its_keys_however_long_and_large_they_are():
     in_world(0, OTHER, target)
 
 
+@pytest.mark.slow
 def test_deleted_and_expired_keys_are_left_out_and_others_keep_their_instant():
     async def fill(world):
         await put(world, "n1", KEY, "v", W3)

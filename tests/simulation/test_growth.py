@@ -99,6 +99,7 @@ def test_nodes_that_join_hide_no_write(seed):
     in_world(seed, Options(nodes=6), scenario)
 
 
+@pytest.mark.slow
 def test_a_move_in_waves_hides_no_write():
     async def scenario(world):
         await world.start_all()
@@ -134,6 +135,7 @@ def test_nodes_that_leave_hide_no_write_and_hold_nothing_in_the_end(seed):
 
 
 @pytest.mark.parametrize("seed", range(2))
+@pytest.mark.slow
 def test_a_dead_machine_is_replaced_by_a_new_one_that_takes_its_places(seed):
     async def scenario(world):
         await asyncio.gather(*(world.start(name) for name in world.names[:4]))
@@ -209,6 +211,7 @@ def test_a_move_goes_on_after_all_nodes_lost_power(stage):
     in_world(1, Options(nodes=3, settings=IN_WAVES), scenario)
 
 
+@pytest.mark.slow
 def test_a_new_node_that_restarts_fetches_only_what_it_lacks():
     def copied(world):
         return world.node("n4").statistics.read()["move_keys_copied_total"]
@@ -224,6 +227,7 @@ def test_a_new_node_that_restarts_fetches_only_what_it_lacks():
     in_world(1, Options(nodes=3), scenario)
 
 
+@pytest.mark.slow
 def test_one_node_grows_to_three_and_no_read_counts_the_empty_ones_alone():
     async def scenario(world):
         await filled(world, w=1)
@@ -312,6 +316,7 @@ def test_a_cut_link_holds_up_only_its_partitions_and_is_named():
     in_world(1, Options(nodes=5, partitions=32, settings=IN_WAVES), scenario)
 
 
+@pytest.mark.slow
 def test_the_time_left_includes_the_waits_between_waves():
     async def scenario(world):
         await filled(world)
@@ -369,6 +374,7 @@ def test_a_plan_is_committed_through_any_node_unless_the_members_have_changed():
     in_world(1, Options(nodes=4), scenario)
 
 
+@pytest.mark.slow
 def test_zones_in_the_settings_move_nothing_and_a_plan_spreads_replicas_over_them():
     async def scenario(world):
         await filled(world)
@@ -524,6 +530,7 @@ def test_a_stand_in_that_became_a_primary_replaces_what_its_hint_has():
     in_world(1, Options(nodes=4, seeds=4, settings=settings), scenario)
 
 
+@pytest.mark.slow
 def test_an_empty_disk_does_not_count_as_the_replica_that_is_left():
     async def scenario(world):
         await filled(world)

@@ -133,6 +133,7 @@ def test_all_that_was_written_meanwhile_arrives_without_a_read() -> None:
     in_world(1, FIVE, scenario)
 
 
+@pytest.mark.slow
 def test_a_holder_that_starts_after_its_target_came_back_still_delivers() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
@@ -150,6 +151,7 @@ def test_a_holder_that_starts_after_its_target_came_back_still_delivers() -> Non
     in_world(1, FIVE, scenario)
 
 
+@pytest.mark.slow
 def test_a_target_that_dies_in_the_middle_gets_the_rest_when_it_is_back() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
@@ -268,6 +270,7 @@ def test_hints_never_count_for_more_nodes_than_there_are(sloppy: bool) -> None:
 # -- limits, switches, removal ---------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_no_hint_that_may_be_the_only_copy_is_dropped_for_want_of_room() -> None:
     """All replicas of some keys are away, and more is written than there is room for."""
 
@@ -364,6 +367,7 @@ def test_hints_that_others_hold_make_room_for_those_that_nobody_has() -> None:
     in_world(1, LITTLE_ROOM, scenario)
 
 
+@pytest.mark.slow
 def test_hints_that_are_too_old_go_once_all_other_replicas_hold_what_they_say() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
@@ -405,6 +409,7 @@ def test_a_hint_stays_however_old_while_another_replica_is_away_too() -> None:
     in_world(1, replace(FIVE, settings=replace(ALONE, hint_age_s_max=10.0)), scenario)
 
 
+@pytest.mark.slow
 def test_writes_that_join_one_hint_cannot_outgrow_a_key_together() -> None:
     """Each is coordinated by another node; the last by one that keeps no hint of the key."""
 
@@ -497,6 +502,7 @@ def test_hints_are_kept_but_not_delivered_where_handoff_is_off() -> None:
     in_world(1, replace(FIVE, settings=replace(ALONE, hinted_handoff=False)), scenario)
 
 
+@pytest.mark.slow
 def test_hints_for_a_removed_node_go_to_those_who_hold_the_keys_now() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()

@@ -105,6 +105,7 @@ def test_whatever_happens_while_nodes_join_they_agree_in_the_end(seed: int) -> N
     in_world(seed, Options(nodes=3 + seed % 5, seeds=1 + seed % 3), scenario)
 
 
+@pytest.mark.slow
 def test_a_node_that_comes_later_is_taken_in() -> None:
     async def scenario(world: World) -> None:
         await asyncio.gather(*(world.start(name) for name in world.names[:4]))
@@ -118,6 +119,7 @@ def test_a_node_that_comes_later_is_taken_in() -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
 def test_a_node_that_was_away_while_others_came_loses_no_write_when_it_returns(seed: int) -> None:
     async def scenario(world: World) -> None:
         *first, late = world.names[:3]
@@ -155,6 +157,7 @@ def hear(world: World, name: str, *, incarnation: int) -> Fact:
     return fact
 
 
+@pytest.mark.slow
 def test_a_node_rises_above_whatever_is_said_of_it_and_all_believe_it() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
@@ -329,6 +332,7 @@ def test_a_node_serves_no_sooner_than_it_knows_all_that_the_others_do(
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
 def test_a_node_that_was_told_a_part_and_can_reach_nobody_any_more_serves(
     seed: int, pieces: Pieces
 ) -> None:

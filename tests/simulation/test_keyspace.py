@@ -19,6 +19,7 @@ async def counted(world, node):
     return await world.ask(node, count)
 
 
+@pytest.mark.slow
 def test_each_key_counts_once_and_a_frozen_node_delays_the_count_little():
     async def scenario(world):
         await world.start_all()

@@ -108,6 +108,7 @@ def test_a_write_that_resolves_one_of_them_is_answered_with_all_that_it_leaves()
     in_world(1, OPTIONS, scenario)
 
 
+@pytest.mark.slow
 def test_an_owner_who_overwrites_a_large_value_during_an_outage_finds_the_last_one():
     async def scenario(world):
         await world.start_all()
@@ -127,6 +128,7 @@ def test_an_owner_who_overwrites_a_large_value_during_an_outage_finds_the_last_o
     in_world(1, OPTIONS, scenario)
 
 
+@pytest.mark.slow
 def test_siblings_that_would_grow_too_large_during_an_outage_are_refused():
     async def scenario(world):
         await world.start_all()

@@ -151,6 +151,7 @@ def test_all_is_listed_while_a_node_joins(seed: int) -> None:
     in_world(seed, FIVE, scenario)
 
 
+@pytest.mark.slow
 def test_each_side_of_a_cut_lists_what_its_stand_ins_took_and_all_list_it_all_afterwards() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
@@ -234,6 +235,7 @@ def test_a_deleted_key_is_not_listed_by_the_replica_that_has_not_heard_of_it() -
     in_world(1, UNREPAIRED, scenario)
 
 
+@pytest.mark.slow
 def test_a_replica_that_dies_in_the_middle_is_followed_by_another() -> None:
     """Pages of three keys, so that every partition takes several."""
 

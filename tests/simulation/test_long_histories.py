@@ -122,6 +122,7 @@ def test_a_node_without_a_copy_forwards_heads_as_they_are() -> None:
     in_world(1, UNREPAIRED, scenario)
 
 
+@pytest.mark.slow
 def test_a_write_is_taken_while_all_are_away_who_have_seen_its_heads() -> None:
     async def scenario(world: World) -> None:
         (first, second, behind), context = await miss_much(world)

@@ -86,6 +86,7 @@ def test_a_key_that_was_never_written_is_not_found_again_once_all_was_compared()
     in_world(1, Options(nodes=3), scenario)
 
 
+@pytest.mark.slow
 def test_what_is_not_compared_yet_is_remembered_over_a_restart():
     async def scenario(world):
         await world.start_all()

@@ -31,6 +31,7 @@ def health(world):
     return world.call("n1", lambda node: node.reports.health())
 
 
+@pytest.mark.slow
 def test_every_key_is_read_and_written_when_one_of_three_machines_with_four_nodes_is_dead():
     async def scenario(world):
         await world.start_all()
@@ -130,6 +131,7 @@ def test_at_level_1_such_a_node_waits_and_says_why_and_joins_after_the_upgrade(s
 
 
 @pytest.mark.parametrize("gateway", ["n1", pytest.param("n4", marks=pytest.mark.thorough)])
+@pytest.mark.slow
 def test_a_gateway_serves_and_holds_nothing(gateway):
     async def scenario(world):
         world.machines[gateway].settings = {"weight": 0}
@@ -156,6 +158,7 @@ def test_a_gateway_serves_and_holds_nothing(gateway):
     in_world(1, replace(THREE, nodes=4, cluster=cluster), scenario)
 
 
+@pytest.mark.slow
 def test_a_gateway_that_is_down_keeps_tombstones_until_it_is_declared_dead():
     async def scenario(world):
         world.machines["n4"].settings = {"weight": 0}

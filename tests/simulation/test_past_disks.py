@@ -161,6 +161,7 @@ def test_nodes_that_restart_without_a_dead_one_can_replace_it():
     in_world(1, THREE, scenario)
 
 
+@pytest.mark.slow
 def test_a_removed_node_does_not_refill_an_empty_disk():
     async def scenario(world):
         await filled(world)

@@ -104,6 +104,7 @@ async def misses(world, at):
         return False
 
 
+@pytest.mark.slow
 def test_replicas_that_do_not_refuse_let_a_sleeper_read_the_old_set():
     async def story(world):
         await move(world)
@@ -113,6 +114,7 @@ def test_replicas_that_do_not_refuse_let_a_sleeper_read_the_old_set():
     check_found(move_bugs.replicas_do_not_refuse, story)
 
 
+@pytest.mark.slow
 def test_reads_of_only_the_old_set_miss_a_write_after_the_switch():
     async def story(world):
         await move(world, also_to=[SLEEPER])
@@ -123,6 +125,7 @@ def test_reads_of_only_the_old_set_miss_a_write_after_the_switch():
     check_found(move_bugs.reads_ask_only_the_old_set, story)
 
 
+@pytest.mark.slow
 def test_a_switch_that_does_not_wait_lets_empty_nodes_serve():
     async def story(world):
         await write(world, "n1")
@@ -133,6 +136,7 @@ def test_a_switch_that_does_not_wait_lets_empty_nodes_serve():
     check_found(move_bugs.the_switch_does_not_wait, story)
 
 
+@pytest.mark.slow
 def test_a_comparison_with_one_old_replica_misses_what_the_other_two_acknowledged():
     async def story(world):
         cut(world, ["n1"], ["n2"])
@@ -144,6 +148,7 @@ def test_a_comparison_with_one_old_replica_misses_what_the_other_two_acknowledge
     check_found(move_bugs.only_one_old_replica_is_compared, story)
 
 
+@pytest.mark.slow
 def test_a_stage_that_is_not_on_disk_lets_the_old_set_serve_after_a_restart():
     async def story(world):
         await move(world)
@@ -158,6 +163,7 @@ def test_a_stage_that_is_not_on_disk_lets_the_old_set_serve_after_a_restart():
     check_found(move_bugs.the_stage_is_not_on_disk, story)
 
 
+@pytest.mark.slow
 def test_a_refused_write_that_keeps_its_answers_is_acknowledged_by_one_new_replica():
     async def story(world):
         await move(world)
@@ -174,6 +180,7 @@ def test_a_refused_write_that_keeps_its_answers_is_acknowledged_by_one_new_repli
     check_found(move_bugs.a_refused_write_keeps_its_answers, story)
 
 
+@pytest.mark.slow
 def test_a_replica_that_answers_without_learning_takes_writes_after_it_was_compared():
     async def story(world):
         await move(world)
@@ -183,6 +190,7 @@ def test_a_replica_that_answers_without_learning_takes_writes_after_it_was_compa
     check_found(move_bugs.a_replica_behind_answers_without_learning, story)
 
 
+@pytest.mark.slow
 def test_stand_ins_for_refusals_hide_a_write_although_all_primaries_are_up():
     async def story(world):
         await move(world)
@@ -192,6 +200,7 @@ def test_stand_ins_for_refusals_hide_a_write_although_all_primaries_are_up():
     check_found(move_bugs.a_stand_in_replaces_a_refusal, story)
 
 
+@pytest.mark.slow
 def test_a_forgotten_promise_lets_two_placements_be_decided_for_one_epoch():
     async def story(world):
         cut(world, ["n1"], world.names[2:])
@@ -209,6 +218,7 @@ def test_a_forgotten_promise_lets_two_placements_be_decided_for_one_epoch():
         check_found(move_bugs.a_promise_is_forgotten, story)
 
 
+@pytest.mark.slow
 def test_a_leaver_that_ends_with_hints_takes_the_only_copy_of_a_write_with_it():
     async def is_lost(world):
         await world.start_all()

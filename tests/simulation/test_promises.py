@@ -266,6 +266,7 @@ def test_gateways_have_no_vote_on_the_time_and_a_machine_has_one():
 
 
 @pytest.mark.parametrize("is_alone", [False, True], ids=["all machines", "one machine"])
+@pytest.mark.slow
 def test_after_a_suspend_no_ttl_is_set_or_judged_by_the_old_time(is_alone):
     @story()
     async def _(world, *_):

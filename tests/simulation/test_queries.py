@@ -173,6 +173,7 @@ def test_values_from_before_the_switch_are_found_after_it_and_queries_are_never_
         in_world(1, THREE, scenario)
 
 
+@pytest.mark.slow
 def test_entries_follow_their_keys_to_a_new_node_and_go_with_expired_keys():
     async def scenario(world):
         await world.start_all()

@@ -129,6 +129,7 @@ def test_a_node_that_others_reach_is_not_called_away():
     in_world(1, Options(), scenario)
 
 
+@pytest.mark.slow
 def test_a_join_that_waits_for_a_dead_node_names_both():
     async def scenario(world):
         for name in world.names[:4]:

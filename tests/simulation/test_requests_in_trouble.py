@@ -192,6 +192,7 @@ def test_a_coordinator_that_dies_mid_write_leaves_the_outcome_open() -> None:
     in_world(1, SLOW_DISK, scenario)
 
 
+@pytest.mark.slow
 def test_a_hint_stays_until_its_target_has_it_on_disk() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()

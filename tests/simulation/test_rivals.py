@@ -41,6 +41,7 @@ async def after_the_heal(world, stays, stops, removed):
         assert set(world.node(side[0]).gate.rivals) <= set(other)
 
 
+@pytest.mark.slow
 def test_of_two_halves_one_stops_and_shows_its_writes_once_it_is_detached():
     async def scenario(world):
         await after_the_heal(world, ["n1", "n3"], ["n2", "n4"], removed=["n1", "n3"])
@@ -57,6 +58,7 @@ def test_of_two_halves_one_stops_and_shows_its_writes_once_it_is_detached():
     in_world(1, Options(nodes=4, partitions=8), scenario)
 
 
+@pytest.mark.slow
 def test_removed_nodes_cannot_end_the_nodes_that_removed_them():
     async def scenario(world):
         stays = ["n3", "n4", "n5"]

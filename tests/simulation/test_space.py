@@ -370,6 +370,7 @@ def test_an_evicted_key_of_a_redis_database_shows_no_older_value_of_an_absent_no
         assert await say(world, "n3", "GET k") is None
 
 
+@pytest.mark.slow
 def test_small_keys_are_evicted_only_as_far_as_their_collection_will_free_enough():
     @story()
     async def _(world):

@@ -82,6 +82,7 @@ def held_by(world, name):
     return world.machines[name].disk.scan(Table.OBJECTS, b"", None, len(KEYS))
 
 
+@pytest.mark.slow
 def test_a_new_replica_gets_each_key_once_and_asks_for_none_by_name(asked):
     async def scenario(world):
         await filled(world)

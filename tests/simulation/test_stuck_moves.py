@@ -202,6 +202,7 @@ def test_a_refill_brings_all_keys_back_although_n_val_is_lowered_meanwhile():
     in_world(1, THREE, scenario)
 
 
+@pytest.mark.slow
 def test_writes_of_three_of_five_outlive_two_nodes_that_die_while_n_val_rises():
     async def scenario(world):
         await world.start_all()

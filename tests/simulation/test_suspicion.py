@@ -23,6 +23,7 @@ def everybody_thinks(world: World, of: str, opinion: str) -> Callable[[], bool]:
 
 @pytest.mark.parametrize("silent", [False, True])
 @pytest.mark.parametrize("seed", range(5))
+@pytest.mark.slow
 def test_a_killed_node_is_suspected_and_a_returning_one_used_again(seed: int, silent: bool) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()

@@ -40,6 +40,7 @@ async def crash(globe, *machines):
     )
 
 
+@pytest.mark.slow
 def test_one_disk_of_three_does_not_end_the_wait_or_the_lag():
     async def story(globe):
         await in_step(globe)
@@ -57,6 +58,7 @@ def test_one_disk_of_three_does_not_end_the_wait_or_the_lag():
 
 
 @pytest.mark.parametrize(("properties", "full"), [({}, 2), ({"w": "all"}, 1)])
+@pytest.mark.slow
 def test_it_is_not_enough_that_a_quorum_is_up_and_the_owner_has_the_key(properties, full):
     async def story(globe):
         await in_step(globe)
@@ -73,6 +75,7 @@ def test_it_is_not_enough_that_a_quorum_is_up_and_the_owner_has_the_key(properti
     on_globe(story, CALM, excused=NO_ROOM)
 
 
+@pytest.mark.slow
 def test_a_partition_that_moves_needs_a_quorum_of_its_old_and_its_new_replicas(monkeypatch):
     async def never(*_):
         await asyncio.Event().wait()
@@ -102,6 +105,7 @@ def test_a_partition_that_moves_needs_a_quorum_of_its_old_and_its_new_replicas(m
     on_globe(story, CALM, excused=NO_ROOM)
 
 
+@pytest.mark.slow
 def test_a_fill_does_not_end_on_one_disk():
     async def story(globe):
         await globe.link("eu", "us")
@@ -124,6 +128,7 @@ def test_a_fill_does_not_end_on_one_disk():
     on_globe(story, CALM)
 
 
+@pytest.mark.slow
 def test_a_wait_does_not_end_while_a_node_here_keeps_a_hint():
     async def story(globe):
         await in_step(globe)
@@ -139,6 +144,7 @@ def test_a_wait_does_not_end_while_a_node_here_keeps_a_hint():
     on_globe(story, options_of(10.0, nodes=4), excused=NO_ROOM)
 
 
+@pytest.mark.slow
 def test_the_lag_covers_keys_that_found_the_queue_full(monkeypatch):
     monkeypatch.setattr(anti_entropy, "INTERVAL_S", 3600.0)
     keys = [*map(cart, "abcdef")]

@@ -117,6 +117,7 @@ def test_one_region_that_goes_its_own_way_does_not_stop_two_others():
     on_globe(story, CALM)
 
 
+@pytest.mark.slow
 def test_a_hello_that_a_newer_mark_overtakes_fences_nothing():
     async def story(globe):
         await globe.link("eu", "us")

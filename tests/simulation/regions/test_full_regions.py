@@ -51,6 +51,7 @@ def test_two_regions_that_are_full_of_small_expired_keys_collect_them_after_the_
     on_globe(story, ALONE, excused=FULL)
 
 
+@pytest.mark.slow
 def test_a_member_that_was_removed_stays_removed_when_its_expired_set_makes_way():
     async def story(globe):
         await globe.link("eu", "us")
@@ -75,6 +76,7 @@ def test_a_member_that_was_removed_stays_removed_when_its_expired_set_makes_way(
     on_globe(story, ALONE, excused=FULL)
 
 
+@pytest.mark.slow
 def test_a_region_whose_clocks_are_ahead_replaces_no_value_that_lives_in_the_other():
     async def story(globe):
         await globe.link("eu", "us")
@@ -112,6 +114,7 @@ def test_a_key_that_one_region_evicts_goes_in_all():
 
 
 @pytest.mark.parametrize("ttl_ms", [1000, None])
+@pytest.mark.slow
 def test_a_cache_uncovers_no_older_concurrent_value_and_its_key_can_be_made_anew(ttl_ms):
     async def story(globe):
         await globe.link("eu", "us")

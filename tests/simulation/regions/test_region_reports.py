@@ -37,6 +37,7 @@ def test_clocks_that_differ_by_over_a_second_are_reported(skew_ms, delay_s):
     on_globe(story, CALM)
 
 
+@pytest.mark.slow
 def test_the_status_says_that_deletes_differ_and_does_not_call_it_a_problem():
     async def story(globe):
         await globe.link("eu", "us")

@@ -48,6 +48,7 @@ def link_of(globe, machine) -> RegionLink:
     return globe.world_of(machine).node(machine).ctx.link
 
 
+@pytest.mark.slow
 def test_shares_that_are_asked_for_at_once_or_during_a_fill_all_succeed():
     async def story(globe):
         await globe.link("eu", "us")
@@ -103,6 +104,7 @@ def test_in_a_cut_the_lag_covers_what_overflows_and_tokens_are_refused():
     on_globe(story, options_of(10.0, link_queue_keys_max=4))
 
 
+@pytest.mark.slow
 def test_a_token_fetches_its_key_and_only_one_region_decides_claims():
     async def story(globe):
         await sharing(globe, claims="eu")
@@ -120,6 +122,7 @@ def test_a_token_fetches_its_key_and_only_one_region_decides_claims():
     on_globe(story, CALM)
 
 
+@pytest.mark.slow
 def test_a_region_takes_over_the_claims_only_with_those_that_were_won():
     async def story(globe):
         await sharing(globe, claims="eu")
@@ -169,6 +172,7 @@ def test_the_status_tells_of_settings_that_change_the_conflict_policy_of_a_share
     on_globe(story, CALM)
 
 
+@pytest.mark.slow
 def test_a_wait_says_why_the_other_region_takes_nothing():
     async def story(globe):
         await globe.link("eu", "us")

@@ -66,6 +66,7 @@ def test_a_forgotten_region_can_be_named_again_until_keys_may_have_been_collecte
     on_globe(story, CALM)
 
 
+@pytest.mark.slow
 def test_claims_are_taken_from_a_paused_region_only_if_that_is_asked_for():
     async def story(globe):
         await globe.link("eu", "us")
