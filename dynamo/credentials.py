@@ -102,7 +102,7 @@ def find_credentials(
     elif user and password is None:
         password = _password_from_variable()
     ca_file = ca_file or variable(CA_FILE_VARIABLE)
-    return Credentials(_headers(user, password), _trusting(ca_file) if ca_file else None)
+    return Credentials(_headers(user, password), _tls_context_for(ca_file) if ca_file else None)
 
 
 def _password_from_variable() -> str | None:
@@ -179,7 +179,7 @@ def write_login(path: File, user: str, password: str, *, may_replace: bool = Fal
     write_whole(Path(path), f"{user}:{password}\n".encode())
 
 
-def _trusting(ca_file: File) -> ssl.SSLContext:
+def _tls_context_for(ca_file: File) -> ssl.SSLContext:
     try:
         # `cafile` accepts more than `cadata`, but not UTF-16; such a file is decoded below.
         with suppress(ssl.SSLError):

@@ -251,7 +251,7 @@ async def _serving(
             settings, directory, wire, region_wire(config, certificates), Planner(planning)
         )
         put_away.push_async_callback(node.stop)
-        put_away.enter_context(_removal_told_apart(node))
+        put_away.enter_context(_raise_node_removed(node))
         try:
             await node.start()
         except OSError as error:
@@ -282,7 +282,7 @@ async def _serving(
 
 
 @contextmanager
-def _removal_told_apart(node: Node) -> Iterator[None]:
+def _raise_node_removed(node: Node) -> Iterator[None]:
     try:
         yield
     except StartupError as error:

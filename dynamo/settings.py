@@ -74,7 +74,7 @@ def load(path: Path, environment: Mapping[str, str] | None = None) -> Settings:
     for variable, setting in given.items():
         tables[setting.table][setting.name] = variables.value_of(variable, environment[variable])
     try:
-        settings = _of_node(path, tables)
+        settings = _node_settings(path, tables)
     except ConfigError as error:
         for variable, setting in given.items():
             if re.search(rf"(\] |\[cluster\.){setting.name}\b", str(error)):
@@ -84,7 +84,7 @@ def load(path: Path, environment: Mapping[str, str] | None = None) -> Settings:
     return settings
 
 
-def _of_node(path: Path, tables: Mapping[str, _Raw]) -> Settings:
+def _node_settings(path: Path, tables: Mapping[str, _Raw]) -> Settings:
     cluster = _cluster(path, tables["cluster"])
     node = _convert(path, "node", tables["node"], NodeConfig)
     node = replace(node, data_dir=path.parent / node.data_dir)

@@ -17,7 +17,7 @@ from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.errors import ConfigError
 
 _PREFIX: Final = "DYNAMO_"
-_OF_CLIENTS: Final = frozenset(
+_CLIENT_VARIABLES: Final = frozenset(
     _PREFIX + name for name in ("NODES", "USER", "PASSWORD", "LOGIN_FILE", "CA_FILE")
 )
 
@@ -131,7 +131,7 @@ def warnings(environment: Mapping[str, str]) -> Iterator[str]:
             yield f"the variable {name} is ignored: it is the address of a Kubernetes service"
         elif warning := _warning_about(name, text):
             yield f"{warning}; it is used as it is"
-    for name in sorted(environment.keys() - VARIABLES.keys() - _OF_CLIENTS):
+    for name in sorted(environment.keys() - VARIABLES.keys() - _CLIENT_VARIABLES):
         if name.startswith(_PREFIX):
             [nearest] = difflib.get_close_matches(name, VARIABLES, n=1, cutoff=0.0)
             yield f"the variable {name} is unknown and ignored; the nearest known is {nearest}"

@@ -37,8 +37,8 @@ STOOD_STILL_S: Final = 1.0
 """A longer gap between two lag samples means that the process was paused; it is ignored."""
 
 _LATE_S_MAX: Final = 4 * LATE_S  # caps each sample, so one long turn is not an overload
-_LATE_MEMORY_S: Final = 0.4
-_RATE_MEMORY_S: Final = 1.0
+_LAG_WINDOW_S: Final = 0.4
+_RATE_WINDOW_S: Final = 1.0
 
 
 class Admission:
@@ -63,7 +63,7 @@ class Admission:
         self._queue_s_max = queue_s_max
         self._burst_s_max = BURST_QUEUES * queue_s_max
         # How many requests the node can serve within `queue_s_max`.
-        self._in_time = min(IN_FLIGHT_MIN, in_flight_max)
+        self._queue_length_max = min(IN_FLIGHT_MIN, in_flight_max)
         self._peak_in_flight = 0  # most requests in flight since the last `update_limit`
         self._overloaded_s = 0.0
         self._late_s = 0.0  # moving average of the event loop's lag
@@ -99,15 +99,15 @@ class Admission:
         if elapsed_s > STOOD_STILL_S:
             return
         late_s = min(max(elapsed_s - BEAT_S, 0.0), _LATE_S_MAX)
-        self._late_s += (late_s - self._late_s) * _smoothing_weight(elapsed_s, _LATE_MEMORY_S)
+        self._late_s += (late_s - self._late_s) * _smoothing_weight(elapsed_s, _LAG_WINDOW_S)
         is_late = self._late_s > LATE_S
-        is_overloaded = is_late and peak >= self._in_time
+        is_overloaded = is_late and peak >= self._queue_length_max
         change = done / elapsed_s - self._done_per_s
-        self._done_per_s += change * _smoothing_weight(elapsed_s, _RATE_MEMORY_S)
+        self._done_per_s += change * _smoothing_weight(elapsed_s, _RATE_WINDOW_S)
         if is_overloaded or self._done_per_s > self._capacity_per_s:
             self._capacity_per_s = self._done_per_s
         in_time = int(self._capacity_per_s * self._queue_s_max)
-        self._in_time = min(self.in_flight_max, max(IN_FLIGHT_MIN, in_time))
+        self._queue_length_max = min(self.in_flight_max, max(IN_FLIGHT_MIN, in_time))
         if not is_late:
             self._overloaded_s = 0.0
         elif is_overloaded:
@@ -115,9 +115,9 @@ class Admission:
         else:
             self._overloaded_s = max(self._overloaded_s - elapsed_s, 0.0)
         if self._overloaded_s > self._burst_s_max:
-            self.limit = self._in_time
+            self.limit = self._queue_length_max
         elif is_late:
-            self.limit = min(self.in_flight_max, max(BURST_MIN, self._in_time))
+            self.limit = min(self.in_flight_max, max(BURST_MIN, self._queue_length_max))
         else:
             self.limit = self.in_flight_max
 

@@ -37,7 +37,7 @@ class AnnouncementOrder:
         self._ends = ends
         self._ended_steps: set[int] = set()
         self._waiting_steps: set[int] = set()
-        self._first_open = self._first_running = 0
+        self._first_unfinished = self._first_running = 0
         self._first_failed_write = len(ends)
 
     def may_announce(self, at: int) -> bool:
@@ -64,16 +64,16 @@ class AnnouncementOrder:
 
     def next_turn(self) -> int | None:
         """The index of the request that may now resume, if any. Call after `wait` and `end`."""
-        while self._first_open in self._ended_steps:
-            self._first_open += 1
+        while self._first_unfinished in self._ended_steps:
+            self._first_unfinished += 1
         while (
             self._first_running in self._ended_steps or self._first_running in self._waiting_steps
         ):
             self._first_running += 1
-        if (at := self._first_open) not in self._waiting_steps or not self._has_turn(at):
+        if (at := self._first_unfinished) not in self._waiting_steps or not self._has_turn(at):
             return None
         self._waiting_steps.remove(at)
         return at
 
     def _has_turn(self, at: int) -> bool:
-        return at == self._first_open and max(at + 1, self._first_running) >= self._ends[at]
+        return at == self._first_unfinished and max(at + 1, self._first_running) >= self._ends[at]

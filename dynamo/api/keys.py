@@ -27,8 +27,8 @@ Work: TypeAlias = KeyRequest[_T] | Coroutine[Any, Any, _T]
 AT_ONCE_MAX: Final = 64
 """The default for how many keys of one request may be in flight."""
 
-_ALONE_AT_ONCE: Final = 8
-_KEY_REQUEST_STEPS: Final = 16
+_SLOW_READS_AT_ONCE_MAX: Final = 8  # concurrent slow-path reads of one request
+_KEY_REQUEST_STEPS: Final = 16  # the `WorkBudget` cost of starting one key request
 
 
 class Keys:
@@ -97,12 +97,11 @@ class _MultiKeyRun(Generic[_T]):
         self._work = work
         self._is_read = is_read
         self._order = order
-        self._waiting_lanes: dict[
-            int, list[int]
-        ] = {}  # lanes whose next request must wait to push or publish, by that request's index
+        # Lanes whose next request must wait to push or publish, by that request's index.
+        self._waiting_lanes: dict[int, list[int]] = {}
         self._deadline_s = self._loop.time() + timeout_s
         self._work_budget = WorkBudget()
-        self._announcement_order = asyncio.Semaphore(_ALONE_AT_ONCE)
+        self._slow_read_slots = asyncio.Semaphore(_SLOW_READS_AT_ONCE_MAX)
         lanes: dict[Hashable, list[int]] = {}
         for at in reversed(range(len(keys))):
             lanes.setdefault(keys[at], []).append(at)
@@ -146,7 +145,7 @@ class _MultiKeyRun(Generic[_T]):
             raise DeadlineExceeded(definite=True)
         work = self._work(at := lane[-1], left_s)
         if isinstance(work, KeyRequest):
-            work.is_timed, work.turns = at % AT_ONCE_MAX == 0, self._announcement_order
+            work.is_timed, work.turns = at % AT_ONCE_MAX == 0, self._slow_read_slots
             work.owner = asyncio.current_task()
             work.begin(self._on_done)
             self._running[work] = lane

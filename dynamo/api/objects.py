@@ -42,7 +42,7 @@ from dynamo.node.requests.tracing import Trace as Trace
 _T = TypeVar("_T")
 
 # How far a bulk read may exceed its size limit while its keys complete out of order.
-_AHEAD_BYTES: Final = 2**22
+_ANSWER_SLACK_BYTES: Final = 2**22
 
 Condition = Callable[[ObjectView], bool]
 """Whether a write may be made to this object. Checked by a read before the write, so it is no
@@ -352,7 +352,7 @@ class Objects:
 
         def make_result(request: KeyRequest[Any]) -> ObjectView:
             size_bytes = request.size_bytes + (request.seen.size_bytes if request.seen else 0)
-            take(sizes_bytes.setdefault(request.key.key, size_bytes), _AHEAD_BYTES)
+            take(sizes_bytes.setdefault(request.key.key, size_bytes), _ANSWER_SLACK_BYTES)
             return self._count_read(request)
 
         def get(at: int, left_s: float) -> Work[ObjectView]:

@@ -78,7 +78,7 @@ class Operations:
         def work(at: int, left_s: float) -> Work[Sequence[Outcome]]:
             key, operations = steps[at]
             if order is not None and not order.may_announce(at):
-                operations = _before_their_turn(operations)
+                operations = _defer_announcements(operations)
             return self._key_request_for(key, looks.get(at, operations), left_s, memory)
 
         try:
@@ -219,7 +219,7 @@ def _merge_consecutive_reads(
     return looks
 
 
-def _before_their_turn(operations: Sequence[Operation]) -> Sequence[Operation]:
+def _defer_announcements(operations: Sequence[Operation]) -> Sequence[Operation]:
     if any(map(announces, operations)):
         raise OutOfTurn
     return [replace(one, is_early=True) if type(one) is Script else one for one in operations]

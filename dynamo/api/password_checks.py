@@ -38,9 +38,8 @@ class PasswordChecks:
     def __init__(self, secret_bytes: Callable[[int], bytes]) -> None:
         self._secret_bytes = secret_bytes
         self._attempts = RateLimiter(ATTEMPTS_S)
-        self._recognised_hashes: dict[
-            bytes, bytes
-        ] = {}  # stored hash -> fast keyed hash of the password
+        # Stored hash -> fast keyed hash of the password.
+        self._recognised_hashes: dict[bytes, bytes] = {}
         self._counted_attempts: dict[Hashable, None] = {}
         self._hashes: dict[tuple[bytes, bytes], asyncio.Future[bytes]] = {}
         self._pending_hashes: set[asyncio.Future[bytes]] = set()

@@ -234,7 +234,7 @@ def bench(
                 env = BenchEnvironment(
                     now_s=time.perf_counter, own_cpu_s=time.process_time, progress=progress
                 )
-                summary = _run_fast(run(plan, env, pids))
+                summary = _run_with_uvloop(run(plan, env, pids))
         except DynamoError as error:
             raise click.ClickException(str(error)) from error
         if file is not None:
@@ -288,7 +288,7 @@ def _progress_display() -> Iterator[Callable[[str, float, int], None]]:
         yield show
 
 
-def _run_fast(main: Coroutine[None, None, _T]) -> _T:
+def _run_with_uvloop(main: Coroutine[None, None, _T]) -> _T:
     """Run with uvloop if the system has it."""
     if sys.platform == "win32":
         return asyncio.run(main)

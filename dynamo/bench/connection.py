@@ -62,7 +62,7 @@ class BenchConnection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._current_request = NextRequest(False, 0)
         self._began_s = 0.0
-        self._broken_by = "connection lost"
+        self._failure_reason = "connection lost"
 
     def begin(self, began_s: float, now_s: float) -> None:
         """Send the next request, whose latency counts from `began_s`.
@@ -77,7 +77,7 @@ class BenchConnection(asyncio.Protocol):
 
     def give_up(self, reason: str) -> None:
         """End the connection during a request, which then counts as failed for `reason`."""
-        self._broken_by = reason
+        self._failure_reason = reason
         if self._transport is not None:
             self._transport.abort()
 
@@ -106,7 +106,7 @@ class BenchConnection(asyncio.Protocol):
         if self.sent_s is not None:
             now_s = self._phase.now_s()
             self._phase.tally.record_no_answer(
-                self._current_request.is_write, self._broken_by, self._began_s, now_s
+                self._current_request.is_write, self._failure_reason, self._began_s, now_s
             )
             self._phase.work.failed(self._current_request)
             self.sent_s = None

@@ -102,18 +102,19 @@ def _empty_directory(directory: Path) -> None:
 def _nodes_in(source: Path) -> list[Path]:
     """The data directories that have data, relative to `source`."""
     further = [path.relative_to(source) for path in further_processes(source).values()]
-    nodes = [Path(home, DATA) for home in _homes_in(source)] or [Path(), *further]
+    nodes = [Path(home, DATA) for home in _node_homes_in(source)] or [Path(), *further]
     return [node for node in nodes if (source / node / FORMAT_FILE).exists()]
 
 
-def _homes_in(source: Path) -> list[str]:
+def _node_homes_in(source: Path) -> list[str]:
     """The directories of the nodes of a local cluster."""
     settings = source.glob("n*/node.toml") if (source / MARKER).exists() else ()
     return [path.parent.name for path in settings]
 
 
 def _copy(source: Path, copy: Path, console: Console, *, is_cluster: bool, compact: bool) -> None:
-    for home in _homes_in(source):  # including nodes without data, since `dynamo up` counts them
+    # Nodes without data get a directory too, since `dynamo up` counts the directories.
+    for home in _node_homes_in(source):
         (copy / home).mkdir(DIRECTORY_MODE)
     for node in _nodes_in(source):
         _require_current(source / node)
@@ -122,10 +123,8 @@ def _copy(source: Path, copy: Path, console: Console, *, is_cluster: bool, compa
     with ExitStack() as held:
         stores = {node: _snapshot(source / node, held, compact=compact) for node in suspicions}
         _copy_nodes(source, copy, stores, console, made_at_ms)
-    for (
-        node,
-        suspicion,
-    ) in suspicions.items():  # verify each copy, since copying does not detect damage
+    # Verify each copy, since copying does not detect damage.
+    for node, suspicion in suspicions.items():
         damaged = StorageError(f"the store in {source / node / ENGINE} is damaged")
         try:
             require_intact(copy / node / ENGINE)

@@ -156,10 +156,10 @@ def list_types(urls: list[str], as_json: bool) -> None:
 
 
 def _run(work: Coroutine[object, object, Exit]) -> None:
-    raise SystemExit(asyncio.run(_without_status(work)))
+    raise SystemExit(asyncio.run(_without_http_status(work)))
 
 
-async def _without_status(work: Coroutine[object, object, Exit]) -> Exit:
+async def _without_http_status(work: Coroutine[object, object, Exit]) -> Exit:
     """Run `work`, and remove the HTTP status code from the text of a refusal."""
     try:
         return await work

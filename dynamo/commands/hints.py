@@ -21,7 +21,7 @@ from dynamo.terminal.options import FiniteRange, asks_nodes, repeated_options
 OLD_AGE_S_MAX: Final = 2.8
 """How stale a hints report of release 0.1.0 can be: 1 s to collect, plus 1.8 s in its cache."""
 
-_Each = dict[str, Hints | None]
+_HintsByNode = dict[str, Hints | None]
 _Counts = Mapping[NodeId, int]
 
 
@@ -48,12 +48,12 @@ def hints(ctx: click.Context, urls: list[str], as_json: bool) -> None:
         _print(each)
 
 
-async def _ask(urls: Sequence[str]) -> _Each:
+async def _ask(urls: Sequence[str]) -> _HintsByNode:
     async with one_node(urls) as asked:
-        return parse_report(await asked.each("hints"), _Each)
+        return parse_report(await asked.each("hints"), _HintsByNode)
 
 
-def _print(each: _Each) -> None:
+def _print(each: _HintsByNode) -> None:
     table = table_of("held by", "for", "hints", "bytes", "oldest", "target is")
     for node, of in each.items():
         for row in () if of is None else of.hints:
@@ -109,14 +109,14 @@ async def _wait(urls: Sequence[str], timeout_s: float) -> Mapping[str, _Counts |
     clock_s = asyncio.get_running_loop().time
     began_s = clock_s()
     async with one_node(urls) as asked:
-        each: _Each = {member.node: None for member in asked.members.present}
+        each: _HintsByNode = {member.node: None for member in asked.members.present}
     pending: dict[str, _Counts] = {}
     while True:
         try:
             async with one_node(urls) as asked:
                 if asked.is_old:
                     await asyncio.sleep(began_s + OLD_AGE_S_MAX - clock_s())
-                each = parse_report(await asked.client.each("hints"), _Each)
+                each = parse_report(await asked.client.each("hints"), _HintsByNode)
         except DynamoError:  # the node may be restarting
             each = dict.fromkeys(each)
         for node, of in each.items():

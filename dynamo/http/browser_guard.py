@@ -60,7 +60,7 @@ def refusal_reason(headers: Headers, hosts: frozenset[str] | None) -> str | None
     if site != _OWN_PAGE:
         for name in ("Origin", "Referer"):
             page = headers.get(name)
-            if page is not None and not _is_of(page, host):
+            if page is not None and not _matches_host(page, host):
                 return _other_site(name)
     if hosts is not None and host and not _is_known(host, hosts):
         return _UNKNOWN_HOST
@@ -71,7 +71,7 @@ def _other_site(header: str) -> str:
     return f"{header} says that a page of another site sent this request, which is not allowed"
 
 
-def _is_of(page: str, host: str) -> bool:
+def _matches_host(page: str, host: str) -> bool:
     """Whether the URL of a page, or its origin, has the host and port of `Host`.
 
     The scheme may differ, because a proxy may accept HTTPS and forward over HTTP.

@@ -47,10 +47,10 @@ from dynamo.http.reply import HTML, PLAIN, RETRY, HttpReply, receipt_line, text
 
 WRITING: Final = frozenset({"PUT", "POST", "DELETE"})
 
-_UNTYPED: Final = frozenset({"PW", "node_confirms"})
+_HTML_QUORUM_ERRORS: Final = frozenset({"PW", "node_confirms"})
 """When a DELETE fails one of these quorums, Riak sends the error as `text/html`."""
 
-_BEYOND_N_HEADS: Final = {"PUT": PLAIN, "POST": PLAIN, "DELETE": HTML}
+_QUORUM_TOO_LARGE_HEADERS: Final = {"PUT": PLAIN, "POST": PLAIN, "DELETE": HTML}
 """Riak's content types for the error "quorum above `n_val`", by method.
 
 Reads get no such header.
@@ -79,7 +79,7 @@ def reply_to(error: DynamoError, method: str) -> HttpReply:
     if isinstance(error, ObjectTooLarge):
         return text(413, said)
     if isinstance(error, QuorumTooLarge):
-        return text(400, said)._replace(head=_BEYOND_N_HEADS.get(method, ""))
+        return text(400, said)._replace(head=_QUORUM_TOO_LARGE_HEADERS.get(method, ""))
     if isinstance(error, BadRequest) and error.definite:
         return text(400, said)
     if isinstance(error, LevelTooLow):
@@ -88,7 +88,11 @@ def reply_to(error: DynamoError, method: str) -> HttpReply:
         return with_retry_headers(method, text(507, said), error)
     if isinstance(error, RequestError):
         reply = text(503, said)
-        if isinstance(error, QuorumError) and error.what in _UNTYPED and method == "DELETE":
+        if (
+            isinstance(error, QuorumError)
+            and error.what in _HTML_QUORUM_ERRORS
+            and method == "DELETE"
+        ):
             reply = reply._replace(head=HTML)
         return with_retry_headers(method, reply, error)
     if isinstance(error, CodecError):

@@ -37,7 +37,7 @@ FIELDS_CHARS_MAX = 2**20
 # The most invalid index terms that an error lists, since each line repeats the field name.
 _WRONG_TERMS_MAX = 16
 
-_OURS = "x-riak-"
+_RIAK_PREFIX = "x-riak-"
 _META = "x-riak-meta-"
 _INDEX = "x-riak-index-"
 
@@ -99,7 +99,7 @@ def parse_value_headers(headers: Headers, content_type: str) -> ValueHeaders:
     content_encoding = ""
     for name, value in headers.items():
         name = name.lower()
-        if name.startswith(_OURS):
+        if name.startswith(_RIAK_PREFIX):
             if name.startswith(_META):
                 _add(meta, name[len(_META) :], value)
             elif name.startswith(_INDEX):

@@ -79,7 +79,7 @@ class RedisConnection(asyncio.Protocol):
         self._task: asyncio.Task[None] | None = None
         self._wakeup: asyncio.Future[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._counted_bytes = 0
+        self._counted_bytes = 0  # buffered input that is charged to the node-wide limit
         self._is_idle = False  # the task waits for the next command, and for nothing else
         self._has_key_request = self._is_wake_due = self._is_broken = False
         self._is_blocked = self._is_paused = self._has_ended = self._is_over_limit = False
@@ -268,9 +268,9 @@ class RedisConnection(asyncio.Protocol):
         assert self._session is not None
         self._apply_backpressure(self._session)
         self._set_timer(STALL_S_MAX if self._counted_bytes else None)
-        self._end_needless_wait()
+        self._cancel_pop_if_closing()
 
-    def _end_needless_wait(self) -> None:
+    def _cancel_pop_if_closing(self) -> None:
         """Cancel a blocking pop if the connection is closing, or if reading is paused.
 
         While reading is paused a disconnect goes unnoticed, so a popped element could be lost.
@@ -281,7 +281,7 @@ class RedisConnection(asyncio.Protocol):
                 waiter.end()
 
     def _wake(self) -> None:
-        self._end_needless_wait()
+        self._cancel_pop_if_closing()
         self._is_idle, self._is_wake_due = False, self._has_key_request
         if not self._has_key_request and self._wakeup is not None and not self._wakeup.done():
             self._wakeup.set_result(None)

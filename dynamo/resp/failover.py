@@ -38,7 +38,7 @@ class SentinelFailover:
         self._nodes_before: dict[NodeId, Address] = {}
         self._checks_since_change = 0
         self._lacking_quorum: set[Bucket] = set()  # databases without a quorum at the last check
-        self._given_up: set[Bucket] = set()
+        self._disconnected_databases: set[Bucket] = set()
 
     def start(self) -> None:
         """Check now, and then every `LOOK_S`."""
@@ -69,7 +69,7 @@ class SentinelFailover:
         """Close the connections to databases that lacked a quorum at two checks in a row."""
         lacking = self._readiness.databases_without_quorum()
         given_up, self._lacking_quorum = lacking & self._lacking_quorum, lacking
-        new, self._given_up = given_up - self._given_up, given_up
+        new, self._disconnected_databases = given_up - self._disconnected_databases, given_up
         if not new:
             return
         log.warning("Redis clients are sent away, since this node reaches too few replicas")

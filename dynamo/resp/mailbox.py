@@ -21,7 +21,7 @@ ALL_BYTES_MAX = 256 * 2**20
 """The most bytes queued for all subscribers. Beyond it, the slowest one is disconnected."""
 
 _WRITE_BYTES: Final = 64 * 2**10
-_COPIED_BYTES_MAX: Final = 1024
+_COPIED_BYTES_MAX: Final = 1024  # a longer message is not copied into its frame
 _REFERENCE_BYTES: Final = 8
 _OBJECT_BYTES: Final = 128
 

@@ -38,10 +38,10 @@ BEFORE_LOGIN: Final = CommandLimits(words_max=10, bytes_max=4096, line_bytes_max
 
 _LINE_BYTES_MAX: Final = 64 * 1024
 
-_OF_HTTP: Final = (b"post", b"host:")
+_HTTP_WORDS: Final = (b"post", b"host:")
 """Words that reveal an HTTP request. A web page could hide Redis commands in its body."""
 
-_FOR_LOAD: Final = (Overloaded, TooManyRequests)
+_OVERLOAD_ERRORS: Final = (Overloaded, TooManyRequests)
 _WRITES: Final = frozenset({Permission.PUT, Permission.DELETE})
 _QUEUED: Final = StatusReply(b"QUEUED")
 _ALL_DATABASES: Final = (DATABASES[0].bucket_type, b"")
@@ -229,7 +229,7 @@ class RedisSession:
     def _refuse(self, command: Command | None, error: Failure | DynamoError) -> None:
         self._batch.append(ready(plans.failure_reply(self._client, error)))
         self._abort(command)
-        if command and command.changes_connection and isinstance(error, _FOR_LOAD):
+        if command and command.changes_connection and isinstance(error, _OVERLOAD_ERRORS):
             self._client.is_closing = True
 
     def _next_command(self) -> Words | None:
@@ -238,7 +238,7 @@ class RedisSession:
             return words
         try:
             words = self._parser.take(BEFORE_LOGIN if self.awaits_login else self._limits)
-            if words and words[0].lower() in _OF_HTTP:
+            if words and words[0].lower() in _HTTP_WORDS:
                 raise MalformedCommand("this port speaks the Redis protocol, not HTTP")
         except MalformedCommand as error:
             self._client.is_closing = True

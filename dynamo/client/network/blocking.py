@@ -58,7 +58,7 @@ class BlockingConnections:
         self._by_pid: dict[int, _ProcessState] = {}
         # The finalizer is skipped at exit, so that the application's `atexit` functions can still
         # use the client.
-        weakref.finalize(self, _drop_own, self._by_pid).atexit = False
+        weakref.finalize(self, _stop_own_worker, self._by_pid).atexit = False
 
     def enter(self) -> None:
         process = self._process_state()
@@ -116,7 +116,7 @@ class BlockingConnections:
         return self._by_pid.get(pid) or self._by_pid.setdefault(pid, _ProcessState(self._connect))
 
 
-def _drop_own(by_pid: "dict[int, _ProcessState]") -> None:
+def _stop_own_worker(by_pid: "dict[int, _ProcessState]") -> None:
     if (process := by_pid.get(os.getpid())) and (worker := process.take_worker()):
         worker.stop()
 

@@ -230,8 +230,8 @@ def _translate_errors(request: ClientRequest, url: str) -> Iterator[None]:
         raise Unreachable(f"cannot connect to {url} in time") from error
     except TimeoutError as error:
         raise NoAnswer(f"no answer from {url} in time", definite=read) from error
-    # Not chained, because the error's repr shows the request headers with the password.
     except aiohttp.ClientResponseError as error:
+        # Not chained, because the error's repr shows the request headers with the password.
         said = f"{url} does not speak HTTP: give a node's http_port, not its redis_port or rpc_port"
         raise BadAnswer(f"{said} ({error.message})", definite=read) from None
     except (aiohttp.ClientError, OSError) as error:

@@ -37,7 +37,7 @@ from dynamo.process.installation import command_for_extra
 from dynamo.terminal.options import STANDARD_OUTPUT, OutputPath, asks_nodes, credentials
 
 _REQUEST_S: Final = 60.0
-_PIPE_STEP: Final = 100_000
+_PIPE_STEP: Final = 100_000  # keys between progress messages when the input is a pipe
 _FORMATS: Final = {".csv": "csv", ".tsv": "csv", ".jsonl": "jsonl", ".ndjson": "jsonl"}
 
 _bucket = click.argument("name", metavar="BUCKET")

@@ -55,7 +55,7 @@ def find_header(
     Raises:
         BadLine: there is none.
     """
-    ahead, titles = _Ahead(lines), list[Line]()
+    ahead, titles = _LookaheadBuffer(lines), list[Line]()
     for position, (number, line) in enumerate(
         itertools.islice(ahead.lines(0), TITLE_LINES_MAX + 1)
     ):
@@ -85,7 +85,7 @@ def given_header(lines: Iterator[Line], names: Sequence[str]) -> tuple[HeaderRow
     Raises:
         BadLine: no separator gives it as many cells, or several do.
     """
-    ahead = _Ahead(lines)
+    ahead = _LookaheadBuffer(lines)
     number, _ = next(ahead.lines(0))
     fitting = [one.separator for row, one, _ in ahead.rows(0) if len(row.cells) == len(names)]
     if not fitting or (len(fitting) > 1 and len(names) > 1):
@@ -94,7 +94,7 @@ def given_header(lines: Iterator[Line], names: Sequence[str]) -> tuple[HeaderRow
     return HeaderRow(number, [*names], Dialect(fitting[0])), ahead.rest(0)
 
 
-class _Ahead:
+class _LookaheadBuffer:
     """The first lines of a file, which can be read several times."""
 
     def __init__(self, lines: Iterator[Line]) -> None:

@@ -37,7 +37,7 @@ PAGE_BYTES: Final = 2**20
 PAGES_AT_ONCE: Final = 4
 """Pages in flight. Their keys use about half of a node's default `requests_in_flight_max`."""
 
-_NOTHING_SEEN: Final = Context(encode_context({}))
+_EMPTY_CONTEXT: Final = Context(encode_context({}))
 
 
 class ImportOutcome(enum.Enum):
@@ -70,7 +70,9 @@ class Importer:
         self._get = partial(bucket.get_each, pr=1)
         self._put = each_of(partial(bucket.put_many, **options))
         # The bucket's TTL jitter must not shift an absolute expiry time.
-        self._put_exactly = each_of(partial(bucket.put_many, **options | PutOptions(ttl_jitter=0)))
+        self._put_without_jitter = each_of(
+            partial(bucket.put_many, **options | PutOptions(ttl_jitter=0))
+        )
         self._requests, self._options = requests, options
         self._delete = each_of(
             partial(bucket.delete_many, w=options.get("w"), dw=options.get("dw"))
@@ -123,13 +125,13 @@ class Importer:
             # All siblings are written with the same context, so they stay concurrent.
             for turn, sibling in enumerate(siblings):
                 if sibling.value.deleted:
-                    deletes.append((key, found.context or _NOTHING_SEEN))
+                    deletes.append((key, found.context or _EMPTY_CONTEXT))
                 elif sibling.redis is not None:
                     for_redis.append(key)
                 else:
                     put = Put(key, sibling.value, found.context, _ttl_s(sibling, now_s))
                     (puts if sibling.expires_at_s is None else exact_puts).append((turn, put))
-        for request, some in ((self._put, puts), (self._put_exactly, exact_puts)):
+        for request, some in ((self._put, puts), (self._put_without_jitter, exact_puts)):
             # A bulk request may contain a key only once. To keep requests full, send the first
             # sibling of every key, then the second, and so on.
             some.sort(key=lambda one: one[0])

@@ -55,7 +55,7 @@ def read_json_lines(
         if not (text := line.lstrip(MARK).strip()):
             continue
         try:
-            record = _record(text) if layout is None else _laid_out(text, layout)
+            record = _record(text) if layout is None else _record_by_layout(text, layout)
         except (ValueError, msgspec.DecodeError, RecursionError) as error:
             raise BadLine(number, error) from None
         if note_null and isinstance(record.value, _Null) and not record.object:
@@ -75,9 +75,9 @@ def record_fields(text: str) -> dict[str, Raw]:
     """
     if "\\ud" not in text:
         fields = _fields(text, Record.__struct_fields__, forbids_others=True)
-    # Metadata may contain lone surrogates, which msgspec rejects. Mask them during decoding with
-    # the byte 0xff, which never occurs in UTF-8.
     else:
+        # Metadata may contain lone surrogates, which msgspec rejects. Mask them during decoding
+        # with the byte 0xff, which never occurs in UTF-8.
         hidden = Raw(text.encode().replace(b"\\ud", b"\\n\xff"))
         fields = {
             name: Raw(bytes(field).replace(b"\\n\xff", b"\\ud"))
@@ -112,7 +112,7 @@ def _record(text: str) -> Record:
     return record
 
 
-def _laid_out(text: str, layout: Layout) -> Record:
+def _record_by_layout(text: str, layout: Layout) -> Record:
     record = Record(_key(_field_at(text, layout.key, "--key")))
     _set_value(
         record, Raw(text) if layout.value is None else _field_at(text, layout.value, "--value")

@@ -28,7 +28,7 @@ def patiently(
     while items:
         again, is_late = [], time.monotonic() >= until_s
         for item, result in request(items):
-            if isinstance(result, RateLimited) or (_may_pass(result) and not is_late):
+            if isinstance(result, RateLimited) or (_is_retryable(result) and not is_late):
                 again.append(item)
             else:
                 yield item, result
@@ -54,6 +54,6 @@ def each_of(
     return request
 
 
-def _may_pass(result: object) -> bool:
+def _is_retryable(result: object) -> bool:
     is_definite = isinstance(result, DynamoError) and result.definite
     return is_definite and not isinstance(result, BadRequest | Unsupported)

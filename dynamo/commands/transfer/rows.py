@@ -54,12 +54,12 @@ def row_from(first: Line, more: Iterator[Line], dialect: Dialect) -> TableRow:
     cells: list[str] = []
     at, left_chars = 0, LINE_CHARS_MAX
     while len(cells) <= CELLS_MAX:
-        at = _behind_blanks(text, at) if is_padded else at
+        at = _skip_blanks(text, at) if is_padded else at
         if text.startswith('"', at):
             cell, (last, text), at = _quoted((last, text), at + 1, more, left_chars)
             cells.append(cell)
             left_chars -= len(cell)
-            at = _behind_blanks(text, at) if is_padded else at
+            at = _skip_blanks(text, at) if is_padded else at
             if text[at : at + 1] in "\r\n":
                 break
             if text[at] != separator:
@@ -102,6 +102,6 @@ def _quoted(line: Line, at: int, more: Iterator[Line], chars_max: int) -> tuple[
         line, at = following, 0
 
 
-def _behind_blanks(text: str, at: int) -> int:
+def _skip_blanks(text: str, at: int) -> int:
     blanks = _BLANKS.match(text, at)
     return blanks.end() if blanks else at

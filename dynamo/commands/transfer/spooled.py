@@ -42,7 +42,7 @@ _SORT: Final = """
 
 
 @contextmanager
-def _on_disk() -> Iterator[None]:
+def _as_storage_error() -> Iterator[None]:
     try:
         yield
     except sqlite3.Error as error:
@@ -65,13 +65,13 @@ class SpooledCollection:
         self.kind = _kind_of(first)
         self.member_bytes_max = self._added = 0
         self._key_of = ChunkedMembers(self.kind, Tries()).key_of
-        with _on_disk():
+        with _as_storage_error():
             self._database = sqlite3.connect("", check_same_thread=False)
             self._database.executescript(_TABLES)
         finalize(self, self._database.close)
         self.add(first)
 
-    @_on_disk()
+    @_as_storage_error()
     def add(self, page: RedisValue) -> None:
         """Add members, replacing earlier members of the same name. Raises `BadRequest`."""
         if isinstance(page, bytes) or _kind_of(page) is not self.kind:
@@ -87,19 +87,19 @@ class SpooledCollection:
         self._database.executemany("INSERT INTO unsorted VALUES (?, ?)", rows)
 
     @property
-    @_on_disk()
+    @_as_storage_error()
     def count(self) -> int:
         """The number of members."""
         self._database.executescript(_SORT)
         return int(self._database.execute("SELECT count(*) FROM members").fetchone()[0])
 
-    @_on_disk()
+    @_as_storage_error()
     def equals(self, other: "SpooledCollection") -> bool:
         """Whether `other` has the same kind and members."""
         pairs = zip_longest(self._members(), other._members())
         return self.kind is other.kind and all(ours == theirs for ours, theirs in pairs)
 
-    @_on_disk()
+    @_as_storage_error()
     def build(self, dot: Dot, now_ms: int) -> Tries:
         """Build the collection's tries, as if the single update `dot` had added all members."""
 
@@ -123,7 +123,7 @@ class SpooledCollection:
     def chunks(self, roots: Iterable[ChunkId]) -> Iterator[bytes]:
         """The encoded chunks of tries that were built, parents first."""
         waiting = list(roots)
-        with _on_disk():
+        with _as_storage_error():
             while waiting:
                 yield (data := self._encoded(waiting.pop()))
                 waiting += children_of(data)

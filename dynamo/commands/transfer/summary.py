@@ -23,7 +23,7 @@ class TransferSummary:
 
     def __init__(self, bucket_ttl_s: float) -> None:
         """`bucket_ttl_s` is the bucket's default TTL; 0 for none."""
-        self._bucket_ttl_s, self._given_ttl = bucket_ttl_s, 0
+        self._bucket_ttl_s, self._default_ttl_count = bucket_ttl_s, 0
         self.total = self.failed = 0
         self._counts = Counter[ImportOutcome]()
         self._with_siblings = 0
@@ -48,7 +48,7 @@ class TransferSummary:
             self._counts[outcome] += 1
             self._with_siblings += len(entry.siblings) > 1 and outcome in _WRITTEN
             if self._bucket_ttl_s and outcome in _WRITTEN:
-                self._given_ttl += any(
+                self._default_ttl_count += any(
                     one.expires_at_s is None and one.ttl_s is None and not one.value.deleted
                     for one in entry.siblings
                 )
@@ -68,10 +68,10 @@ class TransferSummary:
         if self._with_siblings:
             keys_have = pluralize(self._with_siblings, "key has", "keys have")
             yield f"{keys_have} siblings, as in the file"
-        if self._given_ttl:
+        if self._default_ttl_count:
             yield (
-                f"{pluralize(self._given_ttl, 'key')} had no expiry, and got the bucket's ttl_s of"
-                f" {self._bucket_ttl_s:g}; with --ttl 0 such keys never expire"
+                f"{pluralize(self._default_ttl_count, 'key')} had no expiry, and got the"
+                f" bucket's ttl_s of {self._bucket_ttl_s:g}; with --ttl 0 such keys never expire"
             )
         if counts[ImportOutcome.EQUAL]:
             yield f"skipped {pluralize(counts[ImportOutcome.EQUAL], 'key')} with the same value"

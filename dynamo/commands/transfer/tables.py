@@ -38,7 +38,7 @@ _FORMS: Final = {
     "ttl_s": "a number of seconds, such as 90 or 1.5",
 }
 
-_NOT_KEPT: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f\ufeff\ud800-\udfff]")
+_UNSAFE_IN_CELL: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f\ufeff\ud800-\udfff]")
 # Quote any possible separator, since a spreadsheet may split at it.
 _TO_QUOTE: Final = re.compile(f'["\n{SEPARATORS}]')
 _TOTAL: Final = re.compile(r"\s*(grand )?(totals?|sum|summe|gesamt):?\s*", re.IGNORECASE)
@@ -73,7 +73,7 @@ def _fits_cell(name: str, fields: dict[str, str], separator: str) -> bool:
     text = fields.get(name)
     if text is None or (name == "key" and text != text.strip()):
         return False
-    return _NOT_KEPT.search(text) is None and not hides_formula(text, separator)
+    return _UNSAFE_IN_CELL.search(text) is None and not hides_formula(text, separator)
 
 
 def read_table(

@@ -36,7 +36,7 @@ _MEMORY_LEVEL: Final = 5
 WAITING_MAX: Final = 8
 """The most large answers that may be queued or being compressed; each can take a second or two."""
 
-_BODY_AS_IT_IS: Final = frozenset({204, 206, 304})
+_UNCOMPRESSED_STATUSES: Final = frozenset({204, 206, 304})
 _ENCODED: Final = "\r\nContent-Encoding: "
 _VARY: Final = "\r\nVary: "
 _TAG: Final = re.compile(r'^(ETag: "[^"]*)"', re.MULTILINE)
@@ -60,7 +60,7 @@ class Compressor:
             return reply
         if isinstance(reply, Stream):
             return Stream(_gzip_head(reply.head), self._compress_stream(reply.chunks))
-        if not reply.body or reply.status in _BODY_AS_IT_IS:
+        if not reply.body or reply.status in _UNCOMPRESSED_STATUSES:
             return reply
         if len(reply.body) > LOOP_BYTES_MAX and self._waiting_count >= WAITING_MAX:
             return reply

@@ -32,7 +32,7 @@ PREFIX: Final = "dynamo_"
 _VERDICTS: Final = {Tone.OK: 0, Tone.WARN: 1, Tone.BAD: 2}
 _NO_VERDICT: Final = 3
 
-_ALWAYS_SUITS: Final = frozenset({"text/plain", "*/*"})
+_TEXT_FORMAT_TYPES: Final = frozenset({"text/plain", "*/*"})
 _VERSIONS = re.compile(r"version=([^,;]*)")
 _VERSION = re.compile(r"[0-9]{1,3}(\.[0-9]{1,3}){0,2}", re.ASCII)
 
@@ -82,7 +82,7 @@ def _best_first(accept: str) -> str:
         if not quality_of(entry):
             break
         entries.append(entry)
-        if entry.partition(";")[0].strip() in _ALWAYS_SUITS:
+        if entry.partition(";")[0].strip() in _TEXT_FORMAT_TYPES:
             break
     return ",".join(entries)
 

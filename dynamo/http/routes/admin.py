@@ -21,7 +21,7 @@ from dynamo.http.openapi.parts import Json
 from dynamo.http.resources.admin import key_report_handler, report_handler
 from dynamo.http.routes.route import HttpRoute, report_responses
 
-_OF_CLUSTER: Final = {
+_CLUSTER_REPORTS: Final = {
     "health": ("Health", "Read the verdict on the cluster, and the state of each node"),
     "history": ("History", "Read requests and latencies of the last half hour"),
     "traffic": ("Traffic", "Read the hot keys, and the last slow and failed requests"),
@@ -55,7 +55,7 @@ _HINTS_WAITED: Final[Answers] = {
 def routes() -> Iterator[HttpRoute]:
     """The routes."""
     yield from _report_routes()
-    yield from map(_cluster_report_route, _OF_CLUSTER)
+    yield from map(_cluster_report_route, _CLUSTER_REPORTS)
     for form, key in _KEYS.items():
         yield from _key_report_routes(form, key)
     yield from _cluster_change_routes()
@@ -115,7 +115,7 @@ def _required_permissions(report: str) -> tuple[Permission, ...]:
 
 
 def _cluster_report_route(name: str) -> HttpRoute:
-    schema, said = _OF_CLUSTER[name]
+    schema, said = _CLUSTER_REPORTS[name]
     if name in FRESH_S:
         said += f"; callers share an answer for up to {FRESH_S[name]:g} s"
     return HttpRoute(

@@ -86,7 +86,7 @@ _WITH_VALUE: Final[Answers] = {
     "409": response_ref("LevelTooLow"),
     "415": answer("`Content-Type` is no media type.", TEXT_BODY),
 }
-_DRAWN: Final[Answers] = {
+_CREATED_RESPONSES: Final[Answers] = {
     **_WITH_VALUE,
     "201": answer(
         "It is stored; `Location` says where.",
@@ -94,7 +94,7 @@ _DRAWN: Final[Answers] = {
         ("Location", *VERSION),
     ),
 }
-_PREFERRED: Final[Answers] = {
+_PREFLIST_RESPONSES: Final[Answers] = {
     **WITH_FORMS,
     "200": json_response("The list.", "PreferenceList"),
     "404": response_ref("UnknownType"),
@@ -118,7 +118,7 @@ def routes() -> Iterator[HttpRoute]:
             lambda on: on.objects.store,
             f"store{style}ObjectAnywhere",
             "Store an object under a key that the node draws.",
-            _DRAWN,
+            _CREATED_RESPONSES,
             _STORING,
             needs=(Permission.PUT,),
             tag=OBJECTS,
@@ -143,7 +143,7 @@ def routes() -> Iterator[HttpRoute]:
                 lambda on: on.admin.preflist,
                 f"read{style}PreferenceList",
                 "Read who is asked for a key now: reachable primaries, and stand-ins for others.",
-                _PREFERRED,
+                _PREFLIST_RESPONSES,
                 needs=(Permission.GET_PREFLIST,),
                 tag=OBJECTS,
             )

@@ -26,7 +26,7 @@ TAGS: Final = {
     ADMIN: "What an operator asks about the cluster, and about one key.",
 }
 
-_SHOWING: Final = {
+_EXTRA_PERMISSIONS: Final = {
     "returnbody": Permission.GET,
     "returnvalue": Permission.GET,
     "keys": Permission.LIST_KEYS,
@@ -93,8 +93,8 @@ class HttpRoute:
         if not query:
             return needs
         given = parse_query(query)
-        shown = [name for name in _SHOWING if given.get(name, "false") != "false"]
-        return [*needs, *(_SHOWING[name] for name in shown if name in self.parameters)]
+        shown = [name for name in _EXTRA_PERMISSIONS if given.get(name, "false") != "false"]
+        return [*needs, *(_EXTRA_PERMISSIONS[name] for name in shown if name in self.parameters)]
 
     def operation(self, method: str) -> Json:
         """The OpenAPI operation for one of the route's methods."""

@@ -76,9 +76,8 @@ class HttpConnection(asyncio.Protocol):
         self._reader = RequestReader(clients.heads, self._on_body_wanted)
         # The admitted request, until it is answered or handed to the `_serve` task.
         self._admitted_request: HttpRequest | None = None
-        self._pending_reply: list[
-            Awaitable[HttpReply | Stream]
-        ] = []  # the pending answer to `_admitted_request`
+        # The pending answer to `_admitted_request`.
+        self._pending_reply: list[Awaitable[HttpReply | Stream]] = []
         self._is_idle = True  # all input is answered, and the next byte begins a request
         self._is_busy = False  # from admission until the answer is sent
         self._is_ending = False  # the connection closes after the current answer
@@ -163,7 +162,7 @@ class HttpConnection(asyncio.Protocol):
                 self._loop.call_soon(self.data_received, b"")
                 break
             elif reader.error is not None:
-                self._end_with(self._reply_to_unread(reader.error))
+                self._end_with(self._parse_error_reply(reader.error))
             elif self._is_half_closed:
                 self._end()
             else:
@@ -306,7 +305,7 @@ class HttpConnection(asyncio.Protocol):
             self._unwanted_body = self._reader.arriving_body
             self._linger()
 
-    def _reply_to_unread(self, error: RequestError) -> HttpReply:
+    def _parse_error_reply(self, error: RequestError) -> HttpReply:
         if isinstance(error, UnknownMethod):
             return NOT_IMPLEMENTED
         if isinstance(error, UnreadableRequest):

@@ -31,7 +31,7 @@ HEADS_BYTES_MAX = 64 * 2**20
 LINE_BYTES: Final = 256
 """Memory that a header line takes besides its own bytes."""
 
-_ONCE: Final = frozenset({"host", "content-type", "transfer-encoding"})
+_UNIQUE_HEADERS: Final = frozenset({"host", "content-type", "transfer-encoding"})
 """Headers that may occur only once. The parser refuses a second `Content-Length` itself."""
 
 _HOST: Final = re.compile(r"(?:\[[\w.:%~-]+\]|[\w.~%!$&'()*+,;=-]*)(?::\d*)?", re.ASCII)
@@ -136,7 +136,7 @@ def _with_lines(headers: CIMultiDict[str], lines: Iterable[Line]) -> CIMultiDict
         value = raw_value.rstrip(b" \t").decode("utf-8", "surrogateescape")
         if name not in headers:
             headers[name] = value
-        elif name.lower() in _ONCE:
+        elif name.lower() in _UNIQUE_HEADERS:
             raise UnreadableRequest(f"not a request: it has {name} twice")
         else:
             headers[name] += f", {value}"

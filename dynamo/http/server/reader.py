@@ -82,7 +82,7 @@ class RequestReader:
         self._head_bytes = 0
         self._held_bytes = 0  # reserved in `heads` for the current head
         self._body_left_bytes = 0  # 0 if the body has no Content-Length
-        self._skipped_framing = b""
+        self._skipped_framing = b""  # body framing headers of an `Upgrade` request
 
     def feed(self, data: bytes) -> None:
         """Parse `unparsed` and then `data`, until a request or body waits for its handler."""

@@ -14,7 +14,7 @@ from dynamo.resp.commands.command import RedisClient
 _WRITES: Final = frozenset({Permission.PUT, Permission.DELETE})
 _READS: Final = frozenset({Permission.GET, Permission.LIST_KEYS})
 _ADMIN: Final = frozenset({Permission.OBSERVE, Permission.OPERATE})
-_OF_ONE_KEY: Final = _WRITES | {Permission.GET}
+_KEY_PERMISSIONS: Final = _WRITES | {Permission.GET}
 
 _NO_KEYS: Final = (0, 0, 0)
 _KEY_COUNT_AT: Final = 2  # the index of `numkeys` in EVAL
@@ -75,7 +75,7 @@ class Catalogue:
         )
         if row is None:
             raise Failure("ERR Invalid command specified")
-        if _key_positions(row) == _NO_KEYS and not _count_at(row):
+        if _key_positions(row) == _NO_KEYS and not _numkeys_index(row):
             raise Failure("ERR The command has no key arguments")
         try:
             row.require_arity(words)
@@ -86,20 +86,20 @@ class Catalogue:
 
 def keys_in(row: CommandSpec[Any], words: Words) -> Words:
     """The words of a command that are keys."""
-    if at := _count_at(row):
+    if at := _numkeys_index(row):
         count = max(parse_number(words[at]) or 0, 0)
         return words[at + 1 :][:count]
     first, last, step = _key_positions(row)
     return words[first : last + 1 or None : step] if step else []
 
 
-def _count_at(row: CommandSpec[Any]) -> int:
+def _numkeys_index(row: CommandSpec[Any]) -> int:
     is_script = Permission.SCRIPT in (row.needs or ()) and "|" not in row.name
     return _KEY_COUNT_AT if is_script else row.key_count_at
 
 
 def _key_positions(row: CommandSpec[Any]) -> tuple[int, int, int]:
-    return row.keys or ((1, 1, 1) if row.needs and {*row.needs} <= _OF_ONE_KEY else _NO_KEYS)
+    return row.keys or ((1, 1, 1) if row.needs and {*row.needs} <= _KEY_PERMISSIONS else _NO_KEYS)
 
 
 def _description(row: CommandSpec[Any]) -> list[Reply]:
@@ -112,7 +112,7 @@ def _description(row: CommandSpec[Any]) -> list[Reply]:
         b"readonly": reads and row.name != "watch",  # WATCH needs GET but returns no value
         b"admin": bool(needs & _ADMIN),
         b"no_auth": row.needs is None,
-        b"movablekeys": bool(_count_at(row)),
+        b"movablekeys": bool(_numkeys_index(row)),
     }
     flags = [flag for flag, is_set in has.items() if is_set]
     categories = [StatusReply(_CATEGORIES[flag]) for flag in flags if flag in _CATEGORIES]
@@ -123,7 +123,7 @@ def _description(row: CommandSpec[Any]) -> list[Reply]:
 
 def _key_specifications(row: CommandSpec[Any], access: bytes) -> Reply:
     first, last, step = _key_positions(row)
-    if at := _count_at(row):
+    if at := _numkeys_index(row):
         first, kind = at, b"keynum"
         how = {b"keynumidx": 0, b"firstkey": 1, b"keystep": 1}
     elif step:

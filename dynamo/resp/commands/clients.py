@@ -14,7 +14,7 @@ from dynamo.core.users.permissions import Permission
 from dynamo.resp.commands.command import ConnectionBacklog, RedisClient
 
 _LIBRARY_BYTES_MAX: Final = 128
-_LINE_STEPS: Final = 32
+_LINE_STEPS: Final = 32  # the `WorkBudget` cost of one line
 
 _NO_BACKLOG: Final = ConnectionBacklog(0, 0, -1)
 _NOT_PLAIN: Final = re.compile(rb"[^!-~]")

@@ -18,7 +18,7 @@ from dynamo.version import VERSION
 
 _Fields = Mapping[str, object]
 
-_FIELD_STEPS: Final = 2
+_FIELD_STEPS: Final = 2  # the `WorkBudget` cost of one field
 
 
 def info(client: RedisClient, words: Words) -> CommandPlan:

@@ -14,7 +14,7 @@ from dynamo.resp.commands.command import TIMEOUT_S, RedisClient
 from dynamo.resp.failures import reply_to
 
 _NOT_COMPILED: Final = f"-{NOT_COMPILED}".encode()
-_OF_COMMANDS: Final = (Permission.GET, Permission.PUT, Permission.DELETE)
+_KEY_PERMISSIONS: Final = (Permission.GET, Permission.PUT, Permission.DELETE)
 
 
 def evaluate(client: RedisClient, words: Words) -> CommandPlan:
@@ -37,7 +37,7 @@ def evaluate(client: RedisClient, words: Words) -> CommandPlan:
     if keys and not keys[0]:
         raise unsupported("the key in KEYS is empty; name a key, or give 0 as the number of keys")
     on_keys = client.api.logins.granted_permissions(
-        client.credentials, _OF_COMMANDS, client.database
+        client.credentials, _KEY_PERMISSIONS, client.database
     )
     granted = (*on_keys, *client.api.pubsub.grants_for_script(client.credentials).entries)
     script = Script(source, keys, arguments, granted, name.endswith(b"_ro"), client.protocol)

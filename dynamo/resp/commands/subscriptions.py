@@ -23,11 +23,11 @@ from dynamo.resp.commands.command import RedisClient, Runner
 from dynamo.resp.failures import reply_to
 
 _SWITCH: Final = b"+switch-master"
-_ON_SWITCH: Final = (Topic(_SWITCH, False), Topic(_SWITCH, True), Topic(b"*", True))
+_SWITCH_MASTER_TOPICS: Final = (Topic(_SWITCH, False), Topic(_SWITCH, True), Topic(b"*", True))
 
-_OF_SENTINEL: Final = SENTINEL_CHANNELS | {b"[-+]" + event for event in SENTINEL_EVENTS}
+_SENTINEL_NAMES: Final = SENTINEL_CHANNELS | {b"[-+]" + event for event in SENTINEL_EVENTS}
 
-_OF_BOTH: Final = frozenset(
+_DUAL_USE_TOPICS: Final = frozenset(
     {Topic(b"*", True), *(Topic(one, kind) for one in SENTINEL_EVENTS for kind in (False, True))}
 )
 """Topics that both Sentinel clients (Lettuce uses `*`) and applications subscribe to.
@@ -110,7 +110,7 @@ def subscribe(*, is_pattern: bool) -> Runner:
         api, topics = client.api, [Topic(name, is_pattern) for name in words[1:]]
         if is_pattern and sum(map(len, words)) > _PATTERNS_BYTES_MAX:
             raise unsupported(f"a PSUBSCRIBE has at most {_PATTERNS_BYTES_MAX} bytes")
-        of_cluster = [topic for topic in topics if _is_of_cluster(client, topic)]
+        of_cluster = [topic for topic in topics if _is_cluster_topic(client, topic)]
         api.logins.count(client.credentials, client.origin, len(of_cluster))
         api.pubsub.subscribe(_recipient(client), client.credentials, of_cluster)
         confirmed = []
@@ -125,15 +125,15 @@ def subscribe(*, is_pattern: bool) -> Runner:
     return run
 
 
-def _is_of_cluster(client: RedisClient, topic: Topic) -> bool:
+def _is_cluster_topic(client: RedisClient, topic: Topic) -> bool:
     """Whether a topic gets the cluster's published messages, rather than only Sentinel events.
 
     Raises if the subscription is refused.
     """
     pubsub = client.api.pubsub
-    if topic.name in _OF_SENTINEL:
+    if topic.name in _SENTINEL_NAMES:
         return False
-    if topic in _OF_BOTH:
+    if topic in _DUAL_USE_TOPICS:
         with suppress(PermissionDenied):
             pubsub.check_subscribe(client.credentials, client.origin, topic)
             return True
@@ -194,12 +194,13 @@ def require_allowed(client: RedisClient, command: str) -> None:
 def needs_no_quorum(client: RedisClient) -> bool:
     """Whether a connection is used for pub/sub, which also works on a node without a quorum."""
     return client.last_command in ("publish", "pubsub|numsub") or any(
-        topic.name not in _OF_SENTINEL and topic not in _OF_BOTH for topic in client.subscriptions
+        topic.name not in _SENTINEL_NAMES and topic not in _DUAL_USE_TOPICS
+        for topic in client.subscriptions
     )
 
 
 def switch_master(client: RedisClient, text: bytes) -> None:
     """Send a message on `+switch-master`, once for each subscription that covers it."""
-    for topic in _ON_SWITCH:
+    for topic in _SWITCH_MASTER_TOPICS:
         if topic in client.subscriptions:
             client.open_mailbox().receive(Delivery(topic, _SWITCH, text))

@@ -181,7 +181,7 @@ class Discovery:
         self._add(found, Shard(server), info_of(server))
 
     def _add_cluster(self, found: Topology, first: SourceServer) -> None:
-        masters, first_id = _masters(first), _own_line(first)[0]
+        masters, first_id = _masters(first), _own_nodes_line(first)[0]
         found.name = f"the Redis Cluster at {first.address} ({pluralize(len(masters), 'master')})"
         if lacking := SLOTS.difference(*(slots for _, slots in masters.values())):
             found.gaps.append(
@@ -193,7 +193,7 @@ class Discovery:
             # advertised address may be unreachable.
             server = first if node_id == first_id else self._server(address)
             try:
-                info, own, their_view = info_of(server), _own_line(server), _masters(server)
+                info, own, their_view = info_of(server), _own_nodes_line(server), _masters(server)
             except SourceError as error:
                 found.gaps.append(f"the keys of one master are missing: {error}")
                 continue
@@ -253,7 +253,7 @@ def _masters(node: SourceServer) -> dict[str, tuple[Address, frozenset[int]]]:
     return {node_id: (address, frozenset(slots)) for node_id, (address, slots) in found.items()}
 
 
-def _own_line(node: SourceServer) -> list[str]:
+def _own_nodes_line(node: SourceServer) -> list[str]:
     """A node's own line of CLUSTER NODES, split into words. Its slots begin at the ninth word."""
     for words in map(str.split, _text(_ask_cluster(node, "NODES", bytes)).splitlines()):
         if len(words) > 2 and "myself" in words[2].split(","):

@@ -242,13 +242,13 @@ def _warn(text: str) -> None:
     ProgressLine.print_message(f"Warning: {printable(text)}")
 
 
-def _warn_of_others(source: Source, named: int) -> None:
+def _warn_of_empty_database(source: Source, named: int) -> None:
     with suppress(SourceError):  # the login may be restricted to one database
         if used := ", ".join(map(str, source.sizes(None))):
             _warn(f"database {named} is empty. These have keys: {used}")
 
 
-def _require_whole(topology: Topology, outcome: str, *, allows_gaps: bool) -> None:
+def _require_complete_source(topology: Topology, outcome: str, *, allows_gaps: bool) -> None:
     if topology.gaps and not (allows_gaps and topology.shards):
         insist = " To import what there is anyway, give --allow-incomplete." * bool(topology.shards)
         gaps = (f"  {printable(gap).rstrip('.')}." for gap in topology.gaps)
@@ -286,11 +286,11 @@ def import_from(
         )
     with closing(Discovery(url)) as discovery:
         before = discovery.topology()
-        _require_whole(before, "Nothing was imported.", allows_gaps=allows_gaps)
+        _require_complete_source(before, "Nothing was imported.", allows_gaps=allows_gaps)
         source = Source(before.shards, _warn)
         sizes, targets = source.sizes(url.database), {}
         if url.database is not None and not sizes[url.database]:
-            _warn_of_others(source, url.database)
+            _warn_of_empty_database(source, url.database)
         for number in sizes:
             if (name := database or str(number)) in names:
                 bucket = client.bucket(name, bucket_type=REDIS_TYPE)
@@ -310,7 +310,9 @@ def import_from(
                 " import again with --replace."
             )
         after = discovery.topology()
-        _require_whole(after, "Then import again with --replace.", allows_gaps=allows_gaps)
+        _require_complete_source(
+            after, "Then import again with --replace.", allows_gaps=allows_gaps
+        )
         if (after.shards, after.runs) != (before.shards, before.runs):
             raise click.ClickException(
                 "Redis had a restart, a failover or a resharding meanwhile, so keys may be missing."

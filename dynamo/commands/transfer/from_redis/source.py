@@ -104,7 +104,7 @@ class Source:
             for keys in _scan(shard.server, database):
                 some: list[tuple[bytes, bytes]] = []
                 some_bytes = 0
-                own = _of_shard(shard, keys)
+                own = _keys_of_shard(shard, keys)
                 for key, kind, size in _measured(shard.server, database, own, limits):
                     if isinstance(size, str):
                         yield Unfit(key, size)
@@ -121,7 +121,7 @@ class Source:
     def lacks(self, database: int, keys: Sequence[bytes]) -> Iterator[bytes]:
         """The given keys that a database lacks. Each shard is asked only for the keys it owns."""
         for shard in self._shards:
-            own = _of_shard(shard, keys)
+            own = _keys_of_shard(shard, keys)
             exist = shard.server.ask_all([("EXISTS", key) for key in own], int, database)
             yield from (key for key, exists in zip(own, exist, strict=True) if not exists)
 
@@ -216,7 +216,7 @@ class Source:
         return {held.key for held, left_ms in pairs if max(left_ms or [-1]) >= 0}
 
 
-def _of_shard(shard: Shard, keys: Sequence[bytes]) -> Sequence[bytes]:
+def _keys_of_shard(shard: Shard, keys: Sequence[bytes]) -> Sequence[bytes]:
     if len(shard.slots) == len(SLOTS):
         return keys
     return [key for key in keys if key_slot(key) in shard.slots]

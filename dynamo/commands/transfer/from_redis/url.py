@@ -148,7 +148,7 @@ _ALIASES: Final = {
     "master_name": "master",
     "sentinelMasterId": "master",  # Lettuce
 }
-_OF_APPLICATIONS: Final = re.compile(
+_CLIENT_TUNING_OPTIONS: Final = re.compile(
     "decode_responses|encoding(_errors)?|protocol|legacy_responses|lib_(name|version)|family"
     "|health_check_interval|retry(_on_(timeout|error))?|socket_(keepalive|read_size|type)"
     "|max_(connections|retries)|pool_size|(min|max)_idle_conns|((dial|read|write|pool)_)?timeout"
@@ -168,7 +168,7 @@ def parse_url(text: str) -> RedisUrl:
         (_ALIASES.get(name, name), it) for name, it in parse_qsl(query, keep_blank_values=True)
     ]
     if "@" in query and not all(
-        it in _OPTIONS or _OF_APPLICATIONS.fullmatch(it) for it, _ in pairs
+        it in _OPTIONS or _CLIENT_TUNING_OPTIONS.fullmatch(it) for it, _ in pairs
     ):
         raise click.UsageError(
             "--from: write a ? in the password as %3F and an @ in an option as %40, or give the"
@@ -223,7 +223,7 @@ def _parsed(pairs: list[tuple[str, str]], warnings: list[str]) -> Iterator[tuple
     seen: dict[str, str] = {}
     follows_password = False
     for position, (name, text) in enumerate(pairs):
-        if _OF_APPLICATIONS.fullmatch(name):
+        if _CLIENT_TUNING_OPTIONS.fullmatch(name):
             warnings.append(f"the option {name} is for applications, and has no effect here")
         elif name not in _OPTIONS:
             shown = re.sub(r"(?s)([^\w-]).+", r"\1...", name[:40])  # the rest may be a secret value

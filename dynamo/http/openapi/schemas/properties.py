@@ -58,7 +58,7 @@ _SHOWN: Final[Mapping[str, Json]] = {
     "ttl_s": TTL_S,
     "ttl_jitter": TTL_JITTER,
 }
-_TAKEN: Final[Json] = {
+_LENIENT_BOOLEAN: Final[Json] = {
     "anyOf": [
         FLAG,
         {"type": "integer"},
@@ -122,7 +122,7 @@ def _properties_schema() -> Json:
 def _changes_schema() -> Json:
     taken = {
         name: schema_of(
-            _describe_property(name), _TAKEN if name in BOOLEANS else _SHOWN.get(name, {})
+            _describe_property(name), _LENIENT_BOOLEAN if name in BOOLEANS else _SHOWN.get(name, {})
         )
         for name in sorted(known_names())
     }
