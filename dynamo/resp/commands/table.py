@@ -136,8 +136,8 @@ _APART: Final = "keys are on different nodes, and no command is atomic across tw
 _REFUSED: Final = {
     "function fcall fcall_ro": "this store has no functions; use EVAL",
     "renamenx smove copy move swapdb": f"{_APART}; write the new key, and then remove the old",
-    "sunion sinter sdiff sintercard sunionstore sinterstore sdiffstore": (
-        f"{_APART}; read each set with SMEMBERS or SSCAN"
+    "sintercard sunionstore sinterstore sdiffstore": (
+        f"{_APART}; use SUNION, SINTER or SDIFF, which only read"
     ),
     "xadd xread xreadgroup xgroup xack xrange xrevrange xlen xdel xtrim xinfo xpending xclaim"
     " xautoclaim xsetid": (
