@@ -17,7 +17,7 @@ from dynamo.resp.connection import RedisConnection
 
 log = logging.getLogger(__name__)
 
-LOOK_S = 0.5
+CHECK_INTERVAL_S = 0.5
 
 REPEAT_LOOKS: Final = 6
 """`+switch-master` is repeated after this many checks.
@@ -41,8 +41,8 @@ class SentinelFailover:
         self._disconnected_databases: set[Bucket] = set()
 
     def start(self) -> None:
-        """Check now, and then every `LOOK_S`."""
-        self._timer = asyncio.get_running_loop().call_later(LOOK_S, self.start)
+        """Check now, and then every `CHECK_INTERVAL_S`."""
+        self._timer = asyncio.get_running_loop().call_later(CHECK_INTERVAL_S, self.start)
         self._announce_master()
         self._disconnect_clients()
 

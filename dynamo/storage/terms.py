@@ -131,7 +131,7 @@ class TermIndex:
             for storage_key in storage_keys
         )
 
-    def put_right(self, objects: Iterable[tuple[bytes, bytes, bytes]], on_done: OnCommit) -> None:
+    def repair(self, objects: Iterable[tuple[bytes, bytes, bytes]], on_done: OnCommit) -> None:
         """Store the entries of objects, each given as storage key, key and newest state.
 
         Raises:

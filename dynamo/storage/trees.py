@@ -289,7 +289,7 @@ class MerkleTrees:
 
     # -- what is wrong on disk --------------------------------------------------------------------
 
-    def put_right(self, key: bytes, newest: bytes | None, on_done: OnCommit) -> None:
+    def repair(self, key: bytes, newest: bytes | None, on_done: OnCommit) -> None:
         """Store the entry that a key should have in its newest state.
 
         Raises:

@@ -20,7 +20,7 @@ from dynamo.tls.names import node_uri
 
 log = logging.getLogger(__name__)
 
-LOOK_S = 5.0
+CHECK_INTERVAL_S = 5.0
 """How often the certificate files are checked for changes."""
 
 WARNING_S: Final = 30 * 86_400.0
@@ -87,7 +87,7 @@ class Certificates:
         """Reload changed files until cancelled. A thread reads them, since a disk may stall."""
         while True:
             await asyncio.to_thread(self.reload_if_changed)
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(CHECK_INTERVAL_S)
 
     def reload_if_changed(self) -> None:
         """Reload the files if they have changed, and warn of certificates that expire."""

@@ -16,7 +16,7 @@ from dynamo.commands.dump_requests import ProgressLine
 from dynamo.commands.printing import one_line
 from dynamo.commands.transfer.redis_values import as_value, may_be_inexact
 from dynamo.commands.transfer.requests import Requests
-from dynamo.commands.transfer.retries import patiently
+from dynamo.commands.transfer.retries import with_retries
 from dynamo.core.bulk import KEYS_MAX
 from dynamo.core.lifetimes import lifetime_of
 from dynamo.core.reports.wording import pluralize
@@ -93,7 +93,7 @@ def all_of(
     retry_s: float,
 ) -> Iterator[tuple[bytes, _T]]:
     """Each key with the result of `read`. Raises if a key still fails after retries."""
-    for key, found in patiently(read, keys, retry_s):
+    for key, found in with_retries(read, keys, retry_s):
         if isinstance(found, DynamoError):
             found.add_note(
                 f"The key {one_line(key.decode(errors='surrogateescape'))} cannot be read."

@@ -24,7 +24,7 @@ from dynamo.commands.transfer.large_keys import LargeKeyTransfer
 from dynamo.commands.transfer.records import ImportedValue, ImportEntry
 from dynamo.commands.transfer.redis_values import as_shown
 from dynamo.commands.transfer.requests import Requests
-from dynamo.commands.transfer.retries import each_of, patiently
+from dynamo.commands.transfer.retries import each_of, with_retries
 from dynamo.core.codec import encode_context
 from dynamo.core.expiry import NEVER_MS
 from dynamo.core.lifetimes import TTL_S_MIN
@@ -106,7 +106,7 @@ class Importer:
         exact_puts: list[tuple[int, Put]] = []
         for_redis: list[bytes] = []
         deletes: list[tuple[bytes, Context]] = []
-        for key, found in patiently(self._get, [*page], self._retry_s):
+        for key, found in with_retries(self._get, [*page], self._retry_s):
             if isinstance(found, DynamoError):
                 outcomes[key] = found
                 continue
@@ -135,7 +135,7 @@ class Importer:
             # A bulk request may contain a key only once. To keep requests full, send the first
             # sibling of every key, then the second, and so on.
             some.sort(key=lambda one: one[0])
-            for put, error in patiently(request, [put for _, put in some], self._retry_s):
+            for put, error in with_retries(request, [put for _, put in some], self._retry_s):
                 if isinstance(error, DynamoError):
                     outcomes[name_bytes(put.key)] = error
         store = partial(
@@ -143,11 +143,11 @@ class Importer:
             given=lambda key: self._write_of(page[key].siblings[0]),
             w=self._options.get("w"),
         )
-        for key, stored in patiently(store, for_redis, self._retry_s):
+        for key, stored in with_retries(store, for_redis, self._retry_s):
             if stored is not True:
                 outcomes[key] = stored or ImportOutcome.KEPT
         deletes = [one for one in deletes if isinstance(outcomes[one[0]], ImportOutcome)]
-        for (key, _), error in patiently(self._delete, deletes, self._retry_s):
+        for (key, _), error in with_retries(self._delete, deletes, self._retry_s):
             if isinstance(error, DynamoError):
                 outcomes[key] = error
         return [(entry, outcomes[key]) for key, entry in page.items()]

@@ -72,7 +72,7 @@ class IndexBuilder(Part):
                 raise NotReady("older programs are not locked out of the data yet")
             self._terms.is_kept = True
             # wait until all earlier changes are on disk
-            await committed(partial(self._terms.put_right, ()))
+            await committed(partial(self._terms.repair, ()))
             await self._index_all()
             while self._objects.has_lost:  # the index terms of damaged records are unknown
                 log.warning("the index waits for damaged records to be replaced")
@@ -126,7 +126,7 @@ class IndexBuilder(Part):
         if some := [
             (objects.storage_key(key), key, held) for key, held in durable if key not in changing
         ]:
-            await committed(partial(self._terms.put_right, some))
+            await committed(partial(self._terms.repair, some))
         for key in sorted(changing):
             await committed(partial(objects.after_newest, key))
             state = objects.get(key)

@@ -229,5 +229,5 @@ class Scrubber(Part):
             return
         self.entries_repaired += 1
         await committed(
-            lambda on_commit: self._trees.put_right(key, self._objects.newest(key), on_commit)
+            lambda on_commit: self._trees.repair(key, self._objects.newest(key), on_commit)
         )

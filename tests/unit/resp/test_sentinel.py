@@ -19,7 +19,7 @@ N2, N3 = {"n2": Address("b.example", 2)}, {"n3": Address("c.example", 3)}
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch):
-    monkeypatch.setattr(failover, "LOOK_S", 0.005)
+    monkeypatch.setattr(failover, "CHECK_INTERVAL_S", 0.005)
 
 
 def sentinel(**settings):
