@@ -60,7 +60,7 @@ class DumpReader:
         """`hints` asks all members which hints they hold."""
         self.chunks = chunks
         self._view = ctx.view
-        self._gathering = replica_client
+        self._replica_client = replica_client
         self._hints = hints
         self._cluster_ms = ctx.time.passed_ms
         self._clock_s = asyncio.get_running_loop().time
@@ -141,7 +141,9 @@ class DumpReader:
             (key for key in listed if key.startswith(prefix) and prefixes_of(key)[1][1:] in types),
             key=merge_order,
         )
-        found = await self._gathering.read(keys[: scans.PAGE_KEYS], lambda _: holders, ring.epoch)
+        found = await self._replica_client.read(
+            keys[: scans.PAGE_KEYS], lambda _: holders, ring.epoch
+        )
         if len(found) < len(keys):
             until = found[-1].key
         unheard = {*wanted.behind, *self._keepers().difference(listings)}
@@ -178,7 +180,7 @@ class DumpReader:
             view.ring.epoch,
         )
         nodes = sorted(view.reachable)
-        replies = await self._gathering.ask_all([(node, request) for node in nodes])
+        replies = await self._replica_client.ask_all([(node, request) for node in nodes])
         listings = {node: ReplicaScan(Slot(node), cursor.after) for node in nodes}
         for node, reply in zip(nodes, replies, strict=True):
             listings[node].add_reply(reply, _is_valid)

@@ -42,7 +42,7 @@ class DumpRestorer:
 
     def __init__(self, ctx: NodeContext, replica_client: BulkReplicaClient) -> None:
         self._view = ctx.view
-        self._gathering = replica_client
+        self._replica_client = replica_client
         self._cluster_ms = ctx.time.passed_ms
         self._stragglers_s_max = ctx.cluster.stragglers_s_max
         self._batch_bytes_max = min(ctx.config.siblings_bytes_max, BATCH_BYTES_MAX)
@@ -68,7 +68,7 @@ class DumpRestorer:
             epoch, began_s = self._view.ring.epoch, self._clock_s()
             groups = self._groups(keys[done : done + scans.PAGE_KEYS])
             nodes = {key: group.reachable for key, group in groups.items()}
-            found = await self._gathering.read(list(groups), nodes.__getitem__, epoch)
+            found = await self._replica_client.read(list(groups), nodes.__getitem__, epoch)
             now_ms = self._cluster_ms()
             lacking: dict[NodeId, dict[bytes, bytes]] = defaultdict(dict)
             for copies in found:
@@ -119,7 +119,7 @@ class DumpRestorer:
         batches = [(node, keys) for node, own in lacking.items() for keys in self._batches(own)]
         requests = [(node, _put(keys, lacking[node], epoch)) for node, keys in batches]
         failures: dict[bytes, dict[NodeId, DynamoError]] = defaultdict(dict)
-        replies = await self._gathering.ask_all(requests)
+        replies = await self._replica_client.ask_all(requests)
         for (node, keys), reply in zip(batches, replies, strict=True):
             for key, own in zip(keys, each_reply(reply, len(keys)), strict=True):
                 if isinstance(own, DynamoError):
