@@ -46,6 +46,6 @@ class Companion(Protocol):
         """Whether this table proves that the key has an object. Called when no object is found."""
         ...
 
-    def in_doubt(self, storage_key: bytes) -> None:
+    def mark_suspect(self, storage_key: bytes) -> None:
         """Note that this key's entry may be wrong, because a commit failed or a record is lost."""
         ...

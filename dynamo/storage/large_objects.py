@@ -111,7 +111,7 @@ class LargeObjects:
         """Always false: a head may be stale, so it does not prove that the object exists."""
         return False
 
-    def in_doubt(self, storage_key: bytes) -> None:
+    def mark_suspect(self, storage_key: bytes) -> None:
         """Nothing to do: a head's clock is verified each time it is used."""
 
 

@@ -96,7 +96,7 @@ class ObjectStore(ObjectReader):
             rng: draws actors. Two processes must never get the same numbers from theirs.
             companions: the tables that are updated together with the objects.
         """
-        super().__init__(engine, partition_of, self._in_doubt)
+        super().__init__(engine, partition_of, self._mark_suspect)
         self.minter = Minter(lambda: rng.randbytes(ACTOR_BYTES))
         self.space = FreeSpace(engine)
         self.chunks = ChunkStore(engine, self._storage_key)
@@ -107,11 +107,11 @@ class ObjectStore(ObjectReader):
         self._collected = RecentlyCollected()
         self._dropped = DroppedBuckets(self.minter.renew)
 
-    def _in_doubt(self, storage_key: bytes) -> None:
+    def _mark_suspect(self, storage_key: bytes) -> None:
         """Renew the actor and tell the companions: a lost state may have held minted dots."""
         self.minter.renew()
         for companion in self._companions:
-            companion.in_doubt(storage_key)
+            companion.mark_suspect(storage_key)
 
     def add_companion(self, companion: Companion) -> None:
         """Register a companion for all later changes."""
@@ -337,14 +337,14 @@ class ObjectStore(ObjectReader):
     def drop_lost(self, start: bytes, stop: bytes, on_done: OnCommit) -> None:
         """Like `drop`, for the lost records of a range that no replica will repair."""
         lost = self._lost[bisect_left(self._lost, start) : bisect_left(self._lost, stop)]
-        # Their digests and any truncated keys are unknown, so `_in_doubt` repairs the index.
+        # Their digests and any truncated keys are unknown, so `_mark_suspect` repairs the index.
         changes = [
             ObjectChange(storage_key, storage_key[PARTITION_BYTES:], UNREAD, b"", 1)
             for storage_key in lost
         ]
         self._commit(changes, on_done, {})
         for storage_key in lost:
-            self._in_doubt(storage_key)
+            self._mark_suspect(storage_key)
 
     def collect_batch(
         self, keys: Collection[bytes], is_agreed: Callable[[bytes, bytes], bool], on_done: OnCommit
@@ -461,7 +461,7 @@ class ObjectStore(ObjectReader):
             if pending[storage_key][1] is followers:
                 del pending[storage_key]
             if error is not None:
-                self._in_doubt(storage_key)
+                self._mark_suspect(storage_key)
             elif self._lost and self._is_lost(storage_key):
                 self._lost.remove(storage_key)
                 self.repaired += bool(change.after)

@@ -97,7 +97,7 @@ class PromiseStore:
         """Always false: promises are not kept by key."""
         return False
 
-    def in_doubt(self, storage_key: bytes) -> None:
+    def mark_suspect(self, storage_key: bytes) -> None:
         """Do nothing: a failed commit may leave the stamp floor too high, which is harmless."""
 
 

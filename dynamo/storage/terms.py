@@ -114,7 +114,7 @@ class TermIndex:
         """Always false: there may be an entry without an object."""
         return False
 
-    def in_doubt(self, storage_key: bytes) -> None:
+    def mark_suspect(self, storage_key: bytes) -> None:
         """Do nothing: a corrupt object stays indexed, so that queries ask other replicas for it."""
 
     def is_right(self, owner: bytes, key: bytes, state: bytes) -> bool:

@@ -288,7 +288,7 @@ class TombstoneStore(KeyList):
         """Always false: there may be an entry without an object."""
         return False
 
-    def in_doubt(self, storage_key: bytes) -> None:
+    def mark_suspect(self, storage_key: bytes) -> None:
         """Report a possibly lost value to `on_gone`. A stale entry is removed when it is read."""
         self._on_gone(storage_key)
 

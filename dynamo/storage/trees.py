@@ -87,7 +87,7 @@ class MerkleTrees:
 
     Attributes:
         index: reads what is on the disk.
-        on_doubt: called when there is something to check or to load.
+        on_suspect: called when there is something to check or to load.
         complete: every object has its entry in the index.
     """
 
@@ -123,8 +123,8 @@ class MerkleTrees:
         self._loaded: dict[int, _Trees] = {}
         self._loads: dict[int, _Load] = {}
         self._keys = [0] * partitions  # key counts of the loaded and loading partitions
-        self._doubts: dict[int, dict[bytes, None]] = {}
-        self.on_doubt: list[Callable[[], None]] = []
+        self._suspects: dict[int, dict[bytes, None]] = {}
+        self.on_suspect: list[Callable[[], None]] = []
         self.complete = engine.get(Table.META, _COMPLETE_MARK) == _COMPLETE_VERSION
 
     # -- in step with the objects ----------------------------------------------------------------
@@ -163,12 +163,12 @@ class MerkleTrees:
         """Whether the key has an entry, and so must have an object."""
         return self.index.holds(key)
 
-    def in_doubt(self, storage_key: bytes) -> None:
+    def mark_suspect(self, storage_key: bytes) -> None:
         """Schedule a recheck of an entry whose object was lost or whose commit failed."""
         partition = int.from_bytes(storage_key[:PARTITION_BYTES], "big")
-        doubts = self._doubts.setdefault(partition, {})
-        if len(doubts) <= _DOUBTS_MAX:
-            doubts[storage_key] = None
+        suspects = self._suspects.setdefault(partition, {})
+        if len(suspects) <= _DOUBTS_MAX:
+            suspects[storage_key] = None
         self.unload([partition])
 
     # -- what is in memory -----------------------------------------------------------------------
@@ -237,7 +237,7 @@ class MerkleTrees:
         for partition in partitions:
             self._loaded.pop(partition, None)
             self._loads.pop(partition, None)
-        for tell in self.on_doubt:
+        for tell in self.on_suspect:
             tell()
 
     def unloaded(self) -> list[int]:
@@ -318,10 +318,10 @@ class MerkleTrees:
         self._engine.commit((PutRow(Table.META, _COMPLETE_MARK, _COMPLETE_VERSION),), on_done)
         self.complete = True
 
-    def take_doubts(self) -> dict[int, list[bytes] | None]:
+    def take_suspects(self) -> dict[int, list[bytes] | None]:
         """Take the keys to recheck, by partition. None means the whole partition."""
-        doubts, self._doubts = self._doubts, {}
-        return {partition: _keys_at(storage_keys) for partition, storage_keys in doubts.items()}
+        suspects, self._suspects = self._suspects, {}
+        return {partition: _keys_at(storage_keys) for partition, storage_keys in suspects.items()}
 
     def check_later(self, key: bytes, state: bytes | None) -> None:
         """Schedule a recheck of a key's entry, unless it matches this durable state.
@@ -330,12 +330,12 @@ class MerkleTrees:
             StorageError: the disk cannot be read.
         """
         if not self.index.is_right(key, state):
-            self.in_doubt(partition_prefix(self._partition_of(key)) + key)
+            self.mark_suspect(partition_prefix(self._partition_of(key)) + key)
 
     def recheck(self, partitions: Iterable[int]) -> None:
         """Have all entries of these partitions checked."""
         for partition in partitions:
-            self.in_doubt(partition_prefix(partition))
+            self.mark_suspect(partition_prefix(partition))
 
     def _toggle(self, trees: _Trees, key: bytes, position: int, digest: int) -> None:
         for prefix in self._shared:

@@ -74,9 +74,9 @@ class Scrubber(Part):
         self._objects = objects
         self._pacer = pacer
         self._partitions = partitions
-        self._doubt = asyncio.Event()
-        self._doubt.set()
-        trees.on_doubt.append(self._doubt.set)
+        self._has_suspects = asyncio.Event()
+        self._has_suspects.set()
+        trees.on_suspect.append(self._has_suspects.set)
 
     def jobs(self) -> Mapping[str, Job]:
         return {"trees": self.keep_loaded, "scrubbing": self.scan}
@@ -100,17 +100,17 @@ class Scrubber(Part):
 
     async def keep_loaded(self) -> None:
         """Wait until keys need a recheck or hash trees are unloaded; then check and load them."""
-        await self._doubt.wait()
+        await self._has_suspects.wait()
         await asyncio.sleep(COALESCE_S)
-        self._doubt.clear()
+        self._has_suspects.clear()
         try:
             if not self._trees.complete:
                 await self._complete()
-            await self._check_doubts()
+            await self._check_suspects()
             await self._load()
         except DynamoError as error:
             log.warning("trees are not loaded yet", extra={"reason": str(error)})
-            self._doubt.set()
+            self._has_suspects.set()
             await asyncio.sleep(RETRY_S)
 
     async def _complete(self) -> None:
@@ -119,17 +119,17 @@ class Scrubber(Part):
             await self.scrub(partition)
         await committed(self._trees.mark_complete)
 
-    async def _check_doubts(self) -> None:
-        doubts = self._trees.take_doubts()
-        while doubts:
-            partition, keys = doubts.popitem()
+    async def _check_suspects(self) -> None:
+        suspects = self._trees.take_suspects()
+        while suspects:
+            partition, keys = suspects.popitem()
             try:
                 if keys is None:
                     await self.scrub(partition)
                 for key in keys or ():
                     await self._check(key)
             except DynamoError:
-                self._trees.recheck([partition, *doubts])
+                self._trees.recheck([partition, *suspects])
                 raise
 
     async def _load(self) -> None:

@@ -124,7 +124,7 @@ class WaitQueues(Part):
         """Always False: a waiting client is no evidence that its key was ever stored."""
         return False
 
-    def in_doubt(self, storage_key: bytes) -> None:
+    def mark_suspect(self, storage_key: bytes) -> None:
         """Recheck all queues: after a failed commit, elements that a pop had taken may be back."""
         for key in () if self._due_keys else self._queues:
             self._schedule_check(key)

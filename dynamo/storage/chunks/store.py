@@ -137,5 +137,5 @@ class ChunkStore:
         """Always false: chunks may exist without a head."""
         return False
 
-    def in_doubt(self, storage_key: bytes) -> None:
+    def mark_suspect(self, storage_key: bytes) -> None:
         """Do nothing: a corrupt head's chunks stay, so that its repair need not resend them."""

@@ -135,7 +135,7 @@ async def test_after_a_failed_commit_there_is_no_tree_until_it_is_loaded_anew():
     assert await told.error() is not None
     assert opened.root is None
     assert PARTITION in opened.trees.unloaded()
-    assert opened.trees.take_doubts() == {PARTITION: [KEYS[1]]}
+    assert opened.trees.take_suspects() == {PARTITION: [KEYS[1]]}
     await opened.load()
     assert opened.root == opened.by_objects() != 0
 
