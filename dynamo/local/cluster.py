@@ -244,7 +244,7 @@ class LocalCluster:
         for node in reversed(nodes):
             await node.start()
         now_s = asyncio.get_running_loop().time
-        deadline_s = now_s() + READY_S_MAX + _READY_S_EACH * len(nodes)
+        deadline_s = now_s() + READY_S_MAX + _READY_S_EACH * len(self.nodes)
         failures = {}
         # One by one, since pinging all at once would take CPU from the starting nodes.
         for node in nodes:
