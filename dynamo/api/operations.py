@@ -24,9 +24,9 @@ from dynamo.core.datatypes.operations import (
     Operation,
     Outcome,
     Pop,
+    ReadResult,
     Refusal,
     Script,
-    Seen,
     Take,
     Update,
     announces,
@@ -129,7 +129,7 @@ class Operations:
             outcomes = request.result()
         except DynamoError as error:
             return error.with_traceback(None)  # the traceback would keep the value in memory
-        return self._count_lookups(outcomes, 1) if type(outcomes[0]) is Seen else outcomes
+        return self._count_lookups(outcomes, 1) if type(outcomes[0]) is ReadResult else outcomes
 
     def _count_lookups(self, outcomes: Sequence[Outcome], times: int) -> Sequence[Outcome]:
         """Repeat one read's outcome for `times` operations, and count them as hits or misses."""
@@ -162,7 +162,7 @@ class Operations:
         self, memory: AnswerMemory | None, request: KeyRequest[Any]
     ) -> Sequence[Outcome]:
         content = self._objects.content_in(request)
-        seen = request.seen or Seen(content)
+        seen = request.seen or ReadResult(content)
         if memory is not None and content is not None:
             is_string = content.kind is Kind.STRING
             memory.add(request.size_bytes if is_string else _size_bytes(content, seen))
@@ -243,7 +243,7 @@ def failure_of(steps: Sequence[Step], done: Sequence[Done]) -> DynamoError | Non
     return errors[0]
 
 
-def _size_bytes(content: Content, seen: Seen) -> int:
+def _size_bytes(content: Content, seen: ReadResult) -> int:
     members: Iterable[tuple[bytes, ContentNode]] = content.root.children.items()
     if seen.answers is not None and is_chunked(content.root):
         members = (member for selected in seen.answers.values() for member in selected.members)

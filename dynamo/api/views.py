@@ -10,7 +10,7 @@ from dynamo.core.datatypes.as_objects import joined_values
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import time_for
 from dynamo.core.datatypes.members.queries import Selected
-from dynamo.core.datatypes.operations import Seen
+from dynamo.core.datatypes.operations import ReadResult
 from dynamo.core.ids import Dot
 from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Context, Siblings
@@ -54,7 +54,7 @@ def view_of(
     conflicts: Conflicts,
     cluster_ms: Callable[[], int],
     by_stand_ins: bool = False,
-    seen: Seen | None = None,
+    seen: ReadResult | None = None,
 ) -> ObjectView:
     """The client's view of a stored state, after expiry and the bucket's conflict resolution.
 

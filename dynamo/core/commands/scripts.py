@@ -33,10 +33,10 @@ from dynamo.core.datatypes.operations import (
     Look,
     Operation,
     Outcome,
+    ReadResult,
     Refusal,
     Result,
     Script,
-    Seen,
     Touch,
     announces,
     has_one_winner,
@@ -191,7 +191,7 @@ class _Caller:
             self._may_read and command in _COUNTER_READS
         )
         may_decide = draft.claims_texts and not self._only_commutes
-        outcome: Outcome = Seen(draft.content, draft.moment.now_ms)
+        outcome: Outcome = ReadResult(draft.content, draft.moment.now_ms)
         if type(operation) is not Look:
             if may_decide and not (self.has_decided or draft.moment.is_ordered):
                 self._require_no_rivals()

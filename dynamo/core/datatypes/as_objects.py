@@ -10,7 +10,7 @@ from dynamo.core import expiry
 from dynamo.core.datatypes.content import Content, Kind, Shown
 from dynamo.core.datatypes.join import join
 from dynamo.core.datatypes.members.chunked import is_chunked
-from dynamo.core.datatypes.operations import Seen
+from dynamo.core.datatypes.operations import ReadResult
 from dynamo.core.datatypes.versions import to_version
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
 from dynamo.core.siblings import Siblings
@@ -22,7 +22,7 @@ _encode = json.JSONEncoder(separators=(",", ":")).encode
 
 
 def joined_values(
-    state: Siblings, now_ms: int, seen: Seen | None = None
+    state: Siblings, now_ms: int, seen: ReadResult | None = None
 ) -> tuple[list[tuple[Dot, Value]], Content | None]:
     """A key's siblings with all data type siblings joined into one, and the joined content.
 

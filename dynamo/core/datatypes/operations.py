@@ -399,7 +399,7 @@ class Result(Struct, frozen=True, array_like=True):
         return _unpack_selected(self.packed)[0][1] if self.packed[:1] == _SELECTED_START else None
 
 
-class Seen(Struct, frozen=True):
+class ReadResult(Struct, frozen=True):
     """The result of reading a key. It is like a `Result`, but its content is already decoded."""
 
     found: Content | None
@@ -416,7 +416,7 @@ class Seen(Struct, frozen=True):
         return None if self.answers is None else self.answers.get(query)
 
 
-Outcome: TypeAlias = Result | Seen
+Outcome: TypeAlias = Result | ReadResult
 
 
 def pack_selected(outline: Content, selected: Selected) -> bytes:

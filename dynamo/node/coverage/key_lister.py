@@ -22,7 +22,7 @@ from typing import Any, Protocol
 
 from dynamo.core.chunks.heads import roots_in
 from dynamo.core.datatypes.members.queries import MemberQuery
-from dynamo.core.datatypes.operations import Seen
+from dynamo.core.datatypes.operations import ReadResult
 from dynamo.core.ids import (
     TAG_START,
     Bucket,
@@ -69,7 +69,7 @@ class KeyRead(Protocol):
     """
 
     queries: Sequence[MemberQuery] | None
-    seen: Seen | None
+    seen: ReadResult | None
 
     def __await__(self) -> Generator[Any, None, Siblings]: ...
 

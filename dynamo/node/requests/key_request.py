@@ -13,7 +13,7 @@ from typing import Any, Final, Generic, TypeVar
 from msgspec import Struct, field
 
 from dynamo.core.datatypes.members.queries import MemberQuery
-from dynamo.core.datatypes.operations import Result, Seen, Update
+from dynamo.core.datatypes.operations import ReadResult, Result, Update
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import QuorumTrace
@@ -121,7 +121,7 @@ class KeyRequest(Struct, Generic[_T], eq=False):
     primaries: int = 0
     holders: int = 0
     acks: int = 0
-    seen: Seen | None = None
+    seen: ReadResult | None = None
     results: list[Result] = []
     clock: bytes = b""
 

@@ -23,7 +23,7 @@ from dynamo.core.datatypes.members.queries import (
     Selected,
 )
 from dynamo.core.datatypes.members.selector import Selector
-from dynamo.core.datatypes.operations import Seen
+from dynamo.core.datatypes.operations import ReadResult
 from dynamo.core.datatypes.versions import pack, pack_content, unpack_content, unpacker
 from dynamo.core.ids import check_encoded_key
 from dynamo.core.siblings import Siblings
@@ -74,7 +74,7 @@ class _QueryRun:
         """The encoded size of the members selected so far."""
         return self._size_bytes + (self._selector.size_bytes if self._selector else 0)
 
-    def advance(self) -> Seen | None:
+    def advance(self) -> ReadResult | None:
         """Run the queries until this slice's steps are used up. Returns None if work is left."""
         if self._join is not None:
             self.forest.begin_attempt()
@@ -91,7 +91,7 @@ class _QueryRun:
                 if self._size_bytes + _MEMBER_BYTES * self._count > _HELD_BYTES_MAX:
                     raise BadRequest("too many large reads of one key at once; send fewer")
             del self._waiting[-1]
-        return Seen(content, answers=self._answers, size_bytes=self._size_bytes)
+        return ReadResult(content, answers=self._answers, size_bytes=self._size_bytes)
 
 
 class MemberReads(Part):
@@ -135,7 +135,7 @@ class MemberReads(Part):
 
     def _at_once(
         self, key: bytes, state: Siblings, queries: Sequence[MemberQuery], now_ms: Callable[[], int]
-    ) -> Seen | None:
+    ) -> ReadResult | None:
         """Answer member queries without waiting; None if this loop turn's steps are used up."""
         forest = self._forests.for_read(key)
         forest.steps = self._turn_steps
@@ -159,7 +159,7 @@ class MemberReads(Part):
         queries: Sequence[MemberQuery],
         now_ms: int,
         held: AsyncExitStack,
-    ) -> Seen:
+    ) -> ReadResult:
         ctx, key, roots, work = self._ctx, key_request.encoded, roots_in(key_request.state), None
         is_large = False
         while ctx.loop.time() < key_request.deadline_s:
@@ -187,7 +187,7 @@ class MemberReads(Part):
 
     async def _query_primary(
         self, key_request: AnyKeyRequest, queries: Sequence[MemberQuery], now_ms: int
-    ) -> Seen | None:
+    ) -> ReadResult | None:
         """Have a primary run the member queries.
 
         Returns None if none can do so at once, so that this node must fetch the chunks itself.
@@ -228,10 +228,10 @@ class MemberReads(Part):
             asked.respond(MembersSelected(pack_content(seen.found) if seen.found else b"", answers))
 
 
-def _seen_in(reply: MembersSelected, queries: Sequence[MemberQuery]) -> Seen | None:
+def _seen_in(reply: MembersSelected, queries: Sequence[MemberQuery]) -> ReadResult | None:
     if not reply.answers:
         return None
     pairs = zip(queries, _unpack_answers(reply.answers), strict=False)
     content = unpack_content(reply.content) if reply.content else None
     answers = {query: answer for query, answer in pairs if answer is not None}
-    return Seen(content, answers=answers, size_bytes=len(reply.answers))
+    return ReadResult(content, answers=answers, size_bytes=len(reply.answers))
