@@ -13,7 +13,7 @@ from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.commands.scripts import require_few_scripts
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import object_in
-from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery, Selected
+from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery, MemberQueryResult
 from dynamo.core.datatypes.members.selector import select
 from dynamo.core.datatypes.operations import (
     NEEDS_ORDER,
@@ -57,7 +57,7 @@ class DatatypeView(NamedTuple):
     seen: Context
     left_ms: int | None = None
     is_from_stand_ins: bool = False
-    selected: Selected | None = None
+    selected: MemberQueryResult | None = None
 
     @property
     def context(self) -> Context:

@@ -9,7 +9,7 @@ from dynamo.core.conflicts import visible_values
 from dynamo.core.datatypes.as_objects import joined_values
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import time_for
-from dynamo.core.datatypes.members.queries import Selected
+from dynamo.core.datatypes.members.queries import MemberQueryResult
 from dynamo.core.datatypes.operations import ReadResult
 from dynamo.core.ids import Dot
 from dynamo.core.quorum import Conflicts
@@ -41,7 +41,7 @@ class ObjectView(msgspec.Struct, frozen=True):
     expired: int = 0
     now_ms: int = 0
     content: Content | None = None
-    selected: Selected | None = None
+    selected: MemberQueryResult | None = None
 
     def is_version(self, context: Context) -> bool:
         """Whether a context names exactly this version. A tombstone is a version, too."""

@@ -23,7 +23,13 @@ from dynamo.core.commands.command import (
 from dynamo.core.commands.keys import cursor_of, scan_options
 from dynamo.core.commands.replies import OK, Failure, Reply, Scored, SetReply, float_text
 from dynamo.core.datatypes.content import ContentNode, Kind
-from dynamo.core.datatypes.members.queries import AtRandom, ByName, FromCursor, InRange, Selected
+from dynamo.core.datatypes.members.queries import (
+    AtRandom,
+    ByName,
+    FromCursor,
+    InRange,
+    MemberQueryResult,
+)
 from dynamo.core.datatypes.operations import (
     Add,
     AddInteger,
@@ -42,7 +48,7 @@ def of_named(
     """A command that reads one named member, or several if `many` is set."""
 
     def plan(caller: Caller, words: Words) -> CommandPlan:
-        def render(selected: Selected) -> Reply:
+        def render(selected: MemberQueryResult) -> Reply:
             found = dict(selected.members)
             return [show(found.get(name)) for name in names] if many else show(found.get(names[0]))
 
@@ -55,7 +61,7 @@ def of_named(
 def _read_all_members(
     kind: Kind, show: Callable[[list[tuple[bytes, ContentNode]]], Reply]
 ) -> Planner:
-    def render(selected: Selected) -> Reply:
+    def render(selected: MemberQueryResult) -> Reply:
         return show(sorted(selected.members, key=itemgetter(0)))
 
     return lambda caller, words: selecting(caller, words[1], InRange(kind), render)
@@ -145,7 +151,7 @@ def scan(kind: Kind) -> Planner:
         except Failure as failure:
             return if_present(kind, failure, [b"0", []])(caller, words)
 
-        def render(selected: Selected) -> Reply:
+        def render(selected: MemberQueryResult) -> Reply:
             found = dict(selected.members)
             try:
                 page = sorted(options.pattern.select(found))
@@ -173,7 +179,7 @@ def at_random(kind: Kind, option: bytes | None = None) -> Planner:
         if [word.upper() for word in words[3:]] not in ([], [option]):
             raise Failure(SYNTAX)
 
-        def render(selected: Selected) -> Reply:
+        def render(selected: MemberQueryResult) -> Reply:
             if len(words) < 4:
                 return selected.names if len(words) == 3 else next(iter(selected.names), None)
             is_scored, members = kind is Kind.ZSET, selected.members

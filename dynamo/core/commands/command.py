@@ -7,7 +7,7 @@ from msgspec import Struct
 
 from dynamo.core.commands.replies import Failure, Reply, unsupported
 from dynamo.core.datatypes.content import ContentNode, Kind, parse_number
-from dynamo.core.datatypes.members.queries import TOO_MANY, MemberQuery, Selected
+from dynamo.core.datatypes.members.queries import TOO_MANY, MemberQuery, MemberQueryResult
 from dynamo.core.datatypes.members.selector import select
 from dynamo.core.datatypes.operations import LOOK, Look, Operation, Outcome, Refusal, Result
 from dynamo.core.ids import Key
@@ -147,7 +147,7 @@ def reading(kind: Kind, render: Callable[[ContentNode, Words], Reply]) -> Planne
 
 
 def selecting(
-    caller: Caller, name: bytes, query: MemberQuery, render: Callable[[Selected], Reply]
+    caller: Caller, name: bytes, query: MemberQuery, render: Callable[[MemberQueryResult], Reply]
 ) -> CommandPlan:
     """The plan of a command that reads the members matching `query`. A missing key is empty."""
 
@@ -158,7 +158,9 @@ def selecting(
     return CommandPlan([(caller.key(name), Look(query))], rendered)
 
 
-def selected_in(caller: Caller, outcome: Outcome, query: MemberQuery) -> Selected | Failure:
+def selected_in(
+    caller: Caller, outcome: Outcome, query: MemberQuery
+) -> MemberQueryResult | Failure:
     """The members that `query` selects from a read's outcome, or the error to reply with."""
     _count_decoding(caller, outcome)
     if (selected := outcome.answer_to(query)) is None:

@@ -21,7 +21,7 @@ from dynamo.core.commands.command import (
 from dynamo.core.commands.pops import taken
 from dynamo.core.commands.replies import NO_ARRAY, OK, Failure, Reply
 from dynamo.core.datatypes.content import Kind, parse_number
-from dynamo.core.datatypes.members.queries import EqualTo, InRange, Ranks, Selected
+from dynamo.core.datatypes.members.queries import EqualTo, InRange, MemberQueryResult, Ranks
 from dynamo.core.datatypes.operations import (
     InsertElement,
     KeepElements,
@@ -83,7 +83,7 @@ def lindex(caller: Caller, words: Words) -> CommandPlan:
     return selecting(caller, words[1], query, lambda selected: next(iter(_texts(selected)), None))
 
 
-def _texts(selected: Selected) -> list[bytes]:
+def _texts(selected: MemberQueryResult) -> list[bytes]:
     return [element.text for _, element in selected.members]
 
 
@@ -94,7 +94,7 @@ def lpos(caller: Caller, words: Words) -> CommandPlan:
     skipped, within = abs(rank) - 1, said.get(b"MAXLEN") or None
     query = EqualTo(Kind.LIST, words[2], rank < 0, skipped + count if count else None, within)
 
-    def render(selected: Selected) -> Reply:
+    def render(selected: MemberQueryResult) -> Reply:
         ranks = [*selected.ranks[skipped:]]
         return ranks if b"COUNT" in said else next(iter(ranks), None)
 

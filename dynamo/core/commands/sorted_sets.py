@@ -18,7 +18,13 @@ from dynamo.core.commands.command import (
 )
 from dynamo.core.commands.replies import Failure, Reply, Scored
 from dynamo.core.datatypes.content import ContentNode, Kind
-from dynamo.core.datatypes.members.queries import InRange, MemberSpan, NameSpan, RankOf, Selected
+from dynamo.core.datatypes.members.queries import (
+    InRange,
+    MemberQueryResult,
+    MemberSpan,
+    NameSpan,
+    RankOf,
+)
 from dynamo.core.datatypes.operations import AddScores, Outcome, Pop, Ranks, Trim
 
 _By: TypeAlias = Literal["rank", "score", "name"]
@@ -93,7 +99,7 @@ def zpop(*, takes_highest: bool) -> Planner:
 def zrank(*, is_reversed: bool) -> Planner:
     """ZRANK key member, and ZREVRANK."""
 
-    def render(selected: Selected) -> Reply:
+    def render(selected: MemberQueryResult) -> Reply:
         if (rank := selected.number) < 0:
             return None
         return selected.size - 1 - rank if is_reversed else rank
@@ -144,7 +150,7 @@ def zrange(by: _By | None = None, *, is_reversed: bool | None = None) -> Planner
         span, count_max = _span(its_by, low, high), None if count < 0 else count
         query = InRange(Kind.ZSET, span, bool(reverses), offset, count_max)
 
-        def render(selected: Selected) -> Reply:
+        def render(selected: MemberQueryResult) -> Reply:
             if not shows_scores:
                 return selected.names
             return Scored([(name, member.score) for name, member in selected.members])

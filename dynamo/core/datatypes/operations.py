@@ -13,7 +13,7 @@ from msgspec import Meta, Struct
 
 from dynamo.core.datatypes.content import Content, Kind
 from dynamo.core.datatypes.hyperloglog import PRECISION_MAX, PRECISION_MIN
-from dynamo.core.datatypes.members.queries import MemberQuery, Selected
+from dynamo.core.datatypes.members.queries import MemberQuery, MemberQueryResult
 from dynamo.core.datatypes.members.queries import Ranks as Ranks
 from dynamo.core.datatypes.members.queries import Scores as Scores
 from dynamo.core.datatypes.versions import DEPTH_MAX, pack, pack_content, unpack_content, unpacker
@@ -27,7 +27,7 @@ NEEDS_ORDER: Final = (
 
 # Marks a query result: msgpack's array of one, which no `Content` is.
 _SELECTED_START: Final = b"\x91"
-_unpack_selected = unpacker(tuple[tuple[bytes, Selected]], "members of a collection")
+_unpack_selected = unpacker(tuple[tuple[bytes, MemberQueryResult]], "members of a collection")
 
 
 class _Operation(Struct, frozen=True, array_like=True, tag=True):
@@ -391,7 +391,7 @@ class Result(Struct, frozen=True, array_like=True):
             return unpack_content(_unpack_selected(self.packed)[0][0])
         return unpack_content(self.packed) if self.packed else None
 
-    def answer_to(self, _query: MemberQuery) -> Selected | None:
+    def answer_to(self, _query: MemberQuery) -> MemberQueryResult | None:
         """The members that the query selected from a large collection.
 
         None for a small key, where the caller runs the query on `found`.
@@ -405,10 +405,10 @@ class ReadResult(Struct, frozen=True):
     found: Content | None
     number: int = 0
     refusal: None = None
-    answers: Mapping[MemberQuery, Selected] | None = None
+    answers: Mapping[MemberQuery, MemberQueryResult] | None = None
     size_bytes: int = 0  # the encoded size of `answers`
 
-    def answer_to(self, query: MemberQuery) -> Selected | None:
+    def answer_to(self, query: MemberQuery) -> MemberQueryResult | None:
         """The members that the query selected from a large collection.
 
         None for a small key, where the caller runs the query on `found`.
@@ -419,7 +419,7 @@ class ReadResult(Struct, frozen=True):
 Outcome: TypeAlias = Result | ReadResult
 
 
-def pack_selected(outline: Content, selected: Selected) -> bytes:
+def pack_selected(outline: Content, selected: MemberQueryResult) -> bytes:
     """Encode a large collection's outline and the members a query selected, for `Result.packed`."""
     return pack([(pack_content(outline), selected)])
 

@@ -65,7 +65,7 @@ class ByName(_MemberQuery, frozen=True):
 
 
 class InRange(_MemberQuery, frozen=True):
-    """Selects the members in a span, in order. `Selected.number` is the size of the span.
+    """Selects the members in a span, in order. `MemberQueryResult.number` is the size of the span.
 
     Attributes:
         is_reversed: the highest comes first, and has the rank 0.
@@ -80,7 +80,7 @@ class InRange(_MemberQuery, frozen=True):
 
 
 class RankOf(_MemberQuery, frozen=True):
-    """Asks for a member's rank, in `Selected.number`; -1 if the member is missing."""
+    """Asks for a member's rank, in `MemberQueryResult.number`; -1 if the member is missing."""
 
     name: bytes
 
@@ -122,7 +122,7 @@ MemberQuery: TypeAlias = ByName | InRange | RankOf | FromCursor | AtRandom | Equ
 EVERY_MEMBER: Final = InRange(None)
 
 
-class Selected(Struct, array_like=True, gc=False):
+class MemberQueryResult(Struct, array_like=True, gc=False):
     """The answer to a query.
 
     Attributes:

@@ -18,9 +18,9 @@ from dynamo.core.datatypes.members.queries import (
     FromCursor,
     InRange,
     MemberQuery,
+    MemberQueryResult,
     RankOf,
     Ranks,
-    Selected,
 )
 from dynamo.core.datatypes.members.searching import equal_elements
 from dynamo.core.datatypes.versions import pack
@@ -29,16 +29,16 @@ _MEMBER_STEPS: Final = 4
 _BYTES_PER_STEP: Final = 256
 
 
-def select(root: ContentNode, kind: Kind, query: MemberQuery) -> Selected:
+def select(root: ContentNode, kind: Kind, query: MemberQuery) -> MemberQueryResult:
     """Answer a query on a collection in one go. Raises what `Forest.load` raises."""
     children = root.children
     if type(children) is dict and type(query) is ByName:  # fast path for the most common read
         found = [(name, children[name]) for name in query.names if name in children]
-        return Selected(len(children), 0, found)
+        return MemberQueryResult(len(children), 0, found)
     if type(children) is dict and type(query) is InRange:
         number, ranks = _ranks_of(query, order := order_of(root, kind))
         found = [(name, children[name]) for name in order.names(ranks.start, ranks.stop)]
-        return Selected(len(children), number, found[::-1] if query.is_reversed else found)
+        return MemberQueryResult(len(children), number, found[::-1] if query.is_reversed else found)
     selector = Selector(root, kind, query)
     selector.advance()
     return selector.selected
@@ -53,7 +53,7 @@ class Selector:
     """
 
     def __init__(self, root: ContentNode, kind: Kind, query: MemberQuery) -> None:
-        self.selected = Selected(len(root.children))
+        self.selected = MemberQueryResult(len(root.children))
         self.size_bytes = 0
         self._root = root
         self._kind = kind

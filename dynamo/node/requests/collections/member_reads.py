@@ -20,7 +20,7 @@ from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.datatypes.members.queries import (
     SELECTED_BYTES_MAX,
     MemberQuery,
-    Selected,
+    MemberQueryResult,
 )
 from dynamo.core.datatypes.members.selector import Selector
 from dynamo.core.datatypes.operations import ReadResult
@@ -44,7 +44,7 @@ _HELD_BYTES_MAX: Final = 2 * SELECTED_BYTES_MAX
 _BUSY_S: Final = 0.05
 
 _unpack_queries = unpacker(list[MemberQuery], "queries")
-_unpack_answers = unpacker(list[Selected | None], "answers to queries")
+_unpack_answers = unpacker(list[MemberQueryResult | None], "answers to queries")
 
 
 class _QueryRun:
@@ -66,7 +66,7 @@ class _QueryRun:
         self._content: Content | None = None
         self._waiting = list(dict.fromkeys(queries))
         self._selector: Selector | None = None
-        self._answers: dict[MemberQuery, Selected] = {}
+        self._answers: dict[MemberQuery, MemberQueryResult] = {}
         self._size_bytes = self._count = 0
 
     @property
