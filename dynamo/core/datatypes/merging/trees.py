@@ -29,7 +29,7 @@ _NOTHING = ContentNode()
 _Path = tuple[bytes, ...]
 
 
-class Joined(NamedTuple):
+class JoinResult(NamedTuple):
     """The join of some trees.
 
     Attributes:
@@ -72,14 +72,14 @@ class SiblingTrees:
             has_removed(seen, entry) for at, seen in enumerate(self._seen) if at not in having
         )
 
-    def join(self, chosen: Sequence[int], hidden: Collection[int] = ()) -> Joined:
+    def join(self, chosen: Sequence[int], hidden: Collection[int] = ()) -> JoinResult:
         """Join the chosen trees. An entry in a sibling's other trees does not count as removed.
 
         Entries found only in `hidden` trees are left out, but after the winning text is chosen. So
         leaving out a text never uncovers an older one.
         """
         if len(self._seen) == len(chosen) == 1 and not hidden:  # a single sibling: nothing to join
-            return Joined(self._roots[chosen[0]], {*chosen})
+            return JoinResult(self._roots[chosen[0]], {*chosen})
         holders: set[int] = set()
         is_of_all = len({self._owners[tree] for tree in chosen}) == len(self._seen)
 
@@ -108,15 +108,15 @@ class SiblingTrees:
 
         roots = dict(enumerate(self._roots))
         if not any(map(is_chunked, self._roots)):
-            return Joined(joined(roots), holders)
+            return JoinResult(joined(roots), holders)
         entries = joined({tree: ContentNode(root.entries) for tree, root in roots.items()}).entries
         # Trees of another data type cannot hold the same entries, so leave them out.
         kinds = self._kinds[chosen[0]], None
         roots = {tree: root for tree, root in roots.items() if self._kinds[tree] in kinds}
         if not any(map(is_chunked, roots.values())):
-            return Joined(ContentNode(entries, joined(roots).children), holders)
+            return JoinResult(ContentNode(entries, joined(roots).children), holders)
         children = large.joined_children(self._rule(), roots, chosen, joined, is_of_all=is_of_all)
-        return Joined(ContentNode(entries, children), holders)
+        return JoinResult(ContentNode(entries, children), holders)
 
     def _rule(self) -> Hashable:
         """Identifies this join, so paused work can resume.
