@@ -96,7 +96,7 @@ _UNCOUNTED_BYTES_MAX: Final = 4 * MEMBERS_MAX
 RunScript: TypeAlias = Callable[[Script, Draft, Steps], Result]
 
 
-class Updated(NamedTuple):
+class UpdateOutcome(NamedTuple):
     """The outcome of applying an update to a key's state.
 
     Attributes:
@@ -126,7 +126,7 @@ def state_after_update(
     moment: Moment,
     bytes_max: int,
     run_script: RunScript | None = None,
-) -> Updated:
+) -> UpdateOutcome:
     """Apply an update at a replica that holds `state`.
 
     Args:
@@ -169,11 +169,11 @@ def state_after_update(
     if results and results[-1].refusal is not None and _ends(update, results[-1]):
         results = results[-1:] * len(update.operations)
         if moment.stamping is None:
-            return Updated(state, results)
+            return UpdateOutcome(state, results)
         unchanged = state_after_update(state, actor, floor, Update(()), moment, bytes_max)
         return unchanged._replace(results=results)
     if not (draft.is_changed or found.is_written_anyway(draft, update)):
-        return Updated(state, results)
+        return UpdateOutcome(state, results)
     is_stamped, new = moment.stamping is not None, draft.content
     if new is not None and len(new.root.children) > max(MEMBERS_MAX, old_count):
         _check_growth(old_count, len(new.root.children), moment)
@@ -195,7 +195,7 @@ def state_after_update(
     if update.confirms and not moment.is_ordered:
         for operation, result in zip(update.operations, results, strict=True):
             has_won = has_won or (result.number > 0 and has_one_winner(operation))
-    return Updated(after, results, has_won, confirm, due_ms, is_changed, is_stamped)
+    return UpdateOutcome(after, results, has_won, confirm, due_ms, is_changed, is_stamped)
 
 
 class _Found:

@@ -19,7 +19,7 @@ from typing import Final
 from msgspec import Struct
 
 from dynamo.core.cluster.ring import Route
-from dynamo.core.datatypes.updates import Updated
+from dynamo.core.datatypes.updates import UpdateOutcome
 from dynamo.core.ids import Actor
 from dynamo.core.siblings import Clock
 from dynamo.errors import DynamoError
@@ -95,7 +95,7 @@ class WriteAttempt(Struct, eq=False):
     # Set when the change is applied, on the way to SENT or `Writing`.
     pauses_left: int = 4
     stamp: bytes = b""
-    updated: Updated | None = None
+    updated: UpdateOutcome | None = None
     minted_by: Actor | None = None
     is_final: bool = False
     written: bytes = b""
