@@ -27,7 +27,7 @@ OnFetched = Callable[[bool], None]
 """Called once, perhaps at once: with True when the objects are there, or False at the deadline."""
 
 
-_Found = tuple[bytes, bytes] | None
+_StateBefore = tuple[bytes, bytes] | None
 _T = TypeVar("_T")
 
 
@@ -143,13 +143,13 @@ class Fetcher:
         small = [key for key in keys if key not in self._large]
         self.fetch(small, until_s, lambda _is_in_time: then(), indexed=indexed)
 
-    async def record_at(self, storage_key: bytes) -> _Found:
+    async def record_at(self, storage_key: bytes) -> _StateBefore:
         """Read a record's key and state off the loop; None if it is missing or unreadable."""
-        ended: asyncio.Future[_Found] = asyncio.get_running_loop().create_future()
+        ended: asyncio.Future[_StateBefore] = asyncio.get_running_loop().create_future()
         self._read(storage_key, partial(_resolve, ended))
         return await ended
 
-    def _read(self, storage_key: bytes, on_done: Callable[[_Found], None]) -> None:
+    def _read(self, storage_key: bytes, on_done: Callable[[_StateBefore], None]) -> None:
         unseal = partial(unseal_in_steps, storage_key, PARTITION_BYTES)
         self._engine.read(Table.OBJECTS, storage_key, unseal, on_done)
 
@@ -166,11 +166,11 @@ class Fetcher:
             self._reading[storage_key] = [fetch]
             self._read(storage_key, partial(self._was_read, storage_key))
 
-    def _was_read(self, storage_key: bytes, found: _Found) -> None:
+    def _was_read(self, storage_key: bytes, found: _StateBefore) -> None:
         for fetch in self._reading.pop(storage_key):
             self._arrived(fetch, found)
 
-    def _arrived(self, fetch: _Fetch, found: _Found) -> None:
+    def _arrived(self, fetch: _Fetch, found: _StateBefore) -> None:
         if found is not None:
             self.states[self._storage_key(found[0])] = found
         self._ready.update(dict.fromkeys(fetch.keys, fetch))

@@ -198,7 +198,7 @@ def delete_of_a_miss_writes_nothing():
     def is_written(right, found, *given):
         return bool(found._values) and right(found, *given)
 
-    return _instead(updates._Found, "is_written_anyway", is_written)
+    return _instead(updates._StateBefore, "is_written_anyway", is_written)
 
 
 def expiry_not_written():
@@ -208,7 +208,7 @@ def expiry_not_written():
         found._has_expired = False
         return right(found, *given)
 
-    return _instead(updates._Found, "is_written_anyway", is_written)
+    return _instead(updates._StateBefore, "is_written_anyway", is_written)
 
 
 # -- merging -------------------------------------------------------------------------------------

@@ -144,7 +144,7 @@ def state_after_update(
     """
     values = [] if moment.stamping and moment.stamping.is_blind else values_of(state)
     replaced, context = state.seen(), update.context
-    found = _Found(values, update, moment)
+    found = _StateBefore(values, update, moment)
     if context and moment.deletes_win and update.operations == (Delete(),):
         # Under delete-wins, a delete removes everything, even writes in its context that have not
         # reached this replica yet.
@@ -198,7 +198,7 @@ def state_after_update(
     return UpdateOutcome(after, results, has_won, confirm, due_ms, is_changed, is_stamped)
 
 
-class _Found:
+class _StateBefore:
     """The joined state of a key before an update, which also builds the value that replaces it.
 
     Attributes:
