@@ -14,7 +14,7 @@ from dynamo.rpc.messages.base import Reply, Request
 from dynamo.rpc.server import Respond
 
 
-class Asked(NamedTuple):
+class IncomingCall(NamedTuple):
     """The sender of a request, and how to answer it.
 
     Attributes:
@@ -28,7 +28,7 @@ class Asked(NamedTuple):
     respond: Respond
 
 
-Handler = Callable[[Any, Asked], None]
+Handler = Callable[[Any, IncomingCall], None]
 """Answers one type of request. If it raises an error, this becomes the answer."""
 
 Handlers = Mapping[type[Request[Any]], Handler]

@@ -10,7 +10,7 @@ from dynamo.core.ids import Bucket, encode_key
 from dynamo.errors import PeerLost
 from dynamo.node import pacing
 from dynamo.node.calls import committed
-from dynamo.node.part import Asked as Sender
+from dynamo.node.part import IncomingCall as Sender
 from dynamo.node.peers.dispatch import Dispatch
 from dynamo.node.sync import orphans, range_streamer
 from dynamo.rpc.messages.sync import ReadDigests, ReadRange, ReadRoot, ReadStates
@@ -29,7 +29,7 @@ KEYS = [key_of(f"k{number}") for number in range(700)]
 V = state(A, b"v")
 
 
-class Asked(Counter):
+class IncomingCall(Counter):
     """Counts the requests between nodes by type. `change` may replace each one, or raise."""
 
     def change(self, request):
@@ -38,7 +38,7 @@ class Asked(Counter):
 
 @pytest.fixture
 def asked(monkeypatch):
-    counted, handle = Asked(), Dispatch.handle
+    counted, handle = IncomingCall(), Dispatch.handle
 
     def count(dispatch, peer, request, *others):
         counted[type(request)] += 1

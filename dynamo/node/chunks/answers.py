@@ -10,7 +10,7 @@ from dynamo.core.chunks.chunk import CHUNK_ID_BYTES, children_of, id_of
 from dynamo.core.ids import check_encoded_key
 from dynamo.errors import BadRequest, DynamoError, StorageError
 from dynamo.node.calls import DONE
-from dynamo.node.part import Asked, Handlers, Part, answered_by
+from dynamo.node.part import Handlers, IncomingCall, Part, answered_by
 from dynamo.node.replica.replica import Replica
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.chunks import ChunksHeld, ChunksWanted, FillTries, OfferChunks, ReadChunks
@@ -45,7 +45,7 @@ class ChunkAnswers(Part):
             raise BadRequest(f"the id of a chunk has {CHUNK_ID_BYTES} bytes")
         return self._store.of(key)
 
-    def _fill(self, request: FillTries, asked: Asked) -> None:
+    def _fill(self, request: FillTries, asked: IncomingCall) -> None:
         self._replica.check_takes_writes()
         chunks = self._chunks_of(request.key, request.roots)
         # A restore of data that is already here stores no new head, so only the timeout would
@@ -69,7 +69,7 @@ class ChunkAnswers(Part):
 
         chunks.fill(request.roots, stored)
 
-    def _read(self, request: ReadChunks, asked: Asked) -> None:
+    def _read(self, request: ReadChunks, asked: IncomingCall) -> None:
         chunks = self._chunks_of(request.key, [*request.roots, *request.ids])
         keep(chunks, request.roots, request.pin_s)
         respond = partial(self._respond, chunks, request, asked)
@@ -79,7 +79,7 @@ class ChunkAnswers(Part):
         else:
             respond()
 
-    def _respond(self, chunks: KeyChunks, request: ReadChunks, asked: Asked) -> None:
+    def _respond(self, chunks: KeyChunks, request: ReadChunks, asked: IncomingCall) -> None:
         waiting, free_bytes = request.ids[:], min(request.bytes_max, PAGE_BYTES_MAX)
         found: dict[bytes, bytes] = {}
         try:

@@ -21,7 +21,7 @@ from dynamo.errors import BadRequest, DynamoError, NotReady
 from dynamo.node.calls import call
 from dynamo.node.context import NodeContext
 from dynamo.node.coverage.key_lister import KeyLister
-from dynamo.node.part import Asked, Handlers, Part
+from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.rpc.messages.coverage import CountKeys, KeysCounted
 from dynamo.storage.engine import KEY_BYTES_MAX
 from dynamo.storage.records import CUT_BYTES, after_prefix, partition_prefix
@@ -116,7 +116,7 @@ class KeyCounter(Part):
 
     # -- own copies ------------------------------------------------------------------------------
 
-    def _answer(self, request: CountKeys, asked: Asked) -> None:
+    def _answer(self, request: CountKeys, asked: IncomingCall) -> None:
         if not (
             0 <= request.partition < self._view.ring.partitions
             and request.policy in [*Conflicts]

@@ -21,7 +21,7 @@ from dynamo.errors import (
 )
 from dynamo.node.context import NodeContext
 from dynamo.node.coverage.value_rows import NO_ROWS, RowsCache, ValueRows
-from dynamo.node.part import Asked, Handlers, Part
+from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.rpc.messages.coverage import PARTITIONS_MAX, ROWS_MAX, UNSURE, FindRows, RowsPage
 from dynamo.storage.candidates import Candidate, candidates
 from dynamo.storage.engine import KEY_BYTES_MAX
@@ -60,7 +60,7 @@ class QueryAnswers(Part):
     def handlers(self) -> Handlers:
         return {FindRows: self._find}
 
-    def _find(self, request: FindRows, asked: Asked) -> None:
+    def _find(self, request: FindRows, asked: IncomingCall) -> None:
         self._check(request)
         if not self._engine.is_cold:
             asked.respond(self._page(request))

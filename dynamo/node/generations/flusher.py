@@ -21,7 +21,7 @@ from dynamo.core.regions.region_config import RegionId, Share
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown, ProtocolError
 from dynamo.node.generations.quorum import ROUND_S_MAX, FlushQuorum
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.part import Asked, Part
+from dynamo.node.part import IncomingCall, Part
 from dynamo.rpc.messages.generations import GenerationHeld, RegionGeneration
 
 log = logging.getLogger(__name__)
@@ -145,14 +145,14 @@ class Flusher(Part):
             if known.number > confirmed and shared and shared.origin == origin:
                 await self._store_in_region(region, shared, known)
 
-    async def answer(self, request: RegionGeneration, asked: Asked) -> GenerationHeld:
+    async def answer(self, request: RegionGeneration, asked: IncomingCall) -> GenerationHeld:
         """Store the generation of a bucket that another region sends, and reply with the newest."""
         self._check_asker(request, asked)
         await self._quorum.store([_numbered(self._generations.of(request.key), request.number)])
         self._check_asker(request, asked)
         return GenerationHeld(self._generations.of(request.key).number)
 
-    def _check_asker(self, request: RegionGeneration, asked: Asked) -> None:
+    def _check_asker(self, request: RegionGeneration, asked: IncomingCall) -> None:
         region_config = self._view.regions.region_config
         if not region_config.may_cross(request.origin, RegionId(asked.node), [request.key]):
             raise NotReady(f"{region_config.name} does not share that with this region now")

@@ -13,7 +13,7 @@ from dynamo.core.generations import decode_generation
 from dynamo.core.ids import TAG_BYTE, NodeId, has_bucket
 from dynamo.errors import DynamoError, OutcomeUnknown, Overloaded
 from dynamo.node.context import NodeContext
-from dynamo.node.part import Asked, Handlers, Part
+from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.rpc.messages.base import ANY_EPOCH, Awaits, EpochCheck, Reply, Request
 from dynamo.rpc.messages.generations import GenerationsStored, StoreGenerations
 from dynamo.rpc.server import Respond
@@ -42,7 +42,7 @@ class GenerationGuard(Part):
     def handlers(self) -> Handlers:
         return {StoreGenerations: self._store}
 
-    def _store(self, request: StoreGenerations, asked: Asked) -> None:
+    def _store(self, request: StoreGenerations, asked: IncomingCall) -> None:
         async def answer() -> None:
             try:
                 await self._save(one.bucket for one in heard)
@@ -61,7 +61,7 @@ class GenerationGuard(Part):
             if not self._generations.is_stored(bucket):
                 await self._fact_store.save_durably(GENERATION + bucket)
 
-    def guarded(self, request: Request[Any], asked: Asked) -> Asked:
+    def guarded(self, request: Request[Any], asked: IncomingCall) -> IncomingCall:
         """Wrap `asked` so that its reply waits if either node may have missed a bucket flush."""
         # without an epoch, its reply counts towards no quorum
         if getattr(request, "epoch", ANY_EPOCH) == ANY_EPOCH:
@@ -70,7 +70,7 @@ class GenerationGuard(Part):
         # forwarded write is being coordinated here.
         if request.awaits is not Awaits.NOTHING and not self._may_differ(request):
             return asked
-        return Asked(asked.node, asked.deadline_s, partial(self._respond, request, asked))
+        return IncomingCall(asked.node, asked.deadline_s, partial(self._respond, request, asked))
 
     def _may_differ(self, request: Any) -> bool:  # noqa: ANN401  the fence says what it has
         generations, fence = self._generations, request.fence
@@ -86,7 +86,7 @@ class GenerationGuard(Part):
             return False
         return not all(map(generations.is_current, keys))
 
-    def _respond(self, request: Request[Any], asked: Asked, outcome: _Outcome) -> None:
+    def _respond(self, request: Request[Any], asked: IncomingCall, outcome: _Outcome) -> None:
         if not self._may_differ(request):
             asked.respond(outcome)
             return

@@ -17,7 +17,7 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, DynamoError, StorageError
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
-from dynamo.node.part import Asked, Handlers, Job, Part
+from dynamo.node.part import Handlers, IncomingCall, Job, Part
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.membership import ShowMark
 from dynamo.storage.disk.lineage import LineageStore
@@ -100,7 +100,7 @@ class LineageTracker(Part):
         if reply == DONE:
             self._shown[node] = point
 
-    def _remember(self, request: ShowMark, asked: Asked) -> None:
+    def _remember(self, request: ShowMark, asked: IncomingCall) -> None:
         point, known = LineagePoint(request.start, request.ticks), self.seen.get(asked.node)
         if len(point.start) != START_BYTES or self._view.membership.get(asked.node) is None:
             raise BadRequest(f"{asked.node} is not known here, or its lineage is malformed")

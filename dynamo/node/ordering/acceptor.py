@@ -11,7 +11,7 @@ from dynamo.core.stamps import INSTANT_US_MAX, instant_of, term_of
 from dynamo.errors import BadRequest, DynamoError, NotReady, Outranked, ProtocolError, StorageError
 from dynamo.node.calls import call, committed
 from dynamo.node.context import NodeContext
-from dynamo.node.part import Asked, Handler, Handlers, Job, Part, answered_by
+from dynamo.node.part import Handler, Handlers, IncomingCall, Job, Part, answered_by
 from dynamo.rpc.messages.ordering import Promised, ReadPromises
 from dynamo.rpc.messages.replicas import ReplicaGet
 
@@ -51,7 +51,7 @@ class Acceptor(Part):
             return self.promises.has_promised(self._partition_of(key), term, instant_of(ballot))
         return instant_of(ballot) > self.promises.floor_us
 
-    def holds_back(self, request: ReplicaGet, asked: Asked, handle: Handler) -> bool:
+    def holds_back(self, request: ReplicaGet, asked: IncomingCall, handle: Handler) -> bool:
         """Whether a read waits until its ballot is promised. If so, `handle` is called later."""
         if not (term := term_of(request.ballot)):
             return False
@@ -134,7 +134,9 @@ class Acceptor(Part):
         await asyncio.sleep(RETRY_S)
 
 
-def _resume(request: ReplicaGet, asked: Asked, handle: Handler, error: StorageError | None) -> None:
+def _resume(
+    request: ReplicaGet, asked: IncomingCall, handle: Handler, error: StorageError | None
+) -> None:
     try:
         handle(request, asked) if error is None else asked.respond(error)
     except DynamoError as refusal:

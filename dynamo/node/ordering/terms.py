@@ -19,7 +19,7 @@ from dynamo.errors import NotReady, StorageError
 from dynamo.node.calls import call_all, committed
 from dynamo.node.context import NodeContext
 from dynamo.node.ordering.acceptor import Acceptor
-from dynamo.node.part import Asked, Handlers, Part
+from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.rpc.messages.ordering import EndTerm, Promised
 
 FLOOR_LAG_US: Final = 10_000_000
@@ -205,7 +205,7 @@ class Terms(Part):
         told.append(self.acceptor.promised([partition]))
         return max(term for one in told for term in one.terms), max(one.floor_us for one in told)
 
-    def _end(self, request: EndTerm, asked: Asked) -> None:
+    def _end(self, request: EndTerm, asked: IncomingCall) -> None:
         def answer() -> None:
             asked.respond(self.acceptor.promised([request.partition]))
 

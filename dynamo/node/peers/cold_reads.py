@@ -11,7 +11,7 @@ from typing import Any
 
 from dynamo.core.codec import written_death_ms
 from dynamo.errors import DeadlineExceeded, DynamoError
-from dynamo.node.part import Asked, Handler
+from dynamo.node.part import Handler, IncomingCall
 from dynamo.node.peers.large_states import BYTES_PER_S_MIN, LARGE_BYTES
 from dynamo.rpc.messages.base import Awaits, Request
 from dynamo.rpc.messages.chunks import FillTries
@@ -36,7 +36,7 @@ def _own_keys(request: Request[Any]) -> Sequence[bytes]:
 def holds_back(
     fetcher: Fetcher,
     request: Request[Any],
-    asked: Asked,
+    asked: IncomingCall,
     handle: Handler,
     *,
     is_own: bool = False,
@@ -62,7 +62,9 @@ def holds_back(
     return True
 
 
-def waits_for_space(space: FreeSpace, request: Request[Any], asked: Asked, handle: Handler) -> bool:
+def waits_for_space(
+    space: FreeSpace, request: Request[Any], asked: IncomingCall, handle: Handler
+) -> bool:
     """Whether a write must wait until disk space is freed. If so, `handle` is called later."""
     size_bytes = _stored_bytes(request)
     if not (size_bytes and space.would_wait(size_bytes)):
@@ -82,7 +84,7 @@ def _stored_bytes(request: Request[Any]) -> int:
     return sum(len(state) for state in states if written_death_ms(state) != 0)
 
 
-def _resume(request: Request[Any], asked: Asked, handle: Handler, is_in_time: bool) -> None:
+def _resume(request: Request[Any], asked: IncomingCall, handle: Handler, is_in_time: bool) -> None:
     loop = asyncio.get_running_loop()
     try:
         if not is_in_time or loop.time() >= asked.deadline_s:

@@ -22,7 +22,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.generations.guard import GenerationGuard
 from dynamo.node.membership.own_record import OwnRecord
 from dynamo.node.membership.restore import BackupCheck
-from dynamo.node.part import Asked, Handlers, Part, merged
+from dynamo.node.part import Handlers, IncomingCall, Part, merged
 from dynamo.node.peers.cold_reads import holds_back, waits_for_space
 from dynamo.node.peers.large_states import LargeStateTransfer
 from dynamo.rpc.caller import OnReply
@@ -72,11 +72,11 @@ class Dispatch:
         self, peer: NodeId, request: Request[Any], deadline_s: float, respond: Respond
     ) -> None:
         """Answer a peer. If this raises an error, it becomes the answer."""
-        asked = Asked(peer, deadline_s, respond)
+        asked = IncomingCall(peer, deadline_s, respond)
         if not (self._space.is_near and waits_for_space(self._space, request, asked, self._fetch)):
             self._fetch(request, asked)
 
-    def _fetch(self, request: Request[Any], asked: Asked) -> None:
+    def _fetch(self, request: Request[Any], asked: IncomingCall) -> None:
         if type(request) is ReplicaGet and self._acceptor.holds_back(request, asked, self._fetch):
             return
         if not (
@@ -84,7 +84,7 @@ class Dispatch:
         ):
             self._answer(request, asked)
 
-    def _answer(self, request: Request[Any], asked: Asked) -> None:
+    def _answer(self, request: Request[Any], asked: IncomingCall) -> None:
         peer = asked.node
         if self._view.is_removed(peer) and type(request) not in _ALLOWED_FROM_REMOVED:
             raise NotReady(f"{peer} was removed from the cluster")
@@ -108,7 +108,7 @@ class Dispatch:
         if not is_mine:
             self._transfer.send(node, request, timeout_s, on_reply)
             return
-        asked = Asked(node, self._loop.time() + timeout_s, partial(on_reply, node))
+        asked = IncomingCall(node, self._loop.time() + timeout_s, partial(on_reply, node))
         if self._space.is_near and waits_for_space(self._space, request, asked, self._fetch_own):
             return
         try:
@@ -116,13 +116,13 @@ class Dispatch:
         except DynamoError as error:
             self._loop.call_soon(on_reply, node, error)
 
-    def _fetch_own(self, request: Request[Any], asked: Asked) -> None:
+    def _fetch_own(self, request: Request[Any], asked: IncomingCall) -> None:
         if not (
             self._fetcher.is_needed
             and holds_back(self._fetcher, request, asked, self._answer_own, is_own=True)
         ):
             self._answer_own(request, asked)
 
-    def _answer_own(self, request: Request[Any], asked: Asked) -> None:
+    def _answer_own(self, request: Request[Any], asked: IncomingCall) -> None:
         self._epochs.check(request)
         self._handlers[type(request)](request, asked)

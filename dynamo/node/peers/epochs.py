@@ -35,7 +35,7 @@ from dynamo.errors import (
 from dynamo.node.calls import DONE
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
-from dynamo.node.part import Asked, Handlers, Part, answered_by
+from dynamo.node.part import Handlers, IncomingCall, Part, answered_by
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import ANY_EPOCH, EpochCheck, R, Reply, Request
 from dynamo.rpc.messages.placement import LearnPlacement, PlacementHeld, ReadPlacement
@@ -127,7 +127,7 @@ class Epochs(Part):
         if has_changed:
             raise PlacementPassed(f"epoch {epoch} has passed, now is {ring.epoch}")
 
-    def _learn_placement(self, request: LearnPlacement, asked: Asked) -> None:
+    def _learn_placement(self, request: LearnPlacement, asked: IncomingCall) -> None:
         fact = decode_fact(request.fact)
         if fact.name[:1] != PLACEMENT:
             raise CodecError("not a placement")

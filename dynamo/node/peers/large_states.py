@@ -26,7 +26,7 @@ from dynamo.core.codec import clock_of
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, DynamoError, Overloaded, PeerLost
 from dynamo.node.calls import DONE, Send
-from dynamo.node.part import Asked, Handlers, Part, answered_by
+from dynamo.node.part import Handlers, IncomingCall, Part, answered_by
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Done, Reply, Request
 from dynamo.rpc.messages.replicas import (
@@ -154,7 +154,7 @@ class LargeStateTransfer(Part):
 
         send_part(0)
 
-    def _put_part(self, part: ReplicaPutPart, asked: Asked) -> None:
+    def _put_part(self, part: ReplicaPutPart, asked: IncomingCall) -> None:
         state = self._incoming_states.add(part, asked)
         if state is None:
             asked.respond(DONE)
@@ -241,7 +241,7 @@ class _PartialStates:
     def __init__(self) -> None:
         self._states: dict[tuple[NodeId, int], _IncomingState] = {}
 
-    def add(self, part: ReplicaPutPart, asked: Asked) -> bytes | None:
+    def add(self, part: ReplicaPutPart, asked: IncomingCall) -> bytes | None:
         """Add a part. Returns the state when it is complete.
 
         Raises:

@@ -22,7 +22,7 @@ from dynamo.core.moves.agreement import (
 )
 from dynamo.errors import CodecError, Overloaded, PlacementPassed, StorageError
 from dynamo.node.context import NodeContext
-from dynamo.node.part import Asked, Handlers, Part
+from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.rpc.messages.placement import AskVote, VoteGiven
 from dynamo.storage.engine import OnCommit, PutRow, Table
 
@@ -87,7 +87,7 @@ class Voter(Part):
         if me in placement.members and not placement.remembers_votes(me, self._drawn):
             self._disk_was_lost()
 
-    def _on_ask(self, request: AskVote, asked: Asked) -> None:
+    def _on_ask(self, request: AskVote, asked: IncomingCall) -> None:
         ballot = Ballot(request.number, NodeId(request.by))
         vote = self.vote(VoteRequest(request.epoch + 1, ballot, request.placement or None))
         given = VoteGiven(self.vouched_id, *vote.promised, *vote.accepted, vote.value)

@@ -13,7 +13,7 @@ from typing import Final
 from dynamo.core.commands.channels import Topic
 from dynamo.core.ids import NodeId
 from dynamo.errors import NotReady
-from dynamo.node.part import Asked, Handlers, Part
+from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.pubsub.table import SubscriptionTable
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.pubsub import PollSubscriptions, SubscriptionChanges
@@ -100,7 +100,7 @@ class SubscriptionFeed(Part):
         for follower in [*self._followers.values()]:
             self._drop(follower)
 
-    def _on_poll(self, poll: PollSubscriptions, asked: Asked) -> None:
+    def _on_poll(self, poll: PollSubscriptions, asked: IncomingCall) -> None:
         if self._is_closed:
             raise NotReady(f"{self._me} is stopping")
         follower = self._followers.get(asked.node)

@@ -16,7 +16,7 @@ from dynamo.core.regions.region_config import RegionId
 from dynamo.core.session_tokens import SessionEntry
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
 from dynamo.node.context import NodeContext
-from dynamo.node.part import Asked, Handler, Handlers, Part, answered_by
+from dynamo.node.part import Handler, Handlers, IncomingCall, Part, answered_by
 from dynamo.node.regions.chunks import answer_fill, answer_read
 from dynamo.node.regions.quorums import quorum_digests, quorums_by_partition
 from dynamo.node.regions.receiving import receive
@@ -74,7 +74,7 @@ class RegionAnswers(Part):
         }
 
     def for_regions(self) -> Handlers:
-        """The handlers for requests from other regions. `Asked.node` is the calling region."""
+        """The handlers for requests from other regions. `IncomingCall.node` is the calling region."""
         relay, later, crossing = self._relay, self._as_task_handler, self._only_for_shared_keys
         return {
             messages.RegionPing: lambda _, asked: asked.respond(self._pong(RegionId(asked.node))),
@@ -107,7 +107,7 @@ class RegionAnswers(Part):
         The check is repeated at the reply, because the region config may change meanwhile.
         """
 
-        def guarded(request: Any, asked: Asked) -> None:  # noqa: ANN401  any that has an origin
+        def guarded(request: Any, asked: IncomingCall) -> None:  # noqa: ANN401  any that has an origin
             origin, region = request.origin, RegionId(asked.node)
             keys = [request.key] if hasattr(request, "key") else getattr(request, "keys", ())
 
@@ -124,8 +124,8 @@ class RegionAnswers(Part):
     def _not_shared_error(self) -> NotReady:
         return NotReady(f"{self._ctx.region.config.name} does not share that with this region now")
 
-    def _as_task_handler(self, answer: Callable[[Any, Asked], Awaitable[Reply]]) -> Handler:
-        async def respond(request: object, asked: Asked) -> None:
+    def _as_task_handler(self, answer: Callable[[Any, IncomingCall], Awaitable[Reply]]) -> Handler:
+        async def respond(request: object, asked: IncomingCall) -> None:
             reply: Reply | DynamoError = OutcomeUnknown(f"{self._view.me} has failed or stopped")
             try:
                 reply = await answer(request, asked)
@@ -169,7 +169,9 @@ class RegionAnswers(Part):
             [*map(msgspec.msgpack.encode, shares)], [*self._ctx.region.gone], self._authority()
         )
 
-    def _answer_owners(self, request: messages.RegionOwners, asked: Asked) -> messages.Owners:
+    def _answer_owners(
+        self, request: messages.RegionOwners, asked: IncomingCall
+    ) -> messages.Owners:
         view = self._view
         if not request.origin:
             owners = [owner_of(view, partition) or "" for partition in range(view.ring.partitions)]
@@ -181,25 +183,29 @@ class RegionAnswers(Part):
         found = messages.Owners([*places], [places.get(name, -1) for name in owners])
         return replace(found, are_quorums=True, epoch=view.ring.epoch) if request.origin else found
 
-    async def _answer_round(self, request: messages.RegionRound, asked: Asked) -> messages.Clocks:
+    async def _answer_round(
+        self, request: messages.RegionRound, asked: IncomingCall
+    ) -> messages.Clocks:
         if self._ctx.region.config.shared_with(request.origin, RegionId(asked.node)) is None:
             raise self._not_shared_error()
         self._relay.is_asked = True
         return await self._relay.round(request.origin)
 
-    def _sync_barrier(self, request: messages.RegionFlush, asked: Asked) -> None:
+    def _sync_barrier(self, request: messages.RegionFlush, asked: IncomingCall) -> None:
         barriers = self._channels.of(request.origin, asked.node).barriers
         asked.respond(messages.Flushed(barriers.has_synced_for(request.ticket)))
 
     # -- keys ------------------------------------------------------------------------------------
 
-    async def _answer_search(self, request: messages.RegionSearch, asked: Asked) -> CopyHeld:
+    async def _answer_search(self, request: messages.RegionSearch, asked: IncomingCall) -> CopyHeld:
         entry = SessionEntry(decode_context(request.context), request.primaries)
         return CopyHeld(
             encode_siblings(await self._session_search.here(request.key, entry, asked.deadline_s))
         )
 
-    async def _trees_of_nodes(self, request: messages.RegionTrees, _asked: Asked) -> DigestsHeld:
+    async def _trees_of_nodes(
+        self, request: messages.RegionTrees, _asked: IncomingCall
+    ) -> DigestsHeld:
         asked = {NodeId(node): replace(request, node=node) for node in request.node.split("+")}
         try:
             held = await self._ctx.region.ask_each(asked)
@@ -211,7 +217,9 @@ class RegionAnswers(Part):
         columns = zip(*(one.digests for one in held.values()), strict=False)
         return DigestsHeld([one[0] if len({*one}) == 1 else _MISMATCH_DIGEST for one in columns])
 
-    async def _digests_of_nodes(self, request: messages.RegionDigests, _: Asked) -> DigestsHeld:
+    async def _digests_of_nodes(
+        self, request: messages.RegionDigests, _: IncomingCall
+    ) -> DigestsHeld:
         self._prefix(request.origin, request.keys, LISTED_MAX)
         if node := NodeId(request.node):
             return (await self._ctx.region.ask_each({node: request}))[node]

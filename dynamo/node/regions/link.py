@@ -17,7 +17,7 @@ from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import BadRequest, DynamoError, NotReady, PeerLost, PeerUnreachable
 from dynamo.node.calls import call
 from dynamo.node.context import NodeContext
-from dynamo.node.part import Asked, Handlers
+from dynamo.node.part import Handlers, IncomingCall
 from dynamo.node.peers.links import TLS_S_MAX
 from dynamo.node.regions.sending.window import CongestionWindow, TrafficLane
 from dynamo.rpc.caller import PeersLimits
@@ -138,7 +138,7 @@ class RegionLink:
             raise NotReady(refusal)
         if type(request) not in self.handlers:
             raise BadRequest(f"another region cannot ask for a {type(request).__name__}")
-        self.handlers[type(request)](request, Asked(NodeId(region), until_s, respond))
+        self.handlers[type(request)](request, IncomingCall(NodeId(region), until_s, respond))
 
     # -- calling ---------------------------------------------------------------------------------
 

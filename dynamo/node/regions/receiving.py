@@ -13,7 +13,7 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, ChunksMissing, DynamoError
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
-from dynamo.node.part import Asked
+from dynamo.node.part import IncomingCall
 from dynamo.node.peers.put_batches import each_reply
 from dynamo.node.regions.quorums import Quorum, quorums_of, too_few
 from dynamo.rpc.messages.base import Reply
@@ -21,7 +21,7 @@ from dynamo.rpc.messages.regions import RegionPut, RegionStored
 from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaPut, ReplicaPuts
 
 
-def receive(ctx: NodeContext, page: RegionPut, asked: Asked) -> None:
+def receive(ctx: NodeContext, page: RegionPut, asked: IncomingCall) -> None:
     """Answer once each key is stored by its quorum (`quorums.py`).
 
     The primaries that can be reached get the keys even if they are too few.

@@ -18,7 +18,7 @@ from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import DynamoError
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
-from dynamo.node.part import Asked, Handlers, Part
+from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.regions.proof import settle_s
 from dynamo.node.regions.relay import TombstoneRelay
 from dynamo.node.tasks import Tasks
@@ -42,7 +42,7 @@ class RollbackGuard(Part):
             )
         }
 
-    async def _store(self, request: StoreRollbackCounters, asked: Asked) -> None:
+    async def _store(self, request: StoreRollbackCounters, asked: IncomingCall) -> None:
         try:
             self._view.learn(Fact(ROLLBACK_COUNTERS, b"", request.marks))
             await self._fact_store.save_durably(ROLLBACK_COUNTERS)

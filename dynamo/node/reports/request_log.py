@@ -21,7 +21,7 @@ from dynamo.core.receipts import encode_receipt, version_tag
 from dynamo.errors import BadRequest, DynamoError
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
-from dynamo.node.part import Asked, Handlers, Part
+from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.requests.observers import Notable
 from dynamo.rpc.messages.replicas import ReplicaGet
 from dynamo.rpc.messages.reports import REQUEST_ID_CHARS_MAX, LogRequest
@@ -127,7 +127,7 @@ class RequestLog(Part):
         sloppy = properties.read_quorum().sloppy
         return self._view.route(encoded, properties.n_val, sloppy=sloppy).slots
 
-    def _log_replica(self, request: LogRequest, asked: Asked) -> None:
+    def _log_replica(self, request: LogRequest, asked: IncomingCall) -> None:
         fields = {"request_id": request.request_id, "via": asked.node}
         fields |= _key_fields(decode_key(request.key))
         if request.stands_in_for:

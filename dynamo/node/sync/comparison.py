@@ -16,7 +16,7 @@ from dynamo.core.merkle import ROOT, SharedTree, TreeDescent, leaves_of
 from dynamo.core.quorum import N_MAX
 from dynamo.errors import BadRequest, NotReady, ProtocolError, StorageError
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.part import Asked, Handlers, Part, answered_by
+from dynamo.node.part import Handlers, IncomingCall, Part, answered_by
 from dynamo.node.stats import Counters
 from dynamo.node.sync.inflow import Inflow
 from dynamo.rpc.messages.base import ANY_EPOCH, Reply
@@ -59,7 +59,7 @@ class TreeAnswers(Part):
     def handlers(self) -> Handlers:
         return {ReadTrees: self._on_read, ListTreeKeys: answered_by(self.list_keys)}
 
-    def _on_read(self, request: ReadTrees, asked: Asked) -> None:
+    def _on_read(self, request: ReadTrees, asked: IncomingCall) -> None:
         """Answer a request for digests: anti-entropy at once, a report (no epoch) once durable.
 
         The hash trees include uncommitted writes, and are unloaded if such a commit fails.

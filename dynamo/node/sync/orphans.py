@@ -27,7 +27,7 @@ from dynamo.core.metrics import Gauge, Metric
 from dynamo.errors import DynamoError, NotReady, Overloaded, PeerError, ProtocolError, StorageError
 from dynamo.node.calls import call, committed, give
 from dynamo.node.context import NodeContext
-from dynamo.node.part import Asked, Handlers, Job, Part, answered_by
+from dynamo.node.part import Handlers, IncomingCall, Job, Part, answered_by
 from dynamo.node.sync.partition_pages import held_digests, root_of
 from dynamo.node.sync.primaries import primaries_of
 from dynamo.rpc.messages.sync import DigestsHeld, ReadDigests, ReadRoot
@@ -75,7 +75,7 @@ class Orphans(Part):
     def handlers(self) -> Handlers:
         return {ReadDigests: answered_by(self._digests), ReadRoot: self._on_root}
 
-    def _on_root(self, request: ReadRoot, asked: Asked) -> None:
+    def _on_root(self, request: ReadRoot, asked: IncomingCall) -> None:
         """Answer with a partition's root once it is durable.
 
         A root includes uncommitted changes. If their commit fails, the trees are unloaded.

@@ -7,7 +7,7 @@ from typing import Final
 
 from dynamo.errors import BadRequest, DynamoError, NotReady, StorageError
 from dynamo.node.context import NodeContext
-from dynamo.node.part import Asked, Handlers, Part
+from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.sync.copy_budget import CopyBudget
 from dynamo.rpc.messages.sync import ListPartition, PartitionPage
 from dynamo.storage.objects import ObjectStore
@@ -29,7 +29,7 @@ class Inventory(Part):
     def handlers(self) -> Handlers:
         return {ListPartition: self._on_list}
 
-    def _on_list(self, request: ListPartition, asked: Asked) -> None:
+    def _on_list(self, request: ListPartition, asked: IncomingCall) -> None:
         """Answer with a page of a partition's keys and digests.
 
         The request has passed `Epochs.check`, so this node already refuses writes with the

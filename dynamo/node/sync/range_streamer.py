@@ -16,7 +16,7 @@ from typing import Final
 from dynamo.core.ids import NodeId, prefixes_of
 from dynamo.errors import DynamoError, ProtocolError
 from dynamo.node.context import NodeContext
-from dynamo.node.part import Asked, Handlers, Part
+from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.sync.copy_budget import (
     BUSY_PAGE_BYTES_MAX,
     PAGE_BYTES_MAX,
@@ -92,7 +92,7 @@ class RangeStreamer(Part):
 
     # -- the source ------------------------------------------------------------------------------
 
-    def _on_read(self, request: ReadRange, asked: Asked) -> None:
+    def _on_read(self, request: ReadRange, asked: IncomingCall) -> None:
         start, stop = request.start[:KEY_BYTES_MAX], request.stop or None
         partition = int.from_bytes(start[:PARTITION_BYTES])
         asked_bytes = request.bytes_max

@@ -18,7 +18,7 @@ from dynamo.errors import ChunksMissing, Corrupted, DynamoError, ProtocolError
 from dynamo.node.calls import checked
 from dynamo.node.chunks.pulled_heads import PulledHeads
 from dynamo.node.context import NodeContext
-from dynamo.node.part import Asked, Handlers, Part
+from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.messages.replicas import MISSING, CopyHeld, ReplicaGet
 from dynamo.rpc.messages.sync import ReadStates, StatesHeld
@@ -63,7 +63,7 @@ class StatePuller(Part):
     def handlers(self) -> Handlers:
         return {ReadStates: self._on_read}
 
-    def _on_read(self, request: ReadStates, asked: Asked) -> None:
+    def _on_read(self, request: ReadStates, asked: IncomingCall) -> None:
         def respond() -> None:
             try:
                 asked.respond(self._states(request))

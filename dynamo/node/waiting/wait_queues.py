@@ -21,7 +21,7 @@ from dynamo.core.metrics import Count, Metric
 from dynamo.errors import DynamoError, NotReady, Overloaded
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
-from dynamo.node.part import Asked, Handlers, Job, Part
+from dynamo.node.part import Handlers, IncomingCall, Job, Part
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.waiting import ChangeTickets, Ticket, WakeTickets
 from dynamo.storage.companions import ObjectChange
@@ -131,7 +131,7 @@ class WaitQueues(Part):
 
     # -- tickets ---------------------------------------------------------------------------------
 
-    def _change_tickets(self, request: ChangeTickets, asked: Asked) -> None:
+    def _change_tickets(self, request: ChangeTickets, asked: IncomingCall) -> None:
         node = asked.node
         if request.is_first:
             self._end_lease(node)

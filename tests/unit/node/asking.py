@@ -3,8 +3,8 @@
 import math
 
 from dynamo.core.ids import NodeId
-from dynamo.node.part import Asked
+from dynamo.node.part import IncomingCall
 
 
 def ask(part, request, respond=lambda reply: None):
-    part.handlers()[type(request)](request, Asked(NodeId("n0"), math.inf, respond))
+    part.handlers()[type(request)](request, IncomingCall(NodeId("n0"), math.inf, respond))

@@ -14,7 +14,7 @@ from dynamo.core.regions.region_config import REGIONS_MAX, RegionId
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
-from dynamo.node.part import Asked, Handlers, Part
+from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.pubsub.batches import AGE_S_MAX, MessageBatch
 from dynamo.node.pubsub.broker import Broker
 from dynamo.node.tasks import Tasks
@@ -102,7 +102,7 @@ class RegionBridge(Part):
             del unconfirmed.sent_s[batch.sequence]
             unconfirmed.size_bytes -= size_bytes
 
-    def _receive(self, request: RegionDeliver, asked: Asked) -> None:
+    def _receive(self, request: RegionDeliver, asked: IncomingCall) -> None:
         shared = self._shared_messages(request.batch, asked.node)
         self._dropped_count += len(request.batch.messages) - len(shared.messages)
         if shared.messages:

@@ -25,7 +25,7 @@ from dynamo.core.ids import NodeId
 from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import BadRequest, DynamoError, NotReady, Overloaded
 from dynamo.node.context import NodeContext
-from dynamo.node.part import Asked, Handlers, Part
+from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.peers.large_states import INCOMING_BYTES_MAX, STATE_BYTES_MAX
 from dynamo.node.regions.proof import settle_s
 from dynamo.node.regions.quorums import quorum_of, too_few
@@ -168,7 +168,7 @@ class PieceAssembler(Part):
     def handlers(self) -> Handlers:
         return {RegionPiece: self._receive_piece}
 
-    def forward(self, piece: RegionPiece, asked: Asked) -> None:
+    def forward(self, piece: RegionPiece, asked: IncomingCall) -> None:
         """Forward a piece from another region to the key's first reachable primary."""
         ctx, began_s = self._ctx, self._ctx.clock_s()
         primaries = quorum_of(ctx.view, piece.key).primaries
@@ -193,7 +193,7 @@ class PieceAssembler(Part):
         lately_s = self._ctx.clock_s() - self._ctx.cluster.stragglers_s_max
         self._stored_s = {name: at_s for name, at_s in self._stored_s.items() if at_s > lately_s}
 
-    def _receive_piece(self, piece: RegionPiece, asked: Asked) -> None:
+    def _receive_piece(self, piece: RegionPiece, asked: IncomingCall) -> None:
         ctx, state = self._ctx, self._incoming_states.get(piece.key)
         lately_s, name = ctx.clock_s() - ctx.cluster.stragglers_s_max, piece.checksum + piece.key
         is_sent_by_other = state and state.heard_s > lately_s and state.sender != piece.sender

@@ -31,7 +31,7 @@ from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, NotReady, O
 from dynamo.node.calls import call
 from dynamo.node.chunks.answers import PIN_S_MIN
 from dynamo.node.context import NodeContext
-from dynamo.node.part import Asked, Handlers, Part
+from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.requests.key_request import AnyKeyRequest
 from dynamo.rpc.messages.members import MembersSelected, SelectMembers
 
@@ -212,7 +212,7 @@ class MemberReads(Part):
             await asyncio.sleep(_BUSY_S)
         return None
 
-    def _select(self, request: SelectMembers, asked: Asked) -> None:
+    def _select(self, request: SelectMembers, asked: IncomingCall) -> None:
         check_encoded_key(key := request.key)
         state, queries = decode_siblings(request.state), _unpack_queries(request.queries)
         try:

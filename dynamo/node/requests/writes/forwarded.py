@@ -12,7 +12,7 @@ from dynamo.core.quorum import N_MAX, Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import encode_receipt
 from dynamo.errors import DynamoError, NotReady, OutcomeUnknown, Overloaded, ProtocolError
 from dynamo.node.context import NodeContext
-from dynamo.node.part import Asked, Handlers, Part
+from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.updates.updater import quorums_for
@@ -45,7 +45,7 @@ class ForwardedWrites(Part):
     def handlers(self) -> Handlers:
         return {ForwardPut: self._begin, ForwardUpdate: self._begin}
 
-    def _begin(self, message: ForwardPut | ForwardUpdate, asked: Asked) -> None:
+    def _begin(self, message: ForwardPut | ForwardUpdate, asked: IncomingCall) -> None:
         if not self._is_serving():
             raise NotReady(f"{self._ctx.me} has not joined yet")
         if self.at_work >= AT_WORK_MAX:
@@ -84,7 +84,7 @@ class ForwardedWrites(Part):
         )
         return PutDone(request.acks, request.attempt.written if is_sent else b"", receipt)
 
-    def _respond(self, asked: Asked, request: AnyKeyRequest) -> None:
+    def _respond(self, asked: IncomingCall, request: AnyKeyRequest) -> None:
         self.at_work -= 1
         try:
             asked.respond(request.result())

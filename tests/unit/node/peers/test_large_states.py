@@ -10,7 +10,7 @@ from dynamo.core.codec import encode_siblings
 from dynamo.core.ids import Actor
 from dynamo.core.siblings import EMPTY
 from dynamo.errors import BadRequest, Overloaded, PeerLost
-from dynamo.node.part import Asked
+from dynamo.node.part import IncomingCall
 from dynamo.node.peers import large_states as module
 from dynamo.node.peers.large_states import BYTES_PER_S_MIN, READS_MAX, LargeStateTransfer
 from dynamo.rpc.messages.base import Done
@@ -146,7 +146,7 @@ async def test_states_that_arrive_in_parts_are_bounded_together(monkeypatch):
     now_s = asyncio.get_running_loop().time()
     replies = []
     begin = part(0, b"x" * 100, size_bytes=400)
-    peer.transfer.handlers()[ReplicaPutPart](begin, Asked(N1, now_s, replies.append))
+    peer.transfer.handlers()[ReplicaPutPart](begin, IncomingCall(N1, now_s, replies.append))
     with pytest.raises(Overloaded):
         ask(peer.transfer, part(0, b"x" * 100, transfer=2))
     await asyncio.sleep(0.01)  # the first one's deadline has passed
