@@ -27,7 +27,7 @@ from dynamo.node.sync.orphans import Orphans
 from dynamo.node.sync.state_puller import StatePuller
 from dynamo.node.tombstones.answers import TombstoneAnswers
 from dynamo.node.tombstones.collector import TombstoneCollector
-from dynamo.node.tombstones.expired import Expired
+from dynamo.node.tombstones.expired import ExpiredKeyCollector
 from dynamo.node.tombstones.questions import TombstoneQuestions
 from dynamo.node.tombstones.rounds import ClockRounds
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX
@@ -96,7 +96,7 @@ class Maintenance:
             )
 
         self.tombstones = collector(TombstoneCollector, stores.deleted)
-        self.expired = collector(Expired, stores.deleted.expiring)
+        self.expired = collector(ExpiredKeyCollector, stores.deleted.expiring)
         self.divergence = DivergenceChecker(ctx)
         tombstone_answers = TombstoneAnswers(
             ctx, forget_detached=versions.forget, has_detached=versions.has_detached

@@ -11,7 +11,7 @@ from dynamo.core.datatypes.merging import incarnations
 from dynamo.core.expiry import NEVER_MS, expired_dots
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.tombstones.answers import TombstoneAnswers
-from dynamo.node.tombstones.expired import Expired
+from dynamo.node.tombstones.expired import ExpiredKeyCollector
 from dynamo.storage.tombstones import TombstoneStore
 from tests.planted.replacing import replaced
 
@@ -25,7 +25,7 @@ def drops_by_time() -> Iterator[None]:
             for key in it._store.keys_in(expired).values():
                 it._objects.forget(key, it._objects.newest(key), lambda error: None)
 
-    with replaced(Expired, "look", lambda _: look):
+    with replaced(ExpiredKeyCollector, "look", lambda _: look):
         yield
 
 

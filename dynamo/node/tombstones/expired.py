@@ -24,7 +24,7 @@ The limit exists because a pass misses entries that are still being committed.
 """
 
 
-class Expired(TombstoneCollector):
+class ExpiredKeyCollector(TombstoneCollector):
     """Collects the expired keys of the partitions that this node owns.
 
     Attributes:

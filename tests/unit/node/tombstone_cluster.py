@@ -19,7 +19,7 @@ from dynamo.node.pacing import Allowance, Pacer
 from dynamo.node.stats import Counters
 from dynamo.node.tombstones.answers import TombstoneAnswers
 from dynamo.node.tombstones.collector import TombstoneCollector
-from dynamo.node.tombstones.expired import Expired
+from dynamo.node.tombstones.expired import ExpiredKeyCollector
 from dynamo.node.tombstones.questions import TombstoneQuestions
 from dynamo.node.tombstones.rounds import ClockRounds
 from dynamo.node.tombstones.watch import Watch
@@ -115,7 +115,10 @@ class Member:
                 partial(TombstoneQuestions, self.view, send, call_timeout_s=1.0),
                 Allowance(lambda: 0.0, lambda: 0, units_each=1.0, spread_s=1.0),
             )
-            for kind, listed in ((TombstoneCollector, self.list), (Expired, self.list.expiring))
+            for kind, listed in (
+                (TombstoneCollector, self.list),
+                (ExpiredKeyCollector, self.list.expiring),
+            )
         )
 
     def partition_of(self, key: bytes) -> int:
