@@ -34,7 +34,7 @@ from dynamo.errors import DynamoError, NotReady, ProtocolError
 from dynamo.node.calls import checked
 from dynamo.node.context import NodeContext
 from dynamo.node.regions.relay import TombstoneRelay
-from dynamo.node.tombstones.questions import Collectable
+from dynamo.node.tombstones.questions import CollectableKey
 from dynamo.node.tombstones.rounds import ClockRounds, Round
 from dynamo.node.tombstones.watch import Since
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX
@@ -185,7 +185,7 @@ class SharedQuestions:
             return f"the paused region {self._paused_regions[0]} may hold it"
         return ""
 
-    async def collect(self, collectable: Sequence[Collectable]) -> dict[bytes, str]:
+    async def collect(self, collectable: Sequence[CollectableKey]) -> dict[bytes, str]:
         """Collect the keys that all regions agree on. Returns the others, each with its reason."""
         waits: dict[bytes, str] = {}
         try:
@@ -205,7 +205,7 @@ class SharedQuestions:
         return waits
 
     def _keys_and_digests(
-        self, region: RegionId, collectable: Sequence[Collectable]
+        self, region: RegionId, collectable: Sequence[CollectableKey]
     ) -> tuple[list[bytes], list[bytes]]:
         keys = [one.key for one in collectable]
         if region != self._me and not self._ctx.link.is_open(self._origin, region, keys):
@@ -214,7 +214,9 @@ class SharedQuestions:
             )
         return keys, [one.digest for one in collectable]
 
-    async def _ask(self, region: RegionId, collectable: Sequence[Collectable]) -> dict[bytes, str]:
+    async def _ask(
+        self, region: RegionId, collectable: Sequence[CollectableKey]
+    ) -> dict[bytes, str]:
         clocks, ctx = self._clocks[region], self._ctx
         request = RegionAsk(
             self._origin,
@@ -231,7 +233,7 @@ class SharedQuestions:
         reasons = zip(request.keys, answer.reasons, strict=True)
         return {key: why if is_own else f"in {name}: {why:.100}" for key, why in reasons if why}
 
-    async def _collect(self, region: RegionId, collectable: Sequence[Collectable]) -> set[bytes]:
+    async def _collect(self, region: RegionId, collectable: Sequence[CollectableKey]) -> set[bytes]:
         request = RegionCollect(self._origin, *self._keys_and_digests(region, collectable))
         if region == self._me:
             return {*(await self._relay.collect(request)).keys}

@@ -7,7 +7,7 @@ from dynamo.core.regions.region_config import NAME
 from dynamo.errors import BadRequest, NotReady
 from dynamo.node.context import NodeContext
 from dynamo.node.tombstones.answers import KEYS_MAX
-from dynamo.node.tombstones.questions import Collectable, TombstoneQuestions
+from dynamo.node.tombstones.questions import CollectableKey, TombstoneQuestions
 from dynamo.node.tombstones.rounds import Round
 from dynamo.node.tombstones.watch import Since
 from dynamo.rpc.messages.regions import Clocks, Obstacles, RegionAsk, RegionCollect
@@ -76,12 +76,14 @@ class TombstoneRelay:
             [*await self._questions(collectable, Round(b"", {})).drop(collectable)]
         )
 
-    def _collectable(self, keys: Sequence[bytes], digests: Sequence[bytes]) -> list[Collectable]:
+    def _collectable(self, keys: Sequence[bytes], digests: Sequence[bytes]) -> list[CollectableKey]:
         if not len(keys) == len(digests) <= KEYS_MAX or not all(digests):
             raise BadRequest(f"at most {KEYS_MAX} keys at once, and a digest for each")
-        return [*map(Collectable, keys, map(self._view.ring.partition_of, keys), digests)]
+        return [*map(CollectableKey, keys, map(self._view.ring.partition_of, keys), digests)]
 
-    def _questions(self, collectable: Sequence[Collectable], settled: Round) -> TombstoneQuestions:
+    def _questions(
+        self, collectable: Sequence[CollectableKey], settled: Round
+    ) -> TombstoneQuestions:
         partitions = sorted({one.partition for one in collectable})
         timeout_s = self._ctx.config.replica_timeout_s
         return TombstoneQuestions(

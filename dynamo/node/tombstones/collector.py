@@ -99,7 +99,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.pacing import Allowance
 from dynamo.node.part import Job, Part
 from dynamo.node.tombstones.answers import KEYS_MAX, PARTITIONS_MAX, digest_of
-from dynamo.node.tombstones.questions import SETTLING, Collectable, TombstoneQuestions
+from dynamo.node.tombstones.questions import SETTLING, CollectableKey, TombstoneQuestions
 from dynamo.node.tombstones.rounds import ClockRounds, Round
 from dynamo.node.tombstones.watch import Since
 from dynamo.storage.tombstones import DuePage, KeyList
@@ -130,7 +130,7 @@ class TombstoneInquiry(Protocol):
 
     def obstacle(self, state: bytes) -> str: ...
 
-    async def collect(self, collectable: Sequence[Collectable]) -> dict[bytes, str]: ...
+    async def collect(self, collectable: Sequence[CollectableKey]) -> dict[bytes, str]: ...
 
 
 class Proof(Protocol):
@@ -150,7 +150,7 @@ class _CollectionBatch(NamedTuple):
 
     questions: TombstoneInquiry
     since: Since
-    collectable: list[Collectable]
+    collectable: list[CollectableKey]
 
 
 class TombstoneCollector(Part):
@@ -321,7 +321,7 @@ class TombstoneCollector(Part):
         keys: Mapping[bytes, bytes],
         check: _CollectionBatch,
         found: TombstoneTally,
-    ) -> Iterator[Collectable]:
+    ) -> Iterator[CollectableKey]:
         """Yield the keys that were already deleted or expired here before the grace period.
 
         `keys` maps storage keys to encoded keys.
@@ -341,10 +341,13 @@ class TombstoneCollector(Part):
             elif obstacle := check.questions.obstacle(state):
                 found.wait([key], obstacle)
             else:
-                yield Collectable(key, partition, digest_of(state))
+                yield CollectableKey(key, partition, digest_of(state))
 
     async def _collect_all(
-        self, questions: TombstoneInquiry, collectable: Sequence[Collectable], found: TombstoneTally
+        self,
+        questions: TombstoneInquiry,
+        collectable: Sequence[CollectableKey],
+        found: TombstoneTally,
     ) -> int:
         """Collect the keys that all nodes confirm, at the permitted rate. Returns their number."""
         await self._pacer.admit(len(collectable), rate_min=self._allowance.rate)

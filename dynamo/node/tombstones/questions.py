@@ -34,7 +34,7 @@ _REASONS: Final = {
 }
 
 
-class Collectable(NamedTuple):
+class CollectableKey(NamedTuple):
     """A deleted key that its owner is ready to collect.
 
     Attributes:
@@ -96,12 +96,12 @@ class TombstoneQuestions:
         """
         return ""
 
-    async def collect(self, collectable: Sequence[Collectable]) -> dict[bytes, str]:
+    async def collect(self, collectable: Sequence[CollectableKey]) -> dict[bytes, str]:
         """Collect the keys that all nodes confirm. Returns the others, each with its reason."""
         waits = await self.check(collectable)
         return waits | await self.drop([one for one in collectable if one.key not in waits])
 
-    async def check(self, collectable: Sequence[Collectable]) -> dict[bytes, str]:
+    async def check(self, collectable: Sequence[CollectableKey]) -> dict[bytes, str]:
         """Ask the nodes about dead keys. Returns those that must stay for now, with the reasons."""
         if self._holders is None:
             self._holders = await self._find_holders()
@@ -109,7 +109,7 @@ class TombstoneQuestions:
             return {one.key: "the members changed meanwhile" for one in collectable}
         return await self._ask(collectable, self._holders)
 
-    def _groups(self, collectable: Sequence[Collectable]) -> Iterator[_KeyGroup]:
+    def _groups(self, collectable: Sequence[CollectableKey]) -> Iterator[_KeyGroup]:
         """Group consecutive keys of the same bucket and partition, which share their primaries."""
         for partition, run in groupby(collectable, attrgetter("partition")):
             keys, _, digests = zip(*run, strict=True)
@@ -133,7 +133,7 @@ class TombstoneQuestions:
         return holders
 
     async def _ask(
-        self, collectable: Sequence[Collectable], holders: dict[int, list[NodeId]]
+        self, collectable: Sequence[CollectableKey], holders: dict[int, list[NodeId]]
     ) -> dict[bytes, str]:
         """Ask all nodes that may hold something of these keys. Returns the keys that must wait."""
         waits: dict[bytes, str] = {}
@@ -154,7 +154,7 @@ class TombstoneQuestions:
             waits |= _obstacles(node, questions[node].keys, reply)
         return waits
 
-    async def drop(self, settled: Sequence[Collectable]) -> dict[bytes, str]:
+    async def drop(self, settled: Sequence[CollectableKey]) -> dict[bytes, str]:
         """Let the other primaries collect these keys, then this node. Returns those that remain."""
         me = self._view.me
         asked: dict[NodeId, TombstoneCollect] = {}
