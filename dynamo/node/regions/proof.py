@@ -36,7 +36,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.regions.relay import TombstoneRelay
 from dynamo.node.tombstones.questions import CollectableKey
 from dynamo.node.tombstones.rounds import ClockRounds, Round
-from dynamo.node.tombstones.watch import Since
+from dynamo.node.tombstones.watch import ProcessTimestamp
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX
 from dynamo.rpc.messages.regions import Clocks, RegionAsk, RegionCollect, RegionInner, RegionRound
 
@@ -145,7 +145,7 @@ class SharedRounds(ClockRounds):
         for region, one in answers.items():
             prefix = "" if region == self._ctx.region.config.me else f"{region}/"
             for node, process, at_ms in zip(one.nodes, one.processes, one.clocks_ms, strict=True):
-                clocks[NodeId(prefix + node)] = Since(process, at_ms)
+                clocks[NodeId(prefix + node)] = ProcessTimestamp(process, at_ms)
         members = {region: one.members for region, one in answers.items()}
         return Round(msgspec.msgpack.encode(members), clocks)
 
@@ -169,7 +169,9 @@ class SharedQuestions:
         )
         self._me = ctx.region.config.me
         self._members = msgspec.msgpack.decode(settled.members, type=dict[RegionId, bytes])
-        self._clocks: dict[RegionId, dict[str, Since]] = {region: {} for region in self._members}
+        self._clocks: dict[RegionId, dict[str, ProcessTimestamp]] = {
+            region: {} for region in self._members
+        }
         for name, since in settled.clocks.items():
             region, _, node = name.partition("/") if "/" in name else (self._me, "", name)
             self._clocks[RegionId(region)][node] = since

@@ -9,7 +9,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.tombstones.answers import KEYS_MAX
 from dynamo.node.tombstones.questions import CollectableKey, TombstoneQuestions
 from dynamo.node.tombstones.rounds import Round
-from dynamo.node.tombstones.watch import Since
+from dynamo.node.tombstones.watch import ProcessTimestamp
 from dynamo.rpc.messages.regions import Clocks, Obstacles, RegionAsk, RegionCollect
 from dynamo.rpc.messages.tombstones import TombstoneRound, TombstonesKept
 
@@ -58,7 +58,7 @@ class TombstoneRelay:
             raise BadRequest("not a clock for each node")
         if {*request.nodes} != {self._view.me, *self._view.peers()}:
             raise NotReady(f"the members of {self._ctx.region.config.name} changed meanwhile")
-        moments = map(Since, request.processes, request.clocks_ms)
+        moments = map(ProcessTimestamp, request.processes, request.clocks_ms)
         settled = Round(
             request.members, dict(zip(map(NodeId, request.nodes), moments, strict=True))
         )

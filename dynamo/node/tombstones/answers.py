@@ -11,7 +11,7 @@ from dynamo.core.ids import check_encoded_key
 from dynamo.errors import BadRequest, DynamoError, StorageError
 from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, Part, answered_by
-from dynamo.node.tombstones.watch import Since
+from dynamo.node.tombstones.watch import ProcessTimestamp
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.tombstones import (
     HeldPartitions,
@@ -132,7 +132,7 @@ class TombstoneAnswers(Part):
         """The partitions in which this node may have held something since the given round."""
         if self._has_detached():
             return request.partitions
-        since = Since(request.process, request.since_ms)
+        since = ProcessTimestamp(request.process, request.since_ms)
         # A replica probably holds keys of the partition, so it is listed without a check.
         n = max(self._trees.ns(), default=0)
         held: list[int] = []
@@ -170,7 +170,9 @@ class TombstoneAnswers(Part):
         ]
         # Check for recent removals only after the reads above, because a damaged record that they
         # find counts as a removed value.
-        unquiet = self._watch.unquiet(storage_keys, Since(request.process, request.since_ms))
+        unquiet = self._watch.unquiet(
+            storage_keys, ProcessTimestamp(request.process, request.since_ms)
+        )
         prefixes = {storage_key[:PARTITION_BYTES] for storage_key in storage_keys}
         hinted = tuple(one for one in prefixes if self._watch.keeps_hints(int.from_bytes(one)))
         for at, storage_key in enumerate(storage_keys) if unquiet or hinted else ():

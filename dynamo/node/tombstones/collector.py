@@ -101,7 +101,7 @@ from dynamo.node.part import Job, Part
 from dynamo.node.tombstones.answers import KEYS_MAX, PARTITIONS_MAX, digest_of
 from dynamo.node.tombstones.questions import SETTLING, CollectableKey, TombstoneQuestions
 from dynamo.node.tombstones.rounds import ClockRounds, Round
-from dynamo.node.tombstones.watch import Since
+from dynamo.node.tombstones.watch import ProcessTimestamp
 from dynamo.storage.tombstones import DuePage, KeyList
 
 log = logging.getLogger(__name__)
@@ -149,7 +149,7 @@ class _CollectionBatch(NamedTuple):
     """
 
     questions: TombstoneInquiry
-    since: Since
+    since: ProcessTimestamp
     collectable: list[CollectableKey]
 
 

@@ -15,7 +15,7 @@ from dynamo.core.ids import NodeId
 from dynamo.node.calls import call_all
 from dynamo.node.context import NodeContext
 from dynamo.node.part import Job, Part
-from dynamo.node.tombstones.watch import Since
+from dynamo.node.tombstones.watch import ProcessTimestamp
 from dynamo.rpc.messages.tombstones import TombstoneClock, TombstoneRound
 
 ROUNDS_PER_WAIT: Final = 10
@@ -43,7 +43,7 @@ class Round(NamedTuple):
     """
 
     members: bytes
-    clocks: Mapping[NodeId, Since]
+    clocks: Mapping[NodeId, ProcessTimestamp]
 
 
 class ClockRounds(Part):
@@ -102,7 +102,7 @@ class ClockRounds(Part):
         replies = await call_all(
             self._send, dict.fromkeys(asked, TombstoneRound()), self._call_timeout_s
         )
-        clocks: dict[NodeId, Since] = {}
+        clocks: dict[NodeId, ProcessTimestamp] = {}
         for node, reply in replies.items():
             if not isinstance(reply, TombstoneClock):
                 self.obstacle = f"{node} did not answer"
@@ -110,7 +110,7 @@ class ClockRounds(Part):
             if reply.members != members:
                 self.obstacle = f"{node} knows other members"
                 return
-            clocks[node] = Since(reply.process, reply.clock_ms)
+            clocks[node] = ProcessTimestamp(reply.process, reply.clock_ms)
         self.obstacle = ""
         self._add(Round(members, clocks))
 

@@ -26,7 +26,7 @@ _SLOT_BYTES = 4
 _PARTITION_BYTES = 2
 
 
-class Since(NamedTuple):
+class ProcessTimestamp(NamedTuple):
     """A moment on the clock of one process.
 
     Attributes:
@@ -70,9 +70,9 @@ class Watch:
         self._hints: Counter[int] = Counter()
         self._has_unknown_hints = False
 
-    def now(self) -> Since:
+    def now(self) -> ProcessTimestamp:
         """The current moment."""
-        return Since(self.process, int(self._clock_s() * 1000))
+        return ProcessTimestamp(self.process, int(self._clock_s() * 1000))
 
     # -- records ---------------------------------------------------------------------------------
 
@@ -101,14 +101,14 @@ class Watch:
 
     # -- questions -------------------------------------------------------------------------------
 
-    def unquiet(self, storage_keys: Iterable[bytes], since: Since) -> set[bytes]:
+    def unquiet(self, storage_keys: Iterable[bytes], since: ProcessTimestamp) -> set[bytes]:
         """The storage keys at which a value may have been removed after the moment `since`."""
         if since.process != self.process:
             return {*storage_keys}
         slots, since_s = self._slots, since.clock_ms // 1000
         return {one for one in storage_keys if slots[mmh3.hash(one) % SLOTS] >= since_s}
 
-    def is_partition_quiet(self, partition: int, since: Since) -> bool:
+    def is_partition_quiet(self, partition: int, since: ProcessTimestamp) -> bool:
         """Whether no value in a partition was removed after the moment `since`."""
         return (
             since.process == self.process and self._partitions[partition] < since.clock_ms // 1000

@@ -17,7 +17,7 @@ from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.ids import NodeId
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.tombstones.rounds import ClockRounds
-from dynamo.node.tombstones.watch import Since
+from dynamo.node.tombstones.watch import ProcessTimestamp
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Request
 from dynamo.rpc.messages.tombstones import TombstoneClock
@@ -42,7 +42,7 @@ class Reading:
         accepted: the number of the action in which each node last accepted it.
     """
 
-    clocks: dict[NodeId, Since]
+    clocks: dict[NodeId, ProcessTimestamp]
     begun_s: dict[NodeId, float]
     sent_s: dict[NodeId, float] = field(default_factory=dict)
     accepted: dict[NodeId, int] = field(default_factory=dict)
@@ -86,7 +86,7 @@ class Stragglers:
             view.say(record(name))
             view.reachable.add(name)
         self._members = view.members_hash
-        self._clocks: dict[NodeId, Since] = {}
+        self._clocks: dict[NodeId, ProcessTimestamp] = {}
         self._rounds = ClockRounds(
             node_context(view=view, send=self._ask, replica_timeout_s=1.0),
             is_needed=lambda: True,
@@ -150,7 +150,7 @@ class Stragglers:
         for on_reply in asked:
             node.done += 1
             node.answered = node.done
-            self._clocks[name] = Since(1, int(node.seen_s * 1000))
+            self._clocks[name] = ProcessTimestamp(1, int(node.seen_s * 1000))
             on_reply(name, TombstoneClock(self._members, *self._clocks[name]))
 
     def _straggle(self, name: NodeId, node: ModelNode) -> None:

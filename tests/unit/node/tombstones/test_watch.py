@@ -3,7 +3,7 @@
 import pytest
 
 from dynamo.core.ids import Key, encode_key
-from dynamo.node.tombstones.watch import SLOTS, Since, Watch
+from dynamo.node.tombstones.watch import SLOTS, ProcessTimestamp, Watch
 from dynamo.storage.records import partition_prefix, storage_key_of
 
 PARTITIONS = 4
@@ -24,14 +24,14 @@ class Clocked(Watch):
         self.now_s = 100.0
         super().__init__(lambda: self.now_s, partition_of, partitions=PARTITIONS, process=process)
 
-    def is_quiet(self, key: bytes, since: Since) -> bool:
+    def is_quiet(self, key: bytes, since: ProcessTimestamp) -> bool:
         return not self.unquiet([storage_key_of(partition_prefix(partition_of(key)), key)], since)
 
 
 def test_a_key_is_quiet_since_its_last_value_was_removed() -> None:
     watch = Clocked()
     before = watch.now()
-    assert not watch.is_quiet(key(1), Since(1, 0))
+    assert not watch.is_quiet(key(1), ProcessTimestamp(1, 0))
     assert watch.is_quiet(key(1), before)
     watch.now_s += 5
     watch.removed_key(key(1))
@@ -55,8 +55,8 @@ def test_a_partition_is_quiet_if_all_its_keys_are() -> None:
 
 def test_a_process_has_no_records_of_another() -> None:
     watch = Clocked(process=2)
-    assert not watch.is_quiet(key(1), Since(1, 50_000))
-    assert not watch.is_partition_quiet(0, Since(1, 50_000))
+    assert not watch.is_quiet(key(1), ProcessTimestamp(1, 50_000))
+    assert not watch.is_partition_quiet(0, ProcessTimestamp(1, 50_000))
 
 
 def test_a_hint_is_recorded_until_it_is_removed() -> None:
