@@ -16,7 +16,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Part
 from dynamo.node.sync.inflow import Inflow
-from dynamo.node.tombstones.watch import Watch
+from dynamo.node.tombstones.watch import RemovalTracker
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.promises import PromiseStore
@@ -53,7 +53,7 @@ class Stores(Part):
         self._view = ctx.view
         self.engine = ctx.engine
         partition_of = ctx.view.ring.partition_of  # the same in every ring of a cluster
-        self.watch = Watch(
+        self.watch = RemovalTracker(
             ctx.clock_s,
             partition_of,
             partitions=ctx.view.ring.partitions,

@@ -21,7 +21,7 @@ from dynamo.node.regions.sending.pieces import PieceTransfer
 from dynamo.node.regions.sending.window import TrafficLane
 from dynamo.node.tombstones import answers
 from dynamo.node.tombstones.answers import digest_of
-from dynamo.node.tombstones.watch import Watch
+from dynamo.node.tombstones.watch import RemovalTracker
 from dynamo.rpc.messages.regions import Obstacles
 from dynamo.rpc.messages.tombstones import TombstoneCollect, TombstoneRound
 from tests.planted.replacing import replaced
@@ -109,7 +109,7 @@ def no_wait():
     """All nodes of all regions hold the tombstone now, so it can go."""
     return _all(
         _instead(SharedRounds, "_wait_before", lambda rounds, end: end),
-        _instead(Watch, "unquiet", lambda watch, storage_keys, since: set()),
+        _instead(RemovalTracker, "unquiet", lambda watch, storage_keys, since: set()),
     )
 
 

@@ -12,7 +12,7 @@ from dynamo.node.tombstones import answers as tombstone_answers
 from dynamo.node.tombstones import rounds as tombstone_rounds
 from dynamo.node.tombstones.answers import TombstoneAnswers
 from dynamo.node.tombstones.rounds import ClockRounds, Round
-from dynamo.node.tombstones.watch import Watch
+from dynamo.node.tombstones.watch import RemovalTracker
 from dynamo.rpc.transit import SendTimeEstimator
 from tests.planted.replacing import Wrong, replaced
 
@@ -20,7 +20,7 @@ from tests.planted.replacing import Wrong, replaced
 @contextmanager
 def records_no_removed_value() -> Iterator[None]:
     """Step 1: a node answers by what it holds now, not by what it held."""
-    with replaced(Watch, "removed", lambda _: lambda watch, place: None):
+    with replaced(RemovalTracker, "removed", lambda _: lambda watch, place: None):
         yield
 
 
@@ -72,12 +72,12 @@ def takes_all_processes_for_one() -> Iterator[None]:
     """Step 6: a node that was started anew vouches for the time before."""
 
     def wrong(right: Wrong) -> Wrong:
-        def init(watch: Watch, *args: Any, process: int, **options: Any) -> None:
+        def init(watch: RemovalTracker, *args: Any, process: int, **options: Any) -> None:
             right(watch, *args, process=1, **options)
 
         return init
 
-    with replaced(Watch, "__init__", wrong):
+    with replaced(RemovalTracker, "__init__", wrong):
         yield
 
 

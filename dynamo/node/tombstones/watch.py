@@ -38,7 +38,7 @@ class ProcessTimestamp(NamedTuple):
     clock_ms: int
 
 
-class Watch:
+class RemovalTracker:
     """Records when values were removed. A storage key is the partition and the encoded key.
 
     Attributes:

@@ -22,7 +22,7 @@ from dynamo.node.tombstones.collector import TombstoneCollector
 from dynamo.node.tombstones.expired import ExpiredKeyCollector
 from dynamo.node.tombstones.questions import TombstoneQuestions
 from dynamo.node.tombstones.rounds import ClockRounds
-from dynamo.node.tombstones.watch import Watch
+from dynamo.node.tombstones.watch import RemovalTracker
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Reply, Request
 from dynamo.rpc.messages.tombstones import TombstoneCollect
@@ -81,7 +81,9 @@ class Member:
         self.starts += 1
         clock_s, partition_of = lambda: self.now_s(), self.partition_of
         self.engine = MemoryEngine(self.disk)
-        self.watch = Watch(clock_s, partition_of, partitions=PARTITIONS, process=self.starts)
+        self.watch = RemovalTracker(
+            clock_s, partition_of, partitions=PARTITIONS, process=self.starts
+        )
         self.list = TombstoneStore(self.engine, partition_of, lambda: 7, self.watch.removed)
         self.trees = MerkleTrees(self.engine, PARTITIONS, partition_of, lambda bucket: 3)
         companions = [self.list, self.trees]

@@ -3,7 +3,7 @@
 import pytest
 
 from dynamo.core.ids import Key, encode_key
-from dynamo.node.tombstones.watch import SLOTS, ProcessTimestamp, Watch
+from dynamo.node.tombstones.watch import SLOTS, ProcessTimestamp, RemovalTracker
 from dynamo.storage.records import partition_prefix, storage_key_of
 
 PARTITIONS = 4
@@ -17,7 +17,7 @@ def partition_of(key: bytes) -> int:
     return key[-1] % PARTITIONS
 
 
-class Clocked(Watch):
+class Clocked(RemovalTracker):
     """A watch with a clock that the test sets."""
 
     def __init__(self, process: int = 1) -> None:
