@@ -17,8 +17,8 @@ from lupa import lua51
 from dynamo.core.commands.replies import (
     Failure,
     NoArray,
+    PairsReply,
     Reply,
-    Scored,
     SetReply,
     StatusReply,
     float_text,
@@ -221,7 +221,7 @@ class Sandbox:
                 return table({b"err": _failure_bytes(reply)})
             case float():
                 return float_text(reply)
-            case Scored(pairs):
+            case PairsReply(pairs):
                 reply = [one for pair in pairs for one in pair]
             case SetReply(members):
                 reply = members

@@ -21,7 +21,7 @@ from dynamo.core.commands.command import (
     selecting,
 )
 from dynamo.core.commands.keys import cursor_of, scan_options
-from dynamo.core.commands.replies import OK, Failure, Reply, Scored, SetReply, float_text
+from dynamo.core.commands.replies import OK, Failure, PairsReply, Reply, SetReply, float_text
 from dynamo.core.datatypes.content import ContentNode, Kind
 from dynamo.core.datatypes.members.queries import (
     AtRandom,
@@ -183,7 +183,9 @@ def at_random(kind: Kind, option: bytes | None = None) -> Planner:
             if len(words) < 4:
                 return selected.names if len(words) == 3 else next(iter(selected.names), None)
             is_scored, members = kind is Kind.ZSET, selected.members
-            return Scored([(name, one.score if is_scored else one.text) for name, one in members])
+            return PairsReply(
+                [(name, one.score if is_scored else one.text) for name, one in members]
+            )
 
         query = AtRandom(kind, abs(count), count < 0, caller.seed())
         return selecting(caller, words[1], query, render)

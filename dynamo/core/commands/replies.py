@@ -42,7 +42,7 @@ class SetReply:
 
 
 @dataclass(frozen=True, slots=True)
-class Scored:
+class PairsReply:
     """Members with scores or values: an array of pairs in RESP3, and a flat one in RESP2."""
 
     pairs: Sequence[tuple[bytes, float | bytes]]
@@ -165,7 +165,7 @@ def _begin(reply: Reply, protocol: int, pieces: list[bytes]) -> Iterable[Reply]:
             pieces.append(b",%b\r\n" % float_text(reply))
         case float():
             return _begin(float_text(reply), protocol, pieces)
-        case Scored(pairs):
+        case PairsReply(pairs):
             pieces.append(b"*%d\r\n" % (len(pairs) if protocol == 3 else 2 * len(pairs)))
             return pairs if protocol == 3 else chain.from_iterable(pairs)
         case Lazy(count, elements):

@@ -16,7 +16,7 @@ from dynamo.core.commands.command import (
     on_key,
     selecting,
 )
-from dynamo.core.commands.replies import Failure, Reply, Scored
+from dynamo.core.commands.replies import Failure, PairsReply, Reply
 from dynamo.core.datatypes.content import ContentNode, Kind
 from dynamo.core.datatypes.members.queries import (
     InRange,
@@ -153,7 +153,7 @@ def zrange(by: _By | None = None, *, is_reversed: bool | None = None) -> Planner
         def render(selected: MemberQueryResult) -> Reply:
             if not shows_scores:
                 return selected.names
-            return Scored([(name, member.score) for name, member in selected.members])
+            return PairsReply([(name, member.score) for name, member in selected.members])
 
         return selecting(caller, words[1], query, render)
 
@@ -180,5 +180,5 @@ def _next_name(end: bytes, skips: bytes) -> bytes | None:
     return end[1:] + (b"\0" if end[:1] == skips else b"")
 
 
-def _scored(ranking: Sequence[tuple[float, bytes]]) -> Scored:
-    return Scored([(name, score) for score, name in ranking])
+def _scored(ranking: Sequence[tuple[float, bytes]]) -> PairsReply:
+    return PairsReply([(name, score) for score, name in ranking])
