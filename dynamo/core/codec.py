@@ -74,7 +74,7 @@ _TIME_MS_MAX = 2**53  # 285,000 years
 _COUNTER_MAX = 2**63  # in states from peers: half of the 64-bit range stays free for new dots
 _WHOLE, _HEADS = b"\x01", b"\x02"  # a context's version byte: all actors, or only live ones
 _CHECKSUM_BYTES = 4
-_HEAD_ITEMS_MAX = 16 * VALUE_ENTRIES_MAX  # a link is 4 items, a pair 3
+_METADATA_ITEMS_MAX = 16 * VALUE_ENTRIES_MAX  # a link is 4 items, a pair 3
 
 _BAD_ENTRY = "a clock entry out of order or of bounds: actor {!r}, counter {}, {} live values"
 
@@ -616,8 +616,11 @@ def _decode_head(data: bytes) -> _Head:
 
 
 def _decode_any_head(data: bytes) -> _Head:
-    if len(data) > _HEAD_ITEMS_MAX and items_in(data, _HEAD_ITEMS_MAX) > _HEAD_ITEMS_MAX:
-        raise CodecError(f"the head of an encoded value has more than {_HEAD_ITEMS_MAX} items")
+    if (
+        len(data) > _METADATA_ITEMS_MAX
+        and items_in(data, _METADATA_ITEMS_MAX) > _METADATA_ITEMS_MAX
+    ):
+        raise CodecError(f"the head of an encoded value has more than {_METADATA_ITEMS_MAX} items")
     try:
         # A head has no maps or extensions; the limits of 0 refuse them before they are built.
         fields = msgpack.unpackb(

@@ -102,7 +102,7 @@ class RedisConnection(asyncio.Protocol):
             self._totals.accepted,
             self._totals,
             _socket_of(transport, now_s),
-            active_s=now_s,
+            last_active_at_s=now_s,
             outlet=self,
             on_wait=self._on_wait,
         )

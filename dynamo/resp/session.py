@@ -255,7 +255,7 @@ class RedisSession:
         If part of the check has to wait, it is returned as an awaitable, which may raise too.
         """
         client = self._client
-        client.last_command, client.active_s = command.name, self._began_s
+        client.last_command, client.last_active_at_s = command.name, self._began_s
         if self.is_stopping:
             raise NotReady("this node is stopping")
         if client.subscriptions:

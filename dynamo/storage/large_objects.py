@@ -112,7 +112,7 @@ class LargeObjects:
         return False
 
     def mark_suspect(self, storage_key: bytes) -> None:
-        """Nothing to do: a head's clock is verified each time it is used."""
+        """A record may be damaged. Its cached clock stays, since each use verifies it."""
 
 
 def _nothing() -> None:

@@ -84,7 +84,7 @@ class Encoded:
 
 Reply: TypeAlias = (
     "bytes | int | StatusReply | Failure | Prose | SetReply | Lazy | Push | Several"
-    " | Sequence[Reply] | float | Scored | Mapping[bytes, Reply] | Encoded | NoArray | None"
+    " | Sequence[Reply] | float | PairsReply | Mapping[bytes, Reply] | Encoded | NoArray | None"
 )
 
 OK: Final = StatusReply(b"OK")

@@ -144,8 +144,8 @@ class Editor:
         is_claim = (is_claim or self.claims_texts) and not self.moment.is_ordered
         made = Claim if is_claim and self.moment.level >= 3 else Text
         self.has_claims |= made is Claim
-        # A conditional write gets the time of its read, so that a delayed loser cannot outrank a
-        # later conditional write.
+        # A conditional write (`Claim`, such as SET NX) is dated by its read. Otherwise one that
+        # lost its race, but was applied late, could outrank a newer one.
         at_ms = self.moment.read_at_ms if made is Claim else self.moment.now_ms
         return made(*self.dot, max([at_ms, *times_ms]), text)
 

@@ -150,7 +150,7 @@ class KeyCopies(Struct, frozen=True, kw_only=True):
 def excerpt_of(
     encoded: bytes, now_ms: int, hint_for: NodeId | None = None, chunks: ChunkSource | None = None
 ) -> Excerpt:
-    """The excerpt of a stored state at a cluster time.
+    """Summarise one copy of a key for a report. Expiry is judged at the given cluster time.
 
     Raises:
         CodecError: it is malformed.

@@ -74,7 +74,7 @@ class RegionAnswers(Part):
         }
 
     def for_regions(self) -> Handlers:
-        """The handlers for requests from other regions. `IncomingCall.node` is the calling region."""
+        """The handlers for requests from other regions. `IncomingCall.node` is that region."""
         relay, later, crossing = self._relay, self._as_task_handler, self._only_for_shared_keys
         return {
             messages.RegionPing: lambda _, asked: asked.respond(self._pong(RegionId(asked.node))),

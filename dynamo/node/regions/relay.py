@@ -15,10 +15,10 @@ from dynamo.rpc.messages.tombstones import TombstoneRound, TombstonesKept
 
 
 class TombstoneRelay:
-    """Asks all nodes of this region on behalf of a tombstone collector in any region.
+    """Asks all nodes of this region whether tombstones can go, for a collector in any region.
 
     Attributes:
-        is_asked: set when this node takes part in a round with another region
+        is_asked: set when this node takes part in a collection round with another region
             (`rollback_guard.py`).
     """
 

@@ -77,7 +77,7 @@ class WriteAttempt(Struct, eq=False):
         sends_until_s: loop time after which its state must not be sent any more.
         settled_ms: see `Moment`.
         term: the term in which an update reads with its `ballot`, and writes with its `stamp`.
-        replicated: a stamp under which a majority has stored the state with this clock.
+        replicated_version: a stamp under which a majority has stored the state with this clock.
         pauses_left: how often its work on a large collection may still yield to the event loop.
         updated: what an update made of the key; `minted_by` is None if it changed nothing.
         is_final: the update has changed nothing, and a majority holds what it has found.
@@ -90,7 +90,7 @@ class WriteAttempt(Struct, eq=False):
     settled_ms: int = 0
     term: Term | None = None
     ballot: bytes = b""
-    replicated: tuple[bytes, Clock] | None = None
+    replicated_version: tuple[bytes, Clock] | None = None
 
     # Set when the change is applied, on the way to SENT or `Writing`.
     pauses_left: int = 4

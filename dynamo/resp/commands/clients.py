@@ -81,7 +81,7 @@ def _client_line(client: RedisClient, backlog: ConnectionBacklog) -> bytes:
     return (
         f"id={client.number} addr={socket.peer} laddr={socket.local} fd={socket.descriptor}"
         f" name={_sanitize(client.name)} age={int(now_s - socket.connected_s)}"
-        f" idle={int(now_s - client.active_s)} flags={flags or 'N'}"
+        f" idle={int(now_s - client.last_active_at_s)} flags={flags or 'N'}"
         f" db={client.database.bucket.decode()} sub={len(client.subscriptions) - patterns}"
         f" psub={patterns} ssub=0 multi={backlog.queued} qbuf={backlog.input_bytes} qbuf-free=0"
         f" argv-mem=0 multi-mem=0 obl=0 oll=0 omem={backlog.output_bytes}"

@@ -101,7 +101,7 @@ class RedisClient:
     name: bytes | None = None
     library: dict[bytes, bytes] = field(default_factory=dict)
     last_command: str = "NULL"
-    active_s: float = 0.0
+    last_active_at_s: float = 0.0
     protocol: int = 2
     database: Bucket = DATABASES[0]
     credentials: LoginCredentials | None = None

@@ -53,7 +53,7 @@ def home_of(view: ClusterView, key: bytes) -> bytes:
 
 
 class SessionSearch(Part):
-    """Searches for the writes of sessions, and answers the searches of other nodes.
+    """Finds the writes that a session token names on other nodes, for read-your-writes.
 
     Attributes:
         abroad: given an encoded key and its session entry, returns the other regions to search.

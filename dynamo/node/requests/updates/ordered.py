@@ -115,9 +115,9 @@ def _is_agreed(request: AnyKeyRequest, found: Siblings) -> bool:
 
 def _is_replicated(request: AnyKeyRequest, dots: Context) -> bool:
     attempt = request.attempt
-    if attempt.replicated is None:
+    if attempt.replicated_version is None:
         return False
-    stamp, clock = attempt.replicated
+    stamp, clock = attempt.replicated_version
     is_as_high = term_of(stamp) == term_of(attempt.stamp) and (
         attempt.term or stamp <= attempt.stamp
     )
@@ -149,7 +149,8 @@ async def begin_again(
     release(request)
     request.phase, request.state = QUEUED, EMPTY
     request.attempt = WriteAttempt(
-        replicated=request.attempt.replicated, pauses_left=request.attempt.pauses_left
+        replicated_version=request.attempt.replicated_version,
+        pauses_left=request.attempt.pauses_left,
     )
     try:
         async with asyncio.timeout_at(request.deadline_s):

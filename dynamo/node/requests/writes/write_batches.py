@@ -211,7 +211,7 @@ class WriteBatches:
         attempt.written, attempt.minted_by = encode_siblings(found), None
         self._start(request, self.new_write(request, self.route_of(request)), None)
         await self.until_met(request)
-        attempt.replicated = attempt.stamp, found.clock()
+        attempt.replicated_version = attempt.stamp, found.clock()
 
     async def until_met(self, request: AnyKeyRequest) -> None:
         """Wait for the quorum of a write that has begun. For errors see `Coordinator.put`."""
