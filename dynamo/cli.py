@@ -78,6 +78,8 @@ class Commands(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name in _DECLARED_IN:
             return cast(click.Command, pkgutil.resolve_name(_DECLARED_IN[cmd_name]))
+        if cmd_name == "flush" and not ctx.resilient_parsing:
+            ctx.fail("No such command 'flush'. To remove all keys, use `dynamo bucket flush`.")
         return super().get_command(ctx, cmd_name)
 
     def invoke(self, ctx: click.Context) -> object:

@@ -1,8 +1,10 @@
 """`dynamo keys`, `buckets` and `bucket`: listings, and commands for one whole bucket."""
 
+import sys
 from collections.abc import Iterable
 
 import click
+from click.core import ParameterSource
 
 from dynamo.client.answers import JsonObject
 from dynamo.client.bucket_requests import LISTING_S
@@ -18,10 +20,25 @@ from dynamo.commands.properties_option import (
     print_properties,
     reason_of,
 )
+from dynamo.core.buckets.property_settings import DATABASES
 from dynamo.errors import BadRequest
 from dynamo.terminal.options import asks_nodes, credentials
 
-_name = click.argument("name", metavar="BUCKET")
+
+def _warn_of_missing_type(ctx: click.Context, _param: click.Parameter, name: str) -> str:
+    """Warn if the bucket is named like a Redis database and `--type` is not given."""
+    # click handles the options on the command line before any argument.
+    has_type = ctx.get_parameter_source("bucket_type") is ParameterSource.COMMANDLINE
+    if not has_type and any(name == database.bucket.decode() for database in DATABASES):
+        click.echo(
+            f"Warning: this is bucket {name} of the type default."
+            f" For Redis database {name}, give --type redis.",
+            err=True,
+        )
+    return name
+
+
+_name = click.argument("name", metavar="BUCKET", callback=_warn_of_missing_type)
 
 
 @click.command(
@@ -176,6 +193,8 @@ def flush(urls: list[str], bucket_type: str, yes: bool, name: str) -> None:
     with SyncClient(urls, **credentials()) as client:
         flushed = client.bucket(name, bucket_type=bucket_type)
         if not yes:
+            if not (sys.stdin and sys.stdin.isatty()):
+                click.echo("There is no terminal; give --yes to flush without asking.", err=True)
             click.confirm(
                 f"Remove all keys of {named} for good, in every region that shares it?", abort=True
             )

@@ -2,9 +2,11 @@
 
 from collections.abc import Iterator
 
+import click
+
 from dynamo.commands.printing import printable, table_of
 from dynamo.core.reports.region_rules import PAUSE_KEYS_MIN, warnings_of
-from dynamo.core.reports.regions import Regions, SlowKey
+from dynamo.core.reports.regions import Regions, ShareStatus, SlowKey
 from dynamo.terminal.console import plain_console
 
 
@@ -34,6 +36,18 @@ def print_status(report: Regions) -> None:
             console.print(table)
     for line in (*_notes(report), *problems_in(report)):
         console.print(printable(line))
+    for it in report.shares:
+        warn_of_other_deletes(it)
+
+
+def warn_of_other_deletes(share: ShareStatus) -> None:
+    """Warn if another region is known to have a different `--deletes` for this share."""
+    if share.other_deletes:
+        warning = (
+            f"Warning: {share.name} has a different --deletes in {', '.join(share.other_deletes)}."
+            " Unless you want that, run `dynamo region share` with the same --deletes everywhere."
+        )
+        click.echo(printable(warning), err=True)
 
 
 def _notes(report: Regions) -> Iterator[str]:

@@ -14,7 +14,7 @@ from dynamo.client.regions import RegionAdmin
 from dynamo.commands.key_options import as_json, examples
 from dynamo.commands.printing import Exit, print_json, printable
 from dynamo.commands.region_options import region_name, region_names
-from dynamo.commands.region_status import print_status, problems_in
+from dynamo.commands.region_status import print_status, problems_in, warn_of_other_deletes
 from dynamo.core.regions.changes import leaving_risk, takeover_risk
 from dynamo.core.regions.region_config import Card, Deletes
 from dynamo.core.reports.regions import Regions
@@ -221,6 +221,9 @@ def share(
         ),
     )
     _warn(report, confirmed)
+    for shared in report.shares:
+        if shared.name == _share_name(named, bucket):
+            warn_of_other_deletes(shared)
     here = report.name
     others = ", ".join(name for name in among if name != here)
     click.echo(f"{here} shares it with {others}; `dynamo region status` shows when all regions do")

@@ -46,7 +46,10 @@ def worst_trouble(one: NodeHealth) -> str | None:
 
 def disk_findings(seen: Evidence) -> Iterator[Finding]:
     """Disks that are full, refuse writes, stand still, or return damaged records."""
-    more_space = "Add a node, enlarge the disk, or delete keys."
+    more_space = (
+        "Add a node, delete keys, or set eviction for a cache. Or raise map_bytes_max if that is"
+        " the limit, and otherwise enlarge the disk."
+    )
     fewer = "No. New writes get fewer replicas, or fail."
     if full := seen.full:
         said = f"{subject_and_verb(full, 'has', 'have')} no free space left."
@@ -58,7 +61,8 @@ def disk_findings(seen: Evidence) -> Iterator[Finding]:
             "Writes were not stored",
             f"{list_nodes(failing)} could not store {writes} {LATELY}.",
             "No. These writes have fewer replicas until they are repaired.",
-            f"Read the log of {list_nodes(failing)}, and check the disk.",
+            f"Read the log of {list_nodes(failing)}, and check the disk. Is the store full?"
+            f" {more_space}",
         )
     if stalled := seen.nodes_where(_SIGNS["stalled"]):
         said = f"{subject_and_verb(stalled, 'stores', 'store')} nothing, although writes wait."

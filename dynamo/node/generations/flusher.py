@@ -155,7 +155,10 @@ class Flusher(Part):
     def _check_asker(self, request: RegionGeneration, asked: IncomingCall) -> None:
         region_config = self._view.regions.region_config
         if not region_config.may_cross(request.origin, RegionId(asked.node), [request.key]):
-            raise NotReady(f"{region_config.name} does not share that with this region now")
+            raise NotReady(
+                f"{region_config.name} does not share that with this region now;"
+                " run `dynamo region share` there, or see `dynamo region status`"
+            )
         if request.among and not {*region_config.others(region_config.shares[request.origin])} <= {
             *request.among
         }:

@@ -122,7 +122,10 @@ class RegionAnswers(Part):
         return guarded
 
     def _not_shared_error(self) -> NotReady:
-        return NotReady(f"{self._ctx.region.config.name} does not share that with this region now")
+        return NotReady(
+            f"{self._ctx.region.config.name} does not share that with this region now;"
+            " run `dynamo region share` there, or see `dynamo region status`"
+        )
 
     def _as_task_handler(self, answer: Callable[[Any, IncomingCall], Awaitable[Reply]]) -> Handler:
         async def respond(request: object, asked: IncomingCall) -> None:

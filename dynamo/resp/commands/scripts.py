@@ -32,7 +32,8 @@ def evaluate(client: RedisClient, words: Words) -> CommandPlan:
     keys, arguments = tuple(words[3 : 3 + count]), tuple(words[3 + count :])
     if len(set(keys)) > 1:
         raise unsupported(
-            "a script can have only one key, since keys are on different nodes; use one hash"
+            "a script can have only one key, since keys are on different nodes;"
+            " use fields of one hash"
         )
     if keys and not keys[0]:
         raise unsupported("the key in KEYS is empty; name a key, or give 0 as the number of keys")

@@ -196,5 +196,10 @@ def _subcommand(name: bytes, words: Words) -> Command:
     if (command := _BY_NAME.get(b"%b|%b" % (name, words[1].lower()))) is None:
         known = ", ".join(one.decode() for one in _BY_NAME if one.startswith(name + b"|"))
         why = f"unknown subcommand '{quoted(words[1])}'. This store has {known}."
+        if [word.lower() for word in words[:3]] == [b"config", b"set", b"maxmemory-policy"]:
+            why += (
+                " To evict keys of database N, run:"
+                """ dynamo bucket update --type redis N '{"eviction":"allkeys-random"}'"""
+            )
         raise Failure(f"ERR {why}") if name == b"client" else unsupported(why)
     return command

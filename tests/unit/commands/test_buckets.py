@@ -68,3 +68,16 @@ async def test_a_bucket_is_flushed_only_after_a_yes(node):
     assert (await run(node, "bucket", "flush", "b", "--yes")).exit_code == 0
     assert (await run(node, "bucket", "count", "b")).stdout == "7\n"
     assert [method for method, *_ in node.asked] == ["POST", "GET"]
+
+
+async def test_a_name_like_a_redis_database_gets_a_warning_unless_a_type_is_given(node):
+    for name, *rest, warns in [("4", True), ("16", False), ("4", "--type", "default", False)]:
+        node.says(f"POST /buckets/{name}/flush", status=204)
+        done = await run(node, "bucket", "flush", name, "--yes", *rest)
+        assert (done.exit_code, "--type redis" in done.stderr) == (0, warns)
+
+
+async def test_a_flush_that_cannot_run_names_the_remedy(node):
+    assert "--yes" in (await run(node, "bucket", "flush", "b")).stderr
+    done = await run(node, "flush", "b")
+    assert (done.exit_code, "dynamo bucket flush" in done.stderr) == (2, True)

@@ -231,3 +231,9 @@ async def test_a_command_is_slow_by_the_time_that_its_client_has_waited():
             ((_, _, took_us, words, _, name),) = await talk.ask("SLOWLOG", "GET")
             assert (took_us, words, name) == (250_000, [b"GET", b"slow"], b"web")
             assert (await info(talk, "commandstats"))["cmdstat_get"]["usec"] == 250_000
+
+
+async def test_setting_the_eviction_policy_names_the_command_for_it():
+    async with door() as at:
+        reply = await at.talk.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+        assert "dynamo bucket update --type redis N" in reply

@@ -65,7 +65,8 @@ ASKED_AGAIN_MAX = 4
 _CHUNKS_POLL_S = 0.02
 
 _NO_SPACE: Mapping[type[StorageError], str] = {
-    NoRoom: "no free space on {}: delete keys, or add disk space or nodes",
+    NoRoom: "no free space on {}: delete keys, set eviction for a cache, or add space"
+    " (nodes, disk, or map_bytes_max if set)",
     HintsFull: "no free space for hints on {}: start the missing nodes, or raise hints_bytes_max",
 }
 
