@@ -162,8 +162,8 @@ class ContentNode(Struct, array_like=True, omit_defaults=True, gc=False):
     @property
     def text(self) -> bytes:
         """The value of a string or register, plus its increments if the text is a number."""
-        if len(self.entries) == 1 and isinstance(self.entries[0], Text):
-            return self.entries[0].text
+        if len(self.entries) == 1 and type(only := self.entries[0]) is not Run:
+            return only.text if isinstance(only, Text) else b""
         number = self.number if any(type(entry) is Run for entry in self.entries) else None
         return self._assigned(b"") if number is None else b"%d" % number
 
