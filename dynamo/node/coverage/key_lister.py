@@ -255,11 +255,6 @@ class KeyLister(Part):
                         listed.add(name)
                         yield [name]
 
-    @property
-    def running_count(self) -> int:
-        """How many listings are under way."""
-        return self._running_count
-
     @contextmanager
     def limit_concurrency(self, *, logs: bool = True) -> Iterator[None]:
         """Count a running listing.

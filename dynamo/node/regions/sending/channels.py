@@ -39,7 +39,6 @@ class ReplicationChannels(Part):
 
     def __init__(self, ctx: NodeContext) -> None:
         self._ctx = ctx
-        self._rng = ctx.rng
         self._keys_max = ctx.config.link_queue_keys_max
         self._channels: dict[tuple[bytes, RegionId], ReplicationChannel] = {}
         self._outboxes: list[tuple[bytes, Outbox]] = []
