@@ -1,6 +1,6 @@
 """Runs any number of data type operations on any keys, as the Redis protocol needs."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, TypeAlias
 
@@ -14,7 +14,7 @@ from dynamo.api.keys import KeyRequest, Keys, Work
 from dynamo.api.objects import Objects
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.datatypes.bulk import extra_time_s
-from dynamo.core.datatypes.content import Content, ContentNode, Kind
+from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.datatypes.members.queries import MemberQuery
 from dynamo.core.datatypes.operations import (
@@ -164,8 +164,7 @@ class Operations:
         content = self._objects.content_in(request)
         seen = request.seen or ReadResult(content)
         if memory is not None and content is not None:
-            is_string = content.kind is Kind.STRING
-            memory.add(request.size_bytes if is_string else _size_bytes(content, seen))
+            memory.add(_decoded_bytes(content, seen, request.size_bytes))
         return (seen,)
 
     def _update_results(
@@ -243,8 +242,9 @@ def failure_of(steps: Sequence[Step], done: Sequence[Done]) -> DynamoError | Non
     return errors[0]
 
 
-def _size_bytes(content: Content, seen: ReadResult) -> int:
-    members: Iterable[tuple[bytes, ContentNode]] = content.root.children.items()
-    if seen.answers is not None and is_chunked(content.root):
-        members = (member for selected in seen.answers.values() for member in selected.members)
+def _decoded_bytes(content: Content, seen: ReadResult, stored_bytes: int) -> int:
+    """About the memory that a read holds. Of a large collection, only the selected members."""
+    if seen.answers is None or not is_chunked(content.root):
+        return stored_bytes + _MEMBER_BYTES * len(content.root.children)
+    members = (member for selected in seen.answers.values() for member in selected.members)
     return sum([len(name) + len(child.text) + _MEMBER_BYTES for name, child in members])
