@@ -169,8 +169,8 @@ def decode_siblings(encoded: bytes) -> Siblings:
     value_bytes = len(encoded) - _ONE_VALUE_HEADER_BYTES
     if value_bytes >= 0:
         clock_bytes, actor, counter, live, size = _ONE_VALUE_HEADER.unpack_from(encoded)
-        is_lone = clock_bytes == _ENTRY_BYTES and live == 1 and size == value_bytes
-        if is_lone and 0 < counter <= _COUNTER_MAX:
+        is_single = clock_bytes == _ENTRY_BYTES and live == 1 and size == value_bytes
+        if is_single and 0 < counter <= _COUNTER_MAX:
             whole = encoded if size < VIEWED_BYTES_MIN else memoryview(encoded)
             return Siblings({actor: (counter, (whole[_ONE_VALUE_HEADER_BYTES:],))})
     if len(encoded) > STATE_ENTRIES_MAX and entries_in(encoded) > STATE_ENTRIES_MAX:
@@ -290,13 +290,13 @@ def has_one_sibling(encoded: bytes) -> bool:
     return is_whole and 1 == live <= counter <= _COUNTER_MAX
 
 
-def split_lone(encoded: bytes) -> tuple[bytes, bytes]:
+def split_single_value(encoded: bytes) -> tuple[bytes, bytes]:
     """Split an encoded state of one value into (the state with that value removed, the value)."""
     return encoded[:_ENTRY_BYTES] + _U32.pack(0), encoded[_ONE_VALUE_HEADER_BYTES:]
 
 
 def with_first_value(seen: bytes, actor: Actor, value: bytes) -> bytes:
-    """Add the first value of another actor to a state that `split_lone` has returned."""
+    """Add the first value of another actor to a state that `split_single_value` has returned."""
     clock = sorted((seen[_U32_BYTES:], _CLOCK_ENTRY.pack(actor, 1, 1)))
     return b"".join((_U32.pack(2 * _ENTRY_BYTES), *clock, _U32.pack(len(value)), value))
 
@@ -351,8 +351,8 @@ def _match_stamped_value(encoded: bytes) -> re.Match[bytes] | None:
         size, head = _lengths_at(encoded, at)
     except struct.error:
         return None
-    is_lone = at + _U32_BYTES + size == len(encoded) and head < size - _U32_BYTES
-    return _STAMPED_HEAD(encoded, at + 8, at + 9 + head) if is_lone else None
+    is_single = at + _U32_BYTES + size == len(encoded) and head < size - _U32_BYTES
+    return _STAMPED_HEAD(encoded, at + 8, at + 9 + head) if is_single else None
 
 
 def are_all_stamped(encoded: bytes) -> bool:
@@ -554,7 +554,7 @@ def decode_value(data: Encoded) -> Value:
     )
 
 
-def lone_death_ms(encoded: bytes) -> int | None:
+def single_value_death_ms(encoded: bytes) -> int | None:
     """Fast path of `written_death_ms` for a single value: its expiry time, or 0 for a tombstone.
 
     Returns None for any other state, and if the value may record a delete that cancels concurrent
@@ -566,7 +566,7 @@ def lone_death_ms(encoded: bytes) -> int | None:
             if usual[1] is None or encoded[at + 1 + encoded[at]] == _STATE_OF_LEVEL_4:
                 return None
             return int.from_bytes(usual[1]) or 1
-        if (lone := lone_head(encoded)) is None:
+        if (lone := single_value_head(encoded)) is None:
             return None
         kind, _, _, _, _, _, at_ms, state_bytes, deleted = lone[1]
         if state_bytes:
@@ -586,7 +586,7 @@ def lone_death_ms(encoded: bytes) -> int | None:
     return None if at_ms is None else max(at_ms, 1)
 
 
-def lone_head(encoded: bytes) -> tuple[int, _Head] | None:
+def single_value_head(encoded: bytes) -> tuple[int, _Head] | None:
     """Counter and head of a state with one actor and one value; None for any other bytes.
 
     Raises:
@@ -597,10 +597,10 @@ def lone_head(encoded: bytes) -> tuple[int, _Head] | None:
         return None
     clock_bytes, _, counter, live, size = _ONE_VALUE_HEADER.unpack_from(encoded)
     end = start + _length_at(encoded, _ONE_VALUE_HEADER_BYTES)[0]
-    is_lone = (
+    is_single = (
         clock_bytes == _ENTRY_BYTES and live == 1 and size == len(encoded) - _ONE_VALUE_HEADER_BYTES
     )
-    if not (is_lone and 0 < counter <= _COUNTER_MAX and end <= len(encoded)):
+    if not (is_single and 0 < counter <= _COUNTER_MAX and end <= len(encoded)):
         return None
     return counter, _decode_head(encoded[start:end])
 

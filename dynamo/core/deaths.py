@@ -4,7 +4,7 @@ from dynamo.core.codec import (
     UNDECIDED,
     decode_siblings,
     encode_value,
-    lone_death_ms,
+    single_value_death_ms,
     stamps_in,
     written_death_ms,
 )
@@ -55,7 +55,7 @@ def is_dead(encoded: bytes, now_ms: int) -> bool:
 
 def is_collectable(encoded: bytes, now_ms: int) -> bool:
     """Whether a key is dead, and its tombstone would no longer cancel a key created now."""
-    if (at_ms := lone_death_ms(encoded)) is not None:
+    if (at_ms := single_value_death_ms(encoded)) is not None:
         return at_ms <= now_ms or not at_ms
     return is_dead(encoded, now_ms) and ends_until_ms(encoded) < max(now_ms, 0)
 

@@ -25,8 +25,8 @@ from dynamo.core.codec import (
     encode_siblings,
     encode_value,
     is_of_level_2,
-    lone_head,
-    split_lone,
+    single_value_head,
+    split_single_value,
     stamps_in,
     unstamped,
     with_first_value,
@@ -116,7 +116,7 @@ def each_checked(
 
 def _plain_until_ms(encoded: bytes, level: int) -> int:
     """The expiry time, if the state is one valid plain object or Redis string; otherwise 0."""
-    if level < 2 or (lone := lone_head(encoded)) is None:
+    if level < 2 or (lone := single_value_head(encoded)) is None:
         return 0
     counter, (content_type, encoding, meta, _, indexes, _, at_ms, state_bytes, deleted) = lone
     if counter > _COUNTER_MAX or deleted:
@@ -131,7 +131,7 @@ def _is_string(encoded: bytes, level: int) -> bool:
     """Whether the one value of a state is a valid Redis string, with one incarnation."""
     if len(encoded) > KEY_ITEMS_MAX:
         return False
-    version = to_version(decode_value(split_lone(encoded)[1]))
+    version = to_version(decode_value(split_single_value(encoded)[1]))
     if version.level > level or (
         version.stamp and not (level >= 4 and is_plausible(version.stamp))
     ):
@@ -241,7 +241,7 @@ def _with_new_dots(dumped: Siblings, replaced: Siblings) -> Siblings:
 
 def _plain_with_new_dots(encoded: bytes) -> bytes:
     """`_with_new_dots` for one plain value whose key the cluster does not hold."""
-    seen, value = split_lone(encoded)
+    seen, value = split_single_value(encoded)
     return with_first_value(seen, _new_actor(encoded, seen), unstamped(value))
 
 
