@@ -26,7 +26,7 @@ from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.dumps.contents import PageGiven, Preparation, RestoreNotes, Selection
 from dynamo.core.dumps.frames import FrameReader
 from dynamo.core.dumps.states import Outcome, checked_states
-from dynamo.core.dumps.tries import TriesCheck
+from dynamo.core.dumps.tries import ChunkOrderCheck
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import BadRequest, CodecError, DynamoError
 from dynamo.terminal.options import asks_nodes
@@ -141,7 +141,7 @@ def _verify_dump(reader: FrameReader, selection: Selection) -> str:
         CodecError: it is torn or altered, or has a state that a node would refuse.
     """
     header, keys, prefix, may_lack = reader.header, 0, selection.encoded(), False
-    progress, tries = ProgressLine("checking", header.partitions), TriesCheck()
+    progress, tries = ProgressLine("checking", header.partitions), ChunkOrderCheck()
     for page in reader.pages():
         tries.add(page)
         try:

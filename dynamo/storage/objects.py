@@ -182,7 +182,7 @@ class ObjectStore(ObjectReader):
             StorageError: the disk cannot be read; likewise.
         """
         states = [*states]
-        if len(states) >= _RANGE_KEYS_MIN and (new := self._new_range(states)):
+        if len(states) >= _RANGE_KEYS_MIN and (new := self._changes_if_range_empty(states)):
             self._commit(new, on_done, {})
             return
         batch: dict[bytes, ObjectChange] = {}
@@ -199,7 +199,9 @@ class ObjectStore(ObjectReader):
             held_bytes += len(held)
         self._commit(batch.values(), on_done, awaited)
 
-    def _new_range(self, states: Sequence[tuple[bytes, bytes]]) -> list[ObjectChange] | None:
+    def _changes_if_range_empty(
+        self, states: Sequence[tuple[bytes, bytes]]
+    ) -> list[ObjectChange] | None:
         """The changes for keys whose whole range is empty here, as in a partition copy; else None.
 
         One seek replaces a lookup for each key.

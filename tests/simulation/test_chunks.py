@@ -12,7 +12,7 @@ from dynamo.config import ClusterConfig
 from dynamo.core.chunks.heads import roots_of
 from dynamo.core.datatypes import updates
 from dynamo.core.dumps.contents import DumpCursor, PageWanted, Selection
-from dynamo.core.dumps.tries import TriesCheck
+from dynamo.core.dumps.tries import ChunkOrderCheck
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.moves.changes import Changes
 from dynamo.errors import BadRequest, CodecError, NotReady
@@ -329,7 +329,7 @@ def test_a_copy_whose_damaged_chunk_nobody_else_has_is_replaced_by_theirs():
 
 
 def check(pages):
-    tries = TriesCheck()
+    tries = ChunkOrderCheck()
     for page in pages:
         tries.add(page)
 

@@ -33,7 +33,7 @@ def awaited_after(awaited: Sequence[ChunkId], chunks: Iterable[bytes]) -> list[C
     return [*left]
 
 
-class TriesCheck:
+class ChunkOrderCheck:
     """Checks that each large collection in a dump is preceded by all of its chunks."""
 
     def __init__(self) -> None:
