@@ -12,9 +12,9 @@ The argument
 ============
 The current generation of a bucket is a fact, and the highest wins. No step reads a clock.
 
-1. A flush is answered when a *flush quorum* has its generation on disk: so many nodes that the
-   others can make up neither R nor W of any key, nor half of its replicas. A shared bucket needs
-   one in each of its regions (`node/generations/flusher.py`).
+1. A flush is answered when a *flush quorum* has its generation on disk: enough nodes to overlap
+   every read quorum and write quorum, and to be a majority of each key's replicas. A shared bucket
+   needs one in each of its regions (`node/generations/flusher.py`).
 2. A node that is asked about another generation than its own holds its reply back until it has
    exchanged facts with the sender (`node/generations/guard.py`).
 3. By 1 and 2, a request that begins after the flush's answer cannot meet its quorum before its
@@ -28,7 +28,7 @@ The current generation of a bucket is a fact, and the highest wins. No step read
    at most one ahead, and can have no effect after a later one was answered.
 7. A node that copies a partition is told all generations as in 2. So moves and refills keep 1 true.
 8. A node drops the keys of a generation only when it has a later one on disk
-   (`node/generations/sweeper.py`). That needs no proof, since no client can name them any more.
+   (`node/generations/sweeper.py`). No other node has to agree, since no client can reach them.
 
 A region joins a shared bucket empty, and must forget its own flushes of it: they would empty the
 bucket everywhere. So each join begins an *era* of this region, in which generations start from 0.

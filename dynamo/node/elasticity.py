@@ -43,7 +43,7 @@ FOUNDING_TRIES: Final = 20
 
 
 class Elasticity:
-    """This node's part in changes of the placement.
+    """Builds the parts that add and remove nodes, and move partitions.
 
     Attributes:
         parts: all parts that are built here.
@@ -51,7 +51,7 @@ class Elasticity:
         incoming_moves: copies partitions to this node.
         decommissioner: empties this node.
         surveys: asks all nodes for their progress.
-        plans: changes the members.
+        plans: plans and commits changes of the membership.
     """
 
     def __init__(

@@ -232,7 +232,8 @@ class ObjectStore(ObjectReader):
         if self._is_collected(key, incoming) or self.is_flushed(key):
             return b""
         if self.space.is_full(len(incoming)) and death_ms(incoming) is not None:
-            # A failed commit would count as a removed value, and delay the key's collection.
+            # Refuse a tombstone or expiring value before the commit. A failed commit would restart
+            # the grace period after which the key is collected.
             raise NoRoom("no room on the disk")
         return incoming
 

@@ -54,7 +54,10 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
 
 
 class PrepareArguments(NamedTuple):
-    """The arguments of one run. `fixed` has only the options that were given."""
+    """The arguments of one run.
+
+    `fixed` has the partition count and the ports, where given. Only the first run may choose them.
+    """
 
     machines: Sequence[Machine] = ()
     balancers: Sequence[str] = ()
