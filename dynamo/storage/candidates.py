@@ -33,13 +33,13 @@ class Candidate(NamedTuple):
         stem: the leading part of the row, by which candidates are sorted.
         storage_key: the storage key of the object or index entry.
         key: encoded; b"" if the storage key is cut.
-        owner: the storage key of its object if the storage key is cut, else b"".
+        object_storage_key: the storage key of its object if the storage key is cut, else b"".
     """
 
     stem: bytes
     storage_key: bytes
     key: bytes
-    owner: bytes
+    object_storage_key: bytes
 
 
 def candidates(
@@ -86,8 +86,10 @@ def _within(
                 key = query.bucket + name_in(query.field, storage_key[row_at:])
                 yield Candidate(stem, storage_key, key, b"")
             else:
-                owner = storage_key if table is Table.OBJECTS else engine.get(table, storage_key)
-                yield Candidate(stem, storage_key, b"", owner or b"")
+                object_storage_key = (
+                    storage_key if table is Table.OBJECTS else engine.get(table, storage_key)
+                )
+                yield Candidate(stem, storage_key, b"", object_storage_key or b"")
         # A damaged storage key may be out of order, and must not lead backwards.
         if len(storage_keys) < count or storage_keys[-1] < start:
             return

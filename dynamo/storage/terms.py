@@ -80,7 +80,7 @@ class TermIndex:
 
     def _replace(
         self,
-        owner: bytes,
+        object_storage_key: bytes,
         former: Sequence[bytes],
         storage_keys: list[bytes],
         batch: list[Operation],
@@ -91,17 +91,22 @@ class TermIndex:
                 DeleteRow(_TABLE, storage_key) for storage_key in former if storage_key not in kept
             ]
         if not storage_keys:
-            batch.append(DeleteRow(_TABLE, _list_storage_key(owner)))
+            batch.append(DeleteRow(_TABLE, _list_storage_key(object_storage_key)))
             return
         self._is_used = True
         batch += [
-            PutRow(_TABLE, storage_key, _value(storage_key, owner)) for storage_key in storage_keys
+            PutRow(_TABLE, storage_key, _value(storage_key, object_storage_key))
+            for storage_key in storage_keys
         ]
-        batch.append(PutRow(_TABLE, _list_storage_key(owner), _encode_storage_keys(storage_keys)))
+        batch.append(
+            PutRow(
+                _TABLE, _list_storage_key(object_storage_key), _encode_storage_keys(storage_keys)
+            )
+        )
 
-    def _listed(self, owner: bytes) -> list[bytes]:
+    def _listed(self, object_storage_key: bytes) -> list[bytes]:
         """The storage keys of an object's durable entries; none if their list is damaged."""
-        listed = self._engine.get(_TABLE, _list_storage_key(owner))
+        listed = self._engine.get(_TABLE, _list_storage_key(object_storage_key))
         try:
             storage_keys = _decode_storage_keys(listed) if listed else []
         except msgspec.DecodeError:
@@ -117,8 +122,8 @@ class TermIndex:
     def mark_suspect(self, storage_key: bytes) -> None:
         """Do nothing: a corrupt object stays indexed, so that queries ask other replicas for it."""
 
-    def is_right(self, owner: bytes, key: bytes, state: bytes) -> bool:
-        """Whether the object at the storage key `owner` has the durable entries of this state.
+    def is_right(self, object_storage_key: bytes, key: bytes, state: bytes) -> bool:
+        """Whether the object at a storage key has the durable entries of this state.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -126,8 +131,8 @@ class TermIndex:
         storage_keys = _storage_keys(key, index_entries(state))
         if not (storage_keys or self._is_used):
             return True
-        return self._listed(owner) == storage_keys and all(
-            self._engine.get(_TABLE, storage_key) == _value(storage_key, owner)
+        return self._listed(object_storage_key) == storage_keys and all(
+            self._engine.get(_TABLE, storage_key) == _value(storage_key, object_storage_key)
             for storage_key in storage_keys
         )
 
@@ -139,9 +144,12 @@ class TermIndex:
             StorageError: the disk cannot be read.
         """
         batch: list[Operation] = []
-        for owner, key, state in objects:
+        for object_storage_key, key, state in objects:
             self._replace(
-                owner, self._listed(owner), _storage_keys(key, index_entries(state)), batch
+                object_storage_key,
+                self._listed(object_storage_key),
+                _storage_keys(key, index_entries(state)),
+                batch,
             )
         self._engine.commit(batch, on_done)
 
@@ -183,12 +191,12 @@ def _storage_keys(key: bytes, entries: Sequence[tuple[bytes, bytes]]) -> list[by
     ]
 
 
-def _value(storage_key: bytes, owner: bytes) -> bytes:
-    return owner if len(storage_key) == KEY_BYTES_MAX else b""
+def _value(storage_key: bytes, object_storage_key: bytes) -> bytes:
+    return object_storage_key if len(storage_key) == KEY_BYTES_MAX else b""
 
 
-def _list_storage_key(owner: bytes) -> bytes:
-    return storage_key_of(b"k", owner)
+def _list_storage_key(object_storage_key: bytes) -> bytes:
+    return storage_key_of(b"k", object_storage_key)
 
 
 def _nothing() -> None:

@@ -170,16 +170,16 @@ class _QueryPage:
                     " be put in order; use shorter terms and keys"
                 )
             self._candidates += 1
-            key = candidate.key or self._key_at(candidate.owner)
+            key = candidate.key or self._key_at(candidate.object_storage_key)
             if key and self._objects.partition_of(key) in self._partitions:
                 self._take(candidate, key)
 
-    def _key_at(self, owner: bytes) -> bytes | None:
-        if not owner:
+    def _key_at(self, object_storage_key: bytes) -> bytes | None:
+        if not object_storage_key:
             raise Corrupted("an entry of the index is damaged")
-        if int.from_bytes(owner[:PARTITION_BYTES]) not in self._partitions:
+        if int.from_bytes(object_storage_key[:PARTITION_BYTES]) not in self._partitions:
             return None
-        key = self._objects.key_of(owner)
+        key = self._objects.key_of(object_storage_key)
         return key if key and key.startswith(self._query.bucket) else None
 
     def _take(self, candidate: Candidate, key: bytes) -> None:
