@@ -115,10 +115,13 @@ class Editor:
         if all(one.counter != self.dot.counter for one in runs):
             runs.append(Run(*self.dot, 0, 0))
         run = next((one for one in runs if one.total + by in NUMBERS), None)
-        if number + by not in NUMBERS or run is None:
+        if number + by not in NUMBERS or (run is None and not self.moment.is_ordered):
             raise OperationRefused(
                 Refusal.OVERFLOW, f"{number} + {by} does not fit a counter of 64 bits"
             )
+        if run is None:  # this update's own run is full, and no concurrent one has to be merged
+            self._make(kind, path).entries = (self._text(b"%d" % (number + by), node),)
+            return number + by
         others = [entry for entry in node.entries if entry is not run]
         longer = Run(run.actor, run.counter, run.changes + 1, run.total + by)
         self._make(kind, path).entries = (*others, longer)

@@ -104,6 +104,19 @@ async def test_info_counts_connections_and_commands():
         assert b"Memory" not in lines
 
 
+@pytest.mark.parametrize(
+    ("assign", "add"),
+    [(("SET", "a"), ("INCRBY", "a")), (("HSET", "a", "f"), ("HINCRBY", "a", "f"))],
+)
+async def test_the_increments_of_a_multi_may_exceed_64_bits_while_the_counter_does_not(assign, add):
+    most = 2**63 - 1
+    async with door() as at:
+        await at.talk.ask(*assign, -most)
+        *_, replies = await at.talk.pipeline(("MULTI",), (*add, 1), (*add, most), ("EXEC",))
+        assert replies == [1 - most, 1]
+        assert await at.talk.ask(*add, 1) == 2
+
+
 async def test_an_exec_with_an_argument_ends_its_multi():
     async with door() as at:
         *_, refused = await at.talk.pipeline(("MULTI",), ("SET", "a", 1), ("EXEC", "now"))
