@@ -34,6 +34,9 @@ from dynamo.storage.engine import DeleteRow, Engine, OnCommit, Operation, Table
 SLICE_CHUNKS: Final = 128
 """How many chunks are stored or freed in one turn of the event loop. That takes about 4 ms."""
 
+SLICE_BYTES: Final = 2**20
+"""A slice ends early at this size, since a chunk is as large as its largest member."""
+
 RECEIVED_MAX: Final = 256
 """The most received chunks in a head's batch. More are stored before the head, in slices."""
 
@@ -197,8 +200,7 @@ class KeyChunks:
             return batch
         walk = TrieWalk(before)
         try:
-            dropped = islice(walk.not_in(TrieSet(self.load, after), self), SLICE_CHUNKS)
-            batch.deletes = [chunk_id for chunk_id, _ in dropped]
+            batch.deletes = [*_next_slice(walk.not_in(TrieSet(self.load, after), self))]
         except DynamoError:
             walk = TrieWalk(before)
         if walk.lacking:
@@ -262,7 +264,7 @@ class KeyChunks:
             return
         try:
             found = pin.walk.not_in(self._trusted(self.newest_roots()), self)
-            puts = dict(islice(found, SLICE_CHUNKS)) | self._unconfirmed
+            puts = _next_slice(found) | self._unconfirmed
             if puts:
                 self.commit(ChunkBatch(None, puts), ended)
                 pin.batches += 1
@@ -302,7 +304,7 @@ class KeyChunks:
         """
         walk = self.garbage
         try:
-            ids = [one for one, _ in islice(walk.not_in(self.needed(), self), SLICE_CHUNKS)]
+            ids = [*_next_slice(walk.not_in(self.needed(), self))]
             if ids:
                 self.commit(ChunkBatch(None, deletes=ids), on_done)
         except DynamoError:
@@ -354,3 +356,13 @@ class KeyChunks:
         self._table.on_change(self)
         if then is not None:
             then(error)
+
+
+def _next_slice(chunks: Iterable[tuple[ChunkId, bytes]]) -> dict[ChunkId, bytes]:
+    """Take as many chunks from a walk as one turn of the event loop may store or free."""
+    taken, size_bytes = {}, 0
+    for chunk_id, data in islice(chunks, SLICE_CHUNKS):
+        taken[chunk_id] = data
+        if (size_bytes := size_bytes + len(data)) >= SLICE_BYTES:
+            break
+    return taken

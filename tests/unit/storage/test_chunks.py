@@ -183,3 +183,26 @@ async def test_a_chunk_that_is_referred_to_from_the_wrong_slot_is_refused():
     schedule.store.cache.receive([root, leaf])
     with pytest.raises(CodecError):
         schedule.chunks.batch_for_head([], [id_of(root)])
+
+
+async def test_large_members_are_stored_and_freed_a_few_at_a_time():
+    schedule, sizes = Schedule(1), []
+    engine, key = schedule.engine, schedule.key
+    state, chunks = chunked_hash({b"%d" % at: bytes(2**19) for at in range(8)})
+
+    def commit():
+        sizes.append(len(engine.queue[0][0]))
+        engine.end_one()
+
+    schedule.store.cache.receive(chunks.values())
+    while not schedule.chunks.pin(roots_in(state), 1, awaits_head=True).is_complete:
+        schedule.chunks.fill(roots_in(state), ignore)
+        commit()
+    schedule.objects.merge(key, encode_siblings(state), ignore)
+    commit()
+    schedule.objects.forget(key, schedule.objects.get(key), ignore)
+    while engine.queue:
+        commit()
+        schedule.free()
+    assert not schedule.disk.count(Table.CHUNKS)
+    assert max(sizes) < 6, sizes
