@@ -17,6 +17,7 @@ from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.moves.changes import Changes
 from dynamo.errors import BadRequest, CodecError, NotReady
 from dynamo.node.chunks import dumps
+from dynamo.node.chunks.answers import PIN_S_MAX
 from dynamo.storage.engine import DeleteRow, Table
 from tests.planted import chunk_storage_bugs as bugs
 from tests.simulation.regions.globe import on_globe
@@ -150,6 +151,33 @@ def test_a_wiped_node_is_refilled_while_every_write_succeeds(rank):
             await until(lambda: wiped in holders(world, KEY), within_s=40)
         await settled(world)
         assert sum(await values(world, wiped)) == len(replies + more)
+
+
+def test_a_copy_stays_while_the_writes_that_it_missed_are_copied_for_longer_than_a_pin_lasts():
+    @story(replace(THREE, nodes=4))
+    async def _(world):
+        source, key = replicas(world)[0], encode_key(KEY)
+        [new] = {*world.names} - {*replicas(world)}
+        copier = world.node(new).chunks
+        read_page = copier.read_page
+
+        async def slowly(sources, request):
+            await asyncio.sleep(2)
+            copier.store.cache.__init__()  # it holds next to nothing of a really large key
+            return await read_page(sources, request)
+
+        async def fetch(_node):
+            before = copier.copied
+            await copier.fetch(key, roots_of(world.node(source).stores.objects.get(key)))
+            return copier.copied - before
+
+        copier.read_page = slowly
+        await world.call(new, fetch)
+        for at in range(20):
+            await redis(world, source, f"HSET h f{at} 1")
+        await asyncio.sleep(PIN_S_MAX - 5)
+        differing = {*rows_at(world, source)} - {*rows_at(world, new)}
+        assert await world.call(new, fetch) == len(differing) < FIELDS / 2
 
 
 def test_a_half_copied_key_is_not_stored_and_is_freed_after_a_crash():

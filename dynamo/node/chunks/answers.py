@@ -52,6 +52,9 @@ class ChunkAnswers(Part):
         # release the pinned chunks. Keep that timeout short.
         pin_s = PIN_S_MIN if request.roots == chunks.newest_roots() else request.pin_s
         pin = chunks.pin(request.roots, min(pin_s, PIN_S_MAX), awaits_head=True)
+        # This copy skips the chunks that it shares with the last one, so those must stay as long.
+        if (last := chunks.last_copy) is not None:
+            last.until_s = max(last.until_s, pin.until_s)
         for data in request.chunks:
             self._store.cache.put(chunk_id := id_of(data), data)
             pin.walk.retry((chunk_id,))
@@ -60,6 +63,8 @@ class ChunkAnswers(Part):
             if error is not None:
                 asked.respond(self._replica.outcome(error))
                 return
+            if pin.is_complete:
+                chunks.last_copy = pin
             # Ask for no more chunks until those received are on disk; new ones would evict them
             # from the cache.
             most = 0 if pin.walk.waiting else key_chunks.SLICE_CHUNKS

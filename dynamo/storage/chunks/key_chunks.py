@@ -101,6 +101,7 @@ class KeyChunks:
 
     Attributes:
         garbage: walks the tries that have lost their head or pin.
+        last_copy: the pin of the last completed copy to this node, until a head is stored.
     """
 
     def __init__(self, table: ChunkTable, storage_key: bytes) -> None:
@@ -108,6 +109,7 @@ class KeyChunks:
         self.prefix = row_prefix(storage_key)
         self.pins: dict[tuple[ChunkId, ...], Pin] = {}
         self.garbage = TrieWalk()
+        self.last_copy: Pin | None = None
         self._table = table
         self._cache = table.cache
         self._pending: list[ChunkBatch] = []
@@ -336,7 +338,7 @@ class KeyChunks:
         """Record that the engine has queued a batch."""
         self._pending.append(batch)
         if batch.roots is not None:
-            self._unconfirmed = batch.puts
+            self._unconfirmed, self.last_copy = batch.puts, None
             for roots, pin in [*self.pins.items()]:
                 if pin.awaits_head and {*roots} <= {*batch.roots}:
                     del self.pins[roots]
