@@ -12,7 +12,7 @@ from dynamo.api.databases import DATABASES
 from dynamo.client.paths import admin_path
 from dynamo.core.chunks import forest
 from dynamo.core.datatypes import bulk, updates
-from dynamo.core.datatypes.members import selector
+from dynamo.core.datatypes.members import order, selector
 from dynamo.core.ids import Key
 from dynamo.core.reports import key_copies
 from dynamo.errors import BadRequest
@@ -169,3 +169,13 @@ async def test_sets_and_maps_are_read_in_parts_over_http(tmp_path):
         assert all(name in file.read_text() for name in NAMES)
         assert (await talk.ask("DELETE", "/types/set/buckets/b/keys/k", {})).status == 204
         assert (await talk.get(path)).status == 404
+
+
+async def test_a_page_is_limited_by_the_size_of_its_own_members(monkeypatch):
+    monkeypatch.setattr(order, "PAGE_BYTES", 5000)
+    async with door() as at:
+        await at.talk.ask("HSET", "k", *(word for name in NAMES for word in (name, "")))
+        _, first = await at.talk.ask("HSCAN", "k", 0, "COUNT", 10)
+        await at.talk.ask("HSET", "k", *(word or "v" * 3000 for word in first))
+        _, page = await at.talk.ask("HSCAN", "k", 0, "COUNT", 10)
+        assert len(page[::2]) == 2

@@ -18,6 +18,7 @@ from dynamo.core.datatypes.members.chunked import (
     HASHED_KINDS,
     SCORE_BYTES,
     ChunkedMembers,
+    decode_member,
     score_in,
     sortable,
 )
@@ -27,7 +28,7 @@ from dynamo.core.ids import Actor
 
 PAGE_MEMBERS_MAX: Final = 1000
 PAGE_BYTES: Final = 2**20
-"""The target size of a scan's page, estimated from the average size of a member."""
+"""A scan's page ends with the member that brings it to this size."""
 
 _NOBODY: Final = Actor(b"")
 
@@ -142,14 +143,16 @@ class ChunkedOrder(MemberOrder):
         width = HASH_BYTES if members.kind in HASHED_KINDS else POSITION_BYTES
         if root is None or cursor >= 256**width:
             return 0, []
-        count = min(count, PAGE_MEMBERS_MAX, PAGE_BYTES * root.count // root.size_bytes + 1)
         first = trie.count_below(self._forest, root, cursor.to_bytes(width))
-        last = next(members.trie_keys(first + count - 1), b"\xff" * width)
-        following, stop = int.from_bytes(last[:width]) + 1, len(self)
-        if following < 256**width:
-            stop = trie.count_below(self._forest, root, following.to_bytes(width))
-        found = list(islice(members.members_from(first), max(stop - first, 0)))
-        return following if stop < len(self) else 0, found
+        found: list[tuple[bytes, ContentNode]] = []
+        count, size_bytes, last = min(count, PAGE_MEMBERS_MAX), 0, b""
+        for key, value in trie.items_from(self._forest, root, first):
+            # A cursor cannot point between two members with the same hash.
+            if (len(found) >= count or size_bytes >= PAGE_BYTES) and not key.startswith(last):
+                return int.from_bytes(last) + 1, found
+            found.append((members.name_in(key), decode_member(value)))
+            size_bytes, last = size_bytes + len(key) + len(value), key[:width]
+        return 0, found
 
     def without(self, ranks: range) -> Children:
         """The members without those at `ranks`, which must exist. Raises `Unfinished`."""
