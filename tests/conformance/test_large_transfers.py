@@ -2,9 +2,16 @@
 
 import json
 import time
+from unittest.mock import patch
 
 import pytest
 
+from dynamo.commands.transfer.instants import instant_s
+from dynamo.commands.transfer.large_keys import LargeKeyTransfer
+from dynamo.commands.transfer.spooled import SpooledCollection
+from dynamo.core.chunks.forest import Forest
+from dynamo.core.datatypes.members import selector
+from dynamo.core.ids import Dot
 from tests.conformance.redis.real_server import needs_redis
 from tests.conformance.test_redis_import import both
 from tests.unit.commands.running import run
@@ -76,3 +83,41 @@ async def test_nothing_is_stored_of_a_key_whose_parts_do_not_fit(tmp_path, secon
         done = await run(at, "import", "0", str(file), "--type", "redis")
         assert (done.exit_code, "line" in done.output) == (1, True), done.output
         assert await at.new.ask("EXISTS", "s") == 0
+
+
+def test_one_large_member_does_not_make_the_others_dearer_to_import():
+    collection = SpooledCollection(dict.fromkeys(NAMES[:1000], b"") | {b"large": bytes(2**19)})
+    with patch.object(Forest, "make", autospec=True, side_effect=Forest.make) as make:
+        root = collection.build(Dot(b"importer", 1), 0).members
+    assert root.count == 1001
+    assert make.call_count < 2 * len([*collection.chunks([root.id])])
+
+
+async def test_the_time_that_a_large_key_takes_prolongs_no_other_key(tmp_path, monkeypatch):
+    def taking_a_minute(right):
+        def slow(*arguments, **options):
+            result = right(*arguments, **options)
+            delays_s.append(60)
+            return result
+
+        return slow
+
+    delays_s, clock_s, file = [], time.time, tmp_path / "keys.jsonl"
+    monkeypatch.setattr(time, "time", lambda: clock_s() + sum(delays_s))
+    monkeypatch.setattr(selector, "SELECTED_MAX", 1)
+    for name in "store", "parts":
+        monkeypatch.setattr(
+            LargeKeyTransfer, name, taking_a_minute(getattr(LargeKeyTransfer, name))
+        )
+    at_s, part = round(time.time()) + 3600, {"content_type": "application/riak_set", "parts": 2}
+    records = [{"key": "object", "value": "", "object": True}, {"key": "text", "value": ""}]
+    records += [{"key": key, "value": [member], **part} for key in "st" for member in "ab"]
+    file.write_text("\n".join(json.dumps(one | {"expires_at": at_s}) for one in records))
+    monkeypatch.setattr("dynamo.commands.transfer.importer.PAGES_AT_ONCE", 1)
+    async with both(tmp_path, wall_ms=lambda: round(1000 * time.time())) as at:
+        for verb in "import", "export":
+            done = await run(at, verb, "0", str(file), "--type", "redis")
+            assert done.exit_code == 0, done.output
+    exported = map(json.loads, file.read_text().splitlines())
+    late = {one["key"]: round((instant_s(one["expires_at"]) - at_s) / 60) for one in exported}
+    assert late == {"object": 0, "text": 0, "s": 0, "t": 0}

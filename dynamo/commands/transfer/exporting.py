@@ -14,6 +14,7 @@ from dynamo.client.sync_client import SyncBucketClient
 from dynamo.client.values import Found
 from dynamo.commands.dump_requests import ProgressLine
 from dynamo.commands.printing import one_line
+from dynamo.commands.transfer.large_keys import is_large
 from dynamo.commands.transfer.redis_values import as_value, may_be_inexact
 from dynamo.commands.transfer.requests import Requests
 from dynamo.commands.transfer.retries import with_retries
@@ -65,10 +66,13 @@ def read_listed(
     Raises:
         DynamoError: one cannot be read.
     """
+    read = partial(bucket.get_each, sloppy_quorum=False)
     for keys in listed(spool):
-        inexact = []
-        for key, found in all_of(partial(bucket.get_each, sloppy_quorum=False), keys, retry_s):
-            if database and len(found.siblings) == 1 and may_be_inexact(found.siblings[0]):
+        inexact, large = [], []
+        for key, found in all_of(read, keys, retry_s):
+            if is_large(found):
+                large.append(key)
+            elif database and len(found.siblings) == 1 and may_be_inexact(found.siblings[0]):
                 inexact.append(key)
             else:
                 yield key, found
@@ -85,6 +89,10 @@ def read_listed(
                             siblings=(as_value(held.typed_value),), context=None, ttls_s=(ttl_s,)
                         ),
                     )
+        # Exporting a large collection can take minutes, which would outdate the TTLs of the keys
+        # that were read with it. So each is read again by itself.
+        for key in large:
+            yield from all_of(read, [key], retry_s)
 
 
 def all_of(

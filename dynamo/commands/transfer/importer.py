@@ -105,6 +105,7 @@ class Importer:
         puts: list[tuple[int, Put]] = []
         exact_puts: list[tuple[int, Put]] = []
         for_redis: list[bytes] = []
+        large: list[tuple[bytes, ImportedValue, Found]] = []
         deletes: list[tuple[bytes, Context]] = []
         for key, found in with_retries(self._get, [*page], self._retry_s):
             if isinstance(found, DynamoError):
@@ -113,7 +114,7 @@ class Importer:
             now_s = time.time()
             siblings = [one for one in page[key].siblings if not _has_expired(one, now_s)]
             if siblings and siblings[0].large is not None:
-                outcomes[key] = self._store_large(key, siblings[0], found)
+                large.append((key, siblings[0], found))
                 continue
             outcomes[key] = self._outcome(siblings, found)
             if outcomes[key] not in (
@@ -150,6 +151,9 @@ class Importer:
         for (key, _), error in with_retries(self._delete, deletes, self._retry_s):
             if isinstance(error, DynamoError):
                 outcomes[key] = error
+        # Large collections go last: they can take minutes, which would outdate the TTLs above.
+        for key, sibling, found in large:
+            outcomes[key] = self._store_large(key, sibling, found)
         return [(entry, outcomes[key]) for key, entry in page.items()]
 
     def _store_large(

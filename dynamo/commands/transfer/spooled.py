@@ -141,8 +141,8 @@ class SpooledCollection:
         return self._database.execute("SELECT key, value FROM members ORDER BY key")
 
     def _trie(self, items: Iterator[tuple[bytes, bytes]]) -> Trie:
-        trie, count = None, min(_BATCH_BYTES // self.member_bytes_max + 1, _BATCH_ITEMS)
-        while batch := dict(islice(items, count)):
+        trie = None
+        while batch := _next_batch(items):
             trie = edited(forest := Forest(self), trie, batch)
             made = [(chunk_id, data) for chunk_id, (data, _) in forest.made.items()]
             self._database.executemany("REPLACE INTO chunks VALUES (?, ?)", made)
@@ -158,6 +158,15 @@ def spooled(pages: Iterable[RedisValue]) -> SpooledCollection | None:
     for page in rest:
         collection.add(page)
     return collection
+
+
+def _next_batch(items: Iterator[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
+    batch, size_bytes = {}, 0
+    for key, value in islice(items, _BATCH_ITEMS):
+        batch[key] = value
+        if (size_bytes := size_bytes + len(key) + len(value)) >= _BATCH_BYTES:
+            break
+    return batch
 
 
 def _kind_of(page: RedisValue) -> Kind:
