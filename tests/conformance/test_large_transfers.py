@@ -1,5 +1,6 @@
 """Collections that no single answer holds: from Redis, to a file, and back."""
 
+import asyncio
 import json
 import time
 from unittest.mock import patch
@@ -121,3 +122,29 @@ async def test_the_time_that_a_large_key_takes_prolongs_no_other_key(tmp_path, m
     exported = map(json.loads, file.read_text().splitlines())
     late = {one["key"]: round((instant_s(one["expires_at"]) - at_s) / 60) for one in exported}
     assert late == {"object": 0, "text": 0, "s": 0, "t": 0}
+
+
+async def test_a_key_that_a_client_creates_while_its_chunks_are_sent_is_kept(tmp_path, monkeypatch):
+    def after_a_push(collection, roots):
+        asyncio.run_coroutine_threadsafe(at.new.ask("RPUSH", "l", "job"), loop).result()
+        return chunks(collection, roots)
+
+    loop, chunks = asyncio.get_running_loop(), SpooledCollection.chunks
+    monkeypatch.setattr(SpooledCollection, "chunks", after_a_push)
+    part = {"key": "l", "value": ["a"], "content_type": "application/riak_list", "parts": 2}
+    (file := tmp_path / "keys.jsonl").write_text(2 * f"{json.dumps(part)}\n")
+    async with both(tmp_path) as at:
+        done = await run(at, "import", "0", str(file), "--type", "redis")
+        assert await at.new.ask("LRANGE", "l", 0, -1) == [b"job"]
+        assert "imported 0 keys" in done.output
+
+
+async def test_an_export_of_few_members_that_exceed_one_object_can_be_imported(tmp_path):
+    async with both(tmp_path, object_bytes_max=2**16) as at:
+        for field in range(10):
+            await at.new.ask("HSET", "h", field, "v" * 10_000)
+        for verb, database in ("export", "0"), ("import", "1"):
+            done = await run(at, verb, database, str(tmp_path / "keys.jsonl"), "--type", "redis")
+            assert done.exit_code == 0, done.output
+        await at.new.ask("SELECT", 1)
+        assert await at.new.ask("HVALS", "h") == [b"v" * 10_000] * 10

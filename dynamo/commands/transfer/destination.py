@@ -13,6 +13,7 @@ from dynamo.commands.transfer.instants import instant_text
 from dynamo.commands.transfer.lines import BadLine
 from dynamo.commands.transfer.records import ImportedValue, ImportEntry
 from dynamo.commands.transfer.requests import Requests
+from dynamo.commands.transfer.spooled import SpooledCollection
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.datatypes.updates import MEMBERS_MAX
 from dynamo.core.features import Feature
@@ -107,9 +108,13 @@ class Destination:
             if limits and limits.level < Feature.ORDERING.level and isinstance(held, Elements):
                 raise BadRequest("a list needs level 4: run `dynamo cluster upgrade` first")
             sibling, size_bytes = replace(sibling, redis=held), redis_values.stored_bytes(held)
+            is_too_large = limits and size_bytes > limits.object_bytes_max
+            has_chunks = limits and limits.members_max > MEMBERS_MAX
+            if is_collection and is_too_large and has_chunks and sibling.large is None:
+                sibling = replace(sibling, large=SpooledCollection(held))
             if limits and sibling.large is not None:
                 size_bytes = sibling.large.member_bytes_max
-                if limits.members_max == MEMBERS_MAX or sibling.large.count > limits.members_max:
+                if not has_chunks or sibling.large.count > limits.members_max:
                     raise BadRequest(f"it is in parts, and no key here has {limits.too_many}")
         else:
             size_bytes = value_bytes(value)

@@ -20,6 +20,7 @@ from dynamo.client.options import PutOptions
 from dynamo.client.paths import name_bytes
 from dynamo.client.sync_client import SyncBucketClient
 from dynamo.client.values import Context, Found
+from dynamo.commands.transfer.exporting import all_of
 from dynamo.commands.transfer.large_keys import LargeKeyTransfer
 from dynamo.commands.transfer.records import ImportedValue, ImportEntry
 from dynamo.commands.transfer.redis_values import as_shown
@@ -159,18 +160,19 @@ class Importer:
     def _store_large(
         self, key: bytes, sibling: ImportedValue, found: Found
     ) -> ImportOutcome | DynamoError:
+        def is_wanted() -> bool:
+            return self._replaces or not dict(all_of(self._get, [key], self._retry_s))[key].siblings
+
         assert sibling.large is not None
         try:
-            if found.siblings and not self._replaces:
-                return (
-                    ImportOutcome.EQUAL
-                    if self.large.holds(key, sibling.large)
-                    else ImportOutcome.KEPT
-                )
-            self.large.store(key, sibling.large, found, self._left_s(sibling))
+            if (self._replaces or not found.siblings) and self.large.store(
+                key, sibling.large, found, self._left_s(sibling), is_wanted
+            ):
+                return self._outcome([sibling], found)
+            is_equal = self.large.holds(key, sibling.large)
         except DynamoError as error:
             return error
-        return self._outcome([sibling], found)
+        return ImportOutcome.EQUAL if is_equal else ImportOutcome.KEPT
 
     def _left_s(self, sibling: ImportedValue) -> float | None:
         ttl_s = _ttl_s(sibling, time.time())

@@ -3,7 +3,7 @@
 import asyncio
 import secrets
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import Final, Literal, TypeVar
@@ -85,11 +85,17 @@ class LargeKeyTransfer:
                 yield len(written), Value(body=spool.read(size_bytes), content_type=content_type)
 
     def store(
-        self, key: bytes, collection: SpooledCollection, found: Found, ttl_s: float | None
-    ) -> None:
+        self,
+        key: bytes,
+        collection: SpooledCollection,
+        found: Found,
+        ttl_s: float | None,
+        is_wanted: Callable[[], bool],
+    ) -> bool:
         """Store a large collection, replacing the versions in `found`.
 
-        It is one write, by a new actor id that is never used again.
+        It is one write, by a new actor id that is never used again. Sending the chunks can take
+        minutes, so the head follows only if `is_wanted()` is true by then. Returns whether it did.
         """
         dot, now_ms = Dot(Actor(secrets.token_bytes(ACTOR_BYTES)), 1), self._requests.cluster_ms()
         members = ChunkedMembers(collection.kind, collection.build(dot, now_ms))
@@ -105,19 +111,24 @@ class LargeKeyTransfer:
         async def give(client: DumpClient, page: PageGiven, _has_failed: bool) -> None:
             await client.post("/admin/restore/pages", page, dict[str, int])
 
-        async def run() -> None:
+        async def send(pages: Iterable[PageGiven]) -> None:
             async with self._requests.client() as client:
-                for at, chunks in enumerate(_pieces(collection.chunks(roots))):
-                    piece = TriePiece(encoded, roots, chunks, is_first=not at)
-                    page = PageGiven(_NO_CLUSTER, [], [], pieces=[piece])
+                for page in pages:
                     await with_retries(partial(give, client, page), self._retry_s)
-                page = PageGiven(_NO_CLUSTER, [encoded], [encode_siblings(state)], undelete=True)
-                await with_retries(partial(give, client, page), self._retry_s)
 
+        pieces = (
+            TriePiece(encoded, roots, chunks, is_first=not at)
+            for at, chunks in enumerate(_pieces(collection.chunks(roots)))
+        )
+        last = PageGiven(_NO_CLUSTER, [encoded], [encode_siblings(state)], undelete=True)
         try:
-            asyncio.run(run())
+            asyncio.run(send(PageGiven(_NO_CLUSTER, [], [], pieces=[one]) for one in pieces))
+            if not is_wanted():
+                return False
+            asyncio.run(send([last]))
         except Denied as error:
             raise BadRequest(f"a large collection needs the grants of a restore: {error}") from None
+        return True
 
     def _redis_pages(self, key: bytes) -> Iterator[RedisValue]:
         for page in self._pages(key, "redis", partial(msgspec.msgpack.decode, type=RedisKey)):
