@@ -101,7 +101,6 @@ from dynamo.node.part import Job, Part
 from dynamo.node.tombstones.answers import KEYS_MAX, PARTITIONS_MAX, digest_of
 from dynamo.node.tombstones.questions import SETTLING, CollectableKey, TombstoneQuestions
 from dynamo.node.tombstones.rounds import ClockRounds, Round
-from dynamo.node.tombstones.watch import ProcessTimestamp
 from dynamo.storage.tombstones import DuePage, KeyList
 
 log = logging.getLogger(__name__)
@@ -145,11 +144,11 @@ class Proof(Protocol):
 class _CollectionBatch(NamedTuple):
     """Dead keys that are ready to be confirmed by the other nodes through `questions`.
 
-    This node has removed no value of them since `since`.
+    This node has removed no value of them since the round `settled`.
     """
 
     questions: TombstoneInquiry
-    since: ProcessTimestamp
+    settled: Round
     collectable: list[CollectableKey]
 
 
@@ -261,9 +260,19 @@ class TombstoneCollector(Part):
     ) -> None:
         """Check and collect the tombstones of some partitions."""
         checks: dict[Proof | None, _CollectionBatch | None] = {}
+
+        async def finish(proof: Proof | None) -> None:
+            if (batch := checks.pop(proof)) and batch.collectable:
+                left[proof] -= await self._collect_all(batch.questions, batch.collectable, found)
+
         async for partition, page in self._paced(partitions):
             if not (listed := self._store.keys_in(page)):
                 continue
+            # A pass over millions of keys must follow the rounds. Against an old round, writes of
+            # other keys or a restart make every key look recently changed (`watch.py`).
+            for proof, check in [*checks.items()]:
+                if check is None or check.settled is not (proof or self._rounds).settled:
+                    await finish(proof)
             found.found(len(listed), page.oldest_ms)
             by_proof = defaultdict[Proof | None, dict[bytes, bytes]](dict)
             for storage_key, key in listed.items():
@@ -283,9 +292,8 @@ class TombstoneCollector(Part):
                         check.questions, check.collectable[:KEYS_MAX], found
                     )
                     del check.collectable[:KEYS_MAX]
-        for proof, check in checks.items():
-            if check is not None and check.collectable:
-                left[proof] -= await self._collect_all(check.questions, check.collectable, found)
+        for proof in [*checks]:
+            await finish(proof)
 
     def _begin(self, proof: Proof | None, partitions: Sequence[int]) -> _CollectionBatch | None:
         """Start a batch of keys to collect; None while the grace period has not passed.
@@ -295,7 +303,7 @@ class TombstoneCollector(Part):
         if (settled := (proof or self._rounds).settled) is None:
             return None
         questions = (proof.questions if proof else self._questions)(partitions, settled)
-        return _CollectionBatch(questions, settled.clocks[self._view.me], [])
+        return _CollectionBatch(questions, settled, [])
 
     async def _paced(self, partitions: Iterable[int]) -> AsyncIterator[tuple[int, DuePage]]:
         """The dead keys of some partitions, read page by page with pauses."""
@@ -326,7 +334,8 @@ class TombstoneCollector(Part):
 
         `keys` maps storage keys to encoded keys.
         """
-        now_ms, settling = max(self._cluster_ms(), 0), self._watch.unquiet(keys, check.since)
+        since = check.settled.clocks[self._view.me]
+        now_ms, settling = max(self._cluster_ms(), 0), self._watch.unquiet(keys, since)
         found.wait([keys[storage_key] for storage_key in sorted(settling)], SETTLING)
         quiet = [storage_key for storage_key in keys if storage_key not in settling]
         for storage_key, state in zip(quiet, self._objects.newest_at(quiet), strict=True):

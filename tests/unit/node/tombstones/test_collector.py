@@ -9,6 +9,7 @@ from dynamo.core.ids import Actor
 from dynamo.core.reports.fields import KeyName
 from dynamo.core.siblings import EMPTY
 from dynamo.errors import PeerLost
+from dynamo.node.tombstones import collector
 from dynamo.node.tombstones.answers import KEYS_MAX
 from dynamo.node.tombstones.collector import NOT_CHECKED
 from dynamo.node.tombstones.questions import SETTLING
@@ -79,6 +80,32 @@ async def test_a_recently_deleted_key_waits_and_no_node_is_asked() -> None:
     assert not any(kind is TombstoneAsk for _, kind in cluster.asked)
     await cluster.settle()
     assert await cluster.owner.look() == {}
+
+
+@pytest.mark.parametrize("is_restart", [False, True])
+async def test_a_long_pass_goes_on_with_newer_rounds(monkeypatch, is_restart: bool) -> None:
+    monkeypatch.setattr(collector, "CHECKED_AT_ONCE", 2)
+    monkeypatch.setattr(collector, "KEYS_MAX", 2)
+    cluster = Cluster()
+    owner, second = cluster.owner, cluster.members[cluster.primaries[1]]
+    keys = [key_named(b"k%d" % number) for number in range(200)]
+    keys = [key for key in keys if owner.partition_of(key) == owner.partition_of(cluster.key)][:8]
+    for key in keys:
+        for name in cluster.primaries:
+            await cluster.members[name].store(key, DELETED)
+    await cluster.settle()
+
+    async def time_passes() -> None:
+        if is_restart:
+            second.start()
+        else:  # in a long pass, other keys' writes reach every slot of the tracker
+            for key in keys:
+                second.watch.removed_key(key)
+        await cluster.settle()
+
+    cluster.before[owner.view.me, TombstoneCollect, 1] = time_passes
+    assert await owner.look() == {}
+    assert owner.counters.tombstones_collected == len(keys)
 
 
 async def test_nobody_but_the_owner_collects() -> None:
