@@ -5,11 +5,14 @@ from dataclasses import replace
 
 import pytest
 
-from dynamo.core.ids import encode_key
+from dynamo.core.ids import Bucket, encode_key
 from dynamo.node import pacing
 from dynamo.node.calls import committed
+from dynamo.node.generations import sweeper
+from dynamo.node.sync import partition_copier, partition_pages
 from dynamo.node.sync.state_puller import UNIT_BYTES
 from dynamo.rpc.messages.replicas import ReplicaPut, ReplicaPuts
+from dynamo.rpc.messages.sync import ReadStates
 from dynamo.storage.engine import Table
 from tests.simulation.support.copies import unsettled
 from tests.simulation.support.scenario import in_world
@@ -128,6 +131,36 @@ def test_a_record_that_is_damaged_at_one_source_comes_from_the_other():
         objects = world.node("n3").stores.objects
         assert {objects.get(encode_key(key)) for key in KEYS} == {V}
         assert not objects.corrupted
+
+    in_world(1, options(), scenario)
+
+
+@pytest.mark.usefixtures("overloaded")
+def test_anti_entropy_also_waits_while_a_refill_compares_large_partitions(monkeypatch):
+    monkeypatch.setattr(partition_copier, "root_of", lambda *_: 0)  # roots differ beside writes
+    for module in (partition_pages, partition_copier):
+        monkeypatch.setattr(module, "PAGE_KEYS_MAX", 1)
+
+    async def scenario(world):
+        await filled(world)
+        await refill_begun(world)
+        await refill_s(world)
+        assert not world.counted()["exchange_keys_compared"]
+
+    in_world(1, replace(options(refill_bytes_per_s_min=0), partitions=8), scenario)
+
+
+def test_a_refill_asks_for_no_flushed_key_by_name(monkeypatch, asked):  # noqa: F811
+    monkeypatch.setattr(sweeper, "PAUSE_S", 1000)  # as in the sweep of millions of keys
+
+    async def scenario(world):
+        await filled(world)
+        await world.ask("n1", lambda api: api.buckets.flush(Bucket(*KEYS[0][:2])))
+        world.crash("n3")
+        world.wipe("n3")
+        await world.start("n3")
+        await refill_s(world)
+        assert not asked[ReadStates]
 
     in_world(1, options(), scenario)
 

@@ -1,7 +1,7 @@
 """Knows whether this node is getting missing data in bulk: by a refill, or as a backlog of hints.
 
 Anti-entropy skips this node meanwhile, since it would send the same keys again, at several times
-the cost. Only data that arrives counts, so a refill or a delivery that is stuck holds up no repair.
+the cost. Only pages that arrive count, so a refill or a delivery that is stuck holds up no repair.
 """
 
 import math
@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 QUIET_S: Final = 2.0
-"""A refill or a backlog of hints counts as ended after this long without new data."""
+"""A refill or a backlog of hints counts as ended after this long without a new page."""
 
 HINTS_S_MAX: Final = 60.0
 """Arriving hints suspend anti-entropy for at most this long, and then let it run as long.
@@ -26,7 +26,7 @@ class Inflow:
         self._until_s = self._hints_since_s = -math.inf
 
     def note(self) -> None:
-        """Record that a page of missing data has arrived, or that a refill is about to begin."""
+        """Record that a page of a bulk copy has arrived, or that a refill is about to begin."""
         self._until_s = self._clock_s() + QUIET_S
 
     def note_hints(self) -> None:

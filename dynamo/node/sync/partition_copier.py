@@ -133,5 +133,8 @@ class PartitionCopier:
 
     def _are_lacking(self, page: PartitionPage) -> list[bool]:
         ours = held_digests(self._trees, self._objects, page.keys)
-        rows = zip(are_held_here(self._view, page.keys), ours, page.digests, strict=True)
-        return [is_held_here and digest != theirs for is_held_here, digest, theirs in rows]
+        rows = zip(page.keys, are_held_here(self._view, page.keys), ours, page.digests, strict=True)
+        return [
+            is_held_here and digest != theirs and not self._objects.is_flushed(key)
+            for key, is_held_here, digest, theirs in rows
+        ]

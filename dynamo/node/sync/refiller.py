@@ -117,10 +117,10 @@ class Refiller(Part):
             return source in self._view.reachable
 
         def count(keys: int) -> None:
+            self._inflow.note()  # also without keys: comparing a large partition takes seconds
             if keys:
                 progress.keys += keys
                 self._counters.exchange_keys_pulled += keys
-                self._inflow.note()
                 self._meter.note()
 
         progress = self._partitions[partition]
