@@ -15,7 +15,7 @@ from dynamo.core.quorum import Conflicts, ReadQuorum
 from dynamo.core.session_tokens import SessionState
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, NotReady
-from dynamo.node.coverage import key_counter
+from dynamo.node.coverage import key_counter, scans
 from dynamo.node.generations import flusher
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.sync.partition_copier import CopyCursor
@@ -305,6 +305,35 @@ def test_a_dump_is_restored_into_any_generation():
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("flushes_before", [0, 1])
+@pytest.mark.parametrize("selection", [Selection(), Selection(bucket_type=b"redis", bucket=b"0")])
+def test_a_dump_has_no_key_from_both_sides_of_a_flush(monkeypatch, selection, flushes_before):
+    async def scenario(world):
+        def add(member):
+            return [f"SADD k{number} {member}" for number in range(12)]
+
+        async def between():
+            if lines:
+                for node in world.running():
+                    node.stores.objects.minter.renew()
+                await redis(world, "n2", *lines)
+                lines.clear()
+
+        await redis(world, "n1", *[*add("oldest"), "FLUSHDB"] * flushes_before, *add("old"))
+        assert len(states_in(await dumped(world, "n1", selection))) == 12
+        lines = ["FLUSHDB", *add("new")]
+        dump = await dumped(world, "n1", selection, between=between)
+        await redis(world, "n1", "FLUSHDB")
+        await restored(world, dump)
+        for members in await redis(world, "n1", *(f"SMEMBERS k{number}" for number in range(12))):
+            assert members in ([], ["old"], ["new"])
+        assert states_in(dump)
+
+    monkeypatch.setattr(scans, "PAGE_KEYS", 2)
+    run(scenario, replace(THREE, partitions=2))
+
+
+@pytest.mark.slow
 def test_hundreds_of_flushes_leave_nothing_behind_whatever_the_clocks_say():
     async def scenario(world):
         actors = [node.stores.objects.minter.actor for node in world.running()]
@@ -347,6 +376,23 @@ def test_dbsize_is_exact_where_replicas_agree_and_where_they_differ(monkeypatch)
     monkeypatch.setattr(key_counter, "PAGE_KEYS", 3)
     settings = replace(THREE.settings, anti_entropy=False, hinted_handoff=False)
     run(scenario, replace(THREE, settings=settings))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("deleted", "page_keys"), [(4, 1), (150, 500)])
+def test_dbsize_may_outlast_the_timeout_in_one_partition(monkeypatch, deleted, page_keys):
+    async def scenario(world):
+        await redis(world, "n1", *(f"SET k{n} v" for n in range(160)))
+        await isolate(world, "n3")
+        await redis(world, "n1", *(f"DEL k{n}" for n in range(deleted)))
+        world.crash("n1")
+        await heal(world)
+        count = await world.ask("n3", lambda api: api.buckets.count(DATABASES[0], 0.03))
+        assert count == 160 - deleted
+
+    monkeypatch.setattr(scans, "PAGE_KEYS", page_keys)
+    settings = replace(THREE.settings, anti_entropy=False, hinted_handoff=False)
+    run(scenario, replace(THREE, partitions=2, settings=settings))
 
 
 # -- regions -------------------------------------------------------------------------------------

@@ -27,7 +27,7 @@ from dynamo.core.cluster.ring import Slot
 from dynamo.core.deaths import is_dead
 from dynamo.core.dumps.buckets import selected_buckets
 from dynamo.core.dumps.contents import DumpCursor, DumpPage, PageWanted
-from dynamo.core.ids import NodeId, generation_prefix, prefixes_of, untagged
+from dynamo.core.ids import TAG_START, NodeId, generation_prefix, prefixes_of, untagged
 from dynamo.core.quorum import Conflicts
 from dynamo.core.reports.holdings import Hints
 from dynamo.core.reports.wording import pluralize, subject_and_verb
@@ -38,7 +38,7 @@ from dynamo.node.coverage import scans
 from dynamo.node.coverage.bulk_replica_client import PAGE_BYTES, BulkReplicaClient
 from dynamo.node.coverage.replica_scans import ReplicaScan, merge_order
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
-from dynamo.storage.records import CUT_BYTES, PARTITION_BYTES
+from dynamo.storage.records import CUT_BYTES, PARTITION_BYTES, after_prefix
 
 HINTS_S_MAX: Final = 20.0
 HINTS_POLL_S: Final = 0.5
@@ -131,9 +131,16 @@ class DumpReader:
         # A flush became known meanwhile.
         if prefix != generations.tagged(wanted.selection.encoded()):
             return DumpPage([], [], cursor)
+        if cursor.after and cursor.after < self._generation_start(cursor.after):
+            # The cursor's bucket was flushed during the dump. Skip its new keys in this partition:
+            # some may be in the dump already, and a restore would merge their old and new values.
+            tagged_keys = prefixes_of(cursor.after)[0] + TAG_START
+            return DumpPage([], [], DumpCursor(cursor.partition, after_prefix(tagged_keys) or b""))
         ends = [listing.last for listing in listings.values() if listing.last]
         until = min(ends, key=merge_order, default=None)
         taken = {node: listing.pop_until(until) for node, listing in listings.items()}
+        # Move past the keys of earlier flushes, so that only a later flush passes the check above.
+        until = until and max(until, self._generation_start(until))
         holders = [node for node, (live, dead) in taken.items() if live or dead]
         types = set(wanted.bucket_types)
         listed = {key for live, _ in taken.values() for key in live if generations.is_current(key)}
@@ -161,6 +168,10 @@ class DumpReader:
             else DumpCursor(cursor.partition, until)
         )
         return DumpPage([one.key for one in live], [one.state for one in live], after, may_lack)
+
+    def _generation_start(self, key: bytes) -> bytes:
+        """The prefix of the keys in the current generation of an encoded key's bucket."""
+        return self._view.generations.tagged(prefixes_of(key)[0])
 
     async def _listings(self, cursor: DumpCursor, prefix: bytes) -> dict[NodeId, ReplicaScan]:
         """The next keys of each node that answers; some may not have the prefix."""

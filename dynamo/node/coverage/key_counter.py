@@ -47,7 +47,7 @@ class KeyCounter(Part):
         return {CountKeys: self._answer}
 
     async def count(self, bucket: Bucket, properties: Properties, timeout_s: float) -> int:
-        """The number of live keys. `timeout_s` is for each partition; errors as for listings."""
+        """The number of live keys. `timeout_s` is for each page; errors as for listings."""
         failed = set[NodeId]()
 
         async def count_some(prefix: bytes, partitions: Iterator[int]) -> int:
@@ -60,7 +60,12 @@ class KeyCounter(Part):
         async def listed(partition: int) -> int:
             one, quorum = range(partition, partition + 1), properties.read_quorum()
             pages = self._key_lister.keys(
-                bucket, quorum, properties.conflicts, timeout_s=timeout_s, partitions=one
+                bucket,
+                quorum,
+                properties.conflicts,
+                timeout_s=timeout_s,
+                step_timeout_s=timeout_s,
+                partitions=one,
             )
             async with aclosing(pages):
                 return sum([len(page) async for page in pages])

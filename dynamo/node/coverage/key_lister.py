@@ -106,12 +106,14 @@ class KeyLister(Part):
         timeout_s: float,
         partitions: range | None = None,
         prefix: bytes | None = None,
+        step_timeout_s: float = 0.0,
     ) -> AsyncGenerator[list[bytes], None]:
         """The names of all live keys of a bucket, some at a time, each once, in no order.
 
         `partitions` and `prefix` restrict the listing. Keys with a prefix are found by a range
         query, and come in order. Where that is not possible (below level 3, with too few primaries,
-        among very long keys), the rest are filtered from a full scan.
+        among very long keys), the rest are filtered from a full scan. With `step_timeout_s`, a full
+        scan gets that much time anew after each page and each read.
 
         Raises:
             BadRequest: the bucket name is invalid.
@@ -136,6 +138,7 @@ class KeyLister(Part):
                     yield [*filter(query.has, page)] if prefix is not None else page
 
         coverage = self._coverage(whole.bucket, quorum, conflicts, timeout_s)
+        coverage.step_timeout_s = step_timeout_s
         with self.limit_concurrency():
             async with aclosing(self._in_current_generation(whole, coverage, find)) as pages:
                 async for page in pages:
@@ -213,10 +216,12 @@ class KeyLister(Part):
                     batch = []
                     enough = BATCH_KEYS
                 found = await scan.advance()
+                coverage.note_progress()
                 batch += [key[len(prefix) :] for key in found.live]
                 for key in found.contested:
                     if await self._is_live(key, coverage):
                         batch.append(key[len(prefix) :])
+                    coverage.note_progress()
         if batch:
             yield batch
 

@@ -65,6 +65,7 @@ class Coverage:
         conflicts: what counts as live.
         buckets_only: one live key of each bucket is enough.
         deadline_s: by the loop's clock.
+        step_timeout_s: if not 0, each page or read has this much time, however long all take.
         failed: nodes that failed to answer; asked again only if nobody else is left.
         reasons: the error messages of failed nodes.
     """
@@ -78,6 +79,7 @@ class Coverage:
     buckets_only: bool = field(kw_only=True)
     deadline_s: float = field(kw_only=True)
     replica_timeout_s: float = field(kw_only=True)
+    step_timeout_s: float = field(default=0.0, kw_only=True)
     failed: set[NodeId] = field(default_factory=set, init=False)
     reasons: dict[NodeId, str] = field(default_factory=dict, init=False)
     _first_counts: Counts = field(init=False)
@@ -143,6 +145,11 @@ class Coverage:
     def remaining_s(self) -> float:
         """The time until the deadline."""
         return self.deadline_s - self.clock_s()
+
+    def note_progress(self) -> None:
+        """Set the deadline to `step_timeout_s` from now, if the listing has such a limit."""
+        if self.step_timeout_s:
+            self.deadline_s = self.clock_s() + self.step_timeout_s
 
     @property
     def needed(self) -> int:
