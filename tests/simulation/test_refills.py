@@ -150,6 +150,18 @@ def test_anti_entropy_also_waits_while_a_refill_compares_large_partitions(monkey
     in_world(1, replace(options(refill_bytes_per_s_min=0), partitions=8), scenario)
 
 
+@pytest.mark.usefixtures("overloaded")
+def test_a_refill_keeps_its_least_rate_if_a_source_lacks_some_keys():
+    async def scenario(world):
+        await world.start_all()
+        await hold(world, ["n1", "n3"], KEYS, LARGE)
+        await hold(world, ["n2"], [key for at, key in enumerate(KEYS) if at % 3], LARGE)
+        await refill_begun(world)
+        assert ALL_BYTES / await refill_s(world) > 5 * RATE
+
+    in_world(1, replace(options(refill_bytes_per_s_min=10 * RATE), partitions=4), scenario)
+
+
 def test_a_refill_asks_for_no_flushed_key_by_name(monkeypatch, asked):  # noqa: F811
     monkeypatch.setattr(sweeper, "PAUSE_S", 1000)  # as in the sweep of millions of keys
 

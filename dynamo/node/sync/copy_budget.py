@@ -64,9 +64,10 @@ class CopyBudget:
             await asyncio.sleep(min(pause_ms / 1000, PAUSE_S_MAX))
 
     def _rate_min(self, partition: int) -> float:
-        return self._refill_rate_min if self._lacks_replica(partition) else 0.0
+        return self._refill_rate_min if self.lacks_replica(partition) else 0.0
 
-    def _lacks_replica(self, partition: int) -> bool:
+    def lacks_replica(self, partition: int) -> bool:
+        """Whether a copy of this partition restores a lost replica."""
         if not self._view.ring.is_moving(partition):
             return True
         placement = self._view.placement

@@ -104,7 +104,9 @@ class PartitionCopier:
         cursor.is_sampled = True
         if cursor.to_stream is not None:
             return 0
-        fetched = await self._puller.pull(source, [*compress(page.keys, self._are_lacking(page))])
+        lacking = [*compress(page.keys, self._are_lacking(page))]
+        is_refill = self._budget.lacks_replica(partition)
+        fetched = await self._puller.pull(source, lacking, is_refill=is_refill)
         cursor.after, cursor.is_compared = page.last, not page.last
         return fetched
 

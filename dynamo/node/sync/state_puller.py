@@ -55,6 +55,7 @@ class StatePuller(Part):
         self._objects = ctx.stores.objects
         self._send = ctx.send
         self._pacer = ctx.pacer
+        self._refill_rate_min = ctx.config.refill_bytes_per_s_min / UNIT_BYTES
         self._call_timeout_s = ctx.config.replica_timeout_s
         self._heads = PulledHeads(
             ctx.stores.objects, ctx.chunks, ctx.send, ctx.config.replica_timeout_s
@@ -80,24 +81,28 @@ class StatePuller(Part):
             if size_bytes + len(state) > self.page_bytes_max:
                 # A state larger than a page is charged to the pacer now; the peer fetches it
                 # separately.
-                return StatesHeld(states, self._pacer.charge_ms(state_units(states or [state])))
+                return StatesHeld(states, self._charge_ms(request, states or [state]))
             size_bytes += len(state)
             states.append(state)
-        return StatesHeld(states, self._pacer.charge_ms(state_units(states)))
+        return StatesHeld(states, self._charge_ms(request, states))
 
-    async def pull(self, peer: NodeId, keys: Sequence[bytes]) -> int:
+    async def pull(self, peer: NodeId, keys: Sequence[bytes], *, is_refill: bool = False) -> int:
         """Merge what a peer holds of these keys, durably. Returns how many of them it held.
+
+        `is_refill` is as in `ReadStates`.
 
         Raises:
             DynamoError: the peer did not answer, a state does not decode, or the disk refused.
         """
         pulled = start = 0
         while page := [*keys[start : start + PAGE_KEYS_MAX]]:
-            held = await self.merged(peer, ReadStates(page), partial(_states_in, page))
+            request = ReadStates(page, is_refill)
+            held = await self.merged(peer, request, partial(_states_in, page))
             states = held.states or [await self.pull_large(peer, page[0])]
             start += len(states)
             pulled += len(states) - states.count(MISSING)
-            await self._pause(state_units(states), held.pause_ms)
+            if pause_ms := max(self._charge_ms(request, states), held.pause_ms):
+                await asyncio.sleep(min(pause_ms / 1000, PAUSE_S_MAX))
         return pulled
 
     async def pull_large(self, peer: NodeId, key: bytes) -> bytes:
@@ -111,10 +116,11 @@ class StatePuller(Part):
         except Corrupted:
             return MISSING
 
-    async def _pause(self, units: float, asked_ms: int) -> None:
-        """Wait after some work, for as long as this node's pacer or the peer's asks."""
-        if pause_ms := max(self._pacer.charge_ms(units), asked_ms):
-            await asyncio.sleep(min(pause_ms / 1000, PAUSE_S_MAX))
+    def _charge_ms(self, request: ReadStates, states: Sequence[bytes]) -> int:
+        """Charge a page to this node's pacer. Returns how long to wait before the next one."""
+        if request.is_refill:
+            return self._pacer.charge_copy_ms(state_units(states), self._refill_rate_min)
+        return self._pacer.charge_ms(state_units(states))
 
     async def merged(
         self, peer: NodeId, request: Request[R], states_in: Callable[[R], _States]

@@ -96,15 +96,17 @@ class StatesHeld(Reply):
     pause_ms: int
 
 
-@request(26, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.WITNESSES)
+@request(26, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.WITNESSES, added=1)
 class ReadStates(Request[StatesHeld]):
     """Reads the peer's copies of several keys.
 
     Attributes:
         keys: encoded keys.
+        is_refill: they restore a lost replica, so `refill_bytes_per_s_min` applies.
     """
 
     keys: Items[bytes]
+    is_refill: bool = False
 
 
 @reply(88)
