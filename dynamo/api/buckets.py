@@ -56,7 +56,7 @@ class Buckets:
         await self._flusher.flush([bucket])
 
     async def count(self, bucket: Bucket, timeout_s: float) -> int:
-        """The number of keys of a bucket. `timeout_s` is for each partition."""
+        """The number of keys of a bucket. `timeout_s` is for each page."""
         self._regions.check_serves(encode_bucket(bucket))
         return await self._counter.count(bucket, self.properties(*bucket), timeout_s)
 

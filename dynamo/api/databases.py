@@ -139,7 +139,7 @@ class Databases:
         return found
 
     async def size(self, database: Bucket) -> int:
-        """The number of keys. The timeout applies to each partition, not to the whole count."""
+        """The number of keys. The timeout applies to each page, not to the whole count."""
         properties = self._usable_properties(database)
         return await self._node.key_counter.count(database, properties, self._timeout_s)
 
