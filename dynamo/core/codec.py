@@ -566,9 +566,9 @@ def single_value_death_ms(encoded: bytes) -> int | None:
             if usual[1] is None or encoded[at + 1 + encoded[at]] == _STATE_OF_LEVEL_4:
                 return None
             return int.from_bytes(usual[1]) or 1
-        if (lone := single_value_head(encoded)) is None:
+        if (single := single_value_head(encoded)) is None:
             return None
-        kind, _, _, _, _, _, at_ms, state_bytes, deleted = lone[1]
+        kind, _, _, _, _, _, at_ms, state_bytes, deleted = single[1]
         if state_bytes:
             at = (
                 _ONE_VALUE_HEADER_BYTES

@@ -116,9 +116,9 @@ def each_checked(
 
 def _plain_until_ms(encoded: bytes, level: int) -> int:
     """The expiry time, if the state is one valid plain object or Redis string; otherwise 0."""
-    if level < 2 or (lone := single_value_head(encoded)) is None:
+    if level < 2 or (single := single_value_head(encoded)) is None:
         return 0
-    counter, (content_type, encoding, meta, _, indexes, _, at_ms, state_bytes, deleted) = lone
+    counter, (content_type, encoding, meta, _, indexes, _, at_ms, state_bytes, deleted) = single
     if counter > _COUNTER_MAX or deleted:
         return 0
     if state_bytes and (content_type or not _is_string(encoded, level)):

@@ -187,13 +187,13 @@ def parse_url(text: str) -> RedisUrl:
         options.pop("username", ""), options.pop("password", os.environ.get(PASSWORD_VARIABLE, ""))
     )
     # redis-cli reads `redis://word@host` as a password without a user.
-    is_single = given.user and not (colon or given.password)
+    is_password_only = given.user and not (colon or given.password)
     sentinel = Login(options.pop("sentinel_username", ""), options.pop("sentinel_password", ""))
     return RedisUrl(
         address=address,
         is_tls=_take_tls(scheme, options),
         database=options.pop("db", None),
-        logins=(given, Login("", given.user)) if is_single else (given,),
+        logins=(given, Login("", given.user)) if is_password_only else (given,),
         sentinel_login=sentinel if any(sentinel) else None,
         master=options.pop("master", ""),
         options=options,
