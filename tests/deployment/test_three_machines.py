@@ -76,7 +76,8 @@ def test_a_cluster_is_deployed_grown_mended_and_linked_as_the_pages_say(machines
     do, front, n2 = partial(follow, machines), machines[FRONTS["front"]].do, machines[NODES[1]].do
     query = "promtool query instant http://localhost:9090 dynamo_verdict"
 
-    assert "cluster shop, 3 nodes, 3 answer, level 4" in do("deployment.md", "Three machines")
+    printed = do("deployment.md", "Three machines")
+    assert "cluster shop, 3 nodes, 3 answer, level 4" in printed, printed
     assert "the dump is whole: 1 key" in front("dynamo restore --check /var/backups/dynamo/*")
     until(lambda: front(query).count("=> 0 ") == 3)
     master = (

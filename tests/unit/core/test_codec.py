@@ -6,6 +6,7 @@ import struct
 import tracemalloc
 import zlib
 from collections.abc import Callable
+from dataclasses import replace
 
 import msgpack
 import pytest
@@ -404,7 +405,11 @@ def test_a_value_that_cannot_be_packed_does_not_affect_the_next() -> None:
 
 # -- tombstones ----------------------------------------------------------------------------------
 
-value_lists = st.lists(values.map(encode_value), max_size=4).map(tuple)
+LEVEL_4_MARKS = b"\x95", b"\xc4"
+"""How a data type's state of level 4 begins, without a stamp and with one."""
+
+level_4_values = st.builds(replace, values, datatype_state=st.sampled_from(LEVEL_4_MARKS))
+value_lists = st.lists((values | level_4_values).map(encode_value), max_size=4).map(tuple)
 valued_entries = st.tuples(st.integers(4, 2**63), value_lists)
 valued_states = st.dictionaries(actors, valued_entries, max_size=3).map(
     lambda drawn: Siblings(entries=drawn)
@@ -418,6 +423,9 @@ def test_the_written_death_agrees_with_decoding(state: Siblings) -> None:
     wanted = None if None in instants or not values else max([1, *instants]) * bool(instants)
     typed = [one for one in values if one.datatype_state and not one.deleted]
     if None in instants and any(one.expires_at_ms is not None for one in typed):
+        wanted = UNDECIDED
+    may_record_delete = any(one.datatype_state.startswith(LEVEL_4_MARKS) for one in values)
+    if may_record_delete and instants and len(values) > 1:
         wanted = UNDECIDED
     assert written_death_ms(encode_siblings(state)) == wanted
 

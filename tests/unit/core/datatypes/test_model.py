@@ -1,10 +1,13 @@
 """The join keeps its promises in the model's worlds, and each wrong rule breaks one."""
 
 import itertools
+from collections import Counter
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
+from dynamo.core.datatypes.content import Text
 from dynamo.core.datatypes.join import join, values_of
 from dynamo.core.datatypes.versions import to_version
 from tests.planted import datatype_bugs as bugs
@@ -60,6 +63,16 @@ def test_a_wrong_rule_is_found(bug, world, rule):
         search()
 
 
+def in_any_order(content):
+    """A join sorts entries, but a single version is read as written. Only texts have an order."""
+
+    def of(node):
+        texts = [entry for entry in node.entries if isinstance(entry, Text)]
+        return texts, Counter(node.entries), {name: of(one) for name, one in node.children.items()}
+
+    return content and replace(content, root=of(content.root))
+
+
 def test_the_join_is_commutative_associative_and_idempotent():
     joined_siblings = 0
     for seed in range(sized(25, thorough=2000)):
@@ -74,6 +87,9 @@ def test_the_join_is_commutative_associative_and_idempotent():
         for a, b, c in itertools.permutations(states):
             assert model.read(a.merge(b.merge(c)).merge(a), world.now_ms) == expected
         versions = [to_version(value) for value in values_of(whole)]
+        if len(versions) == 1:
+            assert in_any_order(join(versions * 2, world.now_ms)) == in_any_order(expected)
+            continue
         joined_siblings += len(versions) > 1
         for order in itertools.permutations(versions[:3]):
             assert join([*order, *versions[3:], *order[:1]], world.now_ms) == expected
