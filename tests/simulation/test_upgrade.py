@@ -8,6 +8,7 @@ import pytest
 
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.reports.evidence import Tone
 from dynamo.errors import LevelTooLow, OutcomeUnknown, PeerUnreachable
 from dynamo.node.calls import call
 from dynamo.rpc.messages.membership import PrepareLevel
@@ -72,6 +73,26 @@ def test_a_cluster_founded_without_a_seed_gets_the_level_when_that_seed_comes():
         await until(lambda: levels(world) == {LEVEL_MAX}, within_s=5)
 
     in_world(1, THREE, scenario)
+
+
+@pytest.mark.parametrize("late_s", [2, 3.25, 4.5, 5.75])
+def test_a_new_cluster_is_not_called_healthy_before_it_has_its_level(late_s):
+    """A script waits with `dynamo status --wait-s`, and then adds users or sends Redis commands."""
+
+    async def scenario(world):
+        async def tone():
+            return (await world.call("n2", lambda node: node.reports.health())).verdict.tone
+
+        await world.start("n1")
+        for name in "n2", "n3":
+            await asyncio.sleep(late_s)
+            await world.start(name)
+        async with asyncio.timeout(30):
+            while await tone() is not Tone.OK:  # noqa: ASYNC110  as the command does
+                await asyncio.sleep(0.02)
+        assert levels(world) == {LEVEL_MAX}
+
+    in_world(1, replace(THREE, seeds=3), scenario)
 
 
 def test_a_cluster_founded_with_an_older_program_waits_for_the_command():

@@ -207,6 +207,18 @@ def idle_nodes(seen: Evidence) -> Iterator[Finding]:
         )
 
 
+def pending_level(seen: Evidence) -> Iterator[Finding]:
+    """A new cluster that has all its seeds, but still refuses features such as Redis and users."""
+    if founders := seen.nodes_where(lambda vitals: vitals.is_level_due):
+        yield Finding(
+            Tone.WARN,
+            "The cluster is being set up",
+            f"{list_nodes(founders)} is about to switch all features on.",
+            "Yes. It takes a second or two.",
+            "If this lasts, `dynamo cluster upgrade` says why.",
+        )
+
+
 def wrong_clocks(seen: Evidence) -> Iterator[Finding]:
     """Wall clocks that differ from that of the majority."""
     if wrong := seen.nodes_where(lambda vitals: vitals.clock_error_s > CLOCK_ERROR_S_MAX):

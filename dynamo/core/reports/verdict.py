@@ -87,6 +87,7 @@ def judge(situation: Situation) -> Verdict:
         *replica_rules.move_findings(seen),
         *node_rules.failed_requests(seen),
         *replica_rules.handoff_findings(seen),
+        *node_rules.pending_level(seen),
     ]
     findings.sort(key=lambda finding: list(Tone).index(finding.tone))
     first, *also = findings or [replica_rules.healthy_finding(seen)]

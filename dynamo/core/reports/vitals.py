@@ -86,6 +86,7 @@ class Vitals(Struct, frozen=True, kw_only=True):
         evicted_keys: the keys deleted to free space since the node started; null before 0.4.0.
         pacing_rate: units of background work that it allows a second.
         serves: it takes requests of clients; not while it starts or stops.
+        is_level_due: it has founded the cluster, and is about to raise the feature level.
         duplicates: the names that it saw used by a second process, with that one's address.
         strangers: members at whose address it met a node of another cluster.
         rivals: nodes that it met in the last hour after removals on both sides of a split.
@@ -118,6 +119,7 @@ class Vitals(Struct, frozen=True, kw_only=True):
     evicted_keys: Whole | None = None
     pacing_rate: Amount = 0
     serves: bool = True
+    is_level_due: bool = False
     duplicates: Mapping[NodeId, str] = {}
     strangers: Sequence[NodeId] = ()
     rivals: Sequence[NodeId] = ()

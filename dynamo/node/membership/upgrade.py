@@ -77,6 +77,11 @@ class Upgrade(Part):
         return [
             Gauge("cluster_level", "the feature level of the cluster", lambda: self._view.level),
             Gauge(
+                "level_due",
+                "1 while this node is about to raise the feature level of its new cluster",
+                lambda: int(self._is_level_due()),
+            ),
+            Gauge(
                 "level_max",
                 "the highest feature level that this program knows",
                 lambda: self.level_max,
@@ -148,6 +153,13 @@ class Upgrade(Part):
 
     # -- a new cluster ---------------------------------------------------------------------------
 
+    def _is_level_due(self) -> bool:
+        """Whether this node has founded the cluster, and is about to raise its level."""
+        placement = self._view.ring.placement
+        if not self._founded_ms or placement is None or placement.born_ms != self._founded_ms:
+            return False
+        return self._seeds <= placement.members.keys()
+
     async def found(self, born_ms: int, is_needed: bool) -> None:
         """Raise a cluster that this node founds to the highest level, once all seeds are in it.
 
@@ -166,6 +178,7 @@ class Upgrade(Part):
         elif self._seeds <= members:
             with suppress(LevelTooLow, OutcomeUnknown):  # `_step` tries again
                 await self.run()
+                self._founded_ms = 0
 
     async def _step(self) -> None:
         """Retry what has failed: locking older versions out, or raising a new cluster's level."""
@@ -175,7 +188,9 @@ class Upgrade(Part):
         view = self._view
         self._follow(view.level)
         placement = view.ring.placement
-        if not self._founded_ms or view.level >= self.level_max:
+        if view.level >= self.level_max:
+            self._founded_ms = 0
+        if not self._founded_ms:
             return
         if placement is None:
             self._is_due.set()

@@ -70,6 +70,7 @@ class OwnReports:
             evicted_keys=int(recorder.read("evicted_keys")),
             pacing_rate=round(recorder.read("pacing_rate")),
             serves=self._is_serving(),
+            is_level_due=bool(recorder.read("level_due")),
             duplicates=self.duplicates(),
             strangers=self._gate.strangers,
             rivals=self._gate.rivals,
