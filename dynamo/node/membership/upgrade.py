@@ -154,7 +154,10 @@ class Upgrade(Part):
     # -- a new cluster ---------------------------------------------------------------------------
 
     def _is_level_due(self) -> bool:
-        """Whether this node has founded the cluster, and is about to raise its level."""
+        """Whether this node has founded the cluster, and is about to raise its level.
+
+        Its own level does not tell, because that rises before the other nodes hear of it.
+        """
         placement = self._view.ring.placement
         if not self._founded_ms or placement is None or placement.born_ms != self._founded_ms:
             return False
