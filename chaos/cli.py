@@ -227,8 +227,8 @@ def replay(directory: Path) -> None:
 def check(file: str, level: str) -> None:
     """Judge what clients of any store did, from the JSON lines in FILE.
 
-    docs/histories.md says what to log. FILE may be - for standard input. Exit status 3: the file
-    does not tell.
+    docs/learn/histories.md says what to log. FILE may be - for standard input. Exit status 3:
+    the file does not tell.
     """
     with click.open_file(file, "rb") as opened:
         content = opened.read(BYTES_MAX + 1)

@@ -1,4 +1,4 @@
-# Three locked nodes on Kubernetes. They need the image and the secret of docs/containers.md.
+# Three locked nodes on Kubernetes. They need the image and the secret of docs/operate/containers.md.
 
 apiVersion: v1
 kind: Service
@@ -39,12 +39,12 @@ metadata:
   name: dynamo
 spec:
   serviceName: dynamo-peers
-  # Before you lower this, let the nodes leave: docs/containers.md.
+  # Before you lower this, let the nodes leave: docs/operate/containers.md.
   replicas: 3
   # No node is ready until it has reached others, so none may wait for another.
   podManagementPolicy: Parallel
   # Time for a restarted node to receive the writes that it missed, before the next one stops.
-  # Kubernetes before 1.34 ignores it for parallel pods: docs/containers.md.
+  # Kubernetes before 1.34 ignores it for parallel pods: docs/operate/containers.md.
   minReadySeconds: 30
   selector:
     matchLabels: {app.kubernetes.io/name: dynamo}

@@ -1,4 +1,4 @@
-# Prometheus for the three locked nodes of docs/deployment.md. Scrape each node, and not the load
+# Prometheus for the three locked nodes of docs/operate/deployment.md. Scrape each node, and not the load
 # balancer. Paths are relative to this file.
 
 global:

@@ -168,7 +168,7 @@ def _print(seen: _StatusReports) -> None:
         console.print(printable(line))
     if exposed := [node for node, one in seen.vitals.items() if one.is_unprotected]:
         said = f"Other machines reach {list_nodes(exposed)} without a login or certificate"
-        console.print(printable(f"{said}; see docs/security.md."))
+        console.print(printable(f"{said}; see docs/operate/security.md."))
 
 
 def _state_text(member: Member, one: NodeHealth | None, seen: _StatusReports) -> str:

@@ -47,7 +47,7 @@ def said_by(commands: str, directory: Path, toxiproxy_bin: Path) -> str:
 
 COMMANDS = [
     block
-    for page in sorted((ROOT / "docs").glob("*.md"))
+    for page in sorted((ROOT / "docs").rglob("*.md"))
     for block in blocks(page, "try in the lab")
 ]
 
@@ -100,7 +100,7 @@ def test_the_pages_show_every_command_that_runs_something():
 
 
 def test_the_page_on_experiments_has_them_all() -> None:
-    page = (ROOT / "docs" / "experiments.md").read_text()
+    page = (ROOT / "docs" / "reference/experiments.md").read_text()
     rows = re.findall(r"^\| (\w+) \| `([\w-]+)` \|", page, re.M)
     assert sorted(rows) == sorted((one.id, one.name) for one in EXPERIMENTS)
     (quick,) = re.findall(r"run quick` runs ([^.]*)\.", page)

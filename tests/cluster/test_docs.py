@@ -27,10 +27,10 @@ from tests.cluster.harness import NO_ROOT_CERTIFICATES, free_base_port
 
 ROOT = Path(__file__).parents[2]
 README = ROOT / "README.md"
-PAGES = [README, *sorted((ROOT / "docs").glob("*.md"))]
 DESIGN = [ROOT / "ARCHITECTURE.md", *sorted((ROOT / "docs/design").glob("*.md"))]
+PAGES = [README, *sorted(set((ROOT / "docs").rglob("*.md")) - set(DESIGN))]
 
-_TIERS = {"README.md": pytest.mark.quick, "commands.md": pytest.mark.thorough}
+_TIERS = {"README.md": pytest.mark.quick, "shell.md": pytest.mark.thorough}
 
 pytestmark = pytest.mark.cluster
 

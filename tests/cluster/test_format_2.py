@@ -1,4 +1,4 @@
-"""Data that was stored in format 2 (`docs/formats.md`) is all there.
+"""Data that was stored in format 2 (`docs/reference/formats.md`) is all there.
 
 `format-2.tar.xz` is what three nodes of `dynamo up` left, of the program of commit a026f58. One was
 away when the last key was written and `k9` was deleted.

@@ -1,4 +1,4 @@
-"""Data that was stored in format 3 (`docs/formats.md`) is all there, hints included.
+"""Data that was stored in format 3 (`docs/reference/formats.md`) is all there, hints included.
 
 `format-3.tar.xz` is what three nodes of `dynamo up` left, of the program of commit 1f5d39a. After
 n3 had stopped, `k4` was deleted, `k5` to `k29`, a long key and a value of 5.6 MB were written, and

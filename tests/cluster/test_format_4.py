@@ -1,4 +1,4 @@
-"""Data that was stored in format 4 (`docs/formats.md`) is all there, and no key moves.
+"""Data that was stored in format 4 (`docs/reference/formats.md`) is all there, and no key moves.
 
 `format-4.tar.xz` is what five nodes of `dynamo up` left, of the program of commit 3a0ccb7:
 

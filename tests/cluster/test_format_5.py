@@ -1,4 +1,4 @@
-"""Data that was stored in format 5 (`docs/formats.md`) is all there, and its move goes on.
+"""Data of format 5 (`docs/reference/formats.md`) is all there, and its move goes on.
 
 `format-5.tar.xz` is what four nodes left, of the program of commit de34614. n3 was stopped, and n4
 joined, so that 192 partitions wait for n3. Then `k7` was deleted, `k100` to `k119` were written,

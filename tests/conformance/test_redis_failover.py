@@ -10,7 +10,7 @@ from tests.conformance.redis.failover import outcomes, three_nodes
 
 pytestmark = pytest.mark.cluster
 
-MANUAL = (Path(__file__).parents[2] / "docs" / "redis.md").read_text()
+MANUAL = (Path(__file__).parents[2] / "docs" / "redis/connecting.md").read_text()
 
 WRITER = """
 import sys, time, uuid

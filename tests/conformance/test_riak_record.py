@@ -20,7 +20,7 @@ from tests.conformance.record import exchanges
 from tests.conformance.replay import Differing, Replay, ask
 
 HERE = Path(__file__).parent
-DOCUMENTED = HERE.parents[1] / "docs" / "riak-differences.md"
+DOCUMENTED = HERE.parents[1] / "docs" / "http/riak-differences.md"
 
 NODES = 3
 NOTICED_S_MAX = 30.0

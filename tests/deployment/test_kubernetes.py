@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.thorough, pytest.mark.linux, pytest.mark.timeout(900)]
 
 INSTALL, ADD, RETIRE = re.findall(
     r"^<!-- not run: needs Kubernetes -->\n```sh\n(.*?)^```",
-    (ROOT / "docs/containers.md").read_text(),
+    (ROOT / "docs/operate/containers.md").read_text(),
     re.M | re.S,
 )
 PODS = {"dynamo-0", "dynamo-1", "dynamo-2"}

@@ -12,14 +12,14 @@ pytestmark = [pytest.mark.quick, pytest.mark.cluster, pytest.mark.linux]
 
 async def test_every_metric_that_is_named_exists_and_the_reference_has_all(tmp_path):
     scraped = await scrape(tmp_path)
-    reference = (DOCS / "metrics.md").read_text()
+    reference = (DOCS / "reference/metrics.md").read_text()
     assert reference == metrics_page(scraped), "run: python -m tests.manual.references"
     samples = set(re.findall(r"^\w+", scraped, re.M))
     families = set(re.findall(r"^# TYPE (\w+)", scraped, re.M))
     for file, known in [
         ("config/dashboard.json", samples),
         ("config/alerts.yml", samples),
-        ("docs/monitoring.md", samples | families),
+        ("docs/operate/monitoring.md", samples | families),
     ]:
         named = set(re.findall(r"\b(?:dynamo|process)_\w+", (ROOT / file).read_text()))
         assert named, file

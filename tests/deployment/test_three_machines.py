@@ -64,7 +64,7 @@ def machines(debian, tmp_path):
             made[address] = Machine(stack.enter_context(nspawn))
         for machine in made.values():
             until(partial(machine.do, "systemctl is-active ssh"))
-        ((_, install),) = blocks("deployment.md", "Three machines", "installs packages")
+        ((_, install),) = blocks("operate/deployment.md", "Three machines", "installs packages")
         with ThreadPoolExecutor(2) as threads:
             list(threads.map(lambda machine: machine.do(install), made.values()))
         for front in FRONTS.values():
@@ -76,7 +76,7 @@ def test_a_cluster_is_deployed_grown_mended_and_linked_as_the_pages_say(machines
     do, front, n2 = partial(follow, machines), machines[FRONTS["front"]].do, machines[NODES[1]].do
     query = "promtool query instant http://localhost:9090 dynamo_verdict"
 
-    printed = do("deployment.md", "Three machines")
+    printed = do("operate/deployment.md", "Three machines")
     assert "cluster shop, 3 nodes, 3 answer, level 4" in printed, printed
     assert "the dump is whole: 1 key" in front("dynamo restore --check /var/backups/dynamo/*")
     until(lambda: front(query).count("=> 0 ") == 3)
@@ -90,7 +90,7 @@ def test_a_cluster_is_deployed_grown_mended_and_linked_as_the_pages_say(machines
     until(lambda: n2("systemctl show -P NRestarts dynamo") == "1\n")
     front("dynamo status --wait-s 60")
 
-    assert re.search(r"nothing moves.*\nn4 +member", do("members.md", "Add nodes"), re.S)
+    assert re.search(r"nothing moves.*\nn4 +member", do("operate/members.md", "Add nodes"), re.S)
     until(lambda: front(query).count("=> 0 ") == 4)
     balanced = "dynamo get carts alice --node https://10.0.0.10:8098"
     assert [front(balanced).strip() for _ in range(4)] == ["milk"] * 4  # each node in turn
@@ -99,8 +99,8 @@ def test_a_cluster_is_deployed_grown_mended_and_linked_as_the_pages_say(machines
     assert "another directory" in n2("! n2/install 2>&1")
 
     n2("systemctl stop dynamo; find /var/lib/dynamo -mindepth 1 -delete")
-    assert "cluster shop, 4 nodes, 4 answer" in do("members.md", "Replace a dead machine")
+    assert "cluster shop, 4 nodes, 4 answer" in do("operate/members.md", "Replace a dead machine")
 
-    assert re.search(r"eu +linked.*serving", do("regions.md", "Add a second region"), re.S)
+    assert re.search(r"eu +linked.*serving", do("operate/regions.md", "Add a second region"), re.S)
     read = _REDIS.format("shop-us", "redis.Redis('10.1.0.10', 6379, **login).get('born')")
     assert machines[FRONTS["second front"]].do(read) == "b'eu'\n"

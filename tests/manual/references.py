@@ -82,7 +82,7 @@ def settings_page():
     return _page(
         "# Settings",
         "A node reads these from the TOML file in `dynamo serve --config FILE`. `dynamo config`"
-        " prints such a file,\nand [Deployment](deployment.md) says which to set first.",
+        " prints such a file,\nand [Deployment](../operate/deployment.md) says which to set first.",
         "## `[cluster]`",
         "These must be equal on all nodes.",
         _settings(ClusterConfig),
@@ -175,7 +175,8 @@ def metrics_page(scraped):
     return _page(
         "# Metrics",
         "Each node serves these at `/metrics`, beside the usual `process_` metrics. Counters begin"
-        " at 0 when it\nstarts. [Monitoring](monitoring.md#prometheus) says what to alert on.",
+        " at 0 when it\nstarts. [Monitoring](../operate/monitoring.md#prometheus)"
+        " says what to alert on.",
         _table(
             ("metric", "type", "meaning"),
             *((f"`{name}`", kind, meaning) for name, meaning, kind in sorted(described)),
@@ -183,10 +184,12 @@ def metrics_page(scraped):
     )
 
 
-PAGES = {"command-reference.md": commands_page, "settings.md": settings_page}
+PAGES = {"reference/commands.md": commands_page, "reference/settings.md": settings_page}
 
 if __name__ == "__main__":
     for name, make in PAGES.items():
         (DOCS / name).write_text(make())
     with tempfile.TemporaryDirectory() as temporary:
-        (DOCS / "metrics.md").write_text(metrics_page(asyncio.run(scrape(Path(temporary)))))
+        (DOCS / "reference/metrics.md").write_text(
+            metrics_page(asyncio.run(scrape(Path(temporary))))
+        )

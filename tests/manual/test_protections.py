@@ -1,4 +1,4 @@
-"""Each "cannot" in the table of docs/security.md names the tests that show it."""
+"""Each "cannot" in the table of docs/operate/security.md names the tests that show it."""
 
 import re
 from pathlib import Path
@@ -48,7 +48,7 @@ SHOWN_BY = {
 
 
 def test_each_protection_in_the_manual_has_its_tests():
-    page = (TESTS.parent / "docs/security.md").read_text()
+    page = (TESTS.parent / "docs/operate/security.md").read_text()
     table = page.partition("| who | cannot | can |")[2].partition("\n\n")[0]
     cells = re.findall(r"^\| .*? \| (.*?) \|", table, re.MULTILINE)
     assert {claim for cell in cells for claim in cell.split("; ")} == SHOWN_BY.keys()

@@ -17,7 +17,9 @@ def test_a_reference_is_what_the_code_makes(name):
 def test_the_messages_under_troubleshooting_are_in_the_code():
     source = "".join(file.read_text() for file in (DOCS.parent / "dynamo").rglob("*.py"))
     source = re.sub(r'"\n\s*f?"', "", source)  # joins the lines of a long string
-    messages = re.findall(r"^\| `([^`]+)` \|", (DOCS / "troubleshooting.md").read_text(), re.M)
+    messages = re.findall(
+        r"^\| `([^`]+)` \|", (DOCS / "operate/troubleshooting.md").read_text(), re.M
+    )
     assert messages
     parts = [part.strip() for message in messages for part in message.split("…")]
     assert [part for part in parts if part not in source] == []

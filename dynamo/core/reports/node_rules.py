@@ -121,7 +121,7 @@ def identity_findings(seen: Evidence) -> Iterator[Finding]:
             "Nodes were removed on both sides of a split",
             f"{list_nodes(rivals)} went on apart, and may have writes that this cluster lacks.",
             "No. The smaller side stops, and its writes are only on its disks.",
-            'Keep those disks, and read "Removed on both sides" in docs/members.md.',
+            'Keep those disks, and read "Removed on both sides" in docs/operate/members.md.',
         )
     if strangers := seen.nodes_named(lambda vitals: vitals.strangers):
         yield Finding(

@@ -2,7 +2,7 @@
 
     python -m tests.conformance.redis.django_failover
 
-Needs `django` and `django-redis`. The settings are those of `docs/django.md`, changed for
+Needs `django` and `django-redis`. The settings are those of `docs/redis/django.md`, changed for
 an open cluster as its last paragraph says.
 """
 
@@ -23,7 +23,7 @@ from tests.benchmarks.figures import tell
 from tests.conformance.redis.failover import HOST, three_nodes
 
 ROOT = Path(__file__).parents[3]
-MANUAL = (ROOT / "docs" / "django.md").read_text()
+MANUAL = (ROOT / "docs" / "redis/django.md").read_text()
 THREADS, USERS_EACH, BROWSING_S = 6, 10, 12.0
 
 

@@ -70,7 +70,7 @@ function verdictCard({ health, isOld, mayWrite }) {
       h(
         "p.note",
         `Other machines reach ${listed(exposed)} without a login or certificate; `,
-        "see docs/security.md.",
+        "see docs/operate/security.md.",
       ),
   );
 }
