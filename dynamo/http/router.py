@@ -8,7 +8,6 @@ from dynamo.api.api import Api
 from dynamo.core.metrics import Metric
 from dynamo.core.users.permissions import ANY
 from dynamo.errors import NotReady
-from dynamo.http.browser_guard import hosts_of, refusal_reason
 from dynamo.http.credentials import credentials_in
 from dynamo.http.description import document_bytes
 from dynamo.http.failures import WRITING
@@ -26,6 +25,7 @@ from dynamo.http.request import HttpRequest
 from dynamo.http.resources.resources import Handler, Resources
 from dynamo.http.routes.route import HttpRoute
 from dynamo.http.routes.table import ROUTES
+from dynamo.net.browser_guard import hosts_of, refusal_reason
 from dynamo.version import VERSION
 
 _KNOWN_METHODS: Final = WRITING | {"GET", "HEAD", "OPTIONS", "TRACE", "CONNECT"}
