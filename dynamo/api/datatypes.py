@@ -139,12 +139,12 @@ class Datatypes:
                 view.require(Feature.SORTED_SETS, feature)
         read, write = _update_quorums(self._properties(key.bucket_type, key.bucket), asked)
         # In a strict Redis database, the coordinator decides whether to order the update.
-        is_ordered = False
+        needs_first_primary = False
         if asked is not NO_OPTIONS or key[:2] not in self._node.modes.strict:
             overwrites = all(map(_only_overwrites, update.operations, repeat(view.level)))
-            is_ordered = not (overwrites and reads_all_writes(read, write))
+            needs_first_primary = not (overwrites and reads_all_writes(read, write))
         return self._node.coordinator.update(
-            key, update, read, write, timeout_s=timeout_s, is_ordered=is_ordered
+            key, update, read, write, timeout_s=timeout_s, needs_first_primary=needs_first_primary
         ).with_result(_RESULTS)
 
     async def change(

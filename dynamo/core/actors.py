@@ -60,13 +60,13 @@ class Minter:
     def mint(self) -> tuple[Actor, int]:
         """Count one write.
 
-        Returns the actor and its number of earlier dots, which is the `floor` of `Siblings.write`.
+        Returns the actor and its number of earlier dots, for `Siblings.write`.
 
         A write that then fails leaves a harmless gap.
         """
-        floor = self._minted_count
-        self._minted_count = floor + 1
-        return self.actor, floor
+        minted_count = self._minted_count
+        self._minted_count = minted_count + 1
+        return self.actor, minted_count
 
     def has_minted(self, context: Context) -> bool:
         """Whether the current actor's counter in `context` is one that it may have issued.

@@ -45,7 +45,7 @@ from dynamo.core.values import Value
 def state_after_write(
     state: Siblings,
     actor: Actor,
-    floor: int,
+    minted_count: int,
     value: bytes,
     context: Context,
     conflicts: Conflicts,
@@ -55,7 +55,7 @@ def state_after_write(
     Args:
         state: what the replica holds.
         actor: mints the dot.
-        floor: see `Siblings.write`.
+        minted_count: see `Siblings.write`.
         value: encoded.
         context: what the client has seen; empty if nothing.
         conflicts: the bucket's policy.
@@ -64,7 +64,7 @@ def state_after_write(
         CodecError: a stored value is malformed.
     """
     value, context = apply_policy(state, value, context, conflicts)
-    return state.write(actor, value, context, floor)
+    return state.write(actor, value, context, minted_count)
 
 
 def apply_policy(

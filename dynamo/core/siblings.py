@@ -135,7 +135,7 @@ class Siblings(Struct, frozen=True, gc=False):  # constructed 5 times as fast as
         changed = _superseded(self.entries, context)
         return Siblings(entries={**self.entries, **changed}) if changed else self
 
-    def write(self, actor: Actor, value: bytes, context: Context, floor: int) -> "Siblings":
+    def write(self, actor: Actor, value: bytes, context: Context, minted_count: int) -> "Siblings":
         """This state after a client with `context` wrote `value` through `actor`.
 
         The write gets a new dot and replaces exactly what `context` covers. Marking the context's
@@ -143,7 +143,7 @@ class Siblings(Struct, frozen=True, gc=False):  # constructed 5 times as fast as
         has also seen every earlier dot, or what replaced it.
 
         The new dot follows the actor's last dot if that one is live here. Otherwise it is also
-        above `floor`: a state can be gone (a collected tombstone) while clients still hold its
+        above `minted_count`: a state can be gone (a collected tombstone) while clients still hold its
         dots in contexts, and they would take a dot minted twice for one already seen. A gap between
         dots only means that the skipped numbers are gone.
 
@@ -156,14 +156,14 @@ class Siblings(Struct, frozen=True, gc=False):  # constructed 5 times as fast as
             actor: mints the dot.
             value: opaque.
             context: what the client has seen; empty if nothing.
-            floor: number of dots that `actor` has minted so far, on all keys together. All its
+            minted_count: number of dots that `actor` has minted so far, on all keys together. All its
                 counters are at most this, unless a client made up a context. Counting dots instead
                 of taking the highest counter confines such a false context to its own key.
         """
         entries = {**self.entries, **_superseded(self.entries, context)}
         counter, values = entries.get(actor, _UNSEEN)
         # Dots of live values must be consecutive. Without a live value, skipped dots count as gone.
-        minted = counter + 1 if values else max(counter, floor) + 1
+        minted = counter + 1 if values else max(counter, minted_count) + 1
         entries[actor] = (minted, (value, *values))
         return Siblings(entries=entries)
 

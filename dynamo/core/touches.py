@@ -45,7 +45,7 @@ def is_touch(value: bytes) -> bool:
 def state_after_touch(
     state: Siblings,
     actor: Actor,
-    floor: int,
+    minted_count: int,
     touch: bytes,
     read: Context,
     conflicts: Conflicts,
@@ -56,7 +56,7 @@ def state_after_touch(
     Args:
         state: what the coordinator holds.
         actor: mints the coordinator's dots.
-        floor: see `Siblings.write`.
+        minted_count: see `Siblings.write`.
         touch: encoded, from `touch_until`.
         read: what the read before the touch has seen.
         conflicts: the bucket's policy.
@@ -79,16 +79,16 @@ def state_after_touch(
     writers = {dot.actor for dot in values}
     touches = {one: seen for one, seen in state.seen().items() if one not in writers}
     made = encode_value(replace(asked, body=encode_instants(instants)))
-    return state.write(_touch_actor(state, actor, floor), made, touches, floor)
+    return state.write(_touch_actor(state, actor, minted_count), made, touches, minted_count)
 
 
-def _touch_actor(state: Siblings, actor: Actor, floor: int) -> Actor:
+def _touch_actor(state: Siblings, actor: Actor, minted_count: int) -> Actor:
     """The separate actor with which this process writes the touches (TTL changes) of a key.
 
     As a number, it is `actor` plus the counter of the process's first touch of the key.
     """
     own = int.from_bytes(actor)
     for known in state.entries:
-        if 0 < (int.from_bytes(known) - own) % _ACTORS <= floor:
+        if 0 < (int.from_bytes(known) - own) % _ACTORS <= minted_count:
             return known
-    return Actor(((own + floor + 1) % _ACTORS).to_bytes(ACTOR_BYTES))
+    return Actor(((own + minted_count + 1) % _ACTORS).to_bytes(ACTOR_BYTES))

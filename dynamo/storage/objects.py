@@ -56,8 +56,8 @@ _RANGE_KEYS_MIN = 24
 _BATCH_BYTES_MAX = 4 * 2**20
 """The most bytes of states that a batch holds in memory while it is built."""
 
-Update = Callable[[Siblings, Actor, int], Siblings]
-"""Computes a write's new state from the old state, the minting actor and its counter floor.
+MakeState = Callable[[Siblings, Actor, int], Siblings]
+"""Computes a write's new state from the old state, the minting actor and its number of dots.
 
 The caller decides what is written and what it supersedes, see `Siblings.write`.
 """
@@ -255,7 +255,9 @@ class ObjectStore(ObjectReader):
         merged = ours.merge(theirs)
         return held if merged is ours else encode_siblings(merged)
 
-    def write_batch(self, writes: Iterable[tuple[bytes, Update]], on_done: OnCommit) -> list[bytes]:
+    def write_batch(
+        self, writes: Iterable[tuple[bytes, MakeState]], on_done: OnCommit
+    ) -> list[bytes]:
         """Coordinate writes of keys: mint their dots, and store the new states.
 
         Returns:
@@ -265,12 +267,12 @@ class ObjectStore(ObjectReader):
 
         Raises:
             Overloaded: too much waits for the disk; nothing was stored.
-            StorageError: the disk cannot be read; nothing was stored, nor if an update raises.
+            StorageError: the disk cannot be read; nothing was stored, nor if a `MakeState` raises.
         """
         batch: dict[bytes, ObjectChange] = {}
         states: list[bytes] = []
         size_bytes = 0
-        for key, update in writes:
+        for key, make_state in writes:
             change = self._change_of(key, batch)
             held = change.after
             if not held and change.storage_key not in self._pending and self._is_missed(key):
@@ -278,7 +280,7 @@ class ObjectStore(ObjectReader):
             self._dropped.before_write(change.storage_key, key)
             state = decode_siblings(held)
             # Minted only now: a loss or a drop found above has changed the actor.
-            after = encode_siblings(update(state, *self.minter.mint()))
+            after = encode_siblings(make_state(state, *self.minter.mint()))
             size_bytes += len(held) + len(after)
             if states and size_bytes > _BATCH_BYTES_MAX:
                 break

@@ -18,12 +18,12 @@ def values(state: Siblings) -> list[bytes]:
 @pytest.fixture
 def figure_3() -> dict[str, Siblings]:
     """The history of Figure 3: who coordinated what, and what each writer had read."""
-    d1 = EMPTY.write(SX, b"D1", {}, floor=0)
-    d2 = d1.write(SX, b"D2", d1.context(), floor=1)
-    d3 = d2.write(SY, b"D3", d2.context(), floor=0)
-    d4 = d2.write(SZ, b"D4", d2.context(), floor=0)
+    d1 = EMPTY.write(SX, b"D1", {}, minted_count=0)
+    d2 = d1.write(SX, b"D2", d1.context(), minted_count=1)
+    d3 = d2.write(SY, b"D3", d2.context(), minted_count=0)
+    d4 = d2.write(SZ, b"D4", d2.context(), minted_count=0)
     both = d3.merge(d4)
-    d5 = d2.merge(both).write(SX, b"D5", both.context(), floor=2)
+    d5 = d2.merge(both).write(SX, b"D5", both.context(), minted_count=2)
     return {"D1": d1, "D2": d2, "D3": d3, "D4": d4, "D3 and D4": both, "D5": d5}
 
 

@@ -103,7 +103,10 @@ def test_an_increment_at_a_replica_that_missed_the_delete_before_it_counts(bug, 
 def test_ordered_increments_through_all_nodes_get_numbers_of_their_own():
     async def scenario(world):
         await world.start_all()
-        work = [update(world, at, KEY, *TWO, PLUS_ONE, is_ordered=True) for at in world.names * 4]
+        work = [
+            update(world, at, KEY, *TWO, PLUS_ONE, needs_first_primary=True)
+            for at in world.names * 4
+        ]
         return sorted(result.number for [result] in await asyncio.gather(*work))
 
     assert in_world(1, THREE, scenario) == list(range(1, 13))

@@ -54,7 +54,9 @@ def drawn_job(rng, at, key, context):
         return at.get(key, replace(read, notfound_ok=True), timeout_s=5)
     if KEYS.index(key) % 2 and kind < 0.95:
         update = Update(tuple(rng.choices(OPERATIONS, k=rng.randint(1, 2))))
-        return at.update(key, update, read, write, timeout_s=5, is_ordered=rng.random() < 0.5)
+        return at.update(
+            key, update, read, write, timeout_s=5, needs_first_primary=rng.random() < 0.5
+        )
     what = rng.choice(VALUES), rng.choice([None, context]), write, rng.choice([*Conflicts])
     return at.put(key, *what, timeout_s=5, return_state=rng.random() < 0.5)
 

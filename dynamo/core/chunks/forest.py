@@ -110,7 +110,7 @@ class Forest:
         is_editing: paused work needs chunks in `made` that no root reaches yet.
         pauses_commands: whether an update's own operations may pause. Their progress is useful only
             to a retry with the same dot.
-        minted: the actor and floor of the update's dot, and the loop time until which it may be
+        minted: the actor and count of the update's dot, and the loop time until which it may be
             used.
     """
 

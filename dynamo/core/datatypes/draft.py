@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Callable
-from typing import TypeGuard
+from typing import TypeGuard, assert_never
 
 from msgspec.structs import asdict, replace
 
@@ -46,6 +46,7 @@ from dynamo.core.datatypes.operations import (
     Remove,
     Restore,
     Result,
+    Script,
     SetIfEqual,
     SetText,
     Take,
@@ -157,6 +158,10 @@ class Draft(ListEditor):
                 self._restore(content)
             case Confirm():
                 self._confirm(operation)
+            case Script():
+                raise AssertionError("a script is run, and applies its commands one by one")
+            case _:
+                assert_never(operation)
         return Result()
 
     # -- the key as a whole ----------------------------------------------------------------------
@@ -276,7 +281,7 @@ class Draft(ListEditor):
         self.is_changed = True
         content.expires_at_ms = None if at_ms is None else min(at_ms, NEVER_MS)
         content.named_by = (
-            ExpiryDot(*self.dot, self.moment.now_ms) if self.moment.level >= 3 else None
+            ExpiryDot(*self.dot, self.moment.now_ms) if self.moment.encoding >= 3 else None
         )
         if at_ms is not None and at_ms <= self.moment.now_ms:
             self._delete()

@@ -145,7 +145,7 @@ class Editor:
         """A new `Text` entry, dated after the texts in `old` so that it wins wherever they won."""
         times_ms = [entry.time_ms + 1 for entry in old.entries if isinstance(entry, Text)]
         is_claim = (is_claim or self.claims_texts) and not self.moment.is_ordered
-        made = Claim if is_claim and self.moment.level >= 3 else Text
+        made = Claim if is_claim and self.moment.encoding >= 3 else Text
         self.has_claims |= made is Claim
         # A conditional write (`Claim`, such as SET NX) is dated by its read. Otherwise one that
         # lost its race, but was applied late, could outrank a newer one.

@@ -17,9 +17,9 @@ class Moment(NamedTuple):
             as alive, because that read may have missed a TTL extension.
         settled_ms: incarnations that expired by then can no longer have their TTL extended
             (`updates.py`).
-        level: the level whose rules apply. It is the cluster's level, but at most 3 where each
-            update reads all acknowledged updates, since the records of level 4 are not needed
-            there.
+        encoding: the encoding of the version to write, numbered by the level that introduced it.
+            It is the cluster's level, but at most 3 where each update reads all acknowledged
+            updates, since the records of level 4 are not needed there.
         deletes_win: a delete also cancels concurrent updates of its key (`merging/deletes.py`).
         is_remote: whether an actor is in another region, whose claims do not compete with ours.
         is_space_short: a delete must free space, so it records no reset (`merging/resets.py`).
@@ -31,7 +31,7 @@ class Moment(NamedTuple):
     now_ms: int
     read_at_ms: int
     settled_ms: int
-    level: int
+    encoding: int
     deletes_win: bool = False
     is_remote: Callable[[Actor], bool] = lambda _actor: False
     is_space_short: bool = False

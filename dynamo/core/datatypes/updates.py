@@ -121,7 +121,7 @@ class UpdateOutcome(NamedTuple):
 def state_after_update(
     state: Siblings,
     actor: Actor,
-    floor: int,
+    minted_count: int,
     update: Update,
     moment: Moment,
     bytes_max: int,
@@ -132,7 +132,7 @@ def state_after_update(
     Args:
         state: what the replica holds, merged with what it has read from others.
         actor: mints the dot.
-        floor: see `Siblings.write`.
+        minted_count: see `Siblings.write`.
         update: the operations.
         moment: the time and the level.
         bytes_max: the size limit for the value, and for all results together.
@@ -149,7 +149,7 @@ def state_after_update(
         # Under delete-wins, a delete removes everything, even writes in its context that have not
         # reached this replica yet.
         found.named, replaced, context = context, join_contexts(replaced, context), None
-    dot = Dot(actor, max(replaced.get(actor, 0), floor) + 1)
+    dot = Dot(actor, max(replaced.get(actor, 0), minted_count) + 1)
     old, moment = found.content, found.moment
     old_at_ms = old.expires_at_ms if old else None
     if context and old and is_chunked(old.root) and update.operations == (Delete(),):
@@ -170,7 +170,7 @@ def state_after_update(
         results = results[-1:] * len(update.operations)
         if moment.stamping is None:
             return UpdateOutcome(state, results)
-        unchanged = state_after_update(state, actor, floor, Update(()), moment, bytes_max)
+        unchanged = state_after_update(state, actor, minted_count, Update(()), moment, bytes_max)
         return unchanged._replace(results=results)
     if not (draft.is_changed or found.is_written_anyway(draft, update)):
         return UpdateOutcome(state, results)
@@ -190,7 +190,7 @@ def state_after_update(
     confirm = Confirm(*dot, new.expires_at_ms) if new and draft.has_claims else None
     if confirm is not None:
         due_ms = min(due_ms or NEVER_MS, moment.read_at_ms + CLAIMED_MS)
-    after = state.write(actor, encode_value(value), replaced, floor)
+    after = state.write(actor, encode_value(value), replaced, minted_count)
     has_won = False
     if update.confirms and not moment.is_ordered:
         for operation, result in zip(update.operations, results, strict=True):
@@ -219,10 +219,10 @@ class _StateBefore:
         self._values = values
         self._versions = versions = versions_of(values, moment.forest)
         # Another writer may have learned of a higher cluster level before this node.
-        level = max([moment.level, *[one.level for one in versions]])
+        level = max([moment.encoding, *[one.level for one in versions]])
         if level < 3 and any(map(feature_of_level_3, update.operations)):
             level = 3  # the node that accepted the request has seen level 3
-        self.moment = moment if level == moment.level else moment._replace(level=level)
+        self.moment = moment if level == moment.encoding else moment._replace(encoding=level)
         incarnations = incarnations_of(versions, moment.now_ms)
         if level >= 4:
             self._versions = deletes.with_origins(versions)
@@ -277,7 +277,7 @@ class _StateBefore:
 
         If it is too large, expired incarnations and optional counter resets are left out.
         """
-        moment, level = self.moment, self.moment.level
+        moment, level = self.moment, self.moment.encoding
         shown = [] if draft.content is None else [draft.content]
         if self._overlay is not None:
             shown = self._overlay.apart(draft.content, INCARNATIONS_MAX - 1)
@@ -331,7 +331,7 @@ def _results(
             result = applied
         elif type(operation) is not Script:
             result = draft.apply(operation)
-        elif run_script is not None and draft.moment.level >= 3:
+        elif run_script is not None and draft.moment.encoding >= 3:
             result = run_script(operation, draft, work)
         else:
             raise NotReady("this node does not know yet that the cluster runs scripts")

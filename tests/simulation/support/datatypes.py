@@ -31,13 +31,13 @@ TIMEOUT_S = 3.0
 MEMBERS, COUNT = b"members_set", b"count_counter"
 
 
-async def update(world, at, key, read, write, *operations, context=None, is_ordered=False):
+async def update(world, at, key, read, write, *operations, context=None, needs_first_primary=False):
     """Update at a node; returns the results, or raises what the node raises."""
     change = Update(operations, context)
     applied = await world.call(
         at,
         lambda node: node.coordinator.update(
-            key, change, read, write, timeout_s=TIMEOUT_S, is_ordered=is_ordered
+            key, change, read, write, timeout_s=TIMEOUT_S, needs_first_primary=needs_first_primary
         ),
     )
     return applied.results
@@ -144,7 +144,7 @@ class DatatypeClients:
         return member, adds
 
     async def _update(self, name, *operations, context=None):
-        how = {"context": context, "is_ordered": self._rng.random() < 0.5}
+        how = {"context": context, "needs_first_primary": self._rng.random() < 0.5}
         outcome, results = await self._ask(
             f"update {name} {operations}",
             lambda at, *quorums: update(

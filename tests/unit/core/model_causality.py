@@ -112,7 +112,7 @@ class World:
         event = len(self.event_of)
         before = encode_siblings(replica.state)
         state = replica.state.write(
-            replica.actor, value_of(event), shown.context, floor=replica.minted
+            replica.actor, value_of(event), shown.context, minted_count=replica.minted
         )
         assert encode_siblings(replica.state) == before
         dot = Dot(replica.actor, state.entries[replica.actor][0])

@@ -247,7 +247,7 @@ def test_seven_interleaved_writers_never_leave_more_than_seven_siblings(replicas
 def test_a_single_writer_with_fresh_contexts_leaves_one_value_and_one_entry() -> None:
     state = EMPTY
     for n in range(100):
-        state = state.write(A, b"%d" % n, state.context(), floor=n)
+        state = state.write(A, b"%d" % n, state.context(), minted_count=n)
     assert state == Siblings(entries={A: (100, (b"99",))})
 
 
@@ -334,7 +334,7 @@ def test_a_forgotten_state_does_not_mint_a_dot_again() -> None:
     deleted = EMPTY.write(A, b"v1", {}, 0)
     deleted = deleted.write(A, b"tombstone", deleted.context(), 1)
     stale = deleted.context()
-    written = EMPTY.write(A, b"v3", {}, floor=2)
+    written = EMPTY.write(A, b"v3", {}, minted_count=2)
     # A client of before the deletion has not seen v3, so it must not overwrite it.
     assert {v for _, v in written.write(A, b"v4", stale, 3).dots()} == {b"v3", b"v4"}
 
@@ -347,7 +347,7 @@ def test_a_forgotten_state_restored_by_an_old_context_does_not_mint_a_dot_again(
         old.append(state.context())
     # All replicas forget; the context of the third write restores some of the dots.
     elsewhere = EMPTY.write(B, b"b", old[2], 0)
-    written = EMPTY.merge(elsewhere).write(A, b"a", {}, floor=5)
+    written = EMPTY.merge(elsewhere).write(A, b"a", {}, minted_count=5)
     latest = EMPTY.write(C, b"c", old[4], 0)
     assert {value for _, value in written.merge(latest).dots()} == {b"a", b"b", b"c"}
 

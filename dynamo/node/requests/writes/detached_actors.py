@@ -31,7 +31,7 @@ class _DetachedWrites(NamedTuple):
         actor: the actor of their dots.
         state: encoded; without the values if the next write replaces them anyway.
         has_values: whether `state` includes the values.
-        is_sent_again: an update that changed nothing has sent this state too.
+        is_sent_again: a write that changed nothing has sent this state too.
     """
 
     actor: Actor
@@ -56,13 +56,13 @@ class DetachedActors:
         return len(self._writes)
 
     def write(
-        self, key: bytes, update: Callable[[Siblings, Actor], Siblings], *, replaces_all: bool
+        self, key: bytes, make_state: Callable[[Siblings, Actor], Siblings], *, replaces_all: bool
     ) -> Siblings:
         """Add a detached write.
 
         Args:
             key: encoded.
-            update: makes the new state from the old one and the actor to use.
+            make_state: makes the new state from the old one and the actor to use.
             replaces_all: the write replaces all earlier detached writes of the key. The values are
                 not kept in memory then, because the next write will replace them too.
 
@@ -75,7 +75,7 @@ class DetachedActors:
             # would mark them as replaced.
             before = _DetachedWrites(Actor(self._random_bytes(ACTOR_BYTES)), b"", True)
         state, actor = decode_siblings(before.state), before.actor
-        after = update(state, actor)
+        after = make_state(state, actor)
         is_sent_again = after.entries.get(actor) == state.entries.get(actor)
         self.forget(key)
         kept = after.supersede(after.seen()) if replaces_all else after

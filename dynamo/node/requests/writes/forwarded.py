@@ -70,7 +70,7 @@ class ForwardedWrites(Part):
             read = _read(request.write.n, message.r, message.pr, request.write.sloppy)
             request.read, request.write = quorums_for(update, read, request.write)
             request.mode = self._ctx.modes.of(request.key, update, request.read, request.write)
-            request.is_ordered = request.mode.needs_term
+            request.needs_first_primary = request.mode.needs_term
         request.begin(partial(self._respond, asked))
         self.at_work += 1
 

@@ -102,7 +102,7 @@ class WriteForwarder:
                 if is_done or route.epoch == ctx.view.ring.epoch:
                     return is_done
             route = ctx.view.route(request.encoded, request.write.n, sloppy=request.write.sloppy)
-            if route.is_coordinator(ctx.me) and not request.is_ordered:
+            if route.is_coordinator(ctx.me) and not request.needs_first_primary:
                 return False
 
     async def detour(self, request: AnyKeyRequest, route: Route) -> bool:

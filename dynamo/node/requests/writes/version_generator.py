@@ -29,7 +29,7 @@ from dynamo.errors import BadRequest, NotReady, StorageError
 from dynamo.node.context import NodeContext
 from dynamo.node.requests.writes.detached_actors import DetachedActors
 from dynamo.storage.engine import OnCommit
-from dynamo.storage.objects import Update
+from dynamo.storage.objects import MakeState
 
 log = logging.getLogger(__name__)
 
@@ -95,7 +95,7 @@ class VersionGenerator:
         self._pause_s = PAUSE_S_MIN
         self._is_paused_for_space = False
 
-    def state_after(self, put: Store, state: Siblings, actor: Actor, floor: int) -> Siblings:
+    def state_after(self, put: Store, state: Siblings, actor: Actor, minted_count: int) -> Siblings:
         """The state of the local copy after a write.
 
         Raises:
@@ -105,7 +105,9 @@ class VersionGenerator:
         value, context = put.value, put.context
         if is_touch(value):
             now_ms = self._cluster_ms()
-            return state_after_touch(state, actor, floor, value, context, put.conflicts, now_ms)
+            return state_after_touch(
+                state, actor, minted_count, value, context, put.conflicts, now_ms
+            )
         if put.conflicts is Conflicts.SIBLINGS:  # drop expired siblings, which would pile up
             is_crowded = len(state) >= min(EXPIRED_KEPT_MAX, self._siblings_max) or (
                 state.size_bytes + len(value) > self._siblings_bytes_max
@@ -116,12 +118,12 @@ class VersionGenerator:
             # A hint may be ahead of the local copy, if the copy was damaged or this node was a
             # stand-in.
             value, context = apply_policy(self._known(put.key), value, context, put.conflicts)
-        after = state_after_write(state, actor, floor, value, context, put.conflicts)
+        after = state_after_write(state, actor, minted_count, value, context, put.conflicts)
         self._check_size(put, state, after)
         return after
 
     def change_own_copies(
-        self, writes: Sequence[tuple[bytes, Update]], on_stored: OnCommit
+        self, writes: Sequence[tuple[bytes, MakeState]], on_stored: OnCommit
     ) -> list[bytes]:
         """Change a batch of encoded keys. Returns the encoded states to send to the other replicas.
 
@@ -130,7 +132,7 @@ class VersionGenerator:
 
         Raises:
             Overloaded: too many writes wait for the disk. No key has changed then. The same holds
-                if an update raises.
+                if a `MakeState` raises.
         """
         if self._is_paused_for_space and not self._objects.space.is_low:
             self._is_paused_for_space, self._paused_until_s = False, -math.inf
@@ -175,18 +177,18 @@ class VersionGenerator:
         known = self._known(put.key)
         value, context = apply_policy(known, put.value, put.context, put.conflicts)
 
-        def update(state: Siblings, actor: Actor, floor: int) -> Siblings:
-            after = state.write(actor, value, context, floor)
+        def make_state(state: Siblings, actor: Actor, minted_count: int) -> Siblings:
+            after = state.write(actor, value, context, minted_count)
             self._check_size(put, known, known.merge(after))
             return after
 
         replaces_all = put.conflicts is not Conflicts.SIBLINGS
-        return self.change_detached(put.key, update, check, replaces_all=replaces_all)
+        return self.change_detached(put.key, make_state, check, replaces_all=replaces_all)
 
     def change_detached(
         self,
         key: bytes,
-        update: Update,
+        make_state: MakeState,
         check: Callable[[bytes], None],
         *,
         replaces_all: bool = False,
@@ -200,7 +202,7 @@ class VersionGenerator:
 
         def checked(state: Siblings, actor: Actor) -> Siblings:
             nonlocal encoded
-            after = update(state, actor, 0)
+            after = make_state(state, actor, 0)
             if encoded := encode_siblings(after):
                 check(encoded)
             return after
