@@ -34,8 +34,8 @@ from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum, reads_all_wri
 from dynamo.core.session_tokens import SessionState
 from dynamo.core.siblings import WHOLE_CONTEXT_ACTORS_MAX, Context
 from dynamo.errors import BadRequest, DynamoError, NotPresent, OutcomeUnknown
+from dynamo.node.extensions.updates.coordinator import AppliedUpdate
 from dynamo.node.node import Node
-from dynamo.node.requests.coordinator import AppliedUpdate
 from dynamo.node.requests.key_request import KeyRequest
 
 _RESULTS = attrgetter("results")

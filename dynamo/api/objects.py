@@ -34,9 +34,9 @@ from dynamo.core.session_tokens import SessionState
 from dynamo.core.siblings import Context
 from dynamo.core.values import Value, value_bytes
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, ObjectTooLarge
+from dynamo.node.extensions.updates.coordinator import DeleteResult as DeleteResult
 from dynamo.node.node import Node
 from dynamo.node.requests.batcher import BATCH_KEYS_MAX
-from dynamo.node.requests.coordinator import DeleteResult as DeleteResult
 from dynamo.node.requests.tracing import Trace as Trace
 
 _T = TypeVar("_T")

@@ -33,6 +33,7 @@ from dynamo.core.datatypes.operations import (
 )
 from dynamo.core.ids import Key
 from dynamo.errors import DynamoError, OutcomeUnknown, Overloaded
+from dynamo.node.extensions.updates.request import AnyUpdateRequest
 
 _ONLY_LOOK: Final = (LOOK,)
 _MEMBER_BYTES: Final = 256  # memory overhead of each decoded member or field
@@ -168,7 +169,10 @@ class Operations:
         return (seen,)
 
     def _update_results(
-        self, operations: Sequence[Operation], memory: AnswerMemory | None, request: KeyRequest[Any]
+        self,
+        operations: Sequence[Operation],
+        memory: AnswerMemory | None,
+        request: AnyUpdateRequest,
     ) -> Sequence[Outcome]:
         if request.results and request.results[0].refusal is Refusal.TOO_EARLY:
             raise OutOfTurn

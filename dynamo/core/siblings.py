@@ -143,9 +143,9 @@ class Siblings(Struct, frozen=True, gc=False):  # constructed 5 times as fast as
         has also seen every earlier dot, or what replaced it.
 
         The new dot follows the actor's last dot if that one is live here. Otherwise it is also
-        above `minted_count`: a state can be gone (a collected tombstone) while clients still hold its
-        dots in contexts, and they would take a dot minted twice for one already seen. A gap between
-        dots only means that the skipped numbers are gone.
+        above `minted_count`: a state can be gone (a collected tombstone) while clients still hold
+        its dots in contexts, and they would take a dot minted twice for one already seen. A gap
+        between dots only means that the skipped numbers are gone.
 
         The caller guarantees that `self` has seen every dot of `actor` on this key whose value may
         still be live anywhere. A node that lost such a state, dropped it (handoff, delivered hint)
@@ -156,7 +156,7 @@ class Siblings(Struct, frozen=True, gc=False):  # constructed 5 times as fast as
             actor: mints the dot.
             value: opaque.
             context: what the client has seen; empty if nothing.
-            minted_count: number of dots that `actor` has minted so far, on all keys together. All its
+            minted_count: number of dots that `actor` has minted so far, on all keys. All its
                 counters are at most this, unless a client made up a context. Counting dots instead
                 of taking the highest counter confines such a false context to its own key.
         """

@@ -29,6 +29,16 @@ from dynamo.node.coverage.key_counter import KeyCounter
 from dynamo.node.coverage.key_lister import KeyLister
 from dynamo.node.coverage.query_answers import QueryAnswers
 from dynamo.node.elasticity import Elasticity
+from dynamo.node.extensions.collections.forests import KeyForests
+from dynamo.node.extensions.collections.member_reads import MemberReads
+from dynamo.node.extensions.updates.coordinator import DataTypeCoordinator
+from dynamo.node.extensions.updates.emptied import EmptiedKeys
+from dynamo.node.extensions.updates.forwarder import UpdateForwarder
+from dynamo.node.extensions.updates.hooks import ExtensionHooks
+from dynamo.node.extensions.updates.script_runner import ScriptRunner
+from dynamo.node.extensions.updates.update import UpdateSteps
+from dynamo.node.extensions.updates.updater import Updater
+from dynamo.node.extensions.updates.writer import UpdateWriter
 from dynamo.node.generations.flusher import Flusher
 from dynamo.node.generations.guard import GenerationGuard
 from dynamo.node.generations.quorum import FlushQuorum
@@ -59,6 +69,7 @@ from dynamo.node.peers.epochs import Epochs
 from dynamo.node.peers.large_states import LargeStateTransfer
 from dynamo.node.peers.links import Links
 from dynamo.node.peers.put_batches import PutBatches
+from dynamo.node.peers.senders import Senders
 from dynamo.node.placement.planner import Planner
 from dynamo.node.pubsub.broker import Broker
 from dynamo.node.regions.link import RegionLink
@@ -71,14 +82,15 @@ from dynamo.node.reports.recorder import Recorder
 from dynamo.node.reports.reports import Reports
 from dynamo.node.reports.request_log import RequestLog
 from dynamo.node.reports.statistics import Statistics
-from dynamo.node.requests.collections.emptied import EmptiedKeys
-from dynamo.node.requests.collections.forests import KeyForests
-from dynamo.node.requests.coordinator import Coordinator
+from dynamo.node.requests.batcher import Batcher
 from dynamo.node.requests.observers import Observers
+from dynamo.node.requests.reads.get import Reader
 from dynamo.node.requests.reads.session_search import SessionSearch
-from dynamo.node.requests.updates.script_runner import ScriptRunner
+from dynamo.node.requests.writes.forwarded import ForwardedWrites
+from dynamo.node.requests.writes.put import PutSteps
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
+from dynamo.node.requests.writes.writer import Writer
 from dynamo.node.stores import Stores
 from dynamo.node.sync.divergence import DivergenceChecker
 from dynamo.node.waiting.wait_queues import WaitQueues
@@ -262,6 +274,8 @@ class Assembly(ABC):
         )
         self._versions = VersionGenerator(
             ctx,
+            ctx.time,
+            ctx.stores,
             on_detached=self._on_detached,
             settled_ms=lambda key: ctx.view.regions.settled_ms(key, ctx.time.settled_ms()),
         )
@@ -281,26 +295,46 @@ class Assembly(ABC):
 
     def _build_requests(self) -> None:
         ctx = self.ctx
-        self._session_search = SessionSearch(ctx)
+        self._session_search = SessionSearch(ctx, ctx.view, ctx.stores, ctx.replica, ctx.send)
         ctx.forests = KeyForests(ctx.chunks, ctx.tasks)
         self.broker = Broker(
             ctx, self._lineage_tracker.lineage.last_start, self.links.instances.nodes
         )
         self.script_runner = ScriptRunner(self.broker.audience)
-        ctx.run_script = self.script_runner.run
-        self.coordinator = Coordinator(
-            ctx,
-            self._versions,
-            WholeContexts(ctx.me, ctx.stores.known, ctx.send),
-            self._session_search,
-            Observers(ctx.stats, ctx.pacer, ctx.clock_s, ctx.stopwatch_s),
-        )
-        self.forwarded = self.coordinator.forwarded
+        self._build_coordinator(Senders(ctx.send, ctx.send_batched, ctx.epochs), ctx.forests)
         self.request_log = RequestLog(ctx)
         self.coordinator.on_notable.append(self.request_log.on_notable)
         self.waiters = Waiters(ctx)
         self.key_lister = KeyLister(ctx, self.coordinator.get)
         self.key_counter = KeyCounter(ctx, self.key_lister)
+
+    def _build_coordinator(self, senders: Senders, forests: KeyForests) -> None:
+        ctx, view, time, replica = self.ctx, self.view, self.time, self.replica
+        modes, terms, chunks = self.modes, self.terms, self.chunks
+        self._member_reads = MemberReads(ctx, view, time, senders.send, chunks, forests)
+        reader = Reader(ctx, view, time, senders, self._session_search, self._member_reads)
+        hooks = ExtensionHooks(view, terms, chunks)
+        writer = Writer(ctx, view, replica, senders, self._versions, hooks)
+        observers = Observers(ctx.stats, ctx.pacer, ctx.clock_s, ctx.stopwatch_s)
+        batcher = Batcher(ctx, view, time, replica, senders, reader, writer, observers)
+        contexts = WholeContexts(ctx.me, self.stores.known, senders.send)
+        puts = PutSteps(ctx, view, batcher, writer, contexts)
+        updates = UpdateSteps(
+            view,
+            time,
+            modes,
+            terms,
+            batcher.begin,
+            UpdateForwarder(ctx, view, senders.epochs, terms, batcher.forwarder),
+            reader,
+            Updater(ctx, view, time, replica, modes, terms, forests, self.script_runner.run),
+            writer,
+            UpdateWriter(ctx, writer, forests),
+        )
+        self.coordinator = DataTypeCoordinator(
+            ctx, view, time, modes, batcher, writer, puts, updates, observers
+        )
+        self.forwarded = ForwardedWrites(ctx, (puts, updates), ctx.is_serving)
 
     def _build_administration(self) -> None:
         ctx = self.ctx
@@ -358,8 +392,8 @@ class Assembly(ABC):
             ChunkAnswers(ctx.replica),
             ctx.chunks,
             ctx.forests,
-            emptied := EmptiedKeys(ctx, self.coordinator),
-            self.coordinator.batcher.members,
+            emptied := EmptiedKeys(ctx, ctx.view, self.coordinator),
+            self._member_reads,
             ctx.terms,
             ctx.terms.acceptor,
             self.links,

@@ -29,6 +29,7 @@ from dynamo.storage.level_lock import LevelLock
 
 if TYPE_CHECKING:
     from dynamo.node.chunks.copier import ChunkCopier
+    from dynamo.node.extensions.collections.forests import KeyForests
     from dynamo.node.generations.flusher import Flusher
     from dynamo.node.membership.cluster_time import ClusterTime
     from dynamo.node.membership.cluster_view import ClusterView
@@ -43,7 +44,6 @@ if TYPE_CHECKING:
     from dynamo.node.regions.link import RegionLink
     from dynamo.node.regions.local_region import LocalRegion
     from dynamo.node.replica.replica import Replica
-    from dynamo.node.requests.collections.forests import KeyForests
     from dynamo.node.stores import Stores
 
 TASKS_MAX: Final = 10_000

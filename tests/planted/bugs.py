@@ -39,7 +39,7 @@ from dynamo.node.requests.writes import version_generator as minting
 from dynamo.node.requests.writes import write as writes
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
-from dynamo.node.requests.writes.write_batches import WriteBatches
+from dynamo.node.requests.writes.writer import Writer
 from dynamo.node.stores import Stores
 from dynamo.node.sync import comparison
 from dynamo.node.tombstones.collector import TombstoneCollector
@@ -122,7 +122,7 @@ def counts_stand_ins_in_strict_mode() -> Iterator[None]:
         return route
 
     def wrong_stand_ins(right: Wrong) -> Wrong:
-        def stand_ins(it: WriteBatches, key: bytes, quorum: WriteQuorum) -> list[NodeId]:
+        def stand_ins(it: Writer, key: bytes, quorum: WriteQuorum) -> list[NodeId]:
             found: list[NodeId] = right(it, key, replace(quorum, sloppy=True))
             return found
 
@@ -130,7 +130,7 @@ def counts_stand_ins_in_strict_mode() -> Iterator[None]:
 
     with (
         replaced(ClusterView, "route", wrong_route),
-        replaced(WriteBatches, "_stand_ins", wrong_stand_ins),
+        replaced(Writer, "_stand_ins", wrong_stand_ins),
     ):
         yield
 

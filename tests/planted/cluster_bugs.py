@@ -110,10 +110,10 @@ def drops_every_500th_write() -> Iterator[None]:
             ]:
                 count += 1
                 if not count % EVERY:
-                    key_request.attempt.written = it._versions.detached(
+                    key_request.attempt.written = it.writer.versions.detached(
                         key_request.change, lambda encoded: None
                     )
-                    it._versions.forget(key_request.encoded)
+                    it.writer.versions.forget(key_request.encoded)
                     key_request.acks = key_request.write.needed
                     key_requests.remove(key_request)
                     it.accept([key_request])

@@ -12,7 +12,7 @@ from dynamo.core.datatypes.merging import deletes, incarnations
 from dynamo.core.datatypes.merging.overlay import ContentOverlay
 from dynamo.core.datatypes.merging.resets import ResetFinder
 from dynamo.core.siblings import EMPTY
-from dynamo.node.requests.updates import updater
+from dynamo.node.extensions.updates.updater import Updater
 from tests.planted.replacing import replaced
 
 
@@ -205,13 +205,13 @@ def updates_skip_the_read() -> Iterator[None]:
     """The coordinator of an update goes by its own copy."""
 
     def wrong(right):
-        def after(ctx, key_request, *rest):
+        def after(it, key_request, *rest):
             key_request.state = EMPTY
-            return right(ctx, key_request, *rest)
+            return right(it, key_request, *rest)
 
         return after
 
-    with replaced(updater, "apply", wrong):
+    with replaced(Updater, "apply", wrong):
         yield
 
 
@@ -222,5 +222,5 @@ def winner_is_not_confirmed() -> Iterator[None]:
     async def confirm(*_):
         return None
 
-    with replaced(updater, "confirm", lambda _: confirm):
+    with replaced(Updater, "confirm", lambda _: confirm):
         yield

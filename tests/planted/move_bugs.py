@@ -14,7 +14,7 @@ from dynamo.node.placement.decommissioner import Decommissioner
 from dynamo.node.requests.phases import Writing
 from dynamo.node.requests.reads import read as reads
 from dynamo.node.requests.writes import write as writes
-from dynamo.node.requests.writes.write_batches import WriteBatches
+from dynamo.node.requests.writes.writer import Writer
 from dynamo.node.sync.new_replicas import IncomingMoves
 from dynamo.storage.hints.hints import HintStore
 from tests.planted.replacing import replaced
@@ -72,8 +72,8 @@ def the_stage_is_not_on_disk():
 
 def a_refused_write_keeps_its_answers():
     def wrong(right):
-        def new_write(batches, key_request, route):
-            before, anew = key_request.phase, right(batches, key_request, route)
+        def new_write(writer, key_request, route):
+            before, anew = key_request.phase, right(writer, key_request, route)
             for node in before.write._tally.good if isinstance(before, Writing) else ():
                 anew._tally.asked(f"earlier {node}", None)
                 anew._tally.succeeded(f"earlier {node}")
@@ -81,7 +81,7 @@ def a_refused_write_keeps_its_answers():
 
         return new_write
 
-    return replaced(WriteBatches, "new_write", wrong)
+    return replaced(Writer, "new_write", wrong)
 
 
 def a_stand_in_replaces_a_refusal():

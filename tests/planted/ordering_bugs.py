@@ -9,10 +9,11 @@ from dynamo.core import expiry
 from dynamo.core.datatypes import updates
 from dynamo.core.siblings import EMPTY
 from dynamo.core.stamps import OrderPosition, cluster_of, instant_of, term_ballot, term_of
+from dynamo.node.extensions.updates import ordered
+from dynamo.node.extensions.updates.updater import Updater
 from dynamo.node.ordering.acceptor import Acceptor
 from dynamo.node.ordering.modes import UpdateMode, UpdateModes
 from dynamo.node.ordering.terms import Terms
-from dynamo.node.requests.updates import ordered, updater
 from dynamo.storage.promises import PromiseStore
 from tests.planted.replacing import replaced
 
@@ -47,8 +48,8 @@ def _lifted_to(floor_us):
 def set_ignores_own_copy():
     """A SET is stamped above what it has read, but not above what its node has stored since."""
 
-    def stamping(right, ctx, key_request, found):
-        return right(ctx, key_request, found if key_request.attempt.term else key_request.state)
+    def stamping(right, it, key_request, found):
+        return right(it, key_request, found if key_request.attempt.term else key_request.state)
 
     return _instead(ordered, "stamping", stamping)
 
@@ -61,24 +62,24 @@ def update_takes_a_new_root():
 def read_skipped():
     """A coordinator takes its own copy for the latest."""
 
-    def apply(right, ctx, key_request, held, *rest):
+    def apply(right, it, key_request, held, *rest):
         key_request.state = key_request.state if held.is_empty else EMPTY
-        return right(ctx, key_request, held, *rest)
+        return right(it, key_request, held, *rest)
 
-    return _instead(updater, "apply", apply)
+    return _instead(Updater, "apply", apply)
 
 
-@contextmanager
 def own_copy_ignored():
     """An update is built on its read alone, without the updates of its term since then."""
 
-    def apply(right, ctx, key_request, held, actor, floor):
+    def apply(right, it, key_request, held, actor, minted_count):
+        if key_request.attempt.term:
+            key_request.attempt.term.last_stamps.clear()
         return held.merge(
-            right(ctx, key_request, EMPTY, actor, max(floor, held.seen().get(actor, 0)))
+            right(it, key_request, EMPTY, actor, max(minted_count, held.seen().get(actor, 0)))
         )
 
-    with _instead(updater, "apply", apply), _always(ordered, "note_written", None):
-        yield
+    return _instead(Updater, "apply", apply)
 
 
 def no_write_back():
@@ -261,11 +262,11 @@ def trusts_equal_answers():
 def write_back_passes_the_promise():
     """An update that changes nothing writes back as read repair does, without its stamp."""
 
-    def apply(right, ctx, key_request, *rest):
-        state = right(ctx, key_request, *rest)
-        key_request.attempt.stamp = (
-            key_request.attempt.stamp if key_request.attempt.updated.is_changed else b""
+    def apply(right, it, key_request, *rest):
+        state = right(it, key_request, *rest)
+        key_request.attempt.write_condition = (
+            key_request.attempt.write_condition if key_request.attempt.updated.is_changed else b""
         )
         return state
 
-    return _instead(updater, "apply", apply)
+    return _instead(Updater, "apply", apply)

@@ -17,8 +17,8 @@ from dynamo.core.siblings import EMPTY
 from dynamo.core.touches import touch_until
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
-from dynamo.node.requests.key_request import FallbackReason
-from dynamo.node.requests.updates import updater
+from dynamo.node.extensions.updates import updater
+from dynamo.node.requests.fallbacks import FallbackReason
 from tests.planted.replacing import replaced
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.copies import primaries

@@ -8,7 +8,7 @@ acknowledged any more. To drop it sooner would let one node's view of the time d
 
 1. An update that extends an incarnation is acknowledged only until `LATE_MS` after its old expiry.
 2. An incarnation is settled by a read that began `SETTLED_MS` after that instant, by a majority of
-   all clocks, and that finds every acknowledged update (`node/requests/` chooses the replicas).
+   all clocks, and that finds every acknowledged update (the coordinator chooses the replicas).
 """
 
 from collections.abc import Callable, Sequence

@@ -11,7 +11,7 @@ client is told that the outcome is unknown, so only one client gets the answer 6
     modes.py                          which updates are ordered, and which merge
     terms.py                          the coordinator: its terms and ballots
     acceptor.py                       the replica: which ballots and stamps it admits
-    ../requests/updates/ordered.py    the steps of one update
+    ../extensions/updates/ordered.py    the steps of one update
 
 The rules
 =========

@@ -9,17 +9,12 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
-from msgspec.structs import replace
-
 from dynamo.core.generations import Generations
-from dynamo.core.quorum import Conflicts
 from dynamo.errors import DynamoError
-from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest
-from dynamo.node.requests.writes.version_generator import Store
+from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest, WriteRequest
 
 _FIELDS: Final = KeyRequest.__struct_fields__
-_REQUEST_FIELDS: Final = _FIELDS[: _FIELDS.index("on_done")]
-_RESULT_FIELDS: Final = _FIELDS[_FIELDS.index("error") :]
+_PROGRESS_FIELDS: Final = _FIELDS[_FIELDS.index("on_done") : _FIELDS.index("error")]
 
 _OnDone = Callable[[AnyKeyRequest], None]
 
@@ -39,24 +34,21 @@ def retry_flushed(generations: Generations, ending: Iterable[AnyKeyRequest]) -> 
 
 
 def _retry(generations: Generations, on_done: _OnDone, first: AnyKeyRequest) -> None:
-    again: AnyKeyRequest = KeyRequest(*(getattr(first, name) for name in _REQUEST_FIELDS))
+    asked = {*first.__struct_fields__}.difference(_PROGRESS_FIELDS, first.RESULT_FIELDS)
+    again = type(first)(**{name: getattr(first, name) for name in asked})
     again.encoded, again.owner = generations.encode(first.key), first.owner
-    if isinstance(change := first.change, Store):
-        again.change = change = replace(change, key=again.encoded)
-        if first.session and change.conflicts is not Conflicts.SIBLINGS:
-            change.context = first.session.covering_context(again.encoded, change.context)
-    elif change is not None and first.session:
-        again.known = first.session.covering_context(again.encoded, {})
+    if isinstance(again, WriteRequest):
+        again.steps.rekey(again)
     first.on_done = on_done
     again.begin(partial(_conclude, first))
 
 
 def _conclude(first: AnyKeyRequest, again: AnyKeyRequest) -> None:
-    if first.change is not None and isinstance(again.error, DynamoError):
+    if isinstance(first, WriteRequest) and isinstance(again.error, DynamoError):
         # The error is definite only if the first attempt had no effect either: clients may have
         # read its write before the flush.
         again.error.definite &= getattr(first.error, "definite", False)
-    for name in _RESULT_FIELDS:
+    for name in first.RESULT_FIELDS:
         setattr(first, name, getattr(again, name))
     on_done, first.on_done = first.on_done, None
     if on_done is not None:

@@ -7,14 +7,12 @@ from itertools import cycle
 from operator import attrgetter
 from typing import Literal, NamedTuple
 
-from dynamo.core.codec import decode_value, is_tombstone
 from dynamo.core.ids import Key
 from dynamo.core.receipts import Receipt
 from dynamo.errors import DynamoError
 from dynamo.node.pacing import Pacer
-from dynamo.node.requests.key_request import AnyKeyRequest
+from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest, WriteRequest
 from dynamo.node.requests.phases import HAS_READ, ROUTED, Reading
-from dynamo.node.requests.writes.version_generator import Store
 from dynamo.node.stats import Distribution, Stats
 
 SLOW_S = 0.05
@@ -86,7 +84,7 @@ class Observers:
         """Count and sample the key requests that come from this node's clients."""
         stats = self._stats
         requests = [request for request in requests if request.is_counted]
-        if gets := [request.change for request in requests].count(None):
+        if gets := [*map(type, requests)].count(KeyRequest):
             stats.counters.node_gets += gets
             stats.gets_at_work += gets
             stats.gets.add(gets)
@@ -110,7 +108,7 @@ class Observers:
             if request.error is not None or now_s - request.began_s >= SLOW_S:
                 self._report_request(request, now_s - request.began_s)
             if request.is_counted:
-                (gets if request.change is None else puts).append(request)
+                (puts if isinstance(request, WriteRequest) else gets).append(request)
         if gets:
             stats.gets_at_work -= len(gets)
             found = [one for one in gets if one.phase is HAS_READ and one.error is None]
@@ -137,8 +135,8 @@ class Observers:
     def _report_request(self, request: AnyKeyRequest, took_s: float) -> None:
         error = request.error if isinstance(request.error, DynamoError) else None
         if error is not None and request.is_counted:
-            self._stats.counters.reads_unmet += request.change is None
-            self._stats.counters.writes_unmet += request.change is not None
+            self._stats.counters.reads_unmet += not isinstance(request, WriteRequest)
+            self._stats.counters.writes_unmet += isinstance(request, WriteRequest)
         if not (request.is_counted or (request.forwarded and request.account)) or not self.allows(
             error
         ):
@@ -148,9 +146,9 @@ class Observers:
             took_ms = round(took_s * 1000, 3)
             known = replace(request.account(), took_ms=took_ms, met_ms=None if error else took_ms)
             if request.forwarded is not None:
-                known = replace(known, forwarded_by=request.forwarded[0])
-            is_reading = request.change is None or (
-                not isinstance(request.change, Store)
+                known = replace(known, forwarded_by=request.forwarded.node)
+            is_reading = not isinstance(request, WriteRequest) or (
+                request.steps.reads_first
                 and (request.phase is ROUTED or isinstance(request.phase, Reading))
             )
             receipt = Receipt(read=known) if is_reading else Receipt(write=known)
@@ -170,7 +168,6 @@ class Observers:
 
 
 def _kind_of(request: AnyKeyRequest) -> Kind:
-    change = request.change
-    if isinstance(change, Store) and is_tombstone(change.value):
-        return "put" if decode_value(change.value).is_touch else "delete"
-    return "get" if change is None else "put"
+    if not isinstance(request, WriteRequest):
+        return "get"
+    return "delete" if request.steps.is_delete(request) else "put"

@@ -22,7 +22,6 @@ from dynamo.core.receipts import (
     encode_receipt,
     version_tag,
 )
-from dynamo.core.stamps import term_number, term_of
 from dynamo.errors import CodecError, DynamoError, PeerLost, RequestError
 from dynamo.rpc.messages.base import Done, Reply
 
@@ -183,9 +182,9 @@ class TraceRecorder:
         """Record the time at which the quorum was met."""
         self._met_s = self._clock_s()
 
-    def of_version(self, clock: bytes, stamp: bytes = b"") -> None:
-        """Set the clock of what the read returns or the write stores, and the write's stamp."""
-        self._term = term_number(term_of(stamp)) or None
+    def of_version(self, clock: bytes, term: int | None = None) -> None:
+        """Set the clock of what the read returns or the write stores, and the write's term."""
+        self._term = term
         self._version = version_tag(clock)
 
     # -- replicas --------------------------------------------------------------------------------

@@ -286,6 +286,10 @@ class ForwardUpdate(Request[UpdateDone]):
     is_relay: bool = False
 
 
+ForwardWrite = ForwardPut | ForwardUpdate
+WriteDone = PutDone | UpdateDone
+
+
 @reply(91)
 class ClocksHeld(Reply):
     """The clocks of everything that a node holds of a key.

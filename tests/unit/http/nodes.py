@@ -15,7 +15,8 @@ from dynamo.core.ids import Address, NodeId
 from dynamo.core.moves.transitions import with_members
 from dynamo.node.membership import cluster_joiner
 from dynamo.node.node import Node
-from dynamo.node.requests.key_request import FallbackReason
+from dynamo.node.requests.fallbacks import FallbackReason
+from dynamo.node.requests.key_request import WriteRequest
 from dynamo.storage.disk.lineage import LineageMemory
 from dynamo.storage.level_lock import MemoryLevelLock
 from dynamo.storage.memory_engine import Disk, MemoryEngine
@@ -171,7 +172,7 @@ class HeldJobs:
 
 class HeldReads(HeldJobs):
     def __init__(self, node):
-        super().__init__(node, lambda key_request: key_request.change is None)
+        super().__init__(node, lambda key_request: not isinstance(key_request, WriteRequest))
 
 
 async def until(condition):

@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 
 import pytest
 
@@ -11,12 +12,17 @@ from dynamo.core.cluster.ring import PreferenceList, Route, Slot
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import DynamoError, QuorumError
 from dynamo.node.deadlines import Deadlines
+from dynamo.node.extensions.updates.hooks import ExtensionHooks
 from dynamo.node.pacing import Pacer
+from dynamo.node.peers.senders import Senders
+from dynamo.node.requests.reads.read import Read
+from dynamo.node.requests.writes.write import Write
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Reply, Request
 from tests.unit.node.contexts import node_context
 
 N1, N2, N3, N4, N5 = (NodeId(f"n{i}") for i in range(1, 6))
+TIME = SimpleNamespace(now_ms=lambda: 0, sure_ms=lambda: 0)
 
 
 def record(node, state=MemberState.MEMBER, tokens=()):
@@ -83,6 +89,19 @@ class Replicas:
             "siblings_bytes_max": 2**20,
         }
         return node_context(me=me, send=self.send, send_batched=self.send, **usual | others)
+
+    @property
+    def senders(self):
+        return Senders(self.send, self.send, None)
+
+    def read(self, ctx, *arguments, **options):
+        """A read that sends its requests here."""
+        return Read(ctx, TIME, self.senders, *arguments, **options)
+
+    def write(self, me, *arguments, **options):
+        """A write that sends its requests here."""
+        hooks = ExtensionHooks(None, None, None)
+        return Write(self.context(me), self.send, hooks, *arguments, **options)
 
     async def until(self, names: list[NodeId]) -> None:
         """Wait until exactly these nodes have unanswered requests."""

@@ -17,7 +17,7 @@ from dynamo.core.datatypes.members import selector as selecting
 from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import ObjectTooLarge
-from dynamo.node.requests.collections import member_reads
+from dynamo.node.extensions.collections import member_reads
 from tests.unit.commands.running import run
 from tests.unit.http.talk import serving, talking
 from tests.unit.resp.talk import door

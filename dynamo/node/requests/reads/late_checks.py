@@ -18,6 +18,9 @@ from dynamo.core.quorum import ReadQuorum
 from dynamo.core.siblings import Siblings
 from dynamo.errors import DynamoError, QuorumError
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.peers.senders import Senders
 from dynamo.node.requests.reads.latencies import PeerLatencies
 from dynamo.node.requests.reads.read import Read
 from dynamo.rpc.messages.base import ANY_EPOCH, Reply
@@ -38,8 +41,18 @@ def is_answer(reply: Reply | DynamoError, keys: int) -> TypeGuard[CopiesHeld]:
 class LateChecks:
     """Compares the results of reads with the primaries that were not asked, for read repair."""
 
-    def __init__(self, ctx: NodeContext, latencies: PeerLatencies) -> None:
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        time: ClusterTime,
+        senders: Senders,
+        latencies: PeerLatencies,
+    ) -> None:
         self._ctx = ctx
+        self._view = view
+        self._time = time
+        self._senders = senders
         self._latencies = latencies
         self._open: dict[NodeId, _Expected] = {}
         self._timer: asyncio.TimerHandle | None = None
@@ -66,7 +79,7 @@ class LateChecks:
         ctx, expected = self._ctx, self._open.pop(node)
         request = ReplicaGets(list(expected), [True] * len(expected), ANY_EPOCH)
         compare = partial(self._compare, expected, ctx.stopwatch_s())
-        ctx.send(node, request, ctx.config.replica_timeout_s, compare)
+        self._senders.send(node, request, ctx.config.replica_timeout_s, compare)
 
     def _compare(
         self, expected: _Expected, sent_s: float, node: NodeId, reply: Reply | DynamoError
@@ -83,9 +96,10 @@ class LateChecks:
                 self._repair(key, n)
 
     def _repair(self, key: bytes, n: int) -> None:
-        route = self._ctx.view.route(key, n, sloppy=False)
+        route = self._view.route(key, n, sloppy=False)
         try:
-            read = Read(self._ctx, key, route, ReadQuorum(n=n, r=min(len(route.slots), n)))
+            quorum = ReadQuorum(n=n, r=min(len(route.slots), n))
+            read = Read(self._ctx, self._time, self._senders, key, route, quorum)
         except QuorumError:  # the primaries have gone or changed since
             return
         self._keys_in_repair.add(key)

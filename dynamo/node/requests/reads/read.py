@@ -35,6 +35,8 @@ from dynamo.errors import (
     QuorumError,
 )
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.peers.senders import Senders
 from dynamo.node.requests.reads.read_repair import repair_primaries
 from dynamo.node.requests.reads.replies import Copies
 from dynamo.node.requests.tracing import Replies, TraceRecorder, untraced_account
@@ -67,21 +69,25 @@ class Read:
     def __init__(
         self,
         ctx: NodeContext,
+        time: ClusterTime,
+        senders: Senders,
         key: bytes,
         route: Route,
         quorum: ReadQuorum,
         notes: TraceRecorder | None = None,
-        ballot: bytes = b"",
+        condition: bytes = b"",
     ) -> None:
         """Prepare the read; `start` sends it.
 
         Args:
             ctx: the node that coordinates.
+            time: the time by which values expire.
+            senders: reach the replicas.
             key: encoded key.
             route: the nodes to ask.
             quorum: the answers that are needed.
             notes: the record for the receipt, if the client wants one.
-            ballot: set if this is the read of an update that has a ballot.
+            condition: see `WriteAttempt.read_condition`.
 
         Raises:
             QuorumError: too few nodes can be asked. The request had no effect (`definite`).
@@ -92,10 +98,12 @@ class Read:
             what, needed, got = tally.shortfall(before_sending=True)
             raise QuorumError(what, needed=needed, got=got, definite=True)
         self._ctx = ctx
+        self._time = time
+        self._senders = senders
         self._key = key
         self.route = route
         self._notes = notes
-        self._ballot = ballot
+        self._condition = condition
         self._stands_in_for: dict[NodeId, NodeId | None] = dict(route.slots)
         self._began_s = ctx.stopwatch_s()
         self._asked_s: dict[NodeId, float] = {}
@@ -158,9 +166,9 @@ class Read:
 
     def _send(self, node: NodeId, on_reply: OnReply[Any], *, whole: bool) -> None:
         stands_in_for = self._stands_in_for[node] or ""
-        ballot = b"" if stands_in_for else self._ballot
-        request = ReplicaGet(self._key, stands_in_for, not whole, self.route.epoch, ballot)
-        self._ctx.send(node, request, self._ctx.config.replica_timeout_s, on_reply)
+        condition = b"" if stands_in_for else self._condition
+        request = ReplicaGet(self._key, stands_in_for, not whole, self.route.epoch, condition)
+        self._senders.send(node, request, self._ctx.config.replica_timeout_s, on_reply)
 
     def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
         """Handle the answer of a node; called once for each."""
@@ -235,7 +243,7 @@ class Read:
             known = self._merged_state()
             if known is None:
                 return
-            if not len(known) or is_dead(encode_siblings(known), self._ctx.time.now_ms()):
+            if not len(known) or is_dead(encode_siblings(known), self._time.now_ms()):
                 if self._tally.settled:
                     self.done.set_result(EMPTY)
                 return
@@ -289,7 +297,9 @@ class Read:
         self._repairs = False
         if self._ctx.loop.time() <= self._repair_until_s:
             slots, clocks = self.route.slots, self._copies.clocks
-            repair_primaries(self._ctx, self._key, known, slots, clocks, self._notes)
+            repair_primaries(
+                self._ctx, self._senders.send_batched, self._key, known, slots, clocks, self._notes
+            )
 
     def primaries(self) -> int:
         """The number of primaries that have answered from a complete copy of the partition."""

@@ -7,7 +7,7 @@ remaining primaries at once and decides by its tally.
 
 So a batched read behaves like a read of all primaries whose other requests are slow, and has the
 same guarantees. The primaries that had no part in a client's read are checked later
-(`late_checks.py`). An update needs no such check, as its write goes to all of them.
+(`late_checks.py`). A read before a write needs no such check, as the write goes to all of them.
 """
 
 from typing import Final
@@ -21,7 +21,12 @@ from dynamo.core.needs import fewest, needs_of
 from dynamo.core.receipts import QuorumTrace
 from dynamo.errors import CodecError, DynamoError, PeerLost
 from dynamo.node.context import NodeContext
-from dynamo.node.requests.key_request import Accept, AnyKeyRequest, FallBack, FallbackReason
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.peers.senders import Senders
+from dynamo.node.replica.replica import Replica
+from dynamo.node.requests.fallbacks import FallbackReason
+from dynamo.node.requests.key_request import Accept, AnyKeyRequest, FallBack, WriteRequest
 from dynamo.node.requests.phases import HAS_READ, Reading
 from dynamo.node.requests.reads.late_checks import LateChecks, is_answer
 from dynamo.node.requests.reads.latencies import PeerLatencies, ReplicaChoice
@@ -68,19 +73,32 @@ class _BatchedRead(Struct, eq=False):
 class ReadBatches:
     """Begins the reads of batches. Owns the peers' latencies and the late checks."""
 
-    def __init__(self, ctx: NodeContext, were_read: Accept, fall_back: FallBack) -> None:
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        time: ClusterTime,
+        replica: Replica,
+        senders: Senders,
+        were_read: Accept,
+        fall_back: FallBack,
+    ) -> None:
         self.ctx = ctx
-        self.latencies = PeerLatencies(ctx.me, self._zone_of)
-        self._checks = LateChecks(ctx, self.latencies)
+        self._view = view
+        self._time = time
+        self._replica = replica
+        self.senders = senders
         self._were_read = were_read
         self._fall_back = fall_back
+        self.latencies = PeerLatencies(ctx.me, self._zone_of)
+        self._checks = LateChecks(ctx, view, time, senders, self.latencies)
 
     def begin(self, requests: list[AnyKeyRequest]) -> None:
         """Read the local copies of a batch's keys, and send each peer one read request."""
-        ctx, me, route_of = self.ctx, self.ctx.me, self.ctx.view.route
+        ctx, me, route_of = self.ctx, self.ctx.me, self._view.route
         questions, keys, last = _OutgoingReads(self), [], None
         for request in requests:
-            quorum, route = request.read, request.attempt.route  # an update has its write's route
+            quorum, route = request.read, request.attempt.route  # a write has its route already
             if (
                 route is None
                 or quorum.n != request.write.n
@@ -104,14 +122,14 @@ class ReadBatches:
             else:
                 keys.append(_BatchedRead(request, me, route, choice, (choice.source,), {}))
         own = [key.request.encoded for key in keys if key.choice.source == me]
-        states, now_s = iter(ctx.replica.own_copies(own, [False] * len(own))), ctx.stopwatch_s()
+        states, now_s = iter(self._replica.own_copies(own, [False] * len(own))), ctx.stopwatch_s()
         decided: list[_BatchedRead] = []
         for key in keys:
             source, witnesses, _ = key.choice
             if source != me:
                 questions.ask(source, key, False)
             elif (state := next(states)) is None:
-                is_large = ctx.replica.fetcher.size_bytes(key.request.encoded)
+                is_large = self._replica.fetcher.size_bytes(key.request.encoded)
                 self.leave(key, FallbackReason.LARGE if is_large else FallbackReason.DISK)
                 continue
             elif not (state or key.request.read.notfound_ok):
@@ -127,7 +145,7 @@ class ReadBatches:
         self.decided(decided)
 
     def _zone_of(self, node: NodeId) -> str:
-        placement = self.ctx.view.ring.placement
+        placement = self._view.ring.placement
         seat = None if placement is None else placement.members.get(node)
         return "" if seat is None else seat.zone
 
@@ -145,7 +163,7 @@ class ReadBatches:
             key.is_open, request.phase, request.account = False, HAS_READ, key.account
             request.primaries = request.holders = len(answers)
             requests.append(request)
-            if request.change is None and request.is_counted:
+            if request.is_counted and not isinstance(request, WriteRequest):
                 preference = key.route.preference
                 for node in dict(key.route.slots) if key.hedges else key.choice.spares:
                     if node not in answers and node not in preference.newcomers:
@@ -174,7 +192,14 @@ class ReadBatches:
         """Move a key to the slow path, where a `Read` of all primaries reuses its answers."""
         request, unasked = key.request, key.choice.spares[key.hedges :]
         key.of_all = read = Read(
-            self.ctx, request.encoded, key.route, request.read, None, request.attempt.ballot
+            self.ctx,
+            self._time,
+            self.senders,
+            request.encoded,
+            key.route,
+            request.read,
+            None,
+            request.attempt.read_condition,
         )
         request.phase, request.account = Reading(read), read.account
         sources = {*key.sources, *unasked[:needs_object]}
@@ -227,11 +252,13 @@ class _PeerReads:
         )
         ctx.deadlines.add(self, min([request.deadline_s for request in requests]))
         epoch = self.keys[0].route.epoch
-        ballots = if_any([request.attempt.ballot for request in requests])
+        conditions = if_any([request.attempt.read_condition for request in requests])
         message = ReplicaGets(
-            [request.encoded for request in requests], self.version_only, epoch, ballots
+            [request.encoded for request in requests], self.version_only, epoch, conditions
         )
-        ctx.send(self._node, message, ctx.config.replica_timeout_s, self._on_reply)
+        self._batches.senders.send(
+            self._node, message, ctx.config.replica_timeout_s, self._on_reply
+        )
 
     def _on_hedge_timer(self, due_s: float) -> None:
         batches = self._batches

@@ -7,6 +7,7 @@ from dynamo.core.codec import clock_of, encode_siblings
 from dynamo.core.ids import NodeId
 from dynamo.core.siblings import Siblings
 from dynamo.errors import DynamoError
+from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
 from dynamo.node.requests.tracing import TraceRecorder
 from dynamo.rpc.messages.base import Reply
@@ -15,6 +16,7 @@ from dynamo.rpc.messages.replicas import MISSING, ReplicaPut
 
 def repair_primaries(
     ctx: NodeContext,
+    send: Send,
     key: bytes,
     known: Siblings,
     slots: Sequence[Slot],
@@ -25,6 +27,7 @@ def repair_primaries(
 
     Args:
         ctx: the node that coordinates.
+        send: sends a request to a node.
         key: encoded key.
         known: the merged state of all nodes that answered.
         slots: the nodes that were asked.
@@ -45,7 +48,7 @@ def repair_primaries(
             ctx.counters.read_repairs_behind += 1
         if notes is not None:
             notes.repairs(node, clock)
-        ctx.send_batched(
+        send(
             node,
             request,
             ctx.config.replica_timeout_s,

@@ -27,6 +27,8 @@ from dynamo.node.calls import Send, call, call_all, held_clock
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.node.replica.replica import Replica
+from dynamo.node.stores import Stores
 from dynamo.rpc.messages.replicas import MISSING, ClocksHeld, FindCopies, ReplicaGet
 
 SEARCH_S_MAX: Final = 2.0
@@ -59,12 +61,14 @@ class SessionSearch(Part):
         abroad: given an encoded key and its session entry, returns the other regions to search.
     """
 
-    def __init__(self, ctx: NodeContext) -> None:
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, stores: Stores, replica: Replica, send: Send
+    ) -> None:
         self.abroad: Callable[[bytes, SessionEntry], Abroad] = lambda _key, _entry: {}
-        self._view = ctx.view
-        self._send = ctx.send
-        self._replica = ctx.replica
-        self._hint_targets = ctx.stores.hints.targets
+        self._view = view
+        self._send = send
+        self._replica = replica
+        self._hint_targets = stores.hints.targets
         self._replica_timeout_s = ctx.config.replica_timeout_s
         self._clock_s = asyncio.get_running_loop().time
         self._searches = self._failed_count = 0

@@ -27,7 +27,9 @@ from dynamo.core.siblings import Context, Siblings, join_contexts
 from dynamo.core.touches import is_touch, state_after_touch
 from dynamo.errors import BadRequest, NotReady, StorageError
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.requests.writes.detached_actors import DetachedActors
+from dynamo.node.stores import Stores
 from dynamo.storage.engine import OnCommit
 from dynamo.storage.objects import MakeState
 
@@ -70,6 +72,8 @@ class VersionGenerator:
     def __init__(
         self,
         ctx: NodeContext,
+        time: ClusterTime,
+        stores: Stores,
         *,
         on_detached: Callable[[bytes], None],
         settled_ms: Callable[[bytes], int] = lambda _key: 0,
@@ -78,16 +82,18 @@ class VersionGenerator:
 
         Args:
             ctx: the node.
+            time: the time by which values expire.
+            stores: its copies and hints.
             on_detached: called with the encoded key of each detached write.
             settled_ms: an instant up to which this node has missed no touch of an encoded key.
         """
-        self._objects = ctx.stores.objects
+        self._objects = stores.objects
         self._on_detached = on_detached
         self._detached_actors = DetachedActors(ctx.rng.randbytes)
         self._clock_s = ctx.clock_s
-        self._cluster_ms = ctx.time.sure_ms
-        self._known = ctx.stores.known
-        self._is_hinted = ctx.stores.hints.has_hint
+        self._cluster_ms = time.sure_ms
+        self._known = stores.known
+        self._is_hinted = stores.hints.has_hint
         self._settled_ms = settled_ms
         self._siblings_max = ctx.config.siblings_max
         self._siblings_bytes_max = ctx.config.siblings_bytes_max

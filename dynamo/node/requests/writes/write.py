@@ -16,7 +16,7 @@ its disk has the state anyway. The price is that this replica is missing from W,
 error about the overload. Nor is a primary replaced that refuses because of the epoch: reads reach
 it, so they would not ask its stand-in.
 
-A node that had no space for a key of a bucket with eviction is asked again: it evicts more first.
+A node whose reason to refuse is about to pass is asked again (`WriteHooks`).
 
 If this node is a stand-in itself and has no free space for the hint, the next stand-in takes its
 place before anything is sent. If there is none and the other nodes are too few, the write is
@@ -26,23 +26,21 @@ refused.
 import asyncio
 from collections.abc import Callable, Mapping
 from copy import copy
+from functools import partial
+from typing import Protocol
 
-from dynamo.core.buckets.eviction import Eviction
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import clock_of
-from dynamo.core.ids import NodeId, decode_key
+from dynamo.core.ids import NodeId
 from dynamo.core.quorum import WriteQuorum
 from dynamo.core.receipts import QuorumTrace
 from dynamo.core.tally import QuorumVerdict, Tally
 from dynamo.errors import (
     BadRequest,
-    ChunksMissing,
     DeadlineExceeded,
     DynamoError,
     HintsFull,
     NoRoom,
-    OutcomeUnknown,
-    Outranked,
     Overloaded,
     PlacementAhead,
     PlacementPassed,
@@ -51,6 +49,7 @@ from dynamo.errors import (
     StorageError,
     out_of_space,
 )
+from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
 from dynamo.node.requests.tracing import Replies, TraceRecorder, untraced_account
 from dynamo.rpc.messages.base import Done
@@ -62,13 +61,29 @@ encoded state."""
 
 ASKED_AGAIN_MAX = 4
 
-_CHUNKS_POLL_S = 0.02
+_CATCH_UP_POLL_S = 0.02
 
 _NO_SPACE: Mapping[type[StorageError], str] = {
     NoRoom: "no free space on {}: delete keys, set eviction for a cache, or add space"
     " (nodes, disk, or map_bytes_max if set)",
     HintsFull: "no free space for hints on {}: start the missing nodes, or raise hints_bytes_max",
 }
+
+
+class WriteHooks(Protocol):
+    """What only the parts above replication know about a write. Keys are encoded."""
+
+    def frees_space(self, key: bytes) -> bool:
+        """Whether a node that had no space for this key frees some when it is asked again."""
+
+    def is_catching_up(self, node: NodeId, key: bytes, refusal: DynamoError) -> bool:
+        """Whether a primary has refused for lack of data that is now on its way there."""
+
+    def on_refused(self, key: bytes, condition: bytes, refusal: DynamoError) -> RequestError | None:
+        """Note a refusal. May return the error for the client, should the quorum be lost."""
+
+    def term_in(self, condition: bytes) -> int | None:
+        """The `term` for the receipt of a write with this condition."""
 
 
 class Write:
@@ -83,6 +98,8 @@ class Write:
     def __init__(
         self,
         ctx: NodeContext,
+        send: Send,
+        hooks: WriteHooks,
         key: bytes,
         route: Route,
         quorum: WriteQuorum,
@@ -95,6 +112,8 @@ class Write:
 
         Args:
             ctx: the node that coordinates; it keeps the hints that no other node takes.
+            send: sends a request to a node.
+            hooks: judge the refusals of replicas.
             key: encoded key.
             route: the nodes to ask first.
             quorum: the acknowledgements that are needed.
@@ -110,6 +129,8 @@ class Write:
         self._key = key
         self._quorum = quorum
         self._ctx = ctx
+        self._send = send
+        self._hooks = hooks
         self._preference = route.preference
         self._stand_ins = stand_ins
         self._check_free_space = check_free_space
@@ -119,11 +140,12 @@ class Write:
         self._asked_s: dict[NodeId, float] = {}
         self._replies: Replies = {}
         self._notes = notes
-        self._state = self._stamp = b""
+        self._state = self._condition = b""
         # Whether the write is certainly stored nowhere: no failure so far has left that open, and
         # no hint was kept.
         self._is_definite = True
         self._bad_request: BadRequest | None = None
+        self._error_if_lost: RequestError | None = None
         self._has_placement_changed = False
         self._no_space_retries = 0
         self.route = route
@@ -161,31 +183,33 @@ class Write:
                 refusal.reason = f"{me}: {error}"
                 raise _with_cause(refusal, {me: error}) from error
 
-    def start(self, state: bytes, *, stored_by: NodeId | None, stamp: bytes = b"") -> None:
+    def start(self, state: bytes, *, stored_by: NodeId | None, condition: bytes = b"") -> None:
         """Ask all nodes except `stored_by`, which stores the write itself and calls `on_reply`."""
-        self._state, self._stamp = state, stamp
+        self._state, self._condition = state, condition
         if self._notes is not None:
             self._note_start(self._notes)
-        ctx, request = self._ctx, ReplicaPut(self._key, state, "", self.route.epoch, stamp)
+        ctx, request = self._ctx, ReplicaPut(self._key, state, "", self.route.epoch, condition)
         for node, stands_in_for in self._waiting.items():
             if stands_in_for is not None:
                 self._ask(node, stands_in_for)
             elif node != stored_by:
-                ctx.send_batched(node, request, ctx.config.replica_timeout_s, self.on_reply)
+                self._send(node, request, ctx.config.replica_timeout_s, self.on_reply)
         if len(self._waiting) < len(self._preference.primaries):
             self._keep_hints_for_unplaced()
 
-    def take_over(self, state: bytes, began_s: float, stored: Replies, stamp: bytes = b"") -> None:
+    def take_over(
+        self, state: bytes, began_s: float, stored: Replies, condition: bytes = b""
+    ) -> None:
         """Instead of `start`: continue a write that a batch has sent, and some nodes have
         stored.
         """
-        self._state, self._stamp, self._began_s = state, stamp, began_s
+        self._state, self._condition, self._began_s = state, condition, began_s
         for node in self._waiting.keys() & stored.keys():
             self._replies[node] = stored[node]
             self._tally.succeeded(node)
 
     def _note_start(self, notes: TraceRecorder) -> None:
-        notes.of_version(clock_of(self._state), self._stamp)
+        notes.of_version(clock_of(self._state), self._hooks.term_in(self._condition))
         for node, stands_in_for in self._waiting.items():
             notes.asked(node, stands_in_for)
 
@@ -197,9 +221,9 @@ class Write:
                 self._keep_hint(primary)
 
     def _ask(self, node: NodeId, stands_in_for: NodeId) -> None:
-        stamp = b"" if stands_in_for else self._stamp
-        request = ReplicaPut(self._key, self._state, stands_in_for, self.route.epoch, stamp)
-        self._ctx.send_batched(node, request, self._ctx.config.replica_timeout_s, self.on_reply)
+        condition = b"" if stands_in_for else self._condition
+        request = ReplicaPut(self._key, self._state, stands_in_for, self.route.epoch, condition)
+        self._send(node, request, self._ctx.config.replica_timeout_s, self.on_reply)
 
     def on_reply(self, node: NodeId, reply: Done | DynamoError) -> None:
         """Handle the answer of a node; called once for each node that was asked."""
@@ -209,7 +233,7 @@ class Write:
             self._is_definite = False
             self._ask(node, stands_in_for or NodeId(""))
             return
-        if type(reply) is ChunksMissing and self._waits_for_chunks(node, reply):
+        if isinstance(reply, DynamoError) and self._waits_for_catch_up(node, reply):
             return
         tally = self._tally
         if self._notes is not None:
@@ -228,8 +252,8 @@ class Write:
             if isinstance(reply, BadRequest):  # a stand-in would refuse it too
                 self._bad_request = copy(reply)  # a batch's writes may share one error
             else:
-                if type(reply) is Outranked:
-                    self._ctx.terms.on_write_refused(self._key, self._stamp)
+                if error := self._hooks.on_refused(self._key, self._condition, reply):
+                    self._error_if_lost = error
                 self._cover_failure(place, node, reply)
             tally.failed(node)
         if not self.done.done():
@@ -241,33 +265,30 @@ class Write:
             elif verdict is QuorumVerdict.LOST and (tally.settled or self._bad_request is None):
                 self.done.set_exception(self._quorum_error())
 
-    def _waits_for_chunks(self, node: NodeId, refusal: ChunksMissing) -> bool:
-        """Whether to ask a primary again once it has received the chunks that are on their way.
-
-        The chunks of a write of many members can take longer than one message's timeout.
-        """
-        ctx = self._ctx
+    def _waits_for_catch_up(self, node: NodeId, refusal: DynamoError) -> bool:
+        """Whether to ask a primary again once it has caught up, which may outlast a timeout."""
+        ctx, is_behind = self._ctx, partial(self._hooks.is_catching_up, node, self._key, refusal)
 
         def is_wanted() -> bool:
             return not self.done.done() and ctx.loop.time() <= self._replaces_until_s
 
         def look() -> None:
-            if is_wanted() and not ctx.chunks.copying_s(node, self._key):
+            if is_wanted() and not is_behind():
                 self._ask(node, NodeId(""))
             else:
                 self.on_reply(node, refusal)
 
-        if self._waiting[node] or not (is_wanted() and ctx.chunks.copying_s(node, self._key)):
+        if self._waiting[node] or not (is_wanted() and is_behind()):
             return False
-        ctx.loop.call_later(_CHUNKS_POLL_S, look)
+        ctx.loop.call_later(_CATCH_UP_POLL_S, look)
         return True
 
     def _may_ask_again(self) -> bool:
-        ctx = self._ctx
-        if self._no_space_retries == ASKED_AGAIN_MAX or ctx.loop.time() > self._replaces_until_s:
-            return False
-        properties = ctx.view.properties.of(decode_key(self._key)[:2])
-        return properties is not None and properties.eviction is not Eviction.NONE
+        return (
+            self._no_space_retries < ASKED_AGAIN_MAX
+            and self._ctx.loop.time() <= self._replaces_until_s
+            and self._hooks.frees_space(self._key)
+        )
 
     def _begin_anew(self, node: NodeId) -> None:
         """Handle a refusal because the key's replicas have changed: the write is sent again."""
@@ -276,7 +297,7 @@ class Write:
             # in both sets and copy nothing, so it is sent the write again.
             if self._ctx.loop.time() <= self._replaces_until_s:
                 request = ReplicaPut(self._key, self._state, "")
-                self._ctx.send_batched(node, request, self._ctx.config.replica_timeout_s, _ignore)
+                self._send(node, request, self._ctx.config.replica_timeout_s, _ignore)
             return
         self._has_placement_changed = True
         self.done.set_exception(PlacementPassed("the placement has changed"))
@@ -286,8 +307,8 @@ class Write:
         definite = self._is_definite and tally.settled and not self.acks
         if definite and self._bad_request is not None:
             return self._bad_request
-        if any(type(reply) is Outranked for reply, _ in self._replies.values()):
-            return OutcomeUnknown("the key's coordinator changed while it was written")
+        if self._error_if_lost is not None:
+            return self._error_if_lost
         what, needed, got = tally.shortfall()
         error = QuorumError(what, needed=needed, got=got, definite=definite, acks=self.acks)
         return _with_cause(error, {node: reply for node, (reply, _) in self._replies.items()})
@@ -340,7 +361,7 @@ class Write:
         self._ctx.counters.hints_kept_by_coordinator += 1
         request = ReplicaPut(self._key, self._state, primary)
         kept = _ignore if self._notes is None else self._notes.hints(primary)
-        self._ctx.send_batched(self._ctx.me, request, self._ctx.config.replica_timeout_s, kept)
+        self._send(self._ctx.me, request, self._ctx.config.replica_timeout_s, kept)
 
     def account(self) -> QuorumTrace:
         """What the nodes have answered so far."""

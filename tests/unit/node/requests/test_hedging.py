@@ -13,12 +13,11 @@ from dynamo.core.quorum import ReadQuorum
 from dynamo.core.siblings import EMPTY
 from dynamo.errors import PeerLost
 from dynamo.node.requests.key_request import KeyRequest
+from dynamo.node.requests.reads.get import Reader
 from dynamo.node.requests.reads.latencies import SAMPLES, PeerLatencies
-from dynamo.node.requests.reads.read import Read
 from dynamo.node.requests.reads.read_batches import ReadBatches
-from dynamo.node.requests.reads.reader import Reader
 from dynamo.rpc.messages.replicas import MISSING, CopiesHeld, CopyHeld, ReplicaGets
-from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, route
+from tests.unit.node.replicas import N1, N2, N3, N4, N5, TIME, Replicas, route
 
 ROUTE = route(())
 OLD = EMPTY.write(b"a" * 8, b"old", {}, 0)
@@ -38,13 +37,12 @@ def begun(replicas, way, quorum):
     """
     view = SimpleNamespace(ring=Ring(1), route=lambda *_, **__: way)
     nothing = SimpleNamespace(own_copies=lambda *_: [])
-    ctx = replicas.context(
-        N5, read_repair=False, stopwatch_s=lambda: 0.0, view=view, replica=nothing
-    )
+    ctx = replicas.context(N5, read_repair=False, stopwatch_s=lambda: 0.0)
     done, tasks = ctx.loop.create_future(), []
 
     async def alone(key_request):
-        await Reader(ctx, None).get(key_request)
+        reader = Reader(ctx, view, TIME, replicas.senders, None, None)
+        await reader.read(key_request, key_request.deadline_s)
         return key_request.state
 
     def fall_back(key_request, _why):
@@ -52,7 +50,13 @@ def begun(replicas, way, quorum):
         tasks[0].add_done_callback(done.set_result)
 
     batches = ReadBatches(
-        ctx, lambda key_requests: done.set_result(key_requests[0].state), fall_back
+        ctx,
+        view,
+        TIME,
+        nothing,
+        replicas.senders,
+        lambda key_requests: done.set_result(key_requests[0].state),
+        fall_back,
     )
     batches.begin([KeyRequest(None, None, None, b"key", ctx.loop.time() + 9, read=quorum)])
     if tasks:
@@ -85,7 +89,7 @@ async def check_ends_alike(way, quorum):
         held = dict(zip(way.preference.primaries, copies, strict=True))
         few, every = Replicas(), Replicas()
         hedged = begun(few, way, quorum)
-        of_all = Read(every.context(N5, read_repair=False), b"key", way, quorum)
+        of_all = every.read(every.context(N5, read_repair=False), b"key", way, quorum)
         of_all.start()
         assert await outcome(few, hedged, held) == await outcome(every, of_all.done, held), held
 

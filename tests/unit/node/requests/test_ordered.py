@@ -9,7 +9,7 @@ from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.ids import Key
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.siblings import EMPTY
-from dynamo.node.requests.updates import ordered
+from dynamo.node.extensions.updates import ordered
 from tests.unit.http.nodes import running
 
 
@@ -19,8 +19,8 @@ async def test_a_merging_write_that_arrives_after_the_read_is_never_taken_for_re
     async with running() as node:
         coordinator, key = node.coordinator, Key(*DATABASES[0], b"k")
         delete = coordinator.update(key, Update((Delete(),)), *quorums, timeout_s=5)
-        await ordered.await_ballot(coordinator._ctx, delete)
+        await ordered.await_ballot(node.terms, delete)
         delete.attempt.route, delete.holders = node.view.route(delete.encoded, 1, sloppy=False), 1
         for _ in range(2):
             with pytest.raises(ordered.Unreplicated):
-                ordered.stamping(coordinator._ctx, delete, arrived)
+                ordered.stamping(node.terms, delete, arrived)

@@ -41,7 +41,7 @@ def _read(
         read_repair=repair_for_s is not None,
         stragglers_s_max=repair_for_s or 0.0,
     )
-    return Read(ctx, b"key", route(slots), needed)
+    return replicas.read(ctx, b"key", route(slots), needed)
 
 
 def _whole(state: Siblings) -> CopyHeld:

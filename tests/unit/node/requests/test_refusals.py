@@ -8,8 +8,6 @@ from dynamo.core.codec import clock_of, encode_siblings
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.siblings import EMPTY
 from dynamo.errors import PlacementAhead, PlacementPassed
-from dynamo.node.requests.reads.read import Read
-from dynamo.node.requests.writes.write import Write
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import MISSING, CopyHeld, ReplicaPut
 from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, route
@@ -21,7 +19,7 @@ STATE = encode_siblings(EMPTY.write(b"a" * 8, b"value", {}, 0))
 
 def reading(*answers):
     replicas = Replicas()
-    read = Read(replicas.context(N1), b"key", MOVING, ReadQuorum(n=3, r=2))
+    read = replicas.read(replicas.context(N1), b"key", MOVING, ReadQuorum(n=3, r=2))
     read.start()
     for answer in answers:
         replicas.answer(*answer)
@@ -30,8 +28,8 @@ def reading(*answers):
 
 def writing(*answers):
     replicas = Replicas()
-    write = Write(
-        replicas.context(N1),
+    write = replicas.write(
+        N1,
         b"key",
         MOVING,
         WriteQuorum(n=3, w=2),

@@ -34,7 +34,7 @@ class Traced:
         self.replicas = Replicas()
 
     def read(self, slots: tuple[Slot, ...] = PRIMARIES, r: int = 2) -> Read:
-        read = Read(
+        read = self.replicas.read(
             self.replicas.context(N1),
             b"key",
             route(slots),
@@ -50,8 +50,8 @@ class Traced:
         stand_ins: tuple[NodeId, ...] = (),
         w: int = 2,
     ) -> Write:
-        write = Write(
-            self.replicas.context(N1),
+        write = self.replicas.write(
+            N1,
             b"key",
             route(slots),
             WriteQuorum(n=3, w=w),

@@ -3,6 +3,7 @@
 import asyncio
 import random
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
@@ -37,13 +38,16 @@ class _Node:
         rng = random.Random(1)
         self.versions = VersionGenerator(
             node_context(
-                objects=ObjectStore(self.engine, lambda key: 0, rng),
                 rng=rng,
-                hints=HintStore(self.engine, lambda key: 0),
                 clock_s=lambda: self.now_s,
-                known=lambda _key: self.others,
                 siblings_max=siblings_max,
                 siblings_bytes_max=siblings_bytes_max,
+            ),
+            SimpleNamespace(sure_ms=lambda: 0),
+            SimpleNamespace(
+                objects=ObjectStore(self.engine, lambda key: 0, rng),
+                hints=HintStore(self.engine, lambda key: 0),
+                known=lambda _key: self.others,
             ),
             on_detached=self.detached.append,
         )

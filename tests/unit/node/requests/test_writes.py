@@ -42,8 +42,8 @@ def _write(
     **quorum: int,
 ) -> Write:
     needed = WriteQuorum(n=3, **{"w": 2, **quorum})  # type: ignore[arg-type]
-    return Write(
-        replicas.context(me),
+    return replicas.write(
+        me,
         b"key",
         route(slots),
         needed,
@@ -315,8 +315,8 @@ async def test_a_write_that_all_primaries_store_looks_for_no_stand_ins() -> None
     def never(*_: object) -> list[NodeId]:
         raise AssertionError("looked for stand-ins")
 
-    write = Write(
-        replicas.context(ME),
+    write = replicas.write(
+        ME,
         b"key",
         route(PRIMARIES),
         WriteQuorum(n=3, w=2),
@@ -333,8 +333,8 @@ async def test_a_write_that_all_primaries_store_looks_for_no_stand_ins() -> None
 @pytest.mark.parametrize("node_confirms", [0, 2])
 async def test_a_node_that_joined_meanwhile_is_no_stand_in_where_machines_count(node_confirms):
     replicas, machines = Replicas(), {N1: "a", N2: "b", N3: "c", N4: "a"}
-    write = Write(
-        replicas.context(ME),
+    write = replicas.write(
+        ME,
         b"key",
         Route(PRIMARIES, replace(route(PRIMARIES).preference, machines=machines), 1),
         WriteQuorum(n=3, w=3, node_confirms=node_confirms),

@@ -1,7 +1,7 @@
 """The Paxos steps of an ordered update. Rule numbers refer to `node/ordering/__init__.py`.
 
 Until it has its stamp, an update has had no effect. So any obstacle before that raises `Outranked`,
-and the writer retries the update, perhaps at another coordinator.
+and `update.py` retries the update, perhaps at another coordinator.
 """
 
 import asyncio
@@ -13,10 +13,10 @@ from dynamo.core.ids import Actor, NodeId
 from dynamo.core.siblings import EMPTY, Context, Siblings
 from dynamo.core.stamps import OrderPosition, cluster_of, highest_stamps, is_own, term_of
 from dynamo.errors import DeadlineExceeded, DynamoError, Outranked
-from dynamo.node.context import NodeContext
-from dynamo.node.ordering.terms import Term
-from dynamo.node.requests.key_request import AnyKeyRequest
-from dynamo.node.requests.phases import QUEUED, WriteAttempt
+from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateAttempt
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.ordering.terms import Term, Terms
+from dynamo.node.requests.phases import QUEUED
 
 PAUSE_S_MIN: Final = 0.002
 PAUSE_S_MAX: Final = 0.2
@@ -30,55 +30,55 @@ class Unreplicated(Outranked):
         self.found = found
 
 
-def take_ballot(ctx: NodeContext, request: AnyKeyRequest) -> bool:
+def take_ballot(terms: Terms, request: AnyUpdateRequest) -> bool:
     """Give a key request its ballot, if it needs one. False if `await_ballot` is needed."""
     attempt = request.attempt
     if request.mode.needs_term:
-        if (term := ctx.terms.current_term(request.encoded)) is None:
+        if (term := terms.current_term(request.encoded)) is None:
             return False
-        attempt.ballot = ctx.terms.ballot_in(term)
-        if not attempt.ballot:
+        attempt.read_condition = terms.ballot_in(term)
+        if not attempt.read_condition:
             return False
         attempt.term = term
         term.enter(request.encoded)
     elif request.mode.is_stamped:
-        attempt.ballot = ctx.terms.set_ballot()
+        attempt.read_condition = terms.set_ballot()
     return True
 
 
-async def await_ballot(ctx: NodeContext, request: AnyKeyRequest) -> None:
+async def await_ballot(terms: Terms, request: AnyUpdateRequest) -> None:
     """As `take_ballot`, but first begin a term or store a promise if necessary."""
-    if take_ballot(ctx, request):
+    if take_ballot(terms, request):
         return
     try:
         async with asyncio.timeout_at(request.deadline_s):
-            await ctx.terms.prepare(request.encoded)
+            await terms.prepare(request.encoded)
     except TimeoutError:
         raise DeadlineExceeded(definite=True) from None
-    if not take_ballot(ctx, request):
+    if not take_ballot(terms, request):
         raise Outranked
 
 
-def stamping(ctx: NodeContext, request: AnyKeyRequest, found: Siblings) -> OrderPosition | None:
+def stamping(terms: Terms, request: AnyUpdateRequest, found: Siblings) -> OrderPosition | None:
     """Give a key request its stamp. `found` is what it has read, merged with the own copy.
 
     In `UpdateMode.CLAIM` the replicas check the stamp, but it is not stored with the value.
     """
-    attempt = request.attempt
-    base, unstamped = _base_of(found, cluster_of(attempt.ballot))
-    attempt.stamp = ctx.terms.stamp(base, attempt.ballot)
+    attempt, ballot = request.attempt, request.attempt.read_condition
+    base, unstamped = _base_of(found, cluster_of(ballot))
+    attempt.write_condition = stamp = terms.stamp(base, ballot)
     if attempt.term is not None:
-        _check_term(ctx, request, attempt.term, base)
-    elif not ctx.terms.acceptor.admits(request.encoded, attempt.stamp):
+        _check_term(terms, request, attempt.term, base)
+    elif not terms.acceptor.admits(request.encoded, stamp):
         raise Outranked
     if not request.mode.is_stamped:
         return None
     if attempt.term is None and not unstamped:
-        return OrderPosition(attempt.stamp, base, is_agreed=False, is_blind=True)
+        return OrderPosition(stamp, base, is_agreed=False, is_blind=True)
     is_agreed = _is_agreed(request, found)
     if unstamped and not (is_agreed or _is_replicated(request, unstamped)):
         raise Unreplicated(found)
-    return OrderPosition(attempt.stamp, b"" if unstamped else base, is_agreed)
+    return OrderPosition(stamp, b"" if unstamped else base, is_agreed)
 
 
 def _base_of(state: Siblings, cluster: bytes) -> tuple[bytes, Context]:
@@ -93,16 +93,16 @@ def _base_of(state: Siblings, cluster: bytes) -> tuple[bytes, Context]:
     return base, unstamped
 
 
-def _check_term(ctx: NodeContext, request: AnyKeyRequest, term: Term, base: bytes) -> None:
+def _check_term(terms: Terms, request: AnyUpdateRequest, term: Term, base: bytes) -> None:
     if term_of(base) > term.name:  # repair has brought a write of a higher term
-        ctx.terms.acceptor.promises.promise({term.partition: term_of(base)}, 0, _ignore)
+        terms.acceptor.promises.promise({term.partition: term_of(base)}, 0, _ignore)
     if request.mode.is_stamped and base < term.last_stamps.get(request.encoded, b""):
         term.is_over = True  # the local copy lost a write (rule 3); a new term finds it (rule 2)
-    if not ctx.terms.is_current(term):
+    if not terms.is_current(term):
         raise Outranked
 
 
-def _is_agreed(request: AnyKeyRequest, found: Siblings) -> bool:
+def _is_agreed(request: AnyUpdateRequest, found: Siblings) -> bool:
     """Whether all replicas that answered the read hold exactly `found`.
 
     This is unknown while a partition moves, because a read ignores a new replica that is empty.
@@ -113,25 +113,18 @@ def _is_agreed(request: AnyKeyRequest, found: Siblings) -> bool:
     return request.holders > 0 and not is_moving and found.entries == request.state.entries
 
 
-def _is_replicated(request: AnyKeyRequest, dots: Context) -> bool:
+def _is_replicated(request: AnyUpdateRequest, dots: Context) -> bool:
     attempt = request.attempt
     if attempt.replicated_version is None:
         return False
     stamp, clock = attempt.replicated_version
-    is_as_high = term_of(stamp) == term_of(attempt.stamp) and (
-        attempt.term or stamp <= attempt.stamp
+    is_as_high = term_of(stamp) == term_of(attempt.write_condition) and (
+        attempt.term or stamp <= attempt.write_condition
     )
     return bool(is_as_high) and clock.has_seen(dots)
 
 
-def note_written(request: AnyKeyRequest) -> None:
-    """Record the stamp of an update whose state is stored, or queued, in the local copy."""
-    attempt = request.attempt
-    if attempt.term is not None and attempt.updated is not None and attempt.updated.is_stamped:
-        attempt.term.last_stamps[request.encoded] = attempt.stamp
-
-
-def release(request: AnyKeyRequest) -> None:
+def release(request: AnyUpdateRequest) -> None:
     """Stop counting an update as running in its term, once an attempt has ended."""
     if (term := request.attempt.term) is not None:
         request.attempt.term = None
@@ -139,7 +132,7 @@ def release(request: AnyKeyRequest) -> None:
 
 
 async def begin_again(
-    ctx: NodeContext, request: AnyKeyRequest, error: Outranked, pause_s: float
+    view: ClusterView, terms: Terms, request: AnyUpdateRequest, error: Outranked, pause_s: float
 ) -> None:
     """Reset an outranked update for a retry, after adopting the refusing replica's promises.
 
@@ -148,7 +141,7 @@ async def begin_again(
     """
     release(request)
     request.phase, request.state = QUEUED, EMPTY
-    request.attempt = WriteAttempt(
+    request.attempt = UpdateAttempt(
         replicated_version=request.attempt.replicated_version,
         pauses_left=request.attempt.pauses_left,
     )
@@ -156,8 +149,8 @@ async def begin_again(
         async with asyncio.timeout_at(request.deadline_s):
             if error.node:
                 with suppress(DynamoError):
-                    partition = ctx.view.ring.partition_of(request.encoded)
-                    await ctx.terms.acceptor.fetch(NodeId(error.node), [partition])
+                    partition = view.ring.partition_of(request.encoded)
+                    await terms.acceptor.fetch(NodeId(error.node), [partition])
             await asyncio.sleep(pause_s)
     except TimeoutError:
         raise DeadlineExceeded(f"request timed out: {error}", definite=True) from None

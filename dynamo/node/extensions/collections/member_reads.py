@@ -17,21 +17,22 @@ from dynamo.core.codec import decode_siblings, encode_siblings
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import content_now, time_for, values_of
 from dynamo.core.datatypes.members.chunked import is_chunked
-from dynamo.core.datatypes.members.queries import (
-    SELECTED_BYTES_MAX,
-    MemberQuery,
-    MemberQueryResult,
-)
+from dynamo.core.datatypes.members.queries import SELECTED_BYTES_MAX, MemberQuery, MemberQueryResult
 from dynamo.core.datatypes.members.selector import Selector
 from dynamo.core.datatypes.operations import ReadResult
 from dynamo.core.datatypes.versions import pack, pack_content, unpack_content, unpacker
 from dynamo.core.ids import check_encoded_key
 from dynamo.core.siblings import Siblings
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, NotReady, Overloaded
-from dynamo.node.calls import call
+from dynamo.node.calls import Send, call
 from dynamo.node.chunks.answers import PIN_S_MIN
+from dynamo.node.chunks.copier import ChunkCopier
 from dynamo.node.context import NodeContext
+from dynamo.node.extensions.collections.forests import KeyForests
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part
+from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import AnyKeyRequest
 from dynamo.rpc.messages.members import MembersSelected, SelectMembers
 
@@ -97,35 +98,48 @@ class _QueryRun:
 class MemberReads(Part):
     """Reads the requested members of a large collection, and puts them in `KeyRequest.seen`."""
 
-    def __init__(self, ctx: NodeContext) -> None:
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        time: ClusterTime,
+        send: Send,
+        chunks: ChunkCopier,
+        forests: KeyForests,
+    ) -> None:
         self._ctx = ctx
-        self._forests = ctx.forests
+        self._view = view
+        self._time = time
+        self._send = send
+        self._chunks = chunks
+        self._forests = forests
         self._large = asyncio.Semaphore(LARGE_AT_ONCE_MAX)
         self._turn_steps = 0
 
     def handlers(self) -> Handlers:
         return {SelectMembers: self._select}
 
-    def answer_now(self, key_request: AnyKeyRequest) -> bool:
-        """Try to answer the queries without waiting. Returns False if `answer` has to follow."""
+    def answer_now(self, key_request: AnyKeyRequest) -> FallbackReason | None:
+        """Answer the queries without waiting, or say why `answer` has to follow."""
         if key_request.queries is not None and roots_in(key_request.state):
             with suppress(DynamoError):  # `answer` raises the error again
                 key_request.seen = self._at_once(
                     key_request.encoded,
                     key_request.state,
                     key_request.queries,
-                    self._ctx.time.sure_ms,
+                    self._time.sure_ms,
                 )
-            return key_request.seen is not None
-        return True
+            if key_request.seen is None:
+                return FallbackReason.CHUNKS
+        return None
 
     async def answer(self, key_request: AnyKeyRequest) -> None:
         """Answer the queries. Raises a `DynamoError` if the chunks cannot be read in time."""
         ctx = self._ctx
         if key_request.queries is None or not roots_in(key_request.state):
             return
-        now_ms = time_for(values_of(key_request.state), ctx.time.sure_ms)
-        if ctx.me not in ctx.view.primaries(key_request.encoded):
+        now_ms = time_for(values_of(key_request.state), self._time.sure_ms)
+        if ctx.me not in self._view.primaries(key_request.encoded):
             key_request.seen = await self._query_primary(key_request, key_request.queries, now_ms)
         if key_request.seen is None:
             async with AsyncExitStack() as held:
@@ -177,7 +191,9 @@ class MemberReads(Part):
             await self._forests.next_slice()
             work.forest.steps = 0
             try:
-                if seen := await ctx.chunks.read(key, roots, work.advance, key_request.deadline_s):
+                if seen := await self._chunks.read(
+                    key, roots, work.advance, key_request.deadline_s
+                ):
                     self._forests.succeeded(key, work.forest)
                     return seen
             except Unfinished as unfinished:
@@ -196,11 +212,11 @@ class MemberReads(Part):
         request = SelectMembers(
             key_request.encoded, encode_siblings(key_request.state), pack(queries), now_ms
         )
-        nodes = [node for node in ctx.chunks.sources(key_request.encoded) if node != ctx.me]
+        nodes = [node for node in self._chunks.sources(key_request.encoded) if node != ctx.me]
         while nodes and (left_s := key_request.deadline_s - ctx.loop.time()) > 0:
             try:
                 reply = await call(
-                    ctx.send, nodes[0], request, min(left_s, ctx.config.replica_timeout_s)
+                    self._send, nodes[0], request, min(left_s, ctx.config.replica_timeout_s)
                 )
             except DynamoError:
                 del nodes[0]
@@ -222,7 +238,7 @@ class MemberReads(Part):
             asked.respond(MembersSelected(b"", b"", is_merging=True))
             return
         answers = pack([seen.answer_to(query) for query in queries]) if seen else b""
-        if seen is None or len(answers) > self._ctx.chunks.page_bytes_max:
+        if seen is None or len(answers) > self._chunks.page_bytes_max:
             asked.respond(MembersSelected(b"", b""))
         else:
             asked.respond(MembersSelected(pack_content(seen.found) if seen.found else b"", answers))

@@ -16,8 +16,9 @@ from dynamo.core.datatypes.operations import Update
 from dynamo.core.ids import Bucket, decode_key
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
+from dynamo.node.extensions.updates.coordinator import DataTypeCoordinator
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
-from dynamo.node.requests.coordinator import Coordinator
 
 JOIN_S_MAX: Final = 900.0
 """Time limit for merging a key's siblings. It is enough for ten million members and a delete."""
@@ -28,8 +29,11 @@ WAITING_MAX: Final = 1000
 class EmptiedKeys(Part):
     """Joins the siblings of large keys that scrubbing finds, and stores the join if it is empty."""
 
-    def __init__(self, ctx: NodeContext, coordinator: Coordinator) -> None:
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, coordinator: DataTypeCoordinator
+    ) -> None:
         self._ctx = ctx
+        self._view = view
         self._coordinator = coordinator
         self._waiting: asyncio.Queue[bytes] = asyncio.Queue(WAITING_MAX)
 
@@ -48,7 +52,7 @@ class EmptiedKeys(Part):
         ctx, key = self._ctx, decode_key(await self._waiting.get())
         await ctx.pacer.admit()
         with suppress(DynamoError):
-            if (properties := ctx.view.properties.of(Bucket(*key[:2]))) is None:
+            if (properties := self._view.properties.of(Bucket(*key[:2]))) is None:
                 return
             read, write = properties.read_quorum(), properties.write_quorum()
             (request := self._coordinator.get(key, read, timeout_s=JOIN_S_MAX)).queries = ()

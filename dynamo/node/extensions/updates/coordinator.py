@@ -1,0 +1,309 @@
+"""Adds to get and put the requests that know data types: update, touch and delete."""
+
+import asyncio
+from operator import attrgetter
+from typing import Any, Final, NamedTuple
+
+from dynamo.core.codec import decode_clock, encode_siblings
+from dynamo.core.conflicts import is_live, visible_values
+from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
+from dynamo.core.datatypes.operations import (
+    Delete,
+    Result,
+    Script,
+    Update,
+    is_claim,
+    touch_from_now,
+)
+from dynamo.core.datatypes.versions import Version, to_value
+from dynamo.core.deaths import is_dead
+from dynamo.core.features import Feature
+from dynamo.core.ids import Key, encode_key
+from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.receipts import Receipt
+from dynamo.core.session_tokens import SessionState
+from dynamo.core.siblings import Context
+from dynamo.core.touches import touch_until
+from dynamo.core.values import Value
+from dynamo.errors import DynamoError, NotReady, QuorumError
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
+from dynamo.node.extensions.updates.update import UpdateSteps
+from dynamo.node.extensions.updates.updater import keeps_resets, quorums_for
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.ordering.modes import UpdateModes
+from dynamo.node.requests.batcher import Batcher
+from dynamo.node.requests.coordinator import Coordinator
+from dynamo.node.requests.observers import Notable, Observers
+from dynamo.node.requests.tracing import Trace
+from dynamo.node.requests.writes.forwarder import coordinators_before
+from dynamo.node.requests.writes.put import PutSteps
+from dynamo.node.requests.writes.writer import Writer
+
+TOUCH_PAUSES_S: Final = (0.005, 0.03, 0.2)
+"""The pauses between the attempts of a touch, which changes only a key's expiry.
+
+An attempt fails if its coordinator lacks the newest value. That value soon arrives, by a write in
+flight or by the read repair that follows the touch's read.
+"""
+
+
+class AppliedUpdate(NamedTuple):
+    """An update that met its quorum, with a result for each operation and the encoded clock."""
+
+    acks: int
+    results: list[Result]
+    clock: bytes
+
+    def seen(self) -> Context:
+        """The version vector of the key after the update."""
+        return {actor: counter for actor, (counter, _) in decode_clock(self.clock).entries.items()}
+
+
+class DeleteResult(NamedTuple):
+    """The result of a delete.
+
+    Attributes:
+        was_there: False if no context was given and no value found.
+        is_from_stand_ins: no primary has answered the read before the delete.
+    """
+
+    was_there: bool
+    is_from_stand_ins: bool
+
+
+class DataTypeCoordinator(Coordinator):
+    """Coordinates all requests of this node's clients on single keys."""
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        time: ClusterTime,
+        modes: UpdateModes,
+        batcher: Batcher,
+        writer: Writer,
+        puts: PutSteps,
+        updates: UpdateSteps,
+        observers: Observers,
+    ) -> None:
+        super().__init__(ctx, batcher, puts, observers, self._encode_served)
+        self._ctx = ctx
+        self._view = view
+        self._regions = view.regions
+        self._time = time
+        self._modes = modes
+        self._writer = writer
+        self._updates = updates
+        self._observers = observers
+
+    def _encode_served(self, key: Key, *, writes: bool = False) -> bytes:
+        """Encode a key. Raises `NotReady` while its bucket is being copied to this region."""
+        encoded = self._view.generations.encode(key)
+        if self._regions.region_config.closed:
+            self._regions.check_serves(encoded)
+        if writes and self._regions.fenced:
+            self._regions.check_takes_writes(encoded)
+        return encoded
+
+    def update(
+        self,
+        key: Key,
+        update: Update,
+        read: ReadQuorum,
+        write: WriteQuorum,
+        *,
+        timeout_s: float,
+        needs_first_primary: bool = False,
+        trace: Trace | None = None,
+        session: SessionState | None = None,
+    ) -> UpdateRequest[AppliedUpdate]:
+        """Apply operations to a data type; `update.py` has the steps.
+
+        Raises:
+            LevelTooLow: the cluster has nodes that know no data types.
+            OutcomeUnknown: also if an operation with one winner was contested.
+            RequestError: as for `get` and `put`, or no replica has seen the update's context.
+        """
+        self._view.require(Feature.DATA_TYPES)
+        encoded, until_s = self._encode_key(key), self._clock_s() + timeout_s
+        if self._regions.fenced and not all(
+            type(one) is Script and one.is_read_only for one in update.operations
+        ):
+            self._regions.check_takes_writes(encoded)
+        level = self._view.level
+        if self._regions.region_config.prefixes and any(
+            is_claim(one, level) for one in update.operations
+        ):
+            self._regions.check_conditional_writes(encoded)
+        modes = self._modes
+        if (strict := modes.strict.get(key[:2])) is not None and write.n != strict.n_val:
+            read, write = strict.read_quorum(), strict.write_quorum()  # majorities of all replicas
+        read, write = quorums_for(update, read, write)
+        request = UpdateRequest(
+            self._begin,
+            _applied_update,
+            key,
+            encoded,
+            until_s,
+            trace,
+            session,
+            read,
+            write,
+            steps=self._updates,
+            change=update,
+        )
+        request.mode = modes.of(key, update, read, write)
+        request.needs_first_primary = needs_first_primary or request.mode.needs_term
+        request.known = session.covering_context(encoded, {}) if session else None
+        return request
+
+    async def touch(
+        self,
+        key: Key,
+        expires_at_ms: int | None,
+        read: ReadQuorum,
+        write: WriteQuorum,
+        conflicts: Conflicts,
+        *,
+        timeout_s: float,
+        trace: Trace | None = None,
+        session: SessionState | None = None,
+    ) -> bool:
+        """Set the expiry of a key's values; None for never. Returns False if the key is missing.
+
+        The key is read, and a primary writes the touch (`core/touches.py`).
+
+        Raises:
+            NotReady: no primary that can be reached holds the key's newest value. The request had
+                no effect (`definite`).
+            RequestError: as for `get` and `put`.
+        """
+        sure_ms, deadline_s = self._time.sure_ms, self._clock_s() + timeout_s
+        pauses_s, update = list(TOUCH_PAUSES_S), Update((touch_from_now(expires_at_ms, sure_ms()),))
+
+        def terms() -> dict[str, Any]:
+            left_s = max(deadline_s - self._clock_s(), 0.0)
+            return {"timeout_s": left_s, "trace": trace, "session": session}
+
+        while True:
+            state, now_ms = await self.get(key, read, **terms()), sure_ms()
+            if not any(value.is_alive(now_ms) for _, value in visible_values(state, conflicts)):
+                return False
+            # A touch refers to values by their dots, and each update of a data type replaces those.
+            # So the expiry of a data type is changed by an update.
+            if holds_datatype(state):
+                _, [result], _ = await self.update(key, update, read, write, **terms())
+                if result.refusal is None:
+                    return bool(result.number)
+            touch = touch_until(expires_at_ms), state.context(), write, conflicts
+            try:
+                state = await self.put(key, *touch, return_state=True, **terms()).with_result(
+                    attrgetter("state")
+                )
+            except NotReady:
+                if not pauses_s or self._clock_s() + pauses_s[0] >= deadline_s:
+                    raise
+                await asyncio.sleep(pauses_s.pop(0))
+            else:  # the values may have been deleted or have expired since the read
+                values = [value for _, value in visible_values(state, conflicts)]
+                return any(not v.deleted and v.expires_at_ms == expires_at_ms for v in values)
+
+    async def delete(
+        self,
+        key: Key,
+        context: Context | None,
+        read: ReadQuorum,
+        write: WriteQuorum,
+        conflicts: Conflicts,
+        *,
+        timeout_s: float,
+        trace: Trace | None = None,
+        session: SessionState | None = None,
+        is_typed: bool = False,
+    ) -> DeleteResult:
+        """Store a tombstone that replaces what `context` covers, or without it what a read finds.
+
+        Nothing is stored if the read finds no value, unless the value has expired: by another
+        clock, or after a touch that is on its way, it may be alive. Nothing is read if too few
+        replicas can be reached for the tombstone.
+
+        A data type is deleted by an update where that records more than a tombstone can: the counts
+        that the delete has seen, that it wins over concurrent updates, or its stamp. `is_typed`
+        says that the bucket is for data types.
+
+        Raises:
+            RequestError: as for `get` and `put`.
+        """
+        ctx, deadline_s = self._ctx, self._clock_s() + timeout_s
+        existed = has_primaries = True
+        encoded = self._encode_key(key)
+
+        def terms() -> dict[str, Any]:
+            left_s = max(deadline_s - self._clock_s(), 0.0)
+            return {"timeout_s": left_s, "trace": trace, "session": session}
+
+        wins = (
+            share := self._regions.region_config.share_of(encoded)
+        ) is not None and share.deletes_win
+        # The siblings of a data type are merged, so a concurrent update would keep the deleted
+        # entries alive. To remove them, the tombstone must record the dots that it has seen.
+        seen = None
+        if context is None:
+            try:
+                self._check_reachable(key, write, trace)
+            except QuorumError as error:
+                ctx.counters.writes_unmet += 1
+                if self._observers.allows(error):
+                    task = asyncio.current_task()
+                    self._observers.report(Notable(key, "delete", 0.0, error, Receipt(), task))
+                raise
+            reading = self.get(key, read, timeout_s=timeout_s, trace=trace, session=session)
+            state, has_primaries = await reading, reading.primaries > 0
+            if not (wins or is_live(state)):
+                return DeleteResult(False, not has_primaries)
+            context = state.context()
+            existed = is_live(state) and not is_dead(encode_siblings(state), self._time.now_ms())
+            if holds_datatype(state):
+                seen, is_typed = state.seen(), True
+                existed = content_of(values_of(state), self._time.now_ms()) is not None
+        elif conflicts is Conflicts.SIBLINGS and self._view.level >= Feature.DATA_TYPES.level:
+            seen = await self._puts.whole(encoded, context, write, deadline_s)
+        deleted = DeleteResult(existed, not (existed or has_primaries))
+        update = Update((Delete(),), dict(seen) if seen else None)
+        if wins:
+            await self.update(key, update, read, write, **terms())
+            return deleted
+        is_strict = key[:2] in self._modes.strict
+        if seen and (is_strict or (is_typed and keeps_resets(self._view, encoded, read, write))):
+            try:
+                _, [result], _ = await self.update(key, update, read, write, **terms())
+                if result.refusal is None:
+                    return deleted
+            except DynamoError as error:
+                # After a definite error, try a plain tombstone, which needs no read.
+                if not error.definite:
+                    raise
+        tombstone = Value(body=b"", content_type="", modified_at_ms=ctx.wall_ms(), deleted=True)
+        if seen:
+            tombstone = to_value(Version(seen), tombstone.modified_at_ms)
+        await self.put(key, tombstone, context, write, conflicts, **terms())
+        return deleted
+
+    def _check_reachable(self, key: Key, quorum: WriteQuorum, trace: Trace | None) -> None:
+        """Check that enough nodes can be reached for a write, if this node would coordinate it.
+
+        Writes that would be forwarded are not checked, because the other node may reach more.
+
+        Raises:
+            QuorumError: too few nodes can be reached. The request had no effect (`definite`).
+        """
+        me, encoded = self._ctx.me, encode_key(key)
+        route = self._view.route(encoded, quorum.n, sloppy=quorum.sloppy)
+        if route.is_coordinator(me) or not coordinators_before(me, route):
+            self._writer.check_route(encoded, quorum, trace)
+
+
+def _applied_update(request: AnyUpdateRequest) -> AppliedUpdate:
+    return AppliedUpdate(request.acks, request.results, request.clock)

@@ -1,0 +1,113 @@
+"""Forwards updates to the primary that should coordinate them.
+
+An update that needs a term goes to the first primary that any path reaches, so that no two nodes
+outbid each other. With the primaries A, B, C and the link from B to A cut, B sends through C. It
+begins a term itself only if nobody can pass the update on. Each step leads to an earlier primary.
+"""
+
+from contextlib import suppress
+from functools import partial
+from itertools import dropwhile, takewhile
+
+from dynamo.core.cluster.ring import Route
+from dynamo.core.codec import encode_context
+from dynamo.core.datatypes.versions import pack
+from dynamo.core.ids import NodeId
+from dynamo.errors import BadRequest, NotReady, Outranked, PlacementPassed, QuorumError
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.updates.request import AnyUpdateRequest
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.ordering.terms import Terms
+from dynamo.node.peers.epochs import Epochs
+from dynamo.node.requests.phases import QUEUED
+from dynamo.node.requests.writes.forwarder import WriteForwarder, coordinators_before
+from dynamo.rpc.messages.replicas import ForwardUpdate
+
+
+def to_message(
+    request: AnyUpdateRequest, quorum: list[int], epoch: int, *, is_relay: bool = False
+) -> ForwardUpdate:
+    """The message that asks a primary to coordinate an update, or only to relay it."""
+    key, update, is_traced = request.encoded, pack(request.change), request.trace is not None
+    known, r = encode_context(request.known) if request.known else b"", request.read
+    return ForwardUpdate(key, update, known, r.needed, r.pr, quorum, is_traced, epoch, is_relay)
+
+
+class UpdateForwarder:
+    """Adds to `WriteForwarder` the ways round a cut link and a failed disk."""
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        epochs: Epochs,
+        terms: Terms,
+        forwarder: WriteForwarder,
+    ) -> None:
+        self._ctx = ctx
+        self._view = view
+        self._epochs = epochs
+        self._terms = terms
+        self._forwarder = forwarder
+
+    async def forward(self, request: AnyUpdateRequest) -> bool:
+        """Forward an update if another node should coordinate it. Returns whether one has."""
+        if (route := self._forwarder.route_to_forward(request)) is None:
+            return False
+        bytes_max, quorum = self._ctx.config.siblings_bytes_max, request.write
+        if request.phase is QUEUED and (size := len(pack(request.change))) > bytes_max:
+            raise BadRequest(f"the update has {size} bytes, the most is {bytes_max}")
+        if await self._forwarder.forward(request, route):
+            return True
+        would_outbid = request.mode.needs_term and self._terms.current_term(request.encoded) is None
+        return would_outbid and await self._detour(
+            request, self._view.route(request.encoded, quorum.n, sloppy=quorum.sloppy)
+        )
+
+    async def _detour(self, request: AnyUpdateRequest, route: Route) -> bool:
+        """Send an update to unreachable primaries that rank before this node, via later primaries.
+
+        Returns False if certainly no primary has tried the update.
+        """
+        ctx, primaries = self._ctx, route.preference.primaries
+        earlier = [*takewhile(ctx.me.__ne__, primaries)]
+        if self._view.reachable.issuperset(earlier):
+            return False
+        try:
+            for node in primaries[len(earlier) + 1 :]:
+                if node in self._view.reachable and await self._forwarder.forward_to(
+                    request, node, route.epoch, partial(to_message, is_relay=True)
+                ):
+                    return True
+        except PlacementPassed:
+            await self._epochs.catch_up(route, request.deadline_s)
+            raise Outranked from None
+        return False
+
+    async def pass_on(self, request: AnyUpdateRequest, route: Route) -> bool:
+        """Offer an update that this node cannot coordinate to the later primaries.
+
+        Only the client's node may do so, or the update could go round in a circle. Returns False if
+        certainly no primary has tried the update.
+        """
+        later = [*dropwhile(self._ctx.me.__ne__, route.preference.primaries)][1:]
+        nodes = [node for node in later if node in self._view.reachable]
+        with suppress(PlacementPassed):
+            return await self._forwarder.forward_to_any(request, nodes, route.epoch)
+        return False
+
+    async def relay(self, request: AnyUpdateRequest, route: Route, sender: NodeId) -> None:
+        """Relay an update to the primaries that rank before `sender`, which cannot reach them.
+
+        Raises:
+            NotReady: no primary before the sender has tried the update.
+        """
+        earlier = [*takewhile(sender.__ne__, route.preference.primaries)]
+        nodes = [node for node in coordinators_before(self._ctx.me, route) if node in earlier]
+        try:
+            if await self._forwarder.forward_to_any(request, nodes, route.epoch):
+                return
+        except QuorumError as error:
+            if not error.definite:
+                raise
+        raise NotReady(f"{self._ctx.me} reaches no coordinator that comes before {sender}")

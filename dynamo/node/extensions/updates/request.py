@@ -1,0 +1,80 @@
+"""The key request of an update, with what only updates need."""
+
+from operator import attrgetter
+from typing import Any, TypeVar
+
+from msgspec import field
+
+from dynamo.core.datatypes.operations import Result, Update
+from dynamo.core.datatypes.updates import UpdateOutcome
+from dynamo.core.ids import Actor
+from dynamo.core.siblings import Clock, Context, Siblings
+from dynamo.node.ordering.modes import UpdateMode
+from dynamo.node.ordering.terms import Term
+from dynamo.node.requests.key_request import WriteRequest
+from dynamo.node.requests.phases import WriteAttempt
+
+_T = TypeVar("_T")
+
+
+class UpdateAttempt(WriteAttempt):
+    """One attempt at an update. An update that loses to a higher term starts a new one.
+
+    Attributes:
+        settled_ms: see `Moment`.
+        term: the term in which it reads and writes. Its `read_condition` is its ballot, and its
+            `write_condition` its stamp.
+        replicated_version: a stamp under which a majority has stored the state with this clock.
+        pauses_left: how often its work on a large collection may still yield to the event loop.
+        updated: what it made of the key; `minted_by` is None if it changed nothing.
+        is_final: it has changed nothing, and a majority holds what it has found.
+    """
+
+    # Set on the way to ROUTED.
+    settled_ms: int = 0
+    term: Term | None = None
+    replicated_version: tuple[bytes, Clock] | None = None
+
+    # Set when the update is applied, on the way to SENT or `Writing`.
+    pauses_left: int = 4
+    updated: UpdateOutcome | None = None
+    minted_by: Actor | None = None
+    is_final: bool = False
+
+
+class UpdateRequest(WriteRequest[_T], kw_only=True):
+    """An update of a data type.
+
+    Attributes:
+        mode: whether it is ordered or merged.
+        known: what the client's session has seen of the key before.
+        results: one for each operation.
+        clock: the encoded clock of the key afterwards.
+    """
+
+    change: Update
+    mode: UpdateMode = UpdateMode.MERGE
+    known: Context | None = None
+    attempt: UpdateAttempt = field(default_factory=UpdateAttempt)
+    results: list[Result] = field(default_factory=list)
+    clock: bytes = b""
+
+    RESULT_FIELDS = (*WriteRequest.RESULT_FIELDS, "results", "clock")
+
+    def follow_up(self, update: Update) -> "UpdateRequest[Siblings]":
+        """An extra update on behalf of this one. Its result is the state that it has read."""
+        return UpdateRequest(
+            self.begins,
+            attrgetter("state"),
+            self.key,
+            self.encoded,
+            self.deadline_s,
+            read=self.read,
+            write=self.write,
+            is_counted=False,
+            steps=self.steps,
+            change=update,
+        )
+
+
+AnyUpdateRequest = UpdateRequest[Any]

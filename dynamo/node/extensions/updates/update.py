@@ -1,0 +1,274 @@
+"""An update of a data type, step by step (`UpdateSteps.run`). Usually a batch does steps 1 to 4.
+
+In a strict Redis database the update is *ordered*: `ordered.py` adds a ballot to step 2 and a stamp
+to step 3, and steps 5 and 6 are not needed.
+
+1. A primary coordinates. With `needs_first_primary` it is the first that can be reached, even if
+   this node is a primary too. One node then applies the key's updates, so their results follow
+   from each other.
+2. It reads R replicas. This takes the place of a client's context: without it, an assignment would
+   lose to an earlier one from a faster clock, and an increment to a delete that came before it.
+3. In one step it merges what it read into its own copy, joins, applies, and writes one value. That
+   state is sent as any write is. The collector's proof allows S (`stragglers_s_max`) from reading a
+   state to sending it (`node/tombstones/collector.py`), so S counts from step 2.
+4. The state is sent even if nothing changed. Otherwise the retry of a failed delete would answer
+   "missing" while only one replica has the tombstone.
+5. An operation with one winner needs a majority of the primaries in steps 2 and 3, and reads a
+   majority again afterwards. Of two such writes, the one whose majority was complete later finds
+   the other there, and is not acknowledged. Both may fail. Writes of other regions do not count:
+   they arrive at any time, so to miss them proves nothing.
+6. The other write may still arrive after that read. So the winner of a conditional write confirms
+   it by a second write, which makes it outrank all others in the join.
+
+An update is never repeated, because an increment would count twice.
+"""
+
+from collections.abc import Callable, Sequence
+from functools import lru_cache, partial
+from itertools import islice
+from typing import Final
+
+from dynamo.core.backoff import next_pause_s
+from dynamo.core.chunks.forest import Unfinished
+from dynamo.core.chunks.heads import roots_in
+from dynamo.core.cluster.ring import Route
+from dynamo.core.codec import clock_of, decode_clock, decode_context
+from dynamo.core.datatypes.operations import Result, Update
+from dynamo.core.datatypes.versions import pack, unpacker
+from dynamo.core.ids import Key, NodeId
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.errors import (
+    ChunksMissing,
+    CodecError,
+    DynamoError,
+    OutcomeUnknown,
+    Outranked,
+    QuorumError,
+)
+from dynamo.node.extensions.updates import ordered
+from dynamo.node.extensions.updates.forwarder import UpdateForwarder, to_message
+from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
+from dynamo.node.extensions.updates.updater import Updater, quorums_for
+from dynamo.node.extensions.updates.writer import UpdateWriter
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.ordering.modes import UpdateModes
+from dynamo.node.ordering.terms import CannotCoordinate, Terms
+from dynamo.node.part import IncomingCall
+from dynamo.node.requests.fallbacks import FallbackReason
+from dynamo.node.requests.key_request import AnyKeyRequest, Sender
+from dynamo.node.requests.phases import QUEUED, ROUTED, Writing
+from dynamo.node.requests.reads.get import Reader
+from dynamo.node.requests.writes.steps import NextStep, WriteSteps
+from dynamo.node.requests.writes.write import tally_of
+from dynamo.node.requests.writes.writer import Writer
+from dynamo.rpc.messages.replicas import ForwardUpdate, UpdateDone
+from dynamo.storage.objects import MakeState
+
+LARGE_UPDATES_MAX: Final = 6
+"""The most updates of large collections in one turn of the loop. Each takes about 1 ms."""
+
+_unpack_update = unpacker(Update, "an update")
+_unpack_results = unpacker(list[Result], "the results of an update")
+
+
+class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
+    """The steps of an update. For its errors see `DataTypeCoordinator.update`."""
+
+    message_type = ForwardUpdate
+    reads_first = True
+
+    def __init__(
+        self,
+        view: ClusterView,
+        time: ClusterTime,
+        modes: UpdateModes,
+        terms: Terms,
+        begin: Callable[[AnyKeyRequest], None],
+        forwarder: UpdateForwarder,
+        reader: Reader,
+        updater: Updater,
+        writer: Writer,
+        update_writer: UpdateWriter,
+    ) -> None:
+        self._view = view
+        self._time = time
+        self._modes = modes
+        self._terms = terms
+        self._begin = begin
+        self._forwarder = forwarder
+        self._reader = reader
+        self._updater = updater
+        self._writer = writer
+        self._update_writer = update_writer
+
+    async def run(self, request: AnyUpdateRequest) -> None:
+        forwarder, sender, pause_s = self._forwarder, request.forwarded, 0.0
+        if sender is not None and sender.is_relay:
+            await forwarder.relay(request, self._writer.route_of(request), sender.node)
+            return
+        may_forward = sender is None or request.needs_first_primary
+        while True:
+            try:
+                # 1. Find the coordinator.
+                if not (may_forward and await forwarder.forward(request)):
+                    await self._coordinate(request)
+                return
+            except CannotCoordinate:
+                if sender or not await forwarder.pass_on(request, self._writer.route_of(request)):
+                    raise
+                return
+            except Outranked as error:  # it has had no effect yet
+                await ordered.begin_again(self._view, self._terms, request, error, pause_s)
+            pause_s = next_pause_s(pause_s, ordered.PAUSE_S_MIN, ordered.PAUSE_S_MAX)
+
+    async def _coordinate(self, request: AnyUpdateRequest) -> None:
+        attempt = request.attempt
+        if isinstance(request.error, ChunksMissing | Unfinished):  # `store` handles these
+            request.error = None
+        try:
+            try:
+                if request.error is not None:  # set by a batch that had only this key request
+                    request.result()
+                # 2. Read with a ballot: the first phase of Paxos.
+                if not isinstance(request.phase, Writing):
+                    await self._read(request)
+                # 3, 4. Apply (`change`), and write with a stamp: the second phase.
+                await self._update_writer.store(request)
+            except ordered.Unreplicated as unreplicated:
+                await self._update_writer.replicate(request, unreplicated.found)
+                raise
+        except DynamoError as error:
+            error.definite |= attempt.minted_by is None
+            raise
+        # 5, 6. Where updates merge, a winner looks for rivals and confirms.
+        if attempt.updated is not None and attempt.updated.has_won:
+            await self._updater.confirm(request, self._update_writer.store)
+
+    # -- 1. the coordinator ------------------------------------------------------------------------
+
+    def size_bytes(self, request: AnyUpdateRequest) -> int:
+        return len(pack(request.change))
+
+    def may_skip_overloaded(self, request: AnyUpdateRequest) -> bool:
+        return not request.mode.needs_term
+
+    to_message = staticmethod(to_message)
+
+    def from_message(
+        self, message: ForwardUpdate, key: Key, quorum: WriteQuorum, asked: IncomingCall
+    ) -> UpdateRequest[UpdateDone]:
+        update = _unpack_update(message.update)
+        request = UpdateRequest(
+            self._begin, _reply, key, message.key, asked.deadline_s, steps=self, change=update
+        )
+        request.forwarded = Sender(asked.node, message, message.is_relay)
+        request.known = decode_context(message.known) if message.known else None
+        read = _read_quorum(quorum.n, message.r, message.pr, quorum.sloppy)
+        request.read, request.write = quorums_for(update, read, quorum)
+        request.mode = self._modes.of(key, update, request.read, request.write)
+        request.needs_first_primary = request.mode.needs_term
+        return request
+
+    # -- 2. the ballot and the read ----------------------------------------------------------------
+
+    async def _read(self, request: AnyUpdateRequest) -> None:
+        if request.phase is QUEUED:  # otherwise a batch has admitted it
+            self._writer.check_route(request.encoded, request.write, request.trace)
+            await ordered.await_ballot(self._terms, request)
+            self._updater.begin_read(request)
+            request.phase = ROUTED
+        until_s = min(request.deadline_s, request.attempt.sends_until_s)
+        await self._reader.read(request, until_s)
+        await self._updater.read_before(request, until_s)
+        if self._updater.may_settle(request):
+            await self._updater.settle(request, until_s)
+
+    def admit(self, request: AnyUpdateRequest, route: Route) -> FallbackReason | None:
+        quorum = request.write
+        if len(route.slots) < quorum.n or route.preference.sets or quorum.node_confirms:
+            try:
+                tally_of(route, quorum)
+            except QuorumError:  # skip the read of an update whose write would be refused
+                return FallbackReason.PLACEMENT
+        if not ordered.take_ballot(self._terms, request):
+            return FallbackReason.TERM
+        self._updater.begin_read(request)
+        return None
+
+    def after_read(self, request: AnyUpdateRequest) -> FallbackReason | None:
+        if request.known or request.change.context:
+            return FallbackReason.CONTEXT
+        try:
+            settles = not request.mode.is_stamped and self._updater.may_settle(request)
+        except CodecError:  # the slow path raises this error again
+            settles = True
+        return FallbackReason.EXPIRY if settles else None
+
+    def rekey(self, request: AnyUpdateRequest) -> None:
+        if request.session:
+            request.known = request.session.covering_context(request.encoded, {})
+
+    # -- 3, 4. the new state and its stamp ---------------------------------------------------------
+
+    def count_for_turn(self, requests: Sequence[AnyUpdateRequest]) -> int:
+        if len(requests) <= LARGE_UPDATES_MAX:
+            return len(requests)
+        large = (at for at, request in enumerate(requests) if roots_in(request.state))
+        return next(islice(large, LARGE_UPDATES_MAX, None), len(requests))
+
+    def own_copy_counts(self, request: AnyUpdateRequest) -> bool:
+        ballot = request.attempt.read_condition
+        return not ballot or self._terms.acceptor.knows_promises(request.encoded)
+
+    def change(self, request: AnyUpdateRequest) -> MakeState:
+        return partial(self._updater.apply, request)
+
+    def detached(self, request: AnyUpdateRequest, check: Callable[[bytes], None]) -> bytes:
+        return self._writer.versions.change_detached(request.encoded, self.change(request), check)
+
+    def changed(self, request: AnyUpdateRequest) -> NextStep | FallbackReason:
+        attempt, updated = request.attempt, request.attempt.updated
+        assert updated is not None, "it has been applied"
+        if attempt.term is not None and updated.is_stamped:  # the term's next update builds on it
+            attempt.term.last_stamps[request.encoded] = attempt.write_condition
+        if not attempt.written or attempt.is_final:
+            return NextStep.ANSWER
+        return FallbackReason.CLAIM if updated.has_won else NextStep.SEND
+
+    # -- the answer --------------------------------------------------------------------------------
+
+    def take_reply(self, request: AnyUpdateRequest, node: NodeId, reply: UpdateDone) -> bool:
+        try:
+            decode_clock(reply.clock)
+            request.clock, request.results = reply.clock, _unpack_results(reply.results)
+            if len(request.results) != len(request.change.operations):
+                raise CodecError(f"{len(request.results)} results")
+        except CodecError as error:
+            raise OutcomeUnknown(
+                f"{node} stored the update, but its answer makes no sense"
+            ) from error
+        return True
+
+    def end(self, request: AnyUpdateRequest) -> None:
+        if request.attempt.term is not None:
+            ordered.release(request)
+        if request.error is not None:
+            return
+        if (updated := request.attempt.updated) is not None:
+            request.results, request.clock = updated.results, clock_of(request.attempt.written)
+            if updated.due_ms is not None and self._time.now_ms() > updated.due_ms:
+                reason = "it was stored too late: the old expiry had passed, or a claim took 3 s"
+                request.error = request.unknown_outcome(reason)
+                return
+        if request.session is not None and request.clock:
+            self._writer.record_in(request.session, request, decode_clock(request.clock))
+
+
+def _reply(request: AnyUpdateRequest) -> UpdateDone:
+    return UpdateDone(request.acks, pack(request.results), request.clock, "")
+
+
+@lru_cache(maxsize=64)
+def _read_quorum(n: int, r: int, pr: int, sloppy: bool) -> ReadQuorum:
+    return ReadQuorum(n=n, r=r, pr=pr, sloppy=sloppy)

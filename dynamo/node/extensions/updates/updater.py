@@ -1,0 +1,308 @@
+"""What an update reads beyond R replicas, what it makes of its key, and how a winner is confirmed.
+
+`update.py` has the order of these steps, and the reasons for them.
+"""
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import replace
+from functools import lru_cache
+from typing import Final
+
+from dynamo.core.buckets.property_settings import SCRIPTS_BUCKET
+from dynamo.core.chunks.forest import Forest
+from dynamo.core.chunks.heads import roots_in
+from dynamo.core.datatypes import updates
+from dynamo.core.datatypes.moment import Moment
+from dynamo.core.datatypes.operations import (
+    Delete,
+    Remove,
+    Update,
+    has_one_winner,
+    makes_no_members,
+    names_an_instant,
+)
+from dynamo.core.datatypes.updates import RunScript
+from dynamo.core.expiry import NEVER_MS
+from dynamo.core.features import Feature
+from dynamo.core.ids import Actor
+from dynamo.core.quorum import ReadQuorum, WriteQuorum, are_majorities, majority
+from dynamo.core.siblings import Siblings, join_contexts
+from dynamo.errors import DynamoError, OutcomeUnknown, QuorumError, RequestError
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.collections.forests import KeyForests
+from dynamo.node.extensions.updates import ordered
+from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateAttempt
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.ordering.modes import UpdateMode, UpdateModes
+from dynamo.node.ordering.terms import Terms
+from dynamo.node.replica.replica import Replica
+from dynamo.node.requests.key_request import read_again
+from dynamo.node.requests.phases import HAS_READ
+
+SETTLING_S_MAX: Final = 0.25
+"""The timeout of the optional read of all primaries in `settle`."""
+
+
+def quorums_for(
+    update: Update, read: ReadQuorum, write: WriteQuorum
+) -> tuple[ReadQuorum, WriteQuorum]:
+    """The quorums that an update needs, given those that its client has asked for."""
+    if any(map(has_one_winner, update.operations)):
+        read, write = _with_majorities(read, write)
+    if not read.notfound_ok:  # an update creates a missing key
+        read = replace(read, notfound_ok=True)
+    return read, write
+
+
+@lru_cache(maxsize=64)
+def _with_majorities(read: ReadQuorum, write: WriteQuorum) -> tuple[ReadQuorum, WriteQuorum]:
+    count = majority(write.n)
+    return replace(read, pr=max(read.pr, count)), replace(write, pw=max(write.pw, count))
+
+
+def keeps_resets(view: ClusterView, key: bytes, read: ReadQuorum, write: WriteQuorum) -> bool:
+    """Whether updates of an encoded key record exact resets (level 4).
+
+    They do if their reads can miss acknowledged updates: in a shared bucket, or without majorities.
+    """
+    region_config = view.regions.region_config
+    is_shared = bool(region_config.prefixes) and region_config.share_of(key) is not None
+    return view.level >= Feature.EXACT_RESETS.level and (
+        is_shared or not are_majorities(read, write)
+    )
+
+
+class Updater:
+    """Applies the updates that this node coordinates."""
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        time: ClusterTime,
+        replica: Replica,
+        modes: UpdateModes,
+        terms: Terms,
+        forests: KeyForests,
+        run_script: RunScript,
+    ) -> None:
+        self._clock_s = ctx.clock_s
+        self._stragglers_s_max = ctx.cluster.stragglers_s_max
+        self._siblings_bytes_max = ctx.config.siblings_bytes_max
+        self._view = view
+        self._time = time
+        self._replica = replica
+        self._modes = modes
+        self._terms = terms
+        self._forests = forests
+        self._run_script = run_script
+
+    def begin_read(self, request: AnyUpdateRequest) -> None:
+        """Set the times that depend on when an update's read starts.
+
+        These are the deadline for sending its state, and the time up to which expiries are final.
+        """
+        request.attempt.sends_until_s = self._clock_s() + self._stragglers_s_max
+        if not request.mode.is_stamped:
+            passed_ms = self._time.passed_ms() - updates.SETTLED_MS
+            request.attempt.settled_ms = self._view.regions.settled_ms(request.encoded, passed_ms)
+
+    def may_settle(self, request: AnyUpdateRequest) -> bool:
+        """Whether an update should read all primaries (`settle`), to drop expired data.
+
+        Unless the quorums are strict majorities, only a read of all primaries proves that an
+        expired incarnation was not extended.
+        """
+        if (
+            are_majorities(request.read, request.write)
+            or self._view.level < Feature.MERGED_EXPIRY.level
+        ):
+            return False
+        primaries = self._view.preference_list(request.encoded, request.write.n).primaries
+        if self._view.reachable.issuperset(primaries) and updates.can_shrink(
+            request.state, request.attempt.settled_ms
+        ):
+            return True
+        request.attempt.settled_ms = 0
+        return False
+
+    async def settle(self, request: AnyUpdateRequest, until_s: float) -> None:
+        """Read all primaries, to prove that no TTL was extended, and add to `request.state`.
+
+        If the read fails, the update treats no expiry as final.
+        """
+        n = min(
+            request.read.n,
+            len(self._view.preference_list(request.encoded, request.write.n).primaries),
+        )
+        until_s = min(until_s, self._clock_s() + SETTLING_S_MAX)
+        try:
+            request.state = request.state.merge(
+                await read_again(request, replace(request.read, r=n, pr=n), until_s)
+            )
+        except RequestError:
+            request.attempt.settled_ms = 0
+
+    async def read_before(self, request: AnyUpdateRequest, until_s: float) -> None:
+        """Read all reachable replicas, if the read of R has missed writes that the client saw.
+
+        Only a removal fails if its context is still not found. Any other operation counts as
+        concurrent with the missed writes.
+        """
+        update = request.change
+        share = self._view.regions.region_config.share_of(request.encoded)
+        sparing = (Remove,) if share and share.deletes_win else (Remove, Delete)
+        removes = update.context and any(type(one) in sparing for one in update.operations)
+        needed = (update.context or {}) if removes else {}
+        wanted = join_contexts(request.known or {}, needed)
+        if not wanted or request.state.clock().has_seen(wanted):
+            return
+        reachable = len(
+            self._view.route(request.encoded, request.write.n, sloppy=request.write.sloppy).slots
+        )
+        everywhere = replace(request.read, r=min(reachable, request.read.n))
+        request.holders = 0
+        with suppress(QuorumError):
+            request.state = request.state.merge(await read_again(request, everywhere, until_s))
+        if not request.state.clock().has_seen(needed):
+            unseen = RequestError(
+                "no replica that can be reached has seen this context; read the key again"
+            )
+            unseen.definite = True
+            raise unseen
+
+    def apply(
+        self, request: AnyUpdateRequest, held: Siblings, actor: Actor, minted_count: int
+    ) -> Siblings:
+        """The state of a key after an update that has read `request.state`. It may run twice."""
+        time, update, before = self._time, request.change, held.merge(request.state)
+        needs_time = time.why_unsynchronised and (
+            updates.expires_by(before, NEVER_MS) or any(map(names_an_instant, update.operations))
+        )
+        now_ms = time.sure_ms() if needs_time else time.now_ms()
+        since_read_s = self._clock_s() - (request.attempt.sends_until_s - self._stragglers_s_max)
+        regions, level = self._view.regions, self._view.level
+        share = (
+            regions.region_config.share_of(request.encoded)
+            if regions.region_config.prefixes
+            else None
+        )
+        forest = self._forest_for(request, update, held, before)
+        stamping = (
+            ordered.stamping(self._terms, request, before)
+            if request.attempt.read_condition
+            else None
+        )
+        if stamping is not None or not keeps_resets(
+            self._view, request.encoded, request.read, request.write
+        ):
+            level = min(level, 3)
+        moment = Moment(
+            now_ms,
+            now_ms - round(1000 * since_read_s),
+            request.attempt.settled_ms,
+            level,
+            share is not None and share.deletes_win,
+            regions.is_remote,
+            self._replica.space.is_near and self._replica.space.is_short,
+            stamping is not None,
+            stamping,
+            forest=forest,
+        )
+        if forest is not None:
+            minted_count = self._minted_count_for(
+                forest, before, (actor, minted_count, request.attempt.sends_until_s)
+            )
+        updated = updates.state_after_update(
+            before, actor, minted_count, update, moment, self._siblings_bytes_max, self._run_script
+        )
+        if updated.has_won and share is not None:
+            regions.check_conditional_writes(request.encoded)
+        if forest is not None and (forest.made or forest.has_resumed):
+            self._forests.succeeded(request.encoded, forest, roots_in(updated.state))
+        request.attempt.updated = updated
+        request.attempt.minted_by = actor if updated.is_changed else None
+        request.attempt.is_final = (
+            updated.state is before and stamping is not None and stamping.is_agreed
+        )
+        return updated.state
+
+    def _minted_count_for(
+        self, forest: Forest, before: Siblings, own: tuple[Actor, int, float]
+    ) -> int:
+        """The counter above which an update of a large collection takes its dot.
+
+        `own` has this attempt's actor, counter and send deadline. The counter of an earlier, paused
+        attempt is reused if its dot is still free, because the saved work has entries with it.
+        Any write since then shows in the key's clock, as no key is collected before that attempt's
+        deadline.
+        """
+        if forest.minted is not None:
+            actor, minted_count, until_s = forest.minted
+            if (
+                actor == own[0]
+                and before.seen().get(actor, 0) <= minted_count
+                and self._clock_s() < until_s
+            ):
+                return minted_count
+        forest.minted = own
+        return own[1]
+
+    def _forest_for(
+        self, request: AnyUpdateRequest, update: Update, held: Siblings, before: Siblings
+    ) -> Forest | None:
+        """The chunk tries (`Forest`) that an update works on; None for usual updates of strings."""
+        if all(map(makes_no_members, update.operations)) and not roots_in(before):
+            return None
+        refusal = ""
+        if self._view.level < Feature.LARGE_COLLECTIONS.level:
+            refusal = "larger keys need level 4 (run `dynamo cluster upgrade`)"
+        elif request.write.sloppy:
+            refusal = (
+                "a stand-in cannot hold a larger key (set the bucket's sloppy_quorum to false)"
+            )
+        elif request.key[:2] == SCRIPTS_BUCKET:
+            refusal = "stored scripts keep the order in which they were added"
+        forest = self._forests.for_update(request.encoded, refusal)
+        # An update may pause and save its progress only if this node has the key and free space.
+        has_key = not held.is_empty or before.is_empty
+        forest.pauses_commands = (
+            request.attempt.pauses_left > 0 and has_key and self._replica.has_free_space
+        )
+        return forest
+
+    async def confirm(
+        self, request: AnyUpdateRequest, write: Callable[[AnyUpdateRequest], Awaitable[None]]
+    ) -> None:
+        """Check that a conditional write had no rival in this region, and mark it as won."""
+        won, sends_until_s = request.attempt.updated, self._clock_s() + self._stragglers_s_max
+        assert won is not None, "it has won"
+
+        def check_alone(state: Siblings) -> None:
+            known = won.state.seen()
+            unseen = (one for one, counter in state.seen().items() if counter > known.get(one, 0))
+            if any(
+                one != request.attempt.minted_by and not self._view.regions.is_remote(one)
+                for one in unseen
+            ):
+                raise OutcomeUnknown("another node has written the key at the same time")
+
+        try:
+            check_alone(found := await read_again(request, request.read, request.deadline_s))
+            # The cluster began to order updates during this write, so check again with a ballot.
+            if not request.attempt.read_condition and self._modes.claims_need_terms(request.key):
+                fenced = request.follow_up(Update(()))
+                fenced.mode = UpdateMode.CLAIM
+                check_alone(await fenced)
+            if won.confirm is not None:
+                second = request.follow_up(Update((won.confirm,)))
+                second.state = found
+                second.phase, second.attempt = HAS_READ, UpdateAttempt(sends_until_s=sends_until_s)
+                await write(second)
+                # If the second write found nothing to confirm, a rival may have replaced the first.
+                if second.attempt.minted_by is None and second.attempt.updated is not None:
+                    check_alone(second.attempt.updated.state)
+        except DynamoError as error:
+            raise OutcomeUnknown(f"the update was stored, but not confirmed: {error}") from error

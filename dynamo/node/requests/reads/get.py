@@ -1,0 +1,98 @@
+"""A get, in the order of the Dynamo paper's section 4.5. Any node coordinates it.
+
+`Reader.get` takes the steps for one key, on the slow path. If R replicas agree, a batch takes them
+for many keys at once, and asks no more replicas than that (`read_batches.py`).
+"""
+
+import asyncio
+from typing import Protocol
+
+from dynamo.errors import DeadlineExceeded, PlacementPassed
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.peers.senders import Senders
+from dynamo.node.requests.fallbacks import FallbackReason
+from dynamo.node.requests.key_request import AnyKeyRequest
+from dynamo.node.requests.phases import HAS_READ, QUEUED, ROUTED, Reading
+from dynamo.node.requests.reads.read import CopyRemoved, Read
+from dynamo.node.requests.reads.session_search import SessionSearch
+
+
+class QueryAnswerer(Protocol):
+    """Sets `KeyRequest.seen`, if a read has `queries` that its state alone does not answer."""
+
+    def answer_now(self, request: AnyKeyRequest, /) -> FallbackReason | None:
+        """Answer without waiting, or say why `answer` has to follow."""
+
+    async def answer(self, request: AnyKeyRequest, /) -> None:
+        """Answer by the request's deadline, or raise a `DynamoError`."""
+
+
+class Reader:
+    """Runs reads on the slow path. Its methods raise `QuorumError` or `DeadlineExceeded`."""
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        time: ClusterTime,
+        senders: Senders,
+        session_search: SessionSearch,
+        answerer: QueryAnswerer,
+    ) -> None:
+        self._ctx = ctx
+        self._view = view
+        self._time = time
+        self._senders = senders
+        self._session_search = session_search
+        self.answerer = answerer
+
+    async def get(self, request: AnyKeyRequest) -> None:
+        """Finish a read. With a session token, the result has all that the session has seen."""
+        if request.turns is None or request.phase not in (QUEUED, ROUTED):
+            await self.read(request, request.deadline_s)
+        else:
+            try:
+                async with asyncio.timeout_at(request.deadline_s), request.turns:
+                    await self.read(request, request.deadline_s)
+            except TimeoutError:
+                raise DeadlineExceeded(definite=True) from None
+        if request.session is not None:
+            request.state = await self._session_search.complete(
+                request.encoded, request.session, request.state, request.holders, request.deadline_s
+            )
+        await self.answerer.answer(request)
+
+    async def read(self, request: AnyKeyRequest, until_s: float) -> None:
+        """Set `request.state` to the merge of the replicas' answers, unless a batch has done so."""
+        ctx, key, quorum = self._ctx, request.encoded, request.read
+        while (phase := request.phase) is not HAS_READ:
+            if isinstance(phase, Reading):  # a batch has asked
+                read = phase.read
+            else:
+                # 1. Find the first N reachable nodes of the key's preference list (4.3, 4.6).
+                route = self._view.route(key, quorum.n, sloppy=quorum.sloppy)
+                # 2. Ask them all for their versions.
+                notes = None if request.trace is None else request.trace.begin_read(ctx.me)
+                condition = request.attempt.read_condition
+                read = Read(ctx, self._time, self._senders, key, route, quorum, notes, condition)
+                request.account = read.account
+                read.start()
+                request.phase = Reading(read)
+            ctx.deadlines.add(read, until_s)
+            try:
+                # 3. Wait for R answers, and keep the versions that no other supersedes (4.4). The
+                #    `Read` goes on, and repairs the primaries that are behind (5).
+                request.state, request.phase = await read.done, HAS_READ
+                request.primaries = read.primaries()
+                request.holders = request.primaries if read.is_unanimous() else 0
+            except CopyRemoved:
+                if ctx.loop.time() >= until_s:
+                    raise DeadlineExceeded(definite=True) from None
+            except PlacementPassed:
+                await self._senders.epochs.catch_up(read.route, until_s)
+            finally:
+                ctx.deadlines.remove(read)
+                if request.phase is not HAS_READ:
+                    request.phase = ROUTED

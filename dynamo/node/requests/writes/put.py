@@ -1,0 +1,209 @@
+"""A put, in the order of the Dynamo paper's section 4: a value replaces what its context covers.
+
+`PutSteps.run` takes the steps for one key, on the slow path. In the usual case a batch takes the
+same steps for many keys at once (`write_batches.py`). A touch and a plain delete are puts too.
+"""
+
+import math
+from collections.abc import Callable
+from functools import partial
+from typing import Any, TypeVar
+
+from msgspec.structs import replace
+
+from dynamo.core.cluster.ring import Route
+from dynamo.core.codec import (
+    decode_context,
+    decode_siblings,
+    decode_value,
+    encode_context,
+    is_tombstone,
+)
+from dynamo.core.ids import Key, NodeId
+from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.siblings import Context, Heads
+from dynamo.errors import BadRequest, CodecError, DynamoError, ProtocolError
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import IncomingCall
+from dynamo.node.requests.batcher import Batcher
+from dynamo.node.requests.fallbacks import FallbackReason
+from dynamo.node.requests.key_request import Sender, WriteRequest, read_again
+from dynamo.node.requests.phases import QUEUED, ROUTED, Writing
+from dynamo.node.requests.writes.steps import NextStep, WriteSteps
+from dynamo.node.requests.writes.version_generator import Store
+from dynamo.node.requests.writes.whole_contexts import WholeContexts
+from dynamo.node.requests.writes.writer import Writer
+from dynamo.rpc.messages.replicas import ForwardPut, PutDone
+from dynamo.storage.objects import MakeState
+
+_T = TypeVar("_T")
+
+
+class PutRequest(WriteRequest[_T], kw_only=True):
+    """The key request of a put."""
+
+    change: Store
+
+
+_Put = PutRequest[Any]
+
+
+class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
+    """The steps of a put. For its errors see `Coordinator.put`."""
+
+    message_type = ForwardPut
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        batcher: Batcher,
+        writer: Writer,
+        contexts: WholeContexts,
+    ) -> None:
+        self._ctx = ctx
+        self._view = view
+        self._begin = batcher.begin
+        self._forwarder = batcher.forwarder
+        self._writer = writer
+        self._contexts = contexts
+
+    async def run(self, request: _Put) -> None:
+        # 1. A primary of the key coordinates, and other nodes forward to one (4.3, 4.5). If none
+        #    can be reached, this node coordinates, so that the key is always writeable.
+        if request.forwarded is None and await self._forward(request):
+            return
+        if request.error is not None:  # set by a batch that had only this key request
+            request.result()
+        if not isinstance(request.phase, Writing):  # otherwise a batch has taken steps 2 and 3
+            # 2. The context says which versions the client has seen, and so replaces (4.4).
+            put = request.change
+            put.context = await self.whole(put.key, put.context, request.write, request.deadline_s)
+            # 3. Make the new version (`change`), store it here, and send it to the first N
+            #    reachable nodes of the preference list (4.5).
+            request.phase, request.attempt.sends_until_s = ROUTED, math.inf
+            await self._writer.wait_for_disk(request)
+            self._writer.store_and_send(request)
+        # 4. Answer when W nodes have stored it (4.5). In place of a node that fails, a stand-in
+        #    stores it with a hint (4.6, `write.py`).
+        await self._writer.until_met(request)
+
+    # -- 1. the coordinator ------------------------------------------------------------------------
+
+    def size_bytes(self, request: _Put) -> int:
+        return len(request.change.value)
+
+    async def _forward(self, request: _Put) -> bool:
+        """Forward a put if this node is no primary. Returns whether one has coordinated it."""
+        size_bytes, bytes_max = self.size_bytes(request), self._ctx.config.siblings_bytes_max
+        if request.phase is QUEUED and size_bytes > bytes_max and self._view.peers():
+            raise BadRequest(
+                f"the object has {size_bytes} bytes, the most that can be sent"
+                f" between nodes is {bytes_max}"
+            )
+        route = self._forwarder.route_to_forward(request)
+        if route is None or not await self._forwarder.forward(request, route):
+            return False
+        # Read the new state if it was too large for the coordinator's reply.
+        if request.return_state and not request.attempt.written:
+            n, sloppy = request.write.n, request.write.sloppy
+            read = ReadQuorum(n=n, r=n - request.write.needed + 1, sloppy=sloppy)
+            try:
+                request.state = await read_again(request, read, request.deadline_s)
+            except DynamoError as error:
+                reason = "the write is stored, but its key cannot be read"
+                raise request.unknown_outcome(reason) from error
+        return True
+
+    def to_message(self, request: _Put, quorum: list[int], epoch: int) -> ForwardPut:
+        put, returns, is_traced = request.change, request.return_state, request.trace is not None
+        context = encode_context(put.context) if put.context else b""
+        return ForwardPut(
+            put.key, put.value, context, quorum, put.conflicts, returns, is_traced, epoch
+        )
+
+    def from_message(
+        self, message: ForwardPut, key: Key, quorum: WriteQuorum, asked: IncomingCall
+    ) -> PutRequest[PutDone]:
+        decode_value(message.value)
+        context = decode_context(message.context) if message.context else {}
+        put = Store(message.key, message.value, context, _conflicts(message.policy))
+        request = PutRequest(
+            self._begin, self._reply, key, put.key, asked.deadline_s, steps=self, change=put
+        )
+        request.write, request.return_state = quorum, message.return_state
+        request.forwarded = Sender(asked.node, message)
+        return request
+
+    # -- 2. the context ----------------------------------------------------------------------------
+
+    def admit(self, request: _Put, _route: Route) -> FallbackReason | None:
+        if isinstance(request.change.context, Heads):
+            return FallbackReason.CONTEXT
+        request.attempt.sends_until_s = self._ctx.loop.time() + self._ctx.cluster.stragglers_s_max
+        return None
+
+    async def whole(
+        self, key: bytes, context: Context, quorum: WriteQuorum, deadline_s: float
+    ) -> Context:
+        """A client's context with the dots that it leaves out, if it names only `Heads`."""
+        if not isinstance(context, Heads):
+            return context
+        ctx = self._ctx
+        slots = self._view.route(key, quorum.n, sloppy=quorum.sloppy).slots
+        timeout_s = min(ctx.config.replica_timeout_s, max(deadline_s - ctx.loop.time(), 0.0))
+        return await self._contexts.whole(key, context, slots, timeout_s)
+
+    def rekey(self, request: _Put) -> None:
+        request.change = put = replace(request.change, key=request.encoded)
+        if request.session and put.conflicts is not Conflicts.SIBLINGS:
+            put.context = request.session.covering_context(put.key, put.context)
+
+    # -- 3. the new version ------------------------------------------------------------------------
+
+    def change(self, request: _Put) -> MakeState:
+        return partial(self._writer.versions.state_after, request.change)
+
+    def detached(self, request: _Put, check: Callable[[bytes], None]) -> bytes:
+        return self._writer.versions.detached(request.change, check)
+
+    def changed(self, request: _Put) -> NextStep:
+        return NextStep.SEND if request.attempt.written else NextStep.ANSWER
+
+    # -- 4. the answer -----------------------------------------------------------------------------
+
+    def _reply(self, request: _Put) -> PutDone:
+        state = request.attempt.written
+        is_sent = request.return_state and len(state) <= self._ctx.config.siblings_bytes_max
+        return PutDone(request.acks, state if is_sent else b"", "")
+
+    def take_reply(self, request: _Put, _node: NodeId, reply: PutDone) -> bool:
+        request.attempt.written = reply.state
+        return bool(reply.state) or not request.return_state
+
+    def end(self, request: _Put) -> None:
+        if request.error is not None or not request.return_state:
+            return
+        if request.attempt.written:
+            try:
+                request.state = decode_siblings(request.attempt.written)
+                for _, value in request.state.dots():
+                    decode_value(value)
+            except CodecError:  # raising it would tell the client that nothing was stored
+                reason = "the write is stored, but the state after it makes no sense"
+                request.error = request.unknown_outcome(reason)
+                return
+        if request.session is not None:
+            self._writer.record_in(request.session, request, request.state.clock())
+
+    def is_delete(self, request: _Put) -> bool:
+        value = request.change.value
+        return is_tombstone(value) and not decode_value(value).is_touch
+
+
+def _conflicts(number: int) -> Conflicts:
+    try:
+        return Conflicts(number)
+    except ValueError as error:
+        raise ProtocolError(f"{number} is not a conflict policy") from error
