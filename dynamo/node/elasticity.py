@@ -17,9 +17,10 @@ from dynamo.core.cluster.placement import NAME, Seat, SeatState
 from dynamo.core.moves.survey import OBSTACLE_CHARS_MAX, MoveProgress
 from dynamo.core.moves.transitions import found_cluster
 from dynamo.errors import OutcomeUnknown
+from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
-from dynamo.node.maintenance import Maintenance
-from dynamo.node.membership.cluster_view import FACTS_MAX
+from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
+from dynamo.node.membership.publisher import Publisher
 from dynamo.node.part import Part
 from dynamo.node.placement.decommissioner import Decommissioner
 from dynamo.node.placement.move_driver import MoveDriver
@@ -28,13 +29,17 @@ from dynamo.node.placement.plans import Plans
 from dynamo.node.placement.proposer import Proposer
 from dynamo.node.placement.surveys import Surveys
 from dynamo.node.placement.voter import Voter
+from dynamo.node.replica.replica import Replica
+from dynamo.node.stores import Stores
 from dynamo.node.sync.copy_budget import CopyBudget
 from dynamo.node.sync.new_replicas import IncomingMoves
+from dynamo.node.sync.orphans import Orphans
 from dynamo.node.sync.pace import MoveMeter, RefillMeter
-from dynamo.node.sync.partition_copier import PartitionCopier
+from dynamo.node.sync.partition_copier import FetchPromises, PartitionCopier
 from dynamo.node.sync.partition_pages import Inventory
 from dynamo.node.sync.range_streamer import RangeStreamer
 from dynamo.node.sync.refiller import Refiller
+from dynamo.node.sync.state_puller import StatePuller
 
 log = logging.getLogger(__name__)
 
@@ -57,15 +62,23 @@ class Elasticity:
     def __init__(
         self,
         ctx: NodeContext,
-        maintenance: Maintenance,
+        view: ClusterView,
+        stores: Stores,
+        send: Send,
+        publisher: Publisher,
+        voter: Voter,
+        replica: Replica,
+        puller: StatePuller,
+        orphans: Orphans,
         *,
+        fetch_promises: FetchPromises,
         on_founding: Callable[[int, bool], Awaitable[None]],
         planner: Planner,
     ) -> None:
-        self._view = ctx.view
-        self._engine = ctx.engine
-        self._refill = ctx.stores.refill
-        self._publisher = ctx.publisher
+        self._view = view
+        self._engine = stores.engine
+        self._refill = stores.refill
+        self._publisher = publisher
         self._wall_ms = ctx.wall_ms
         self._on_founding = on_founding
         self._founding_tries = 0
@@ -74,20 +87,21 @@ class Elasticity:
         self._seat = Seat(
             ctx.config.weight, ctx.config.zone, state=state, machine=ctx.config.machine
         )
-        puller = maintenance.puller
-        self.voter = Voter(ctx)
-        budget = CopyBudget(ctx)
+        self.voter = voter
+        budget = CopyBudget(ctx, view)
         meter = RefillMeter(ctx.clock_s, lambda: puller.pulled_bytes)
-        streaming = RangeStreamer(ctx, puller, budget)
-        copier = PartitionCopier(ctx, puller, streaming, budget)
-        self._pace = MoveMeter(ctx.engine, ctx.clock_s)
-        self.incoming_moves = IncomingMoves(ctx.view, copier, self._pace)
-        self.decommissioner = Decommissioner(ctx)
-        self.surveys = Surveys(ctx, self._progress, {seed.node_id for seed in ctx.config.seeds})
-        proposer = Proposer(ctx, self.voter)
-        self.plans = Plans(ctx, self.surveys, proposer, planner)
-        self._move_driver = MoveDriver(ctx, self.surveys, proposer, planner)
-        self._orphans = maintenance.orphans
+        streaming = RangeStreamer(ctx, view, stores.objects, puller, budget)
+        copier = PartitionCopier(ctx, view, stores, send, puller, streaming, budget, fetch_promises)
+        self._pace = MoveMeter(stores.engine, ctx.clock_s)
+        self.incoming_moves = IncomingMoves(view, copier, self._pace)
+        self.decommissioner = Decommissioner(ctx, view, stores, send, replica)
+        self.surveys = Surveys(
+            view, send, self._progress, {seed.node_id for seed in ctx.config.seeds}
+        )
+        proposer = Proposer(ctx, view, send, publisher, self.voter)
+        self.plans = Plans(ctx, view, self.surveys, proposer, planner)
+        self._move_driver = MoveDriver(ctx, view, self.surveys, proposer, planner)
+        self._orphans = orphans
         self.parts: list[Part] = [
             self.voter,
             self.incoming_moves,
@@ -96,8 +110,8 @@ class Elasticity:
             self.plans,
             self._move_driver,
             streaming,
-            Refiller(ctx, copier, meter),
-            Inventory(ctx, budget, page_bytes_max=puller.page_bytes_max),
+            Refiller(ctx, view, stores, copier, meter),
+            Inventory(ctx, stores, budget, page_bytes_max=puller.page_bytes_max),
         ]
 
     @property

@@ -20,7 +20,7 @@ from dynamo.errors import (
     StartupError,
 )
 from dynamo.node.assembly import Assembly
-from dynamo.node.context import NodeContext
+from dynamo.node.context import new_context
 from dynamo.node.membership.copies import check_old_address, forget_originals
 from dynamo.node.placement.planner import Planner
 from dynamo.node.tasks import woken
@@ -89,20 +89,25 @@ class Node(Assembly):
             StartupError: the lineage cannot be read or written.
             StorageError: the disk cannot be read.
         """
-        ctx = NodeContext(
-            cluster=cluster,
-            config=with_safe_timeout(config, cluster),
-            engine=engine,
-            level_lock=level_lock,
-            wire=wire,
-            region_wire=region_wire or PlainRegionWire(wire),
+        ctx = new_context(
+            cluster,
+            with_safe_timeout(config, cluster),
             frame_bytes_max=frame_bytes_max,
             rng=rng,
             wall_ms=wall_ms,
-            stopwatch_s=stopwatch_s or asyncio.get_running_loop().time,
-            is_serving=lambda: self.serving,
+            stopwatch_s=stopwatch_s,
         )
-        super().__init__(ctx, lineage, level_max, backup, planner or Planner())
+        super().__init__(
+            ctx,
+            engine=engine,
+            lineage=lineage,
+            level_lock=level_lock,
+            wire=wire,
+            region_wire=region_wire or PlainRegionWire(wire),
+            level_max=level_max,
+            backup=backup,
+            planner=planner or Planner(),
+        )
         self._joined = asyncio.Event()
         self._join_failure: Exception | None = None
         self._serves = False
@@ -118,11 +123,11 @@ class Node(Assembly):
         """
         if self._own.displaced:
             raise StartupError(self._own.displaced)
-        await forget_originals(self._lineage_tracker, self.ctx.facts)
-        for fact in self.ctx.facts.load():
+        await forget_originals(self._lineage_tracker, self._facts)
+        for fact in self._facts.load():
             try:
                 self.view.learn(fact)
-                self.ctx.epochs.stored(fact)
+                self._senders.epochs.stored(fact)
                 self.view.generations.stored(fact)
             except (CodecError, Overloaded) as error:  # gossip brings it again if it is valid
                 log.error("a stored fact is not valid", extra={"reason": str(error)})
@@ -174,7 +179,7 @@ class Node(Assembly):
         while True:
             try:
                 self.stores.refill.joined()
-                await self.ctx.facts.save_durably(member_name(self.view.me))
+                await self._facts.save_durably(member_name(self.view.me))
                 return
             except Overloaded:
                 await asyncio.sleep(JOIN_RETRY_S)
@@ -186,8 +191,8 @@ class Node(Assembly):
             StartupError: it cannot join.
         """
         while not self._joined.is_set():
-            if self.ctx.engine.failure is not None:  # the placement could never be stored
-                raise StartupError(f"{self.view.me} stops: {self.ctx.engine.failure}")
+            if self.stores.engine.failure is not None:  # the placement could never be stored
+                raise StartupError(f"{self.view.me} stops: {self.stores.engine.failure}")
             await woken(self._joined, CHECK_S)
         if self._join_failure is not None:
             raise StartupError(
@@ -210,8 +215,8 @@ class Node(Assembly):
             return self._own.displaced
         if self._restore.refusal:
             return self._restore.refusal
-        if self.ctx.engine.failure is not None:
-            return str(self.ctx.engine.failure)
+        if self.stores.engine.failure is not None:
+            return str(self.stores.engine.failure)
         return None
 
     async def until_unfit(self) -> None:
@@ -245,12 +250,12 @@ class Node(Assembly):
         self.broker.feed.close()
         await self.links.close()
         await self.stores.hints.close()
-        await self.ctx.engine.close()
+        await self.stores.engine.close()
 
     def _on_fact(self, fact: Fact) -> None:
         if fact.name[:1] == MEMBER:
             self.links.keep()
         # Save by name, because another callback may already have replaced `fact` by a newer one.
-        self.ctx.facts.save(fact.name)
+        self._facts.save(fact.name)
         if fact.name[:1] in (PROPERTIES, TYPE):
             self.stores.trees.properties_changed()

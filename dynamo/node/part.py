@@ -33,6 +33,9 @@ Handler = Callable[[Any, IncomingCall], None]
 
 Handlers = Mapping[type[Request[Any]], Handler]
 
+HandlerTable = dict[type[Request[Any]], Handler]
+"""Handlers by type of request. It is made before the parts that fill it, since these send too."""
+
 Job = Callable[[], Awaitable[None]]
 """One round of a job, which is repeated forever. The job itself waits between rounds."""
 
@@ -58,9 +61,9 @@ def answered_by(answer: Callable[[Any], Reply]) -> Handler:
     return lambda request, asked: asked.respond(answer(request))
 
 
-def merged(parts: Iterable[Part]) -> dict[type[Request[Any]], Handler]:
+def merged(parts: Iterable[Part]) -> HandlerTable:
     """The handlers of all parts."""
-    handlers: dict[type[Request[Any]], Handler] = {}
+    handlers: HandlerTable = {}
     for part in parts:
         handlers.update(part.handlers())
     return handlers

@@ -13,10 +13,12 @@ from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.errors import StorageError
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Part
 from dynamo.node.sync.inflow import Inflow
 from dynamo.node.tombstones.watch import RemovalTracker
+from dynamo.storage.engine import Engine
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.promises import PromiseStore
@@ -44,32 +46,30 @@ class Stores(Part):
         inflow: whether missing data is arriving in bulk.
     """
 
-    def __init__(self, ctx: NodeContext) -> None:
+    def __init__(self, ctx: NodeContext, view: ClusterView, engine: Engine) -> None:
         """Open the stores.
 
         Raises:
             StorageError: the disk cannot be read.
         """
-        self._view = ctx.view
-        self.engine = ctx.engine
-        partition_of = ctx.view.ring.partition_of  # the same in every ring of a cluster
+        self._view = view
+        self.engine = engine
+        partition_of = view.ring.partition_of  # the same in every ring of a cluster
         self.watch = RemovalTracker(
             ctx.clock_s,
             partition_of,
-            partitions=ctx.view.ring.partitions,
+            partitions=view.ring.partitions,
             process=ctx.rng.getrandbits(63),
         )
-        self.deleted = TombstoneStore(
-            ctx.engine, partition_of, ctx.wall_ms, on_gone=self.watch.removed
-        )
-        self.trees = MerkleTrees(ctx.engine, ctx.view.ring.partitions, partition_of, self._n_of)
-        self.terms = TermIndex(ctx.engine)
-        self.promises = PromiseStore(ctx.engine, ctx.view.ring.partitions, _REDIS_KEY_PREFIX)
+        self.deleted = TombstoneStore(engine, partition_of, ctx.wall_ms, on_gone=self.watch.removed)
+        self.trees = MerkleTrees(engine, view.ring.partitions, partition_of, self._n_of)
+        self.terms = TermIndex(engine)
+        self.promises = PromiseStore(engine, view.ring.partitions, _REDIS_KEY_PREFIX)
         companions = self.deleted, self.trees, self.terms, self.promises
-        self.objects = ObjectStore(ctx.engine, partition_of, ctx.rng, companions)
-        self.objects.is_flushed = ctx.view.generations.is_flushed
+        self.objects = ObjectStore(engine, partition_of, ctx.rng, companions)
+        self.objects.is_flushed = view.generations.is_flushed
         self.hints = HintStore(
-            ctx.engine,
+            engine,
             partition_of,
             bytes_max=ctx.config.hints_bytes_max,
             siblings_max=ctx.config.siblings_max,
@@ -77,9 +77,10 @@ class Stores(Part):
             queued_bytes_max=ctx.config.queued_bytes_max // 2,  # the other half is not for hints
             on_change=self.watch.hint_changed,
         )
-        self.refill = Refill(ctx.engine, ctx.view, has_anti_entropy=ctx.config.anti_entropy)
         self.inflow = Inflow(ctx.clock_s)
-        self.refill.on_begin = self.inflow.note
+        self.refill = Refill(
+            engine, view, has_anti_entropy=ctx.config.anti_entropy, on_begin=self.inflow.note
+        )
 
     def metrics(self) -> Sequence[Metric]:
         hints, objects, engine = self.hints, self.objects, self.engine

@@ -166,8 +166,8 @@ def reuses_dots_after_a_restart() -> Iterator[None]:
     """A node mints as the actor that it was before, whatever became of its disk."""
 
     def wrong(right: Wrong) -> Wrong:
-        def init(holdings: Stores, ctx: NodeContext) -> None:
-            right(holdings, ctx)
+        def init(holdings: Stores, ctx: NodeContext, *others) -> None:
+            right(holdings, ctx, *others)
             always = Random(f"the actor of {ctx.me}").randbytes(ACTOR_BYTES)
             minter = holdings.objects.minter
             minter._draw_actor = lambda: always

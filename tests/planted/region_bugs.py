@@ -50,7 +50,7 @@ def expired_locally():
 
     def wrong(right):
         def proof_of(regions, key):
-            state = regions._ctx.stores.objects.newest(key)
+            state = regions._site.stores.objects.newest(key)
             return None if state and death_ms(state) else right(regions, key)
 
         return proof_of
@@ -65,7 +65,7 @@ def grace_period():
         def round_of(rounds, linked):
             now_s = rounds._ctx.clock_s()
             heard_s = vars(rounds).setdefault("heard_s", dict.fromkeys(linked, now_s))
-            heard_s |= dict.fromkeys(filter(rounds._ctx.link.is_up, linked), now_s)
+            heard_s |= dict.fromkeys(filter(rounds._link.is_up, linked), now_s)
             return right(rounds, [region for region in linked if now_s - heard_s[region] < 5])
 
         return round_of
@@ -85,7 +85,7 @@ def stored_there():
         return ask_each
 
     async def ask(relay, request):
-        held = (digest_of(relay._ctx.stores.objects.newest(key)) for key in request.keys)
+        held = (digest_of(relay._local._objects.newest(key)) for key in request.keys)
         return Obstacles(
             ["" if a == b else "other" for a, b in zip(held, request.digests, strict=True)]
         )
@@ -93,7 +93,7 @@ def stored_there():
     def collect_where_reachable(right):
         async def collect(relay, request):
             forget = TombstoneCollect(request.keys, request.digests)
-            await relay._ctx.region.ask_each(dict.fromkeys(sorted(relay._view.reachable), forget))
+            await relay._local.ask_each(dict.fromkeys(sorted(relay._view.reachable), forget))
             return replace(await right(relay, request), keys=[])
 
         return collect
@@ -123,7 +123,7 @@ def queue_of_states():
 
     def keeping(right):
         def note(outbox, key):
-            vars(outbox).setdefault("kept", {})[key] = outbox._ctx.stores.objects.newest(key)
+            vars(outbox).setdefault("kept", {})[key] = outbox._local._objects.newest(key)
             right(outbox, key)
 
         return note
@@ -183,15 +183,13 @@ def pause_unconfirmed():
     """In a pause, a node takes its inner actor without asking the others."""
 
     async def seal(pauses, _rounds):
-        ctx, view = pauses._ctx, pauses._ctx.view
+        local, view, minter = pauses._local, pauses._view, pauses._local._objects.minter
         if (
-            len(ctx.region.config.linked) < len(ctx.region.config.regions)
+            len(local.config.linked) < len(local.config.regions)
             and view.me not in view.regions.inner
         ):
-            ctx.stores.objects.minter.renew()
-            await ctx.region.publish(
-                NodeInnerActors().with_actor(ctx.stores.objects.minter.actor, ()).to_fact(view.me)
-            )
+            minter.renew()
+            await local.publish(NodeInnerActors().with_actor(minter.actor, ()).to_fact(view.me))
 
     def sealed_by(facts, _seal):
         return [actor for inner in facts.inner.values() for actor, _ in inner.actors]
@@ -204,11 +202,9 @@ def skips_expired():
 
     def wrong(right):
         def send(outbox, keys, **how):
-            ctx = outbox._ctx
-            states = {key: ctx.stores.objects.newest(key) or b"" for key in keys}
-            expired = {
-                k for k, s in states.items() if death_ms(s) and is_dead(s, ctx.time.now_ms())
-            }
+            objects, now_ms = outbox._local._objects, outbox._ctx.wall_ms()
+            states = {key: objects.newest(key) or b"" for key in keys}
+            expired = {k for k, s in states.items() if death_ms(s) and is_dead(s, now_ms)}
             return right(outbox, [key for key in keys if key not in expired], **how)
 
         return send
@@ -252,7 +248,7 @@ def pieces_of_any_age():
     """Each piece of a large state is in time, so the state is."""
 
     async def send(transfer, piece):
-        return await transfer._ctx.link.call_in_window(
+        return await transfer._link.call_in_window(
             transfer._region, piece, TrafficLane.LARGE, len(piece.data)
         )
 

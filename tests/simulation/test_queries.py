@@ -57,7 +57,7 @@ async def begun_with(world, prefix):
 
 
 def entries(world, name):
-    return world.node(name).ctx.engine.keys(Table.TERMS, b"", None, 10_000)
+    return world.node(name).stores.engine.keys(Table.TERMS, b"", None, 10_000)
 
 
 def test_a_replica_that_lags_neither_hides_a_new_term_nor_shows_an_old_one():
@@ -129,7 +129,7 @@ def test_a_surplus_entry_is_struck_unless_a_pending_write_needs_it(is_written_ag
         await store(world, "k", "ann", w=3)
         key, first, of_ann = encode_key(key_of("k")), world.node("n1"), entries(world, "n1")[-1]
         await store(world, "k", "bob", w=3)
-        first.ctx.engine.commit([PutRow(Table.TERMS, of_ann, b"")], lambda error: None)
+        first.stores.engine.commit([PutRow(Table.TERMS, of_ann, b"")], lambda error: None)
         await until(lambda: of_ann in entries(world, "n1"), within_s=5)
         objects, writes = first.stores.objects, []
         if is_written_again:
@@ -204,7 +204,7 @@ def test_a_damaged_record_is_asked_of_others_and_scrubbing_stores_lost_entries_a
         key, second = encode_key(key_of("k")), world.node("n2")
         world.corrupt("n1", Table.OBJECTS, second.stores.objects.storage_key(key), world.rng("rot"))
         whole = entries(world, "n2")
-        second.ctx.engine.commit([DeleteRow(Table.TERMS, whole[-1])], lambda error: None)
+        second.stores.engine.commit([DeleteRow(Table.TERMS, whole[-1])], lambda error: None)
         await asyncio.sleep(1)
         assert await found(world, "ann") == ["k"]
         await world.call("n2", lambda n: n.maintenance.scrubber.scrub(n.ring.partition_of(key)))

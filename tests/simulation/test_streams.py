@@ -11,7 +11,7 @@ from dynamo.errors import PeerLost
 from dynamo.node import pacing
 from dynamo.node.calls import committed
 from dynamo.node.part import IncomingCall as Sender
-from dynamo.node.peers.dispatch import Dispatch
+from dynamo.node.peers.inbound import Inbound
 from dynamo.node.sync import orphans, range_streamer
 from dynamo.rpc.messages.sync import ReadDigests, ReadRange, ReadRoot, ReadStates
 from dynamo.storage.engine import Table
@@ -38,13 +38,13 @@ class IncomingCall(Counter):
 
 @pytest.fixture
 def asked(monkeypatch):
-    counted, handle = IncomingCall(), Dispatch.handle
+    counted, handle = IncomingCall(), Inbound.handle
 
-    def count(dispatch, peer, request, *others):
+    def count(inbound, request, *others):
         counted[type(request)] += 1
-        handle(dispatch, peer, counted.change(request), *others)
+        handle(inbound, counted.change(request), *others)
 
-    monkeypatch.setattr(Dispatch, "handle", count)
+    monkeypatch.setattr(Inbound, "handle", count)
     return counted
 
 

@@ -17,7 +17,8 @@ from typing import Any, Final
 from dynamo.core.chunks.heads import roots_of
 from dynamo.core.ids import NodeId
 from dynamo.errors import ChunksMissing, DynamoError, Overloaded
-from dynamo.node.calls import DONE, call_all
+from dynamo.node.calls import DONE, Send, call_all
+from dynamo.node.chunks.copier import ChunkCopier
 from dynamo.node.context import NodeContext
 from dynamo.node.peers.put_batches import each_reply
 from dynamo.rpc.caller import OnReply
@@ -25,6 +26,7 @@ from dynamo.rpc.failures import to_failed
 from dynamo.rpc.messages.base import Done, Reply, Request
 from dynamo.rpc.messages.chunks import OfferChunks
 from dynamo.rpc.messages.replicas import PutsFailed, ReplicaPut, ReplicaPuts
+from dynamo.storage.objects import ObjectStore
 
 WAITING_MAX: Final = 1024
 """How many requests may wait for chunks. Further ones fail with the replica's refusal."""
@@ -38,12 +40,14 @@ _Outcomes = list[Done | DynamoError]
 class ChunkedPuts:
     """Wraps `send`, so that a replica gets the chunks that a write of a large collection needs."""
 
-    def __init__(self, ctx: NodeContext) -> None:
+    def __init__(
+        self, ctx: NodeContext, objects: ObjectStore, send: Send, chunks: ChunkCopier
+    ) -> None:
         self._me = ctx.me
-        self._objects = ctx.stores.objects
-        self._cache = ctx.stores.objects.chunks.cache
-        self._copier = ctx.chunks
-        self._send = ctx.send
+        self._objects = objects
+        self._cache = objects.chunks.cache
+        self._copier = chunks
+        self._send = send
         self._tasks = ctx.tasks
         self._clock_s = asyncio.get_running_loop().time
         self._waiting = 0

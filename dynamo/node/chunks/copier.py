@@ -20,14 +20,16 @@ from dynamo.core.chunks.chunk import ChunkId, id_of
 from dynamo.core.ids import NodeId
 from dynamo.core.metrics import Count, Metric
 from dynamo.errors import ChunksMissing, DynamoError
-from dynamo.node.calls import call, checked
+from dynamo.node.calls import Send, call, checked
 from dynamo.node.chunks.answers import PAGE_BYTES_MAX, PIN_S_MAX, PIN_S_MIN, keep
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.chunks import ChunksWanted, FillTries, ReadChunks
 from dynamo.storage.chunks import key_chunks
 from dynamo.storage.chunks.key_chunks import Roots
+from dynamo.storage.objects import ObjectStore
 
 _T = TypeVar("_T")
 
@@ -51,11 +53,13 @@ class _RunningCopy:
 class ChunkCopier(Part):
     """Copies the chunks of large collections to the nodes that lack them. Keys are encoded."""
 
-    def __init__(self, ctx: NodeContext) -> None:
-        self.store = ctx.stores.objects.chunks
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, objects: ObjectStore, send: Send
+    ) -> None:
+        self.store = objects.chunks
         self.page_bytes_max = min(PAGE_BYTES_MAX, ctx.config.siblings_bytes_max // 2)
-        self._view = ctx.view
-        self._send = ctx.send
+        self._view = view
+        self._send = send
         self._tasks = ctx.tasks
         self._call_timeout_s = ctx.config.replica_timeout_s
         self._clock_s = asyncio.get_running_loop().time

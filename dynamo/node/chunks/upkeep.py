@@ -17,8 +17,9 @@ from dynamo.core.chunks.heads import roots_of
 from dynamo.core.ids import decode_key
 from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.errors import DynamoError
-from dynamo.node.calls import call_all, committed
+from dynamo.node.calls import Send, call_all, committed
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.chunks import ChunksHeld, ReadChunks
@@ -26,6 +27,7 @@ from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet
 from dynamo.storage.chunks.key_chunks import ChunkBatch
 from dynamo.storage.chunks.sweep import MissingChunk, missing_roots, sweep_rows
 from dynamo.storage.engine import Table
+from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import after_prefix, next_storage_key
 
 log = logging.getLogger(__name__)
@@ -48,11 +50,13 @@ MISSING_MAX: Final = 4096
 class ChunkUpkeep(Part):
     """The background work on the table of chunks."""
 
-    def __init__(self, ctx: NodeContext) -> None:
-        self._view = ctx.view
-        self._objects = ctx.stores.objects
-        self._store = ctx.stores.objects.chunks
-        self._ask = partial(call_all, ctx.send, timeout_s=ctx.config.replica_timeout_s)
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, objects: ObjectStore, send: Send
+    ) -> None:
+        self._view = view
+        self._objects = objects
+        self._store = objects.chunks
+        self._ask = partial(call_all, send, timeout_s=ctx.config.replica_timeout_s)
         self._pacer = ctx.pacer
         self._clock_s = asyncio.get_running_loop().time
         self._checks_at_s = 0.0

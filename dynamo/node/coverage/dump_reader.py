@@ -33,10 +33,11 @@ from dynamo.core.reports.holdings import Hints
 from dynamo.core.reports.wording import pluralize, subject_and_verb
 from dynamo.errors import NotReady, QuorumTooLarge, RequestError
 from dynamo.node.chunks.dumps import DumpedChunks, fill_a_page
-from dynamo.node.context import NodeContext
 from dynamo.node.coverage import scans
 from dynamo.node.coverage.bulk_replica_client import PAGE_BYTES, BulkReplicaClient
 from dynamo.node.coverage.replica_scans import ReplicaScan, merge_order
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
 from dynamo.storage.records import CUT_BYTES, PARTITION_BYTES, after_prefix
 
@@ -52,17 +53,18 @@ class DumpReader:
 
     def __init__(
         self,
-        ctx: NodeContext,
+        view: ClusterView,
+        time: ClusterTime,
         replica_client: BulkReplicaClient,
         chunks: DumpedChunks,
         hints: Callable[[], Awaitable[Mapping[NodeId, Hints | None]]],
     ) -> None:
         """`hints` asks all members which hints they hold."""
         self.chunks = chunks
-        self._view = ctx.view
+        self._view = view
         self._replica_client = replica_client
         self._hints = hints
-        self._cluster_ms = ctx.time.passed_ms
+        self._cluster_ms = time.passed_ms
         self._clock_s = asyncio.get_running_loop().time
 
     async def behind(self) -> list[NodeId]:

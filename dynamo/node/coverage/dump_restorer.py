@@ -21,6 +21,8 @@ from dynamo.errors import DeadlineExceeded, DynamoError, QuorumError, UnknownBuc
 from dynamo.node.context import NodeContext
 from dynamo.node.coverage import scans
 from dynamo.node.coverage.bulk_replica_client import BulkReplicaClient
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, each_reply
 from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaPut, ReplicaPuts
 
@@ -40,10 +42,16 @@ class _RestoreGroup(NamedTuple):
 class DumpRestorer:
     """Restores dumps."""
 
-    def __init__(self, ctx: NodeContext, replica_client: BulkReplicaClient) -> None:
-        self._view = ctx.view
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        time: ClusterTime,
+        replica_client: BulkReplicaClient,
+    ) -> None:
+        self._view = view
         self._replica_client = replica_client
-        self._cluster_ms = ctx.time.passed_ms
+        self._cluster_ms = time.passed_ms
         self._stragglers_s_max = ctx.cluster.stragglers_s_max
         self._batch_bytes_max = min(ctx.config.siblings_bytes_max, BATCH_BYTES_MAX)
         self._clock_s = asyncio.get_running_loop().time

@@ -16,8 +16,11 @@ from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.errors import Corrupted, DynamoError, NotReady
 from dynamo.node.calls import committed
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
+from dynamo.node.stores import Stores
 from dynamo.rpc.messages.coverage import FindRows
+from dynamo.storage.level_lock import LevelLock
 
 log = logging.getLogger(__name__)
 
@@ -33,15 +36,17 @@ RETRY_S: Final = 5.0
 class IndexBuilder(Part):
     """Builds the secondary index for this node's older values, and repairs wrong entries."""
 
-    def __init__(self, ctx: NodeContext) -> None:
-        self._view = ctx.view
-        self._lock = ctx.level_lock
-        self._objects = ctx.stores.objects
-        self._terms = ctx.stores.terms
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, stores: Stores, level_lock: LevelLock
+    ) -> None:
+        self._view = view
+        self._lock = level_lock
+        self._objects = stores.objects
+        self._terms = stores.terms
         self._pacer = ctx.pacer
         self._repaired_count = 0
         self._due = asyncio.Event()
-        ctx.view.on_change.append(lambda _fact: self._wake_if_due())
+        view.on_change.append(lambda _fact: self._wake_if_due())
         self._wake_if_due()
 
     def jobs(self) -> Mapping[str, Job]:

@@ -18,10 +18,13 @@ from dynamo.core.conflicts import Liveness, liveness
 from dynamo.core.ids import TAG_START, Bucket, NodeId, encode_bucket, has_bucket
 from dynamo.core.quorum import Conflicts
 from dynamo.errors import BadRequest, DynamoError, NotReady
-from dynamo.node.calls import call
+from dynamo.node.calls import Send, call
 from dynamo.node.context import NodeContext
 from dynamo.node.coverage.key_lister import KeyLister
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part
+from dynamo.node.stores import Stores
 from dynamo.rpc.messages.coverage import CountKeys, KeysCounted
 from dynamo.storage.engine import KEY_BYTES_MAX
 from dynamo.storage.records import CUT_BYTES, after_prefix, partition_prefix
@@ -35,12 +38,21 @@ PARTITIONS_AT_ONCE: Final = 4
 class KeyCounter(Part):
     """Counts keys for clients, and its own copies for peers."""
 
-    def __init__(self, ctx: NodeContext, listing: KeyLister) -> None:
-        self._view = ctx.view
-        self._objects = ctx.stores.objects
-        self._refill = ctx.stores.refill
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        time: ClusterTime,
+        stores: Stores,
+        send: Send,
+        listing: KeyLister,
+    ) -> None:
+        self._view = view
+        self._objects = stores.objects
+        self._refill = stores.refill
         self._key_lister = listing
-        self._ctx = ctx
+        self._time = time
+        self._send = send
         self._call_timeout_s = ctx.config.replica_timeout_s
 
     def handlers(self) -> Handlers:
@@ -107,7 +119,7 @@ class KeyCounter(Part):
         keys = checksum = 0
         while True:
             try:
-                page = await call(self._ctx.send, node, request, self._call_timeout_s)
+                page = await call(self._send, node, request, self._call_timeout_s)
             except DynamoError:
                 failed.add(node)
                 return None
@@ -151,7 +163,7 @@ class KeyCounter(Part):
     def _count_page(
         self, request: CountKeys, keys: list[bytes], states: list[bytes], rest: bytes
     ) -> KeysCounted:
-        policy, now_ms = Conflicts(request.policy), self._ctx.time.now_ms()
+        policy, now_ms = Conflicts(request.policy), self._time.now_ms()
         page = KeysCounted(0, 0, not self._objects.has_lost, rest)
         later = request.bucket + TAG_START
         for key, state in zip(keys, states, strict=True):

@@ -38,9 +38,12 @@ from dynamo.core.queries.rows import KEYS, visible_row_starts
 from dynamo.core.quorum import Conflicts, ReadQuorum
 from dynamo.core.siblings import Siblings
 from dynamo.errors import BadRequest, DeadlineExceeded, Overloaded, QuorumError
+from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
 from dynamo.node.coverage.queries import IndexSearch
 from dynamo.node.coverage.scans import Coverage, Scan
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part
 from dynamo.rpc.messages.coverage import FindRows
 
@@ -85,12 +88,14 @@ class QuorumRead(Protocol):
 class KeyLister(Part):
     """Lists the keys and buckets of a cluster."""
 
-    def __init__(self, ctx: NodeContext, get: QuorumRead) -> None:
-        self._view = ctx.view
-        self._send = ctx.send
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, time: ClusterTime, send: Send, get: QuorumRead
+    ) -> None:
+        self._view = view
+        self._send = send
         self._get = get
         self._clock_s = ctx.clock_s
-        self._cluster_ms = ctx.time.sure_ms
+        self._cluster_ms = time.sure_ms
         self._replica_timeout_s = ctx.config.replica_timeout_s
         self._running_count = 0
 

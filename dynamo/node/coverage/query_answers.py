@@ -19,9 +19,11 @@ from dynamo.errors import (
     Overloaded,
     PlacementPassed,
 )
-from dynamo.node.context import NodeContext
 from dynamo.node.coverage.value_rows import NO_ROWS, RowsCache, ValueRows
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part
+from dynamo.node.stores import Stores
 from dynamo.rpc.messages.coverage import PARTITIONS_MAX, ROWS_MAX, UNSURE, FindRows, RowsPage
 from dynamo.storage.candidates import Candidate, candidates
 from dynamo.storage.engine import KEY_BYTES_MAX
@@ -49,13 +51,13 @@ _POLICIES: Final = frozenset(Conflicts)
 class QueryAnswers(Part):
     """Finds the rows of a query in some partitions."""
 
-    def __init__(self, ctx: NodeContext) -> None:
-        self._view = ctx.view
-        self._engine = ctx.engine
-        self._objects = ctx.stores.objects
-        self._terms = ctx.stores.terms
-        self._refill = ctx.stores.refill
-        self._cache = RowsCache(ctx.time.sure_ms, lambda: asyncio.get_running_loop().time())
+    def __init__(self, view: ClusterView, time: ClusterTime, stores: Stores) -> None:
+        self._view = view
+        self._engine = stores.engine
+        self._objects = stores.objects
+        self._terms = stores.terms
+        self._refill = stores.refill
+        self._cache = RowsCache(time.sure_ms, lambda: asyncio.get_running_loop().time())
 
     def handlers(self) -> Handlers:
         return {FindRows: self._find}

@@ -13,6 +13,10 @@ from dynamo.core.generations import decode_generation
 from dynamo.core.ids import TAG_BYTE, NodeId, has_bucket
 from dynamo.errors import DynamoError, OutcomeUnknown, Overloaded
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.fact_store import FactStore
+from dynamo.node.membership.gossip import Gossip
+from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.rpc.messages.base import ANY_EPOCH, Awaits, EpochCheck, Reply, Request
 from dynamo.rpc.messages.generations import GenerationsStored, StoreGenerations
@@ -29,15 +33,17 @@ _Outcome = Reply | DynamoError
 class GenerationGuard(Part):
     """Stores the flushes that peers announce, and delays replies while the two nodes disagree."""
 
-    def __init__(self, ctx: NodeContext) -> None:
-        self._view = ctx.view
-        self._generations = ctx.view.generations
-        self._fact_store = ctx.facts
-        self._gossip = ctx.gossip
-        self._refill = ctx.stores.refill
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, facts: FactStore, refill: Refill, gossip: Gossip
+    ) -> None:
+        self._view = view
+        self._generations = view.generations
+        self._fact_store = facts
+        self._gossip = gossip
+        self._refill = refill
         self._tasks = ctx.tasks
         self._held: dict[NodeId, list[tuple[Respond, _Outcome]]] = {}
-        ctx.facts.on_stored.append(ctx.view.generations.stored)
+        facts.on_stored.append(view.generations.stored)
 
     def handlers(self) -> Handlers:
         return {StoreGenerations: self._store}

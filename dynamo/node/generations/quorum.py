@@ -10,9 +10,9 @@ from dynamo.core.ids import NodeId, decode_bucket
 from dynamo.core.needs import scaled_quorum
 from dynamo.core.reports.wording import list_nodes
 from dynamo.errors import DynamoError, NotReady, PlacementPassed, UnknownBucketType
-from dynamo.node.calls import call
-from dynamo.node.context import NodeContext
+from dynamo.node.calls import Send, call
 from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.gossip import Gossip
 from dynamo.rpc.messages.generations import StoreGenerations
 
 ROUND_S_MAX: Final = 3.0
@@ -47,10 +47,10 @@ def can_spare(view: ClusterView, bucket: bytes, missing: Set[NodeId]) -> bool:
 class FlushQuorum:
     """Sends the generation numbers of flushed buckets to all nodes, and learns theirs."""
 
-    def __init__(self, ctx: NodeContext) -> None:
-        self._view = ctx.view
-        self._send = ctx.send
-        self._gossip = ctx.gossip
+    def __init__(self, view: ClusterView, send: Send, gossip: Gossip) -> None:
+        self._view = view
+        self._send = send
+        self._gossip = gossip
         self._clock_s = asyncio.get_running_loop().time
 
     async def store(self, generations: Sequence[Generation]) -> None:

@@ -18,7 +18,9 @@ from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.errors import DynamoError
 from dynamo.node.calls import committed
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
+from dynamo.node.stores import Stores
 from dynamo.storage.engine import Table
 from dynamo.storage.ranges import DroppedPage, Range, drop_page
 from dynamo.storage.records import after_prefix, partition_prefix
@@ -39,18 +41,18 @@ class GenerationSweeper(Part):
     It also rechecks one flushed bucket per second, for writes that arrived late.
     """
 
-    def __init__(self, ctx: NodeContext) -> None:
-        self._generations = ctx.view.generations
-        self._partitions = ctx.view.ring.partitions
-        self._engine = ctx.engine
-        self._objects = ctx.stores.objects
-        self._trees = ctx.stores.trees
+    def __init__(self, ctx: NodeContext, view: ClusterView, stores: Stores) -> None:
+        self._generations = view.generations
+        self._partitions = view.ring.partitions
+        self._engine = stores.engine
+        self._objects = stores.objects
+        self._trees = stores.trees
         self._pacer = ctx.pacer
         self._swept_below: dict[bytes, int] = {}
         self._buckets_to_recheck = deque[bytes]()
         self._is_needed = asyncio.Event()
         self._dropped = 0
-        ctx.view.on_change.append(self._on_fact)
+        view.on_change.append(self._on_fact)
 
     def jobs(self) -> Mapping[str, Job]:
         return {"flushed keys": self.step}

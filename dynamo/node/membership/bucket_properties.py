@@ -10,15 +10,16 @@ from dynamo.core.lifetimes import lifetime_of
 from dynamo.core.regions.changes import fixed_in, prefix_of
 from dynamo.core.regions.region_config import prefixes_overlap
 from dynamo.errors import BadRequest
-from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.publisher import Publisher
 
 
 class BucketProperties:
     """Changes the properties of buckets, and publishes the changes."""
 
-    def __init__(self, ctx: NodeContext) -> None:
-        self._view = ctx.view
-        self._publisher = ctx.publisher
+    def __init__(self, view: ClusterView, publisher: Publisher) -> None:
+        self._view = view
+        self._publisher = publisher
 
     async def change(self, bucket: Bucket, changes: Mapping[str, object]) -> None:
         """Change properties of a bucket.

@@ -29,9 +29,13 @@ from dynamo.core.lifetimes import lifetime_of
 from dynamo.core.reports.bucket_types import TypeStatus
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown, ProtocolError
 from dynamo.node.context import NodeContext
-from dynamo.node.membership.cluster_view import FACTS_MAX
+from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
+from dynamo.node.membership.fact_store import FactStore
+from dynamo.node.membership.gossip import Gossip
+from dynamo.node.membership.publisher import Publisher
 from dynamo.node.part import Handlers, Part
 from dynamo.rpc.messages.membership import ConfirmType, TypeHeld
+from dynamo.rpc.peers import Peers
 from dynamo.rpc.server import Respond
 
 log = logging.getLogger(__name__)
@@ -46,13 +50,21 @@ ASK_S_MAX = 8.0
 class BucketTypes(Part):
     """Creates and activates bucket types, and confirms types of other nodes."""
 
-    def __init__(self, ctx: NodeContext) -> None:
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        facts: FactStore,
+        peers: Peers,
+        gossip: Gossip,
+        publisher: Publisher,
+    ) -> None:
         self._type_defaults = ctx.cluster.type_defaults
-        self._view = ctx.view
-        self._publisher = ctx.publisher
-        self._fact_store = ctx.facts
-        self._gossip = ctx.gossip
-        self._peers = ctx.peers
+        self._view = view
+        self._publisher = publisher
+        self._fact_store = facts
+        self._gossip = gossip
+        self._peers = peers
         self._tasks = ctx.tasks
         self._types_being_activated: set[bytes] = set()
 

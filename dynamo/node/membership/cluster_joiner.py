@@ -21,8 +21,11 @@ from dynamo.core.cluster.membership import MemberState, member_name
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError, StartupError
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.gossip import Gossip
 from dynamo.node.membership.own_record import OwnRecord
 from dynamo.rpc.link import REDIAL_S_MAX, REDIALS_AT_ONCE
+from dynamo.rpc.peers import Peers
 
 log = logging.getLogger(__name__)
 
@@ -54,6 +57,9 @@ class ClusterJoiner:
     def __init__(
         self,
         ctx: NodeContext,
+        view: ClusterView,
+        peers: Peers,
+        gossip: Gossip,
         own: OwnRecord,
         *,
         seeds: frozenset[NodeId],
@@ -66,10 +72,10 @@ class ClusterJoiner:
         first placement of a cluster.
         """
         self._callers = callers
-        self._view = ctx.view
+        self._view = view
         self._own = own
-        self._gossip = ctx.gossip
-        self._peers = ctx.peers
+        self._gossip = gossip
+        self._peers = peers
         self._clock_s = ctx.clock_s
         self._seeds = seeds
         self._found = found

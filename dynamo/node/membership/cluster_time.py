@@ -75,8 +75,9 @@ class ClusterTime(Part):
         self._why_unsynchronised = ""
         self._wake = asyncio.Event()
         self._returned_s = -math.inf
-        view.on_return.append(self._on_return)
-        view.on_placement.append(self._recount_and_wake)
+        # These run first, so that the other listeners see the time of the new voters.
+        view.on_return.insert(0, self._on_return)
+        view.on_placement.insert(0, self._recount_and_wake)
 
     def handlers(self) -> Handlers:
         return {AskTime: answered_by(lambda _: WallClock(self._wall_ms()))}

@@ -31,9 +31,12 @@ from dynamo.core.ids import NodeId
 from dynamo.core.metrics import Gauge, Metric
 from dynamo.errors import StorageError
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.lineage_tracker import LineageTracker
+from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Part
-from dynamo.storage.engine import Table
+from dynamo.storage.engine import Engine, Table
+from dynamo.storage.level_lock import LevelLock
 
 log = logging.getLogger(__name__)
 
@@ -69,16 +72,24 @@ class MembershipGate(Part):
     """
 
     def __init__(
-        self, ctx: NodeContext, tracker: LineageTracker, *, disk: Callable[[], bytes]
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        refill: Refill,
+        engine: Engine,
+        level_lock: LevelLock,
+        tracker: LineageTracker,
+        *,
+        disk: Callable[[], bytes],
     ) -> None:
         """`disk` returns the id by which placements list this node's disk."""
         self.answers: dict[NodeId, MembershipStatement] = {}
         self.on_change: list[Callable[[], None]] = []
-        self._view = ctx.view
-        self._engine = ctx.engine
-        self._level_lock = ctx.level_lock
+        self._view = view
+        self._engine = engine
+        self._level_lock = level_lock
         self._tracker = tracker
-        self._refill = ctx.stores.refill
+        self._refill = refill
         self._clock_s = ctx.clock_s
         self._disk = disk
         # The `born_ms` of the cluster whose placement has listed this node's disk, if any.
@@ -86,7 +97,7 @@ class MembershipGate(Part):
         self._strangers_s: dict[NodeId, float] = {}
         self._rivals_s: dict[NodeId, float] = {}
         self._smaller_since_s = self._last_smaller_s = -math.inf
-        ctx.view.on_change.append(self._on_fact)
+        view.on_change.append(self._on_fact)
 
     def metrics(self) -> Sequence[Metric]:
         return [

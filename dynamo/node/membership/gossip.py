@@ -26,11 +26,12 @@ from dynamo.core.cluster.membership import can_be_superseded, member_name
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, CodecError, DynamoError, Overloaded, ProtocolError
 from dynamo.node.context import NodeContext
-from dynamo.node.membership.cluster_view import FACTS_MAX
+from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.rpc.connection import PeerWarnings
 from dynamo.rpc.messages.base import R, Reply, Request
 from dynamo.rpc.messages.membership import GossipDigest, GossipExchange, GossipFacts, GossipOffer
+from dynamo.rpc.peers import Peers
 
 log = logging.getLogger(__name__)
 
@@ -54,16 +55,23 @@ class Gossip(Part):
         heard: the nodes with which a full exchange has succeeded since this process started.
     """
 
-    def __init__(self, ctx: NodeContext, *, candidates: Callable[[], Iterable[NodeId]]) -> None:
-        self._view = ctx.view
-        self._peers = ctx.peers
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        peers: Peers,
+        *,
+        candidates: Callable[[], Iterable[NodeId]],
+    ) -> None:
+        self._view = view
+        self._peers = peers
         self._rng = ctx.rng
         self._interval_s = ctx.config.gossip_interval_s
         self._candidates = candidates
         self._has_new_facts = asyncio.Event()
         self._complaints = PeerWarnings()
         self.heard: set[NodeId] = set()
-        ctx.view.on_change.append(lambda _fact: self._has_new_facts.set())
+        view.on_change.append(lambda _fact: self._has_new_facts.set())
 
     def jobs(self) -> Mapping[str, Job]:
         return {"gossip": self.step}

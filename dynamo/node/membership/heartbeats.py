@@ -18,9 +18,11 @@ from dynamo.core.cluster.facts import Fact
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.membership import Heartbeat
+from dynamo.rpc.peers import Peers
 
 log = logging.getLogger(__name__)
 
@@ -40,11 +42,13 @@ class Heartbeats(Part):
         on_opinion: called with the node and the new opinion then.
     """
 
-    def __init__(self, ctx: NodeContext, detector: Detector) -> None:
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, peers: Peers, detector: Detector
+    ) -> None:
         self.changes = 0
         self.on_opinion: list[Callable[[NodeId, Opinion], None]] = []
-        self._view = ctx.view
-        self._peers = ctx.peers
+        self._view = view
+        self._peers = peers
         self._detector = detector
         self._clock_s = ctx.clock_s
         self._interval_s = ctx.config.heartbeat_interval_s
@@ -52,7 +56,7 @@ class Heartbeats(Part):
         # Peers that have answered their last heartbeat, and get none until their next turn.
         self._idle_peers: set[NodeId] = set()
         self._intervals = 0
-        ctx.view.on_change.append(self._on_fact)
+        view.on_change.append(self._on_fact)
 
     def jobs(self) -> Mapping[str, Job]:
         return {"heartbeats": self.step}

@@ -7,7 +7,7 @@ makes none.
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -15,12 +15,14 @@ from typing import Final
 from dynamo.core.cluster.lineage import START_BYTES, Lineage, LineagePoint
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, DynamoError, StorageError
-from dynamo.node.calls import DONE
-from dynamo.node.context import NodeContext
+from dynamo.node.calls import DONE, Send
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.restore import BackupCheck
 from dynamo.node.part import Handlers, IncomingCall, Job, Part
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.membership import ShowMark
 from dynamo.storage.disk.lineage import LineageStore
+from dynamo.storage.engine import Engine
 
 TICK_S: Final = 1.0
 
@@ -37,34 +39,17 @@ class LineageTracker(Part):
     """
 
     def __init__(
-        self,
-        ctx: NodeContext,
-        store: LineageStore,
-        lineage: Lineage,
-        *,
-        is_accepted: Callable[[], bool],
+        self, view: ClusterView, engine: Engine, store: LineageStore, lineage: Lineage
     ) -> None:
-        """`is_accepted` says whether the backup that the node started on, if any, was accepted.
-
-        Until then peers are sent no lineage point, so a wrong backup can still be replaced.
-        """
         self.lineage = lineage
         self.seen = dict(lineage.seen)
-        self._view = ctx.view
-        self._engine = ctx.engine
+        self._view = view
+        self._engine = engine
         self._store = store
-        self._send = ctx.send
-        self._is_accepted = is_accepted
         self._batches = 0
-        self._shown: dict[NodeId, LineagePoint] = {}
-        # Send the point again when a peer returns: it may have restarted and lost it.
-        ctx.view.on_return.append(self._shown.clear)
 
     def handlers(self) -> Handlers:
         return {ShowMark: self._remember}
-
-    def jobs(self) -> Mapping[str, Job]:
-        return {"lineage": self.step}
 
     def rewrite(self, lineage: Lineage) -> None:
         """Replace the lineage; it is on disk when this returns.
@@ -75,17 +60,12 @@ class LineageTracker(Part):
         self.lineage = lineage
         self._store.write(lineage)
 
-    async def step(self) -> None:
-        """Wait for a tick, store the lineage, and send its last point to the peers that lack it."""
-        await asyncio.sleep(TICK_S * (1 + len(self._view.peers()) // PEERS_PER_TICK))
-        with contextlib.suppress(StorageError):  # a full disk: the last point stays
-            await self._tick()
-        point = self.lineage.last_point
-        for node in sorted(self._view.reachable - {self._view.me}):
-            if self._shown.get(node) != point and self._is_accepted():
-                self._send(node, ShowMark(*point), TICK_S, partial(self._on_point_confirmed, point))
+    async def tick(self) -> None:
+        """Store a new point if anything was written since the last, and the points of peers.
 
-    async def _tick(self) -> None:
+        Raises:
+            StorageError: the lineage could not be written.
+        """
         before, batches = self.lineage, self._engine.commit_counts.batches
         seen = {node: point for node, point in self.seen.items() if not self._view.is_removed(node)}
         after = replace(before if batches == self._batches else before.after_tick(), seen=seen)
@@ -94,12 +74,6 @@ class LineageTracker(Part):
             if self.lineage is before:  # otherwise `rewrite` has replaced it meanwhile
                 self.lineage, self._batches = after, batches
 
-    def _on_point_confirmed(
-        self, point: LineagePoint, node: NodeId, reply: Reply | DynamoError
-    ) -> None:
-        if reply == DONE:
-            self._shown[node] = point
-
     def _remember(self, request: ShowMark, asked: IncomingCall) -> None:
         point, known = LineagePoint(request.start, request.ticks), self.seen.get(asked.node)
         if len(point.start) != START_BYTES or self._view.membership.get(asked.node) is None:
@@ -107,3 +81,41 @@ class LineageTracker(Part):
         if known is None or known.start != point.start or known.ticks < point.ticks:
             self.seen[asked.node] = point
         asked.respond(DONE)
+
+
+class LineageAnnouncer(Part):
+    """Sends the last point of this node's lineage to its peers.
+
+    They are sent none until the backup that the node started on, if any, was accepted. So a wrong
+    backup can still be replaced.
+    """
+
+    def __init__(
+        self, view: ClusterView, send: Send, tracker: LineageTracker, restore: BackupCheck
+    ) -> None:
+        self._view = view
+        self._send = send
+        self._tracker = tracker
+        self._restore = restore
+        self._shown: dict[NodeId, LineagePoint] = {}
+        # Send the point again when a peer returns: it may have restarted and lost it.
+        view.on_return.append(self._shown.clear)
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"lineage": self.step}
+
+    async def step(self) -> None:
+        """Wait for a tick, store the lineage, and send its last point to the peers that lack it."""
+        await asyncio.sleep(TICK_S * (1 + len(self._view.peers()) // PEERS_PER_TICK))
+        with contextlib.suppress(StorageError):  # a full disk: the last point stays
+            await self._tracker.tick()
+        point = self._tracker.lineage.last_point
+        for node in sorted(self._view.reachable - {self._view.me}):
+            if self._shown.get(node) != point and self._restore.is_accepted:
+                self._send(node, ShowMark(*point), TICK_S, partial(self._on_point_confirmed, point))
+
+    def _on_point_confirmed(
+        self, point: LineagePoint, node: NodeId, reply: Reply | DynamoError
+    ) -> None:
+        if reply == DONE:
+            self._shown[node] = point

@@ -24,8 +24,12 @@ from dynamo.core.cluster.placement import Seat, SeatState
 from dynamo.core.ids import NodeId
 from dynamo.errors import HandshakeRefused, StartupError
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.copies import explain_copy
+from dynamo.node.membership.gate import MembershipGate
+from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Job, Part
+from dynamo.rpc.peers import Peers
 
 log = logging.getLogger(__name__)
 
@@ -53,21 +57,35 @@ class OwnRecord(Part):
         removed: an operator removed this node from the cluster; it must not serve.
     """
 
-    def __init__(self, ctx: NodeContext, *, start: bytes, refused_s_max: float) -> None:
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        refill: Refill,
+        peers: Peers,
+        gate: MembershipGate,
+        *,
+        start: bytes,
+        refused_s_max: float,
+    ) -> None:
         """Prepare the record; `announce` publishes it.
 
         Args:
             ctx: the node.
+            view: the cluster.
+            refill: is told if the disk was lost.
+            peers: the connections to other nodes.
+            gate: says whether this node is shut out.
             start: random bytes of this process's start.
             refused_s_max: how long the name may be taken by the previous process.
         """
         self.has_joined = False
         self.removed = False
         self._stop_reason = ""
-        self._gate = ctx.gate
-        self._view = ctx.view
-        self._peers = ctx.peers
-        self._refill = ctx.stores.refill
+        self._gate = gate
+        self._view = view
+        self._peers = peers
+        self._refill = refill
         self._clock_s = ctx.clock_s
         self._rpc = ctx.config.advertised_rpc
         self._http = ctx.config.advertised_http
@@ -81,8 +99,8 @@ class OwnRecord(Part):
         self._published_record: MemberRecord | None = None
         self._corrected_s = -math.inf
         self._correction_pause_s = CORRECTION_PAUSE_S_MIN
-        ctx.view.on_change.append(self._on_change)
-        ctx.view.on_placement.append(self._follow_placement)
+        view.on_change.append(self._on_change)
+        view.on_placement.append(self._follow_placement)
 
     def jobs(self) -> Mapping[str, Job]:
         return {"own record": self._check_again}

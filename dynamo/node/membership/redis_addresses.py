@@ -13,8 +13,9 @@ from dynamo.core.cluster.placement import SeatState
 from dynamo.core.features import Feature
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import DynamoError
-from dynamo.node.calls import call_all
+from dynamo.node.calls import Send, call_all
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Job, Part, answered_by
 from dynamo.rpc.messages.membership import AskRedisAddress, RedisAddress
 
@@ -39,10 +40,10 @@ class RedisAddresses(Part):
         is_ready: whether this node accepts Redis clients; `api/readiness.py` sets it.
     """
 
-    def __init__(self, ctx: NodeContext) -> None:
+    def __init__(self, ctx: NodeContext, view: ClusterView, send: Send) -> None:
         self.is_ready: Callable[[], bool] = lambda: False
-        self._view = ctx.view
-        self._send = ctx.send
+        self._view = view
+        self._send = send
         self._own = ctx.config.advertised_redis
         self._peer_addresses: dict[NodeId, Address] = {}
         self._last_asked_round: dict[NodeId, int] = {}

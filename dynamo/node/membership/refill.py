@@ -33,13 +33,16 @@ _ANYWHERE: Final = "*"
 
 
 class Refill:
-    """The nodes that this one must still be compared with since it lost its disk.
+    """The nodes that this one must still be compared with since it lost its disk."""
 
-    Attributes:
-        on_begin: called when a refill is about to begin, or to go on after a restart.
-    """
-
-    def __init__(self, engine: Engine, view: ClusterView, *, has_anti_entropy: bool) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        view: ClusterView,
+        *,
+        has_anti_entropy: bool,
+        on_begin: Callable[[], None],
+    ) -> None:
         """Load the state from the disk.
 
         Args:
@@ -47,11 +50,12 @@ class Refill:
             view: the cluster.
             has_anti_entropy: anti-entropy is switched on. Without it the node is not refilled, and
                 its answers count at once.
+            on_begin: called when a refill is about to begin, or to go on after a restart.
 
         Raises:
             StorageError: the disk cannot be read.
         """
-        self.on_begin: Callable[[], None] = lambda: None
+        self._on_begin = on_begin
         self._engine = engine
         self._view = view
         self._has_anti_entropy = has_anti_entropy
@@ -86,7 +90,7 @@ class Refill:
         if not self._has_anti_entropy:
             return
         self._sources_left = {_ALL_OTHERS}
-        self.on_begin()
+        self._on_begin()
         if self._has_joined:
             self._list_sources()
         with contextlib.suppress(Overloaded):  # `joined` and `compared` save it again
@@ -105,7 +109,7 @@ class Refill:
         """
         self._has_joined = True
         if self._sources_left:
-            self.on_begin()
+            self._on_begin()
             self._list_sources()
             self._save()
 

@@ -21,9 +21,11 @@ from typing import Final
 from dynamo.core.cluster.membership import MemberState
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, PeerError
-from dynamo.node.context import NodeContext
-from dynamo.node.membership.gate import YIELD_S
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.gate import YIELD_S, MembershipGate
+from dynamo.node.membership.publisher import Publisher
 from dynamo.node.part import Job, Part
+from dynamo.rpc.peers import Peers
 
 log = logging.getLogger(__name__)
 
@@ -34,11 +36,13 @@ PROBE_S: Final = YIELD_S / 3
 class Removal(Part):
     """Removes other nodes, and checks whether removed nodes keep running as a separate cluster."""
 
-    def __init__(self, ctx: NodeContext) -> None:
-        self._view = ctx.view
-        self._publisher = ctx.publisher
-        self._peers = ctx.peers
-        self._gate = ctx.gate
+    def __init__(
+        self, view: ClusterView, peers: Peers, publisher: Publisher, gate: MembershipGate
+    ) -> None:
+        self._view = view
+        self._publisher = publisher
+        self._peers = peers
+        self._gate = gate
         self._probes = 0
 
     def jobs(self) -> Mapping[str, Job]:

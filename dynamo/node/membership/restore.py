@@ -10,8 +10,9 @@ from collections.abc import Callable, Collection
 from dynamo.core.backups import NAME, Backup
 from dynamo.core.cluster.placement import Placement
 from dynamo.errors import StartupError
-from dynamo.node.context import NodeContext
-from dynamo.node.membership.cluster_view import FACTS_MAX
+from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
+from dynamo.node.membership.gossip import Gossip
+from dynamo.node.membership.refill import Refill
 from dynamo.storage.disk.backup_file import BACKUP_FILE
 
 
@@ -25,7 +26,9 @@ class BackupCheck:
 
     def __init__(
         self,
-        ctx: NodeContext,
+        view: ClusterView,
+        refill: Refill,
+        gossip: Gossip,
         backup: Backup | None,
         *,
         window_s: float,
@@ -34,9 +37,9 @@ class BackupCheck:
         """`copied` returns the moving partitions that this process has finished copying."""
         self.refusal = ""
         self.is_accepted = backup is None
-        self._view = ctx.view
-        self._gossip = ctx.gossip
-        self._refill = ctx.stores.refill
+        self._view = view
+        self._gossip = gossip
+        self._refill = refill
         self._backup = backup
         self._window_s = window_s
         self._copied = copied

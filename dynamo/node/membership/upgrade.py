@@ -28,12 +28,13 @@ from dynamo.core.cluster.levels import Program, describe_nodes, level_fact, obst
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.core.metrics import Gauge, Metric
 from dynamo.errors import DynamoError, LevelTooLow, OutcomeUnknown, StorageError
-from dynamo.node.calls import call_all
-from dynamo.node.context import NodeContext
-from dynamo.node.membership.cluster_view import FACTS_MAX
+from dynamo.node.calls import Send, call_all
+from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
+from dynamo.node.membership.publisher import Publisher
 from dynamo.node.part import Handlers, Job, Part, answered_by
 from dynamo.rpc.instances import Instances
 from dynamo.rpc.messages.membership import Heartbeat, LevelPrepared, PrepareLevel
+from dynamo.storage.level_lock import LevelLock
 from dynamo.version import VERSION
 
 log = logging.getLogger(__name__)
@@ -41,6 +42,11 @@ log = logging.getLogger(__name__)
 CHECK_S_MAX = 2.0
 PREPARE_S_MAX = 5.0
 RETRY_S = 1.0
+
+
+def own_program(level_lock: LevelLock, level_max: int) -> Program:
+    """This node's version and levels, as it states them in handshakes."""
+    return Program(VERSION, level_max, level_lock.level)
 
 
 class Upgrade(Part):
@@ -52,20 +58,28 @@ class Upgrade(Part):
     """
 
     def __init__(
-        self, ctx: NodeContext, instances: Instances, *, seeds: Set[NodeId], level_max: int
+        self,
+        view: ClusterView,
+        level_lock: LevelLock,
+        send: Send,
+        publisher: Publisher,
+        instances: Instances,
+        *,
+        seeds: Set[NodeId],
+        level_max: int,
     ) -> None:
         self.level_max = level_max
         self.on_prepared: list[Callable[[], None]] = []
-        self._view = ctx.view
-        self._lock = ctx.level_lock
+        self._view = view
+        self._lock = level_lock
         self._instances = instances
-        self._send = ctx.send
-        self._publisher = ctx.publisher
+        self._send = send
+        self._publisher = publisher
         self._seeds = seeds
         self._founded_ms = 0
         self._is_due = asyncio.Event()
         instances.on_enter.append(lambda program: self._follow(program.at))
-        ctx.view.on_change.append(self._on_fact)
+        view.on_change.append(self._on_fact)
 
     def handlers(self) -> Handlers:
         return {PrepareLevel: answered_by(self._on_prepare)}
@@ -89,8 +103,8 @@ class Upgrade(Part):
         ]
 
     def program(self) -> Program:
-        """This node's version and levels, as it states them in handshakes."""
-        return Program(VERSION, self.level_max, self._lock.level)
+        """This node's version and levels."""
+        return own_program(self._lock, self.level_max)
 
     def programs(self) -> dict[NodeId, Program | None]:
         """The program of each member, this one included; None if it is not connected."""

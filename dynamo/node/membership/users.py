@@ -4,8 +4,9 @@ from dynamo.core.cluster.facts import Fact, encode_fact
 from dynamo.core.features import Feature
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
-from dynamo.node.calls import call_all
-from dynamo.node.context import NodeContext
+from dynamo.node.calls import Send, call_all
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.publisher import Publisher
 from dynamo.rpc.messages.membership import GossipExchange
 
 CONFIRM_S_MAX = 2.0
@@ -17,10 +18,10 @@ class UserPublisher:
     An administrator must know on which nodes a revoked password still works.
     """
 
-    def __init__(self, ctx: NodeContext) -> None:
-        self._view = ctx.view
-        self._publisher = ctx.publisher
-        self._send = ctx.send
+    def __init__(self, view: ClusterView, send: Send, publisher: Publisher) -> None:
+        self._view = view
+        self._publisher = publisher
+        self._send = send
 
     async def publish(self, fact: Fact) -> list[NodeId]:
         """Store a fact and send it to all members. Returns those that did not answer.

@@ -23,7 +23,9 @@ from dynamo.core.cluster.standing import has_caught_up
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.wording import list_nodes
 from dynamo.errors import NotReady
-from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.gate import MembershipGate
+from dynamo.node.membership.refill import Refill
 from dynamo.rpc.messages.base import ANY_EPOCH, Awaits, Request
 
 
@@ -35,16 +37,16 @@ class Witnesses:
             cluster.
     """
 
-    def __init__(self, ctx: NodeContext) -> None:
+    def __init__(self, view: ClusterView, refill: Refill, gate: MembershipGate) -> None:
         self.are_enough = False
-        self._view = ctx.view
-        self._gate = ctx.gate
-        self._refill = ctx.stores.refill
-        self._witnesses = {ctx.view.me}
+        self._view = view
+        self._gate = gate
+        self._refill = refill
+        self._witnesses = {view.me}
         self._born_ms: int | None = None
-        ctx.view.on_return.append(self._count)
-        ctx.view.on_placement.append(self._count)
-        ctx.gate.on_change.append(self._count)
+        view.on_return.append(self._count)
+        view.on_placement.append(self._count)
+        gate.on_change.append(self._count)
 
     @property
     def awaited(self) -> Set[NodeId]:

@@ -9,11 +9,13 @@ from typing import Final
 from dynamo.core.ids import NodeId
 from dynamo.core.stamps import INSTANT_US_MAX, instant_of, term_of
 from dynamo.errors import BadRequest, DynamoError, NotReady, Outranked, ProtocolError, StorageError
-from dynamo.node.calls import call, committed
-from dynamo.node.context import NodeContext
+from dynamo.node.calls import Send, call, committed
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handler, Handlers, IncomingCall, Job, Part, answered_by
+from dynamo.node.stores import Stores
 from dynamo.rpc.messages.ordering import Promised, ReadPromises
 from dynamo.rpc.messages.replicas import ReplicaGet
+from dynamo.storage.level_lock import LevelLock
 
 FETCH_S_MAX: Final = 2.0
 RETRY_S: Final = 0.5
@@ -26,14 +28,16 @@ class Acceptor(Part):
         coordinators: by partition, the node that has last read under the promised term.
     """
 
-    def __init__(self, ctx: NodeContext) -> None:
-        self.promises = ctx.stores.promises
+    def __init__(
+        self, view: ClusterView, stores: Stores, level_lock: LevelLock, send: Send
+    ) -> None:
+        self.promises = stores.promises
         self.coordinators: dict[int, NodeId] = {}
-        self._view = ctx.view
-        self._partition_of = ctx.view.ring.partition_of
-        self._refill = ctx.stores.refill
-        self._lock = ctx.level_lock
-        self._send = ctx.send
+        self._view = view
+        self._partition_of = view.ring.partition_of
+        self._refill = stores.refill
+        self._lock = level_lock
+        self._send = send
         # The partitions and nodes whose promises the current refill has fetched.
         self._fetched_promises: set[tuple[int, NodeId]] = set()
 

@@ -11,7 +11,9 @@ from dynamo.core.features import Feature
 from dynamo.core.ids import Key, encode_bucket
 from dynamo.core.quorum import ReadQuorum, WriteQuorum, are_majorities
 from dynamo.errors import QuorumTooLarge
-from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.storage.level_lock import LevelLock
+from dynamo.storage.objects import ObjectStore
 
 _DATABASES: Final = frozenset(DATABASES)
 
@@ -46,13 +48,13 @@ class UpdateModes:
         linearizable: the databases that have the property `linearizable_reads`.
     """
 
-    def __init__(self, ctx: NodeContext) -> None:
-        self._view = ctx.view
-        self._lock = ctx.level_lock
-        self._renew_actor = ctx.stores.objects.minter.renew
+    def __init__(self, view: ClusterView, objects: ObjectStore, level_lock: LevelLock) -> None:
+        self._view = view
+        self._lock = level_lock
+        self._renew_actor = objects.minter.renew
         self.strict: dict[tuple[bytes, bytes], Properties] = {}
         self.linearizable: set[tuple[bytes, bytes]] = set()
-        ctx.view.on_change.append(self._on_fact)
+        view.on_change.append(self._on_fact)
 
     def of(self, key: Key, update: Update, read: ReadQuorum, write: WriteQuorum) -> UpdateMode:
         """The mode of an update with these quorums."""

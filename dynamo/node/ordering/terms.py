@@ -16,11 +16,14 @@ from dynamo.core import stamps
 from dynamo.core.ids import NodeId
 from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.errors import NotReady, StorageError
-from dynamo.node.calls import call_all, committed
+from dynamo.node.calls import Send, call_all, committed
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.ordering.acceptor import Acceptor
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.rpc.messages.ordering import EndTerm, Promised
+from dynamo.storage.objects import ObjectStore
 
 FLOOR_LAG_US: Final = 10_000_000
 """The step by which the floor rises: the instant up to which replicas refuse plain SETs.
@@ -80,23 +83,31 @@ class Term:
 class Terms(Part):
     """The terms in which this process coordinates ordered updates. Keys are encoded."""
 
-    def __init__(self, ctx: NodeContext, acceptor: Acceptor) -> None:
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        time: ClusterTime,
+        objects: ObjectStore,
+        send: Send,
+        acceptor: Acceptor,
+    ) -> None:
         self.acceptor = acceptor
-        self._view = ctx.view
+        self._view = view
         self._promises = acceptor.promises
-        self._partition_of = ctx.view.ring.partition_of
-        self._send = ctx.send
-        self._passed_ms = ctx.time.passed_ms
+        self._partition_of = view.ring.partition_of
+        self._send = send
+        self._passed_ms = time.passed_ms
         self._clock_s = asyncio.get_running_loop().time
         self._cluster_name = ctx.cluster.name
         self._cluster = b""
-        self._process = self._serial = stamps.first_serial(ctx.stores.objects.minter.actor)
+        self._process = self._serial = stamps.first_serial(objects.minter.actor)
         self._offset_us = 0
         self._terms: dict[int, Term] = {}
         self._locks: dict[int, asyncio.Lock] = {}
         self._terms_begun = 0
         self._has_disk_failed = False
-        ctx.view.on_placement.append(self._on_placement)
+        view.on_placement.insert(0, self._on_placement)  # before any waiting request goes on
 
     def handlers(self) -> Handlers:
         return {EndTerm: self._end}

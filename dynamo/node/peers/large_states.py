@@ -57,43 +57,22 @@ READS_MAX = 4
 _VERSION_BYTES = 8
 
 
-class LargeStateTransfer(Part):
+class LargeStateTransfer:
     """Sends requests to peers, and splits states that are too large for one message."""
 
-    def __init__(
-        self,
-        send: Send,
-        held: Callable[[ReplicaGet], CopyHeld],
-        store: Callable[[ReplicaPut, Respond], None],
-        *,
-        part_bytes_max: int,
-        timeout_s_max: float,
-    ) -> None:
+    def __init__(self, send: Send, *, part_bytes_max: int, timeout_s_max: float) -> None:
         """Wrap `send`.
 
         Args:
             send: sends a request to a peer.
-            held: returns what this node holds of a key.
-            store: stores a state that a peer sent.
             part_bytes_max: maximum size of a state that is sent in one part.
             timeout_s_max: time limit for any message.
         """
         self._send = send
-        self._read_state = held
-        self._store = store
         self._part_bytes_max = part_bytes_max
         self._plain_bytes_max = min(part_bytes_max, LARGE_BYTES)
         self._timeout_s_max = timeout_s_max
         self._numbers: Iterator[int] = count(1)
-        self._incoming_states = _PartialStates()
-
-    def handlers(self) -> Handlers:
-        """The handlers for peers that send or request a state, which may be large."""
-        return {
-            ReplicaGet: answered_by(self._get),
-            ReplicaGetPart: answered_by(self.part),
-            ReplicaPutPart: self._put_part,
-        }
 
     def send(
         self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
@@ -154,14 +133,6 @@ class LargeStateTransfer(Part):
 
         send_part(0)
 
-    def _put_part(self, part: ReplicaPutPart, asked: IncomingCall) -> None:
-        state = self._incoming_states.add(part, asked)
-        if state is None:
-            asked.respond(DONE)
-        else:
-            whole = ReplicaPut(part.key, state, part.stands_in_for, stamp=part.stamp)
-            self._store(whole, asked.respond)
-
     # -- reading ---------------------------------------------------------------------------------
 
     def _fetch_parts_if_large(
@@ -208,6 +179,39 @@ class LargeStateTransfer(Part):
                 on_reply(node, PeerLost(f"the state changed too often to be read from {node}"))
 
         ask()
+
+
+class LargeStateAnswers(Part):
+    """Answers the peers that send or request a state, which may be large."""
+
+    def __init__(
+        self,
+        held: Callable[[ReplicaGet], CopyHeld],
+        store: Callable[[ReplicaPut, Respond], None],
+        *,
+        part_bytes_max: int,
+    ) -> None:
+        """`held` returns what this node holds of a key, and `store` stores a complete state."""
+        self._read_state = held
+        self._store = store
+        self._part_bytes_max = part_bytes_max
+        self._plain_bytes_max = min(part_bytes_max, LARGE_BYTES)
+        self._incoming_states = _PartialStates()
+
+    def handlers(self) -> Handlers:
+        return {
+            ReplicaGet: answered_by(self._get),
+            ReplicaGetPart: answered_by(self.part),
+            ReplicaPutPart: self._put_part,
+        }
+
+    def _put_part(self, part: ReplicaPutPart, asked: IncomingCall) -> None:
+        state = self._incoming_states.add(part, asked)
+        if state is None:
+            asked.respond(DONE)
+        else:
+            whole = ReplicaPut(part.key, state, part.stands_in_for, stamp=part.stamp)
+            self._store(whole, asked.respond)
 
     def _get(self, request: ReplicaGet) -> CopyHeld | HeldLarge:
         held = self._read_state(request)

@@ -7,6 +7,7 @@ peers -- network -- server    requests to others, on own connections; requests o
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from typing import Any
 
 from dynamo.core.cluster.detector import Detector
 from dynamo.core.cluster.levels import Program
@@ -15,16 +16,20 @@ from dynamo.core.ids import Address, NodeId
 from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.gate import MembershipGate
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.membership.heartbeats import Heartbeats
-from dynamo.node.part import Handlers, Job, Part, answered_by
+from dynamo.node.part import Handlers, HandlerTable, IncomingCall, Job, Part, answered_by
 from dynamo.rpc.caller import PeersLimits
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX, Identity
 from dynamo.rpc.instances import Instances
 from dynamo.rpc.link import REDIALS_AT_ONCE
+from dynamo.rpc.messages.base import Request
 from dynamo.rpc.messages.membership import GossipExchange, GossipOffer, Heartbeat
 from dynamo.rpc.peers import Peers
-from dynamo.rpc.server import Handle, RpcServer, ServerLimits
+from dynamo.rpc.server import Respond, RpcServer, ServerLimits
+from dynamo.rpc.wire import Wire
 
 PAUSE_S = 1.0
 """The silence of a peer that is tolerated, as a busy machine or the interpreter can cause it."""
@@ -44,39 +49,44 @@ class Links(Part):
         instances: the processes that use the names of the other nodes.
         peers: sends requests to other nodes.
         server: receives requests of other nodes.
+        served: the handlers to which the server passes them.
         detector: estimates how likely each node is down.
         heartbeats: keeps track of the nodes that can be reached.
         gossip: exchanges facts.
     """
 
     def __init__(
-        self, ctx: NodeContext, lineage: Lineage, *, handle: Handle, program: Callable[[], Program]
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        gate: MembershipGate,
+        wire: Wire,
+        lineage: Lineage,
+        program: Callable[[], Program],
     ) -> None:
-        """Adds `peers` and `gossip` to the context. `handle` answers the requests of peers."""
-        self._view = ctx.view
+        self.served: HandlerTable = {}
+        self._view = view
         self._clock_s = ctx.clock_s
         self._config = ctx.config
         self._dials: Counter[NodeId] = Counter()
         self.seeds = {seed.node_id: seed.address for seed in ctx.config.seeds}
         identity = Identity(
-            node_id=ctx.view.me,
+            node_id=view.me,
             cluster=ctx.cluster.name,
             cluster_fingerprint=ctx.cluster.fingerprint(),
             lineage=lineage,
             address=str(ctx.config.advertised_rpc),
-            record_of=ctx.view.membership.get,
-            gate=ctx.gate,
+            record_of=view.membership.get,
+            gate=gate,
             program=program,
             requires_tls=ctx.config.requires_peer_tls,
         )
         self.instances = Instances(silence_s=self._silence_s(1))
-        ctx.gate.on_change.append(
-            lambda: self.instances.end(
-                lambda one: ctx.gate.is_refused(one.node, one.process.standing)
-            )
+        gate.on_change.append(
+            lambda: self.instances.end(lambda one: gate.is_refused(one.node, one.process.standing))
         )
-        self.peers = ctx.peers = Peers(
-            ctx.wire,
+        self.peers = Peers(
+            wire,
             identity,
             self.instances,
             resolve=self._resolve,
@@ -93,10 +103,10 @@ class Links(Part):
             # An only seed that has lost its disk founds a new cluster unless it is dialled soon.
             self.peers.urgent = self.seeds.keys()
         self.server = RpcServer(
-            ctx.wire,
+            wire,
             identity,
             self.instances,
-            handle,
+            self._handle,
             limits=ServerLimits(frame_bytes_max=ctx.frame_bytes_max),
         )
         self.detector = Detector(
@@ -104,8 +114,8 @@ class Links(Part):
             suspect_phi=ctx.config.suspect_phi,
             pause_s=PAUSE_S,
         )
-        self.heartbeats = Heartbeats(ctx, self.detector)
-        self.gossip = ctx.gossip = Gossip(ctx, candidates=self._wanted_peers)
+        self.heartbeats = Heartbeats(ctx, view, self.peers, self.detector)
+        self.gossip = Gossip(ctx, view, self.peers, candidates=self._wanted_peers)
 
     def handlers(self) -> Handlers:
         return {
@@ -202,6 +212,11 @@ class Links(Part):
             known.append(seed)
         self._dials[node] += 1
         return known[self._dials[node] % len(known)] if known else None
+
+    def _handle(
+        self, peer: NodeId, request: Request[Any], deadline_s: float, respond: Respond
+    ) -> None:
+        self.served[type(request)](request, IncomingCall(peer, deadline_s, respond))
 
     def _on_outcome(self, node: NodeId, ok: bool) -> None:
         if ok:

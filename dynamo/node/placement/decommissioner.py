@@ -16,9 +16,12 @@ from typing import Final
 from dynamo.core.cluster.placement import SeatState
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
-from dynamo.node.calls import call, committed
+from dynamo.node.calls import Send, call, committed
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
+from dynamo.node.replica.replica import Replica
+from dynamo.node.stores import Stores
 from dynamo.node.sync.partition_pages import root_of
 from dynamo.rpc.messages.replicas import ReplicaPut
 from dynamo.storage.hints.hint_format import HintRow
@@ -43,20 +46,22 @@ class Decommissioner(Part):
         obstacle: why a hint could not be handed over; "" if none is left for that reason.
     """
 
-    def __init__(self, ctx: NodeContext) -> None:
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, stores: Stores, send: Send, replica: Replica
+    ) -> None:
         self.is_dismissed = self.is_closed = self.is_empty = False
         self.obstacle = ""
-        self._view = ctx.view
-        self._trees = ctx.stores.trees
-        self._hints = ctx.stores.hints
-        self._send = ctx.send
+        self._view = view
+        self._trees = stores.trees
+        self._hints = stores.hints
+        self._send = send
         self._pacer = ctx.pacer
         self._stats = ctx.stats
-        self._take_writes = ctx.replica.take_writes
+        self._take_writes = replica.take_writes
         self._call_timeout_s = ctx.config.replica_timeout_s
         self._is_hint_refused = False
         self._dismissed = asyncio.Event()
-        ctx.view.on_placement.append(self._on_placement)
+        view.on_placement.append(self._on_placement)
 
     def jobs(self) -> Mapping[str, Job]:
         return {"leaving": self.step}

@@ -18,6 +18,7 @@ from dynamo.core.moves.due import due_placement
 from dynamo.core.moves.survey import Survey
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.placement.planner import Planner
 from dynamo.node.placement.proposer import Proposer
@@ -56,10 +57,15 @@ class MoveDriver(Part):
     """
 
     def __init__(
-        self, ctx: NodeContext, surveys: Surveys, proposer: Proposer, planner: Planner
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        surveys: Surveys,
+        proposer: Proposer,
+        planner: Planner,
     ) -> None:
         self.obstacle = ""
-        self._view = ctx.view
+        self._view = view
         self._surveys = surveys
         self._proposer = proposer
         self._planner = planner
@@ -71,9 +77,9 @@ class MoveDriver(Part):
         self._changed_s = self._surveyed_s = ctx.clock_s()
         self._is_driving = False
         self._wakeup = asyncio.Event()
-        ctx.view.on_placement.append(self._on_placement)
-        ctx.view.on_change.append(lambda _fact: self._wakeup.set())
-        ctx.view.on_return.append(self._wakeup.set)
+        view.on_placement.append(self._on_placement)
+        view.on_change.append(lambda _fact: self._wakeup.set())
+        view.on_return.append(self._wakeup.set)
 
     def jobs(self) -> Mapping[str, Job]:
         return {"steering": self.step}

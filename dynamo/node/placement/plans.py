@@ -21,6 +21,7 @@ from dynamo.core.moves.survey import Survey
 from dynamo.core.moves.waves import in_waves
 from dynamo.errors import BadRequest, Overloaded, PlacementPassed
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.placement.planner import Planner
 from dynamo.node.placement.proposer import Proposer
@@ -44,9 +45,14 @@ class Plans(Part):
     """
 
     def __init__(
-        self, ctx: NodeContext, surveys: Surveys, proposer: Proposer, planner: Planner
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        surveys: Surveys,
+        proposer: Proposer,
+        planner: Planner,
     ) -> None:
-        self._view = ctx.view
+        self._view = view
         self._surveys = surveys
         self._proposer = proposer
         self._planner = planner

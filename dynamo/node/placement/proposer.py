@@ -10,9 +10,10 @@ from dynamo.core.ids import NodeId
 from dynamo.core.moves.agreement import Ballot, Proposal, Vote
 from dynamo.core.quorum import majority
 from dynamo.errors import DynamoError, OutcomeUnknown, PlacementPassed
-from dynamo.node.calls import committed, fan_out
+from dynamo.node.calls import Send, committed, fan_out
 from dynamo.node.context import NodeContext
-from dynamo.node.membership.cluster_view import FACTS_MAX
+from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
+from dynamo.node.membership.publisher import Publisher
 from dynamo.node.placement.voter import Voter
 from dynamo.rpc.messages.placement import AskVote, VoteGiven
 
@@ -33,11 +34,13 @@ _STEP_MAX: Final = 2**20
 class Proposer:
     """Proposes placements."""
 
-    def __init__(self, ctx: NodeContext, voter: Voter) -> None:
-        self._view = ctx.view
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, send: Send, publisher: Publisher, voter: Voter
+    ) -> None:
+        self._view = view
         self._voter = voter
-        self._send = ctx.send
-        self._publisher = ctx.publisher
+        self._send = send
+        self._publisher = publisher
         self._rng = ctx.rng
 
     async def decide(self, now: Placement, wanted: Placement) -> None:
@@ -63,7 +66,7 @@ class Proposer:
         view, value = self._view, encode_fact(wanted.to_fact())
         outbid: Ballot | None = None
         for _ in range(TRIES):
-            number, me = self._voter.promises.next_ballot(view.me, outbid)
+            number, me = self._voter.record.promises.next_ballot(view.me, outbid)
             ballot = Ballot(number + self._rng.randrange(_STEP_MAX), me)
             # The vote does not wait for nodes that the proposed placement itself declares dead.
             dead = view.removed_members() | wanted.gone

@@ -9,8 +9,8 @@ from dynamo.core.cluster.placement import SeatState
 from dynamo.core.ids import NodeId
 from dynamo.core.moves.survey import MoveProgress, Survey, decode_progress, encode_progress
 from dynamo.errors import CodecError, DynamoError
-from dynamo.node.calls import call_all
-from dynamo.node.context import NodeContext
+from dynamo.node.calls import Send, call_all
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.messages.placement import ProgressMade, ReadProgress
@@ -24,11 +24,11 @@ class Surveys(Part):
     """Asks other nodes for the progress of their partition moves, and reports this node's."""
 
     def __init__(
-        self, ctx: NodeContext, own: Callable[[], MoveProgress], seeds: Set[NodeId]
+        self, view: ClusterView, send: Send, own: Callable[[], MoveProgress], seeds: Set[NodeId]
     ) -> None:
-        self._other_seeds = seeds - {ctx.view.me}
-        self._view = ctx.view
-        self._send = ctx.send
+        self._other_seeds = seeds - {view.me}
+        self._view = view
+        self._send = send
         self._own_progress = own
 
     def handlers(self) -> Handlers:

@@ -22,9 +22,12 @@ from dynamo.core.moves.agreement import (
 )
 from dynamo.errors import CodecError, Overloaded, PlacementPassed, StorageError
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.refill import Refill
+from dynamo.node.membership.witnesses import Witnesses
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.rpc.messages.placement import AskVote, VoteGiven
-from dynamo.storage.engine import OnCommit, PutRow, Table
+from dynamo.storage.engine import Engine, OnCommit, PutRow, Table
 
 _KEY: Final = b"votes"
 """The row in `META` with the disk's id, the `born_ms` of the cluster, and the promises."""
@@ -33,40 +36,72 @@ _ID_BYTES: Final = 8
 _HEAD_BYTES: Final = _ID_BYTES + 8
 
 
-class Voter(Part):
-    """Votes on placements.
+class VoteRecord:
+    """The row in which a node keeps its votes.
 
     Attributes:
-        id: identifies this node's disk; b"" until it is stored there.
+        disk_id: identifies this node's disk; b"" until it is stored there.
+        born_ms: identifies the cluster in which the promises were made.
         promises: the newest promises, on disk or on their way there.
     """
 
-    def __init__(self, ctx: NodeContext) -> None:
+    def __init__(self, engine: Engine) -> None:
         """Load the votes of earlier starts. Damaged ones count as lost with the disk.
 
         Raises:
             StorageError: the disk cannot be read.
         """
-        self._view = ctx.view
-        self._engine = ctx.engine
-        self._disk_was_lost = ctx.stores.refill.disk_was_lost
-        self._witnesses = ctx.witnesses
-        record = ctx.engine.get(Table.META, _KEY) or b""
+        self._engine = engine
+        row = engine.get(Table.META, _KEY) or b""
         try:
-            self.id, self.promises = record[:_ID_BYTES], decode_promises(record[_HEAD_BYTES:])
+            self.disk_id, self.promises = row[:_ID_BYTES], decode_promises(row[_HEAD_BYTES:])
         except CodecError:
-            self.id, self.promises = b"", Promises()
-        self._born_ms = int.from_bytes(record[_ID_BYTES:_HEAD_BYTES], "big")
-        self._drawn = self.id or ctx.rng.randbytes(_ID_BYTES)
-        ctx.view.on_placement.append(self._check_seat)
+            self.disk_id, self.promises = b"", Promises()
+        self.born_ms = int.from_bytes(row[_ID_BYTES:_HEAD_BYTES], "big")
+
+    def store(self, disk_id: bytes, on_commit: OnCommit) -> None:
+        """Write the row with this id of the disk."""
+
+        def ended(error: StorageError | None) -> None:
+            if error is None:
+                self.disk_id = disk_id
+            on_commit(error)
+
+        row = disk_id + self.born_ms.to_bytes(8, "big") + encode_promises(self.promises)
+        self._engine.commit([PutRow(Table.META, _KEY, row)], ended)
+
+
+class Voter(Part):
+    """Votes on placements."""
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        refill: Refill,
+        witnesses: Witnesses,
+        record: VoteRecord,
+    ) -> None:
+        self.record = record
+        self._view = view
+        self._disk_was_lost = refill.disk_was_lost
+        self._witnesses = witnesses
+        self._drawn = record.disk_id or ctx.rng.randbytes(_ID_BYTES)
+        view.on_placement.append(self._check_seat)
 
     def handlers(self) -> Handlers:
         return {AskVote: self._on_ask}
 
     @property
+    def id(self) -> bytes:
+        """Identifies this node's disk; b"" until it is stored there."""
+        return self.record.disk_id
+
+    @property
     def is_undecided(self) -> bool:
         """Whether this node has accepted a proposal for the next epoch that is not in use yet."""
-        return bool(self.promises.value) and self.promises.epoch == self._view.ring.epoch + 1
+        promises = self.record.promises
+        return bool(promises.value) and promises.epoch == self._view.ring.epoch + 1
 
     @property
     def vouched_id(self) -> bytes:
@@ -108,10 +143,10 @@ class Voter(Part):
             next_one = request.epoch, now.born_ms, len(now.replicas)
             if (proposed.epoch, proposed.born_ms, len(proposed.replicas)) != next_one:
                 raise CodecError(f"what was proposed does not follow epoch {now.epoch}")
-        if self._born_ms != now.born_ms:
-            self._born_ms, self.promises = now.born_ms, Promises()
+        if self.record.born_ms != now.born_ms:
+            self.record.born_ms, self.record.promises = now.born_ms, Promises()
         try:
-            self.promises, vote = self.promises.vote(request)
+            self.record.promises, vote = self.record.promises.vote(request)
         except ValueError as error:
             raise CodecError(str(error)) from error
         return vote
@@ -122,11 +157,4 @@ class Voter(Part):
         Raises:
             Overloaded: too much waits for the disk.
         """
-
-        def ended(error: StorageError | None) -> None:
-            if error is None:
-                self.id = self._drawn
-            on_commit(error)
-
-        record = self._drawn + self._born_ms.to_bytes(8, "big") + encode_promises(self.promises)
-        self._engine.commit([PutRow(Table.META, _KEY, record)], ended)
+        self.record.store(self._drawn, on_commit)

@@ -21,8 +21,8 @@ from dynamo.core.features import Feature
 from dynamo.core.ids import NodeId
 from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.errors import DeadlineExceeded, Overloaded
-from dynamo.node.calls import DONE
-from dynamo.node.context import NodeContext
+from dynamo.node.calls import DONE, Send
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.pubsub.batches import BatchSender, MessageBatch
 from dynamo.node.pubsub.feed import SubscriptionFeed
@@ -80,17 +80,17 @@ class Broker(Part):
     """
 
     def __init__(
-        self, ctx: NodeContext, source: bytes, connected: Callable[[], Set[NodeId]]
+        self, view: ClusterView, send: Send, source: bytes, connected: Callable[[], Set[NodeId]]
     ) -> None:
         """`source` identifies this process. `connected` returns the connected peers."""
-        self.table = SubscriptionTable(ctx.view.reachable)
-        self.feed = SubscriptionFeed(ctx.view.me, self.table, connected)
-        self.polls = SubscriptionPolls(ctx.view, self.table, ctx.send)
+        self.table = SubscriptionTable(view.reachable)
+        self.feed = SubscriptionFeed(view.me, self.table, connected)
+        self.polls = SubscriptionPolls(view, self.table, send)
         self.parts = self, self.feed, self.polls
         self.on_batch: list[Callable[[MessageBatch], None]] = []
-        self._view = ctx.view
+        self._view = view
         self._loop = asyncio.get_running_loop()
-        self._sender = BatchSender(ctx.send)
+        self._sender = BatchSender(send)
         self._batch = MessageBatch(source, 1)
         self._subscribers: dict[Topic, dict[Subscriber, None]] = {}
         self._sequences: dict[bytes, int] = {}

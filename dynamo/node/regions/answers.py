@@ -16,6 +16,8 @@ from dynamo.core.regions.region_config import RegionId
 from dynamo.core.session_tokens import SessionEntry
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
 from dynamo.node.context import NodeContext
+from dynamo.node.generations.flusher import Flusher
+from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.part import Handler, Handlers, IncomingCall, Part, answered_by
 from dynamo.node.regions.chunks import answer_fill, answer_read
 from dynamo.node.regions.quorums import quorum_digests, quorums_by_partition
@@ -24,6 +26,7 @@ from dynamo.node.regions.relay import TombstoneRelay
 from dynamo.node.regions.sending.anti_entropy import LISTED_MAX, owner_of, tree_of
 from dynamo.node.regions.sending.channels import ReplicationChannels
 from dynamo.node.regions.sending.pieces import PieceAssembler
+from dynamo.node.regions.site import Site
 from dynamo.node.requests.reads.session_search import SessionSearch
 from dynamo.node.sync.comparison import NODES_MAX, partitions_of
 from dynamo.node.tasks import Tasks
@@ -50,6 +53,9 @@ class RegionAnswers(Part):
     def __init__(
         self,
         ctx: NodeContext,
+        site: Site,
+        time: ClusterTime,
+        flusher: Flusher,
         channels: ReplicationChannels,
         relay: TombstoneRelay,
         session_search: SessionSearch,
@@ -57,12 +63,17 @@ class RegionAnswers(Part):
         tasks: Tasks,
     ) -> None:
         self._ctx = ctx
-        self._view = ctx.view
+        self._site = site
+        self._stores = site.stores
+        self._local = site.local
+        self._time = time
+        self._flusher = flusher
+        self._view = site.view
         self._channels = channels
         self._relay = relay
         self._session_search = session_search
         self._piece_assembler = assembling
-        self._authority = ctx.region_wire.authority
+        self._authority = site.link.wire.authority
         self._tasks = tasks
         self._delivered_ms: dict[str, int] = {}
         self._asked_s: dict[str, float] = {}
@@ -88,15 +99,21 @@ class RegionAnswers(Part):
             messages.RegionInner: answered_by(
                 lambda asked: messages.InnerActors(self._view.regions.sealed_by(asked.seal))
             ),
-            messages.RegionPut: crossing(lambda page, asked: receive(self._ctx, page, asked)),
+            messages.RegionPut: crossing(
+                lambda page, asked: receive(self._ctx, self._site, page, asked)
+            ),
             messages.RegionPiece: crossing(self._piece_assembler.forward),
-            RegionFill: crossing(later(lambda request, _: answer_fill(self._ctx, request))),
-            RegionChunks: crossing(later(lambda request, _: answer_read(self._ctx, request))),
+            RegionFill: crossing(
+                later(lambda request, _: answer_fill(self._ctx, self._site, request))
+            ),
+            RegionChunks: crossing(
+                later(lambda request, _: answer_read(self._site.chunks, request))
+            ),
             messages.RegionTrees: crossing(later(self._trees_of_nodes)),
             messages.RegionDigests: crossing(later(self._digests_of_nodes)),
             messages.RegionSearch: crossing(later(self._answer_search)),
             messages.RegionFlush: crossing(self._sync_barrier),
-            RegionGeneration: crossing(later(self._ctx.flusher.answer)),
+            RegionGeneration: crossing(later(self._flusher.answer)),
             messages.RegionAsk: crossing(later(lambda request, _: relay.ask(request))),
             messages.RegionCollect: crossing(later(lambda request, _: relay.collect(request))),
         }
@@ -112,10 +129,10 @@ class RegionAnswers(Part):
             keys = [request.key] if hasattr(request, "key") else getattr(request, "keys", ())
 
             def respond(reply: Reply | DynamoError) -> None:
-                may_cross = self._ctx.region.config.may_cross(origin, region, ())
+                may_cross = self._local.config.may_cross(origin, region, ())
                 asked.respond(reply if may_cross else self._not_shared_error())
 
-            if not self._ctx.region.config.may_cross(origin, region, keys):
+            if not self._local.config.may_cross(origin, region, keys):
                 raise self._not_shared_error()
             handler(request, asked._replace(respond=respond))
 
@@ -123,7 +140,7 @@ class RegionAnswers(Part):
 
     def _not_shared_error(self) -> NotReady:
         return NotReady(
-            f"{self._ctx.region.config.name} does not share that with this region now;"
+            f"{self._local.config.name} does not share that with this region now;"
             " run `dynamo region share` there, or see `dynamo region status`"
         )
 
@@ -142,34 +159,34 @@ class RegionAnswers(Part):
     # -- how this region stands ------------------------------------------------------------------
 
     def _pong(self, region: RegionId) -> messages.Pong:
-        ctx, region_config = self._ctx, self._ctx.region.config
+        ctx, region_config = self._ctx, self._local.config
         shares = [share for share in region_config.shares.values() if region in share.among]
         if shares and ctx.clock_s() >= self._asked_s.get(region, 0.0):
             self._asked_s[region] = ctx.clock_s() + ctx.config.replica_timeout_s
             self._tasks.spawn(self._ask_outboxes(region), "outboxes for a region")
         return messages.Pong(
             [share.origin for share in shares],
-            [ctx.region.terms(share) for share in shares],
+            [self._local.terms(share) for share in shares],
             self._delivered_ms.get(region, 0),
             self._view.regions.rollback_counters.stored.get(region_config.me, 0),
             2 * len(self._view.reachable) <= len(self._view.peers()),
-            ctx.time.now_ms(),
+            self._time.now_ms(),
             blake2b(msgspec.msgpack.encode(self._answer_shares(region)), digest_size=8).digest(),
         )
 
     async def _ask_outboxes(self, region: RegionId) -> None:
         began_s = self._ctx.clock_s()
         try:
-            delivered = await self._ctx.region.ask_all(messages.ReadDelivered(region))
+            delivered = await self._local.ask_all(messages.ReadDelivered(region))
         except NotReady:
             return
         self._delivered_ms[region] = min(one.at_ms for one in delivered.values())
         self._asked_s[region] = began_s + FRESH_S
 
     def _answer_shares(self, region: RegionId) -> messages.SharesHeld:
-        shares = (one for one in self._ctx.region.config.shares.values() if region in one.among)
+        shares = (one for one in self._local.config.shares.values() if region in one.among)
         return messages.SharesHeld(
-            [*map(msgspec.msgpack.encode, shares)], [*self._ctx.region.gone], self._authority()
+            [*map(msgspec.msgpack.encode, shares)], [*self._local.gone], self._authority()
         )
 
     def _answer_owners(
@@ -178,7 +195,7 @@ class RegionAnswers(Part):
         view = self._view
         if not request.origin:
             owners = [owner_of(view, partition) or "" for partition in range(view.ring.partitions)]
-        elif share := self._ctx.region.config.shared_with(request.origin, RegionId(asked.node)):
+        elif share := self._local.config.shared_with(request.origin, RegionId(asked.node)):
             owners = [*map("+".join, quorums_by_partition(view, share))]
         else:
             raise self._not_shared_error()
@@ -189,7 +206,7 @@ class RegionAnswers(Part):
     async def _answer_round(
         self, request: messages.RegionRound, asked: IncomingCall
     ) -> messages.Clocks:
-        if self._ctx.region.config.shared_with(request.origin, RegionId(asked.node)) is None:
+        if self._local.config.shared_with(request.origin, RegionId(asked.node)) is None:
             raise self._not_shared_error()
         self._relay.is_asked = True
         return await self._relay.round(request.origin)
@@ -211,7 +228,7 @@ class RegionAnswers(Part):
     ) -> DigestsHeld:
         asked = {NodeId(node): replace(request, node=node) for node in request.node.split("+")}
         try:
-            held = await self._ctx.region.ask_each(asked)
+            held = await self._local.ask_each(asked)
         except NotReady:
             if len(asked) == 1:
                 raise
@@ -225,15 +242,19 @@ class RegionAnswers(Part):
     ) -> DigestsHeld:
         self._prefix(request.origin, request.keys, LISTED_MAX)
         if node := NodeId(request.node):
-            return (await self._ctx.region.ask_each({node: request}))[node]
-        return DigestsHeld(await quorum_digests(self._ctx, request.origin, request.keys))
+            return (await self._local.ask_each({node: request}))[node]
+        return DigestsHeld(
+            await quorum_digests(
+                self._ctx, self._view, self._site.send, request.origin, request.keys
+            )
+        )
 
     def _prefix(self, origin: bytes, asked: Sequence[object], most: int) -> bytes:
         if len(asked) > most:
             raise BadRequest(f"at most {most} digests at once, got {len(asked)}")
-        if origin not in self._ctx.region.config.shares:
+        if origin not in self._local.config.shares:
             raise self._not_shared_error()
-        return self._ctx.region.config.shares[origin].prefix
+        return self._local.config.shares[origin].prefix
 
     def _answer_trees(self, request: messages.RegionTrees) -> DigestsHeld:
         prefix, in_all = (
@@ -242,12 +263,12 @@ class RegionAnswers(Part):
         )
         if len(request.partitions) != in_all // 8:
             raise BadRequest(f"not a bit for each of {in_all} partitions")
-        tree = tree_of(self._ctx.stores.trees, partitions_of(request.partitions), prefix, in_all)
+        tree = tree_of(self._stores.trees, partitions_of(request.partitions), prefix, in_all)
         if not all(0 < node < tree.nodes for node in request.nodes):
             raise BadRequest(f"the tree has {tree.nodes} nodes")
         return DigestsHeld([tree.digest(node) for node in request.nodes])
 
     def _answer_digests(self, request: messages.RegionDigests) -> DigestsHeld:
         self._prefix(request.origin, request.keys, LISTED_MAX)
-        index = self._ctx.stores.trees.index
+        index = self._stores.trees.index
         return DigestsHeld([index.digest(key) or 0 for key in request.keys])

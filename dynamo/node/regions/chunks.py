@@ -16,10 +16,12 @@ from dynamo.core.chunks.heads import roots_of
 from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import ChunksMissing, DynamoError, NotReady
 from dynamo.node.chunks.answers import PIN_S_MAX, keep
+from dynamo.node.chunks.copier import ChunkCopier
 from dynamo.node.context import NodeContext
 from dynamo.node.regions.proof import settle_s
 from dynamo.node.regions.quorums import quorum_of, too_few
 from dynamo.node.regions.sending.window import TrafficLane
+from dynamo.node.regions.site import Site
 from dynamo.rpc.messages.chunks import (
     ChunksHeld,
     ChunksWanted,
@@ -44,90 +46,90 @@ class CollectionTransfer:
     """
 
     def __init__(
-        self, ctx: NodeContext, region: RegionId, head: RegionPut, arrived_bytes: int
+        self, ctx: NodeContext, site: Site, region: RegionId, head: RegionPut, arrived_bytes: int
     ) -> None:
         self.arrived_bytes = arrived_bytes
         self.is_wanted = True
         self._ctx = ctx
+        self._site = site
+        self._stores = site.stores
+        self._local = site.local
+        self._link = site.link
         self._region = region
         self._head = head
         self._recorded_s = ctx.clock_s()
-        ctx.stores.watch.removed_key(head.keys[0])
+        site.stores.watch.removed_key(head.keys[0])
 
     async def run(self, *, is_paced: bool) -> None:
         """Send the chunks that the other region lacks, then the head. Raises `DynamoError`."""
-        ctx, [key], roots = self._ctx, self._head.keys, roots_of(self._head.states[0])
-        sources = ctx.chunks.sources(key)
+        [key], roots = self._head.keys, roots_of(self._head.states[0])
+        sources = self._site.chunks.sources(key)
 
         async def read(request: ReadChunks) -> list[bytes]:
-            bytes_max = ctx.region.page_bytes(self._region, is_paced=is_paced)
+            bytes_max = self._local.page_bytes(self._region, is_paced=is_paced)
             request = replace(request, bytes_max=bytes_max, pin_s=PIN_S_MAX)
-            return await ctx.chunks.read_page(sources, request)
+            return await self._site.chunks.read_page(sources, request)
 
-        keep(ctx.stores.objects.chunks.of(key), roots, PIN_S_MAX)
-        await ctx.chunks.copy(key, roots, read, partial(self._fill, is_paced))
+        keep(self._stores.objects.chunks.of(key), roots, PIN_S_MAX)
+        await self._site.chunks.copy(key, roots, read, partial(self._fill, is_paced))
         await self._admit()
-        if await ctx.region.put(self._region, self._head, TrafficLane.LARGE, is_paced=is_paced):
+        if await self._local.put(self._region, self._head, TrafficLane.LARGE, is_paced=is_paced):
             raise ChunksMissing("it has crossed, and is being copied within that region")
 
     async def _admit(self) -> None:
         ctx, head = self._ctx, self._head
-        await ctx.link.contact(self._region).window.admit(TrafficLane.LARGE)
+        await self._link.contact(self._region).window.admit(TrafficLane.LARGE)
         now_s = ctx.clock_s()
         if not self.is_wanted or now_s > self._recorded_s + settle_s(ctx.cluster.stragglers_s_max):
             raise NotReady("the state must be read again")
-        if not ctx.link.is_open(head.origin, self._region, head.keys):
+        if not self._link.is_open(head.origin, self._region, head.keys):
             raise NotReady("the link is closed")
         self._recorded_s = now_s
-        ctx.stores.watch.removed_key(head.keys[0])
+        self._stores.watch.removed_key(head.keys[0])
 
     async def _fill(self, is_paced: bool, page: FillTries) -> ChunksWanted:
         await self._admit()
         request = RegionFill(self._head.origin, page.key, page.roots, page.chunks)
         size_bytes = sum(map(len, page.chunks))
-        wanted = await self._ctx.link.call_in_window(
+        wanted = await self._link.call_in_window(
             self._region, request, TrafficLane.LARGE, size_bytes
         )
         self.arrived_bytes += size_bytes
         if is_paced:
-            await self._ctx.region.pause_after(page.chunks)
+            await self._local.pause_after(page.chunks)
         return wanted
 
 
-async def answer_fill(ctx: NodeContext, request: RegionFill) -> ChunksWanted:
+async def answer_fill(ctx: NodeContext, site: Site, request: RegionFill) -> ChunksWanted:
     """Forward a page of chunks from another region to a primary."""
     began_s, page = ctx.clock_s(), FillTries(request.key, request.roots, request.chunks, 0)
-    return replace(await _fill_here(ctx, page), took_ms=ctx.ms_since(began_s))
+    return replace(await _fill_here(site, page), took_ms=ctx.ms_since(began_s))
 
 
-async def _fill_here(ctx: NodeContext, page: FillTries) -> ChunksWanted:
+async def _fill_here(site: Site, page: FillTries) -> ChunksWanted:
     """Store a page of chunks on the first primary in this region that accepts it."""
-    problem, primaries = (
-        str(too_few(ctx.region.config.name)),
-        quorum_of(ctx.view, page.key).primaries,
-    )
-    for node in filter(ctx.view.reachable.__contains__, primaries):
+    view, name = site.view, site.local.config.name
+    problem, primaries = str(too_few(name)), quorum_of(view, page.key).primaries
+    for node in filter(view.reachable.__contains__, primaries):
         try:
-            return await ctx.chunks.fill_at(node, replace(page, pin_s=PIN_S_MAX))
+            return await site.chunks.fill_at(node, replace(page, pin_s=PIN_S_MAX))
         except DynamoError as error:
-            problem = f"{node} of {ctx.region.config.name}: {error}"
+            problem = f"{node} of {name}: {error}"
     raise NotReady(problem)
 
 
-async def answer_read(ctx: NodeContext, asked: RegionChunks) -> ChunksHeld:
+async def answer_read(chunks: ChunkCopier, asked: RegionChunks) -> ChunksHeld:
     """Read a page of chunks for another region."""
     request = ReadChunks(asked.key, asked.roots, asked.ids, asked.is_deep, asked.bytes_max, 0)
-    return ChunksHeld(await ctx.chunks.read_page(ctx.chunks.sources(asked.key), request))
+    return ChunksHeld(await chunks.read_page(chunks.sources(asked.key), request))
 
 
-async def fetch_from(
-    ctx: NodeContext, region: RegionId, origin: bytes, key: bytes, roots: Roots
-) -> None:
+async def fetch_from(site: Site, region: RegionId, origin: bytes, key: bytes, roots: Roots) -> None:
     """Copy a collection's chunks from the region in which a session search found its head."""
 
     async def read(page: ReadChunks) -> list[bytes]:
-        bytes_max = ctx.region.page_bytes(region)
+        bytes_max = site.local.page_bytes(region)
         request = RegionChunks(origin, key, page.roots, page.ids, page.is_deep, bytes_max)
-        return (await ctx.link.call(region, request)).chunks
+        return (await site.link.call(region, request)).chunks
 
-    await ctx.chunks.copy(key, roots, read, partial(_fill_here, ctx))
+    await site.chunks.copy(key, roots, read, partial(_fill_here, site))

@@ -17,7 +17,8 @@ from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import BadRequest, DynamoError, NotReady, PeerLost, PeerUnreachable
 from dynamo.node.calls import call
 from dynamo.node.context import NodeContext
-from dynamo.node.part import Handlers, IncomingCall
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import HandlerTable, IncomingCall
 from dynamo.node.peers.links import TLS_S_MAX
 from dynamo.node.regions.sending.window import CongestionWindow, TrafficLane
 from dynamo.rpc.caller import PeersLimits
@@ -27,6 +28,7 @@ from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.messages.regions import Pong, RegionPing
 from dynamo.rpc.peers import Peers
 from dynamo.rpc.regions.handshake import RegionGreeter, region_and_node
+from dynamo.rpc.regions.wire import RegionWire
 from dynamo.rpc.server import Respond, RpcServer, ServerLimits
 from dynamo.settings import parse_address
 
@@ -78,24 +80,26 @@ class RegionLink:
     """
 
     def __init__(
-        self, ctx: NodeContext, program: Callable[[], Program], unfit: Callable[[], str]
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        wire: RegionWire,
+        program: Callable[[], Program],
+        unfit: Callable[[], str],
     ) -> None:
         """`unfit` says why this node must not use the link now; "" if it may."""
-        self.handlers: Handlers = {}
-        self._view = ctx.view
+        self.handlers: HandlerTable = {}
+        self.wire = wire
+        self._view = view
         self._stragglers_s_max = ctx.cluster.stragglers_s_max
         self._clock_s = asyncio.get_running_loop().time
         self._contacts: dict[RegionId, RegionContact] = {}
         self._instances = Instances(silence_s=0)
-        self._greeter = RegionGreeter(
-            ctx.view.me, ctx.view.regions, program, unfit, has_tls=ctx.region_wire.has_tls
-        )
+        self._greeter = RegionGreeter(view.me, view.regions, program, unfit, has_tls=wire.has_tls)
         self.expulsions = self._greeter.expulsions
-        ctx.region_wire.trust(
-            lambda: [one.card for one in ctx.view.regions.region_config.regions.values()]
-        )
+        wire.trust(lambda: [one.card for one in view.regions.region_config.regions.values()])
         self._peers = Peers(
-            ctx.region_wire,
+            wire,
             self._greeter,
             self._instances,
             resolve=self._resolve,
@@ -106,13 +110,13 @@ class RegionLink:
             ),
         )
         self._server = RpcServer(
-            ctx.region_wire,
+            wire,
             self._greeter,
             self._instances,
             self._handle,
             limits=ServerLimits(frame_bytes_max=ctx.frame_bytes_max),
         )
-        self._peers.proven_by = self._server.proven_by = ctx.region_wire.proven_by
+        self._peers.proven_by = self._server.proven_by = wire.proven_by
         self.listen = self._server.start
 
     @property

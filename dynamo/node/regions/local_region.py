@@ -15,15 +15,18 @@ from dynamo.core.features import Feature
 from dynamo.core.ids import NodeId
 from dynamo.core.regions.region_config import RegionConfig, RegionId, Share
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
-from dynamo.node.calls import call_all
+from dynamo.node.calls import Send, call_all
 from dynamo.node.context import NodeContext
-from dynamo.node.membership.cluster_view import FACTS_MAX
+from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
+from dynamo.node.membership.publisher import Publisher
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX
+from dynamo.node.regions.link import RegionLink
 from dynamo.node.regions.sending.window import TrafficLane
 from dynamo.node.sync.state_puller import state_units
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.messages.regions import RegionPut, RegionStored
+from dynamo.storage.objects import ObjectStore
 
 REGION_CONFIG_BYTES_MAX: Final = 200_000
 
@@ -40,12 +43,22 @@ class LinkCounters:
 class LocalRegion:
     """Helpers for `regions/`: read the region config, ask local nodes, send states to regions."""
 
-    def __init__(self, ctx: NodeContext) -> None:
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        objects: ObjectStore,
+        send: Send,
+        publisher: Publisher,
+        link: RegionLink,
+    ) -> None:
         self.counts = LinkCounters()
         self._ctx = ctx
-        self._view = ctx.view
-        self._link = ctx.link
-        self._objects = ctx.stores.objects
+        self._send = send
+        self._publisher = publisher
+        self._view = view
+        self._link = link
+        self._objects = objects
         self._page_bytes_max = min(BATCH_BYTES_MAX, ctx.config.siblings_bytes_max // 2)
         self._bytes_per_s_max = ctx.config.link_bytes_per_s_max
         self._free_at_s = 0.0
@@ -137,7 +150,7 @@ class LocalRegion:
             raise NotReady(f"{away[0]} of {self.config.name or 'this cluster'} cannot be reached")
         replies = {}
         for node, reply in (
-            await call_all(self._ctx.send, requests, self._ctx.config.replica_timeout_s)
+            await call_all(self._send, requests, self._ctx.config.replica_timeout_s)
         ).items():
             if isinstance(reply, DynamoError):
                 raise NotReady(f"{node} of {self.config.name or 'this cluster'}: {reply}")
@@ -147,7 +160,7 @@ class LocalRegion:
     async def publish(self, fact: Fact) -> None:
         """Publish a fact for a background job. If the disk is slow, it is stored later."""
         with suppress(OutcomeUnknown):
-            await self._ctx.publisher.publish(fact, peers_max=FACTS_MAX)
+            await self._publisher.publish(fact, peers_max=FACTS_MAX)
 
     async def publish_config(self, region_config: RegionConfig) -> None:
         """Publish a region config that an operator has changed.
@@ -160,7 +173,7 @@ class LocalRegion:
         if region_config != self.config:
             if len((fact := region_config.to_fact()).body) > REGION_CONFIG_BYTES_MAX:
                 raise BadRequest("too many regions and shares were added in this cluster's life")
-            await self._ctx.publisher.publish(fact, peers_max=FACTS_MAX)
+            await self._publisher.publish(fact, peers_max=FACTS_MAX)
 
     async def pause_after(self, states: Sequence[bytes]) -> None:
         """Pause after anti-entropy has sent states, to spare client requests and the link."""

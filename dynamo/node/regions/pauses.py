@@ -18,7 +18,10 @@ from typing import Final
 from dynamo.core.features import Feature
 from dynamo.core.regions.facts import NodeInnerActors
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.regions.local_region import LocalRegion
 from dynamo.node.regions.proof import SharedRounds
+from dynamo.storage.objects import ObjectStore
 
 SILENCE_S: Final = 10.0
 
@@ -32,8 +35,13 @@ Each actor adds 20 bytes to the keys that it writes, so a flapping link must not
 class ActorRenewer:
     """Gives this node a new actor, its id in version vectors, when a region is down or paused."""
 
-    def __init__(self, ctx: NodeContext) -> None:
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, objects: ObjectStore, local: LocalRegion
+    ) -> None:
         self._ctx = ctx
+        self._view = view
+        self._objects = objects
+        self._local = local
         self._renewed_s = -math.inf
         self._heard_s: dict[str, float] = {}
 
@@ -46,10 +54,10 @@ class ActorRenewer:
 
         Below level 4, renew it for each outage of another region.
         """
-        ctx, now_s = self._ctx, self._ctx.clock_s()
-        region_config = ctx.region.config
-        ctx.stores.objects.minter.enter_region(region_config.me)
-        if ctx.view.level >= Feature.EXACT_RESETS.level:
+        now_s = self._ctx.clock_s()
+        region_config = self._local.config
+        self._objects.minter.enter_region(region_config.me)
+        if self._view.level >= Feature.EXACT_RESETS.level:
             return
         sharing = {
             region
@@ -61,7 +69,7 @@ class ActorRenewer:
             self._renewed_s < heard_s <= now_s - SILENCE_S for heard_s in last_s
         ):
             self._renewed_s = now_s
-            ctx.stores.objects.minter.renew()
+            self._objects.minter.renew()
 
     async def seal(self, rounds: Iterable[SharedRounds]) -> None:
         """While a region is paused, switch to a new actor whose writes cannot have reached it.
@@ -69,12 +77,12 @@ class ActorRenewer:
         The actor is published with the config hashes (*seals*) of the paused shares. Does nothing
         if the current actor already has these.
         """
-        ctx, view = self._ctx, self._ctx.view
+        view = self._view
         seals = tuple(sorted(one.seal for one in rounds if one.paused))
         inner, minter = (
             view.regions.inner.get(view.me, NodeInnerActors()),
-            ctx.stores.objects.minter,
+            self._objects.minter,
         )
         if seals and (minter.actor, seals) not in inner.actors[-1:]:
             minter.renew()
-            await ctx.region.publish(inner.with_actor(minter.actor, seals).to_fact(view.me))
+            await self._local.publish(inner.with_actor(minter.actor, seals).to_fact(view.me))

@@ -17,6 +17,10 @@ from dynamo.core.ids import is_node_id
 from dynamo.core.regions.region_config import RegionId, Share, decode_as
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.regions.link import RegionLink
+from dynamo.node.regions.local_region import LocalRegion
 from dynamo.node.regions.rollback_guard import RollbackGuard
 from dynamo.rpc.messages.regions import Pong, RegionShares
 
@@ -52,18 +56,29 @@ class RegionPinger:
     """
 
     def __init__(
-        self, ctx: NodeContext, rollback_guard: RollbackGuard, on_answer: Callable[[RegionId], None]
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        time: ClusterTime,
+        local: LocalRegion,
+        link: RegionLink,
+        rollback_guard: RollbackGuard,
+        on_answer: Callable[[RegionId], None],
     ) -> None:
         self.remote_statuses: dict[RegionId, RemoteRegionStatus] = {}
         self._ctx = ctx
-        self._wire = ctx.region_wire
+        self._view = view
+        self._time = time
+        self._local = local
+        self._link = link
+        self._wire = link.wire
         self._rollback_guard = rollback_guard
         self._on_answer = on_answer
 
     async def step(self, region: RegionId) -> None:
         """Ping a region if it is linked, and pause."""
         ctx, sent_s = self._ctx, self._ctx.clock_s()
-        pong = await ctx.link.ping(region) if region in ctx.region.config.linked else None
+        pong = await self._link.ping(region) if region in self._local.config.linked else None
         if pong is not None:
             await self._apply_pong(region, pong, ctx.ms_since(sent_s))
         await self._update_fence(region, has_answered=pong is not None)
@@ -71,34 +86,34 @@ class RegionPinger:
 
     async def _update_fence(self, region: RegionId, *, has_answered: bool) -> None:
         """Record whether a region refuses this one for good (`core/regions/fences.py`)."""
-        ctx, facts = self._ctx, self._ctx.view.regions
-        facts.record_ping(region, answers=ctx.link.is_up(region))
+        facts = self._view.regions
+        facts.record_ping(region, answers=self._link.is_up(region))
         known = facts.fences.refusal_by(region)
-        refusal = ctx.link.expulsions.pop(region, known)
+        refusal = self._link.expulsions.pop(region, known)
         if (reason := "" if has_answered else refusal) != known:
             log.warning(
                 "a region %s this one",
                 "refuses" if reason else "accepts",
-                extra={"reason": reason, "region": ctx.region.config.name_of(region)},
+                extra={"reason": reason, "region": self._local.config.name_of(region)},
             )
             with suppress(Overloaded):  # the next refused dial leads to another try
-                await ctx.region.publish(facts.fences.refused(region, reason))
+                await self._local.publish(facts.fences.refused(region, reason))
 
     async def _apply_pong(self, region: RegionId, pong: Pong, took_ms: int) -> None:
-        ctx, facts, heard = self._ctx, self._ctx.view.regions, self.remote_statuses[region]
+        facts, heard = self._view.regions, self.remote_statuses[region]
         self._on_answer(region)
         heard.terms = dict(zip(pong.origins, pong.terms, strict=False))
         # The remote clock was read at some time during the ping. Take the smallest skew that fits,
         # so that a slow link does not look like a wrong clock.
-        least_ms = pong.now_ms - ctx.time.now_ms()
+        least_ms = pong.now_ms - self._time.now_ms()
         heard.clock_ahead_ms = min(max(least_ms, 0), least_ms + took_ms) if pong.now_ms else None
         facts.clock_ahead_ms[region] = heard.clock_ahead_ms or 0
         facts.received_ms[region] = max(facts.received_ms.get(region, 0), pong.delivered_ms)
-        shares = (one for one in ctx.region.config.shares.values() if region in one.among)
-        is_agreed = all(heard.terms.get(one.origin) == ctx.region.terms(one) for one in shares)
+        shares = (one for one in self._local.config.shares.values() if region in one.among)
+        is_agreed = all(heard.terms.get(one.origin) == self._local.terms(one) for one in shares)
         try:
             self._rollback_guard.remember(region, pong.mark)
-            current = pong.offer, ctx.region.config.regions[region].version
+            current = pong.offer, self._local.config.regions[region].version
             if current != heard.fetched_for or not is_agreed:  # release 0.3.0 sends no hash
                 await self._fetch_offer(region)
                 heard.fetched_for = current
@@ -106,13 +121,12 @@ class RegionPinger:
             return
 
     async def _fetch_offer(self, region: RegionId) -> None:
-        ctx = self._ctx
-        held = await ctx.link.call(region, RegionShares())
+        held = await self._link.call(region, RegionShares())
         shares = (decode_as(encoded, Share) for encoded in held.shares)
         self.remote_statuses[region].shares = {share.origin: share for share in shares}
-        known = ctx.region.config.regions[region]
+        known = self._local.config.regions[region]
         known = replace(known, gone=tuple(filter(is_node_id, held.gone[:GONE_MAX])))
         card = replace(known.card, authority=self._wire.renewed(known.card, held.authority))
         if card != known.card:
             known = replace(known, card=card, version=known.version + 1)
-        ctx.view.learn(ctx.region.config.with_region(known).to_fact())
+        self._view.learn(self._local.config.with_region(known).to_fact())

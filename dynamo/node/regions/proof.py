@@ -33,7 +33,10 @@ from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import DynamoError, NotReady, ProtocolError
 from dynamo.node.calls import checked
 from dynamo.node.context import NodeContext
+from dynamo.node.regions.link import RegionLink
+from dynamo.node.regions.local_region import LocalRegion
 from dynamo.node.regions.relay import TombstoneRelay
+from dynamo.node.regions.site import Site
 from dynamo.node.tombstones.questions import CollectableKey
 from dynamo.node.tombstones.rounds import ClockRounds, Round
 from dynamo.node.tombstones.watch import ProcessTimestamp
@@ -71,6 +74,7 @@ class SharedRounds(ClockRounds):
     def __init__(
         self,
         ctx: NodeContext,
+        site: Site,
         relay: TombstoneRelay,
         origin: bytes,
         *,
@@ -78,18 +82,25 @@ class SharedRounds(ClockRounds):
         on_round: Callable[["SharedRounds"], Awaitable[None]],
     ) -> None:
         """`on_round` runs after each complete round during which the config did not change."""
-        super().__init__(ctx, is_needed=is_needed, settle_s=settle_s(ctx.cluster.stragglers_s_max))
+        super().__init__(
+            ctx,
+            site.view,
+            site.send,
+            is_needed=is_needed,
+            settle_s=settle_s(ctx.cluster.stragglers_s_max),
+        )
         self.origin = origin
         self.paused: list[str] = []
         self.seal = b""
         self.inner: list[bytes] = []
-        self._ctx = ctx
+        self._local = site.local
+        self._link = site.link
         self._relay = relay
         self._on_round = on_round
 
     async def ask(self) -> None:
         """Poll the clocks of all nodes in the linked regions once."""
-        ctx, region_config = self._ctx, self._ctx.region.config
+        region_config = self._local.config
         if self.origin not in region_config.shares:
             return
         others = region_config.others(region_config.shares[self.origin])
@@ -100,7 +111,7 @@ class SharedRounds(ClockRounds):
             region_configs = b"".join(clocks.book for _, clocks in sorted(answers.items()))
             seal = blake2b(self.origin + region_configs, digest_size=16).digest()
             inner = await self._inner_actors_of(linked, seal) if paused else []
-            if ctx.region.config is not region_config:
+            if self._local.config is not region_config:
                 raise NotReady("the regions changed meanwhile")
         except DynamoError as error:
             self.obstacle = str(error)
@@ -113,11 +124,11 @@ class SharedRounds(ClockRounds):
         await self._on_round(self)
 
     async def _round(self, linked: Sequence[RegionId]) -> dict[RegionId, Clocks]:
-        ctx, region_config = self._ctx, self._ctx.region.config
+        region_config = self._local.config
         for region in linked:
-            if not ctx.link.is_up(region):
+            if not self._link.is_up(region):
                 raise NotReady(f"the region {region_config.name_of(region)} cannot be reached")
-        asked = {region: ctx.link.call(region, RegionRound(self.origin)) for region in linked}
+        asked = {region: self._link.call(region, RegionRound(self.origin)) for region in linked}
         answers = await _gather_answers({region_config.me: self._relay.round(self.origin), **asked})
         for region, clocks in answers.items():
             if not 0 < len(clocks.nodes) == len(clocks.processes) == len(clocks.clocks_ms):
@@ -127,12 +138,10 @@ class SharedRounds(ClockRounds):
 
     def _check_terms(self, region: RegionId, theirs: bytes, ours: bytes) -> None:
         if theirs != ours:
-            raise NotReady(f"{self._ctx.region.config.name_of(region)} shares it on other terms")
+            raise NotReady(f"{self._local.config.name_of(region)} shares it on other terms")
 
     async def _inner_actors_of(self, linked: Sequence[RegionId], seal: bytes) -> list[bytes]:
-        theirs = await _gather_answers(
-            {r: self._ctx.link.call(r, RegionInner(seal)) for r in linked}
-        )
+        theirs = await _gather_answers({r: self._link.call(r, RegionInner(seal)) for r in linked})
         own = self._view.regions.sealed_by(seal)
         return own + [actor for answer in theirs.values() for actor in answer.actors]
 
@@ -143,7 +152,7 @@ class SharedRounds(ClockRounds):
         """
         clocks = {}
         for region, one in answers.items():
-            prefix = "" if region == self._ctx.region.config.me else f"{region}/"
+            prefix = "" if region == self._local.config.me else f"{region}/"
             for node, process, at_ms in zip(one.nodes, one.processes, one.clocks_ms, strict=True):
                 clocks[NodeId(prefix + node)] = ProcessTimestamp(process, at_ms)
         members = {region: one.members for region, one in answers.items()}
@@ -151,23 +160,29 @@ class SharedRounds(ClockRounds):
 
     def questions(self, _partitions: Sequence[int], settled: Round) -> "SharedQuestions":
         """The checks that all regions must pass before dead keys are collected."""
-        return SharedQuestions(self._ctx, self._relay, self, settled)
+        return SharedQuestions(self._local, self._link, self._relay, self, settled)
 
 
 class SharedQuestions:
     """Collects deleted and expired keys of a shared bucket, once all its regions agree."""
 
     def __init__(
-        self, ctx: NodeContext, relay: TombstoneRelay, rounds: SharedRounds, settled: Round
+        self,
+        local: LocalRegion,
+        link: RegionLink,
+        relay: TombstoneRelay,
+        rounds: SharedRounds,
+        settled: Round,
     ) -> None:
-        self._ctx = ctx
+        self._local = local
+        self._link = link
         self._relay = relay
         self._origin, self._paused_regions, self._inner_actors = (
             rounds.origin,
             rounds.paused,
             rounds.inner,
         )
-        self._me = ctx.region.config.me
+        self._me = local.config.me
         self._members = msgspec.msgpack.decode(settled.members, type=dict[RegionId, bytes])
         self._clocks: dict[RegionId, dict[str, ProcessTimestamp]] = {
             region: {} for region in self._members
@@ -210,16 +225,14 @@ class SharedQuestions:
         self, region: RegionId, collectable: Sequence[CollectableKey]
     ) -> tuple[list[bytes], list[bytes]]:
         keys = [one.key for one in collectable]
-        if region != self._me and not self._ctx.link.is_open(self._origin, region, keys):
-            raise NotReady(
-                f"the region {self._ctx.region.config.name_of(region)} cannot be reached"
-            )
+        if region != self._me and not self._link.is_open(self._origin, region, keys):
+            raise NotReady(f"the region {self._local.config.name_of(region)} cannot be reached")
         return keys, [one.digest for one in collectable]
 
     async def _ask(
         self, region: RegionId, collectable: Sequence[CollectableKey]
     ) -> dict[bytes, str]:
-        clocks, ctx = self._clocks[region], self._ctx
+        clocks = self._clocks[region]
         request = RegionAsk(
             self._origin,
             *self._keys_and_digests(region, collectable),
@@ -228,8 +241,8 @@ class SharedQuestions:
             [since.process for since in clocks.values()],
             [since.clock_ms for since in clocks.values()],
         )
-        is_own, name = region == self._me, ctx.region.config.name_of(region)
-        answer = await (self._relay.ask(request) if is_own else ctx.link.call(region, request))
+        is_own, name = region == self._me, self._local.config.name_of(region)
+        answer = await (self._relay.ask(request) if is_own else self._link.call(region, request))
         if len(answer.reasons) != len(collectable):
             raise ProtocolError(f"{name} gave an invalid answer")
         reasons = zip(request.keys, answer.reasons, strict=True)
@@ -239,4 +252,4 @@ class SharedQuestions:
         request = RegionCollect(self._origin, *self._keys_and_digests(region, collectable))
         if region == self._me:
             return {*(await self._relay.collect(request)).keys}
-        return {*(await self._ctx.link.call(region, request)).keys} & {*request.keys}
+        return {*(await self._link.call(region, request)).keys} & {*request.keys}

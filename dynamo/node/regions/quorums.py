@@ -15,7 +15,7 @@ from dynamo.core.needs import Need, choose, first_unmet, majorities
 from dynamo.core.regions.changes import prefix_of
 from dynamo.core.regions.region_config import Share
 from dynamo.errors import DynamoError, NotReady
-from dynamo.node.calls import call_all
+from dynamo.node.calls import Send, call_all
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.rpc.messages.regions import RegionDigests
@@ -91,9 +91,10 @@ def quorums_by_partition(view: ClusterView, share: Share) -> list[list[NodeId]]:
     return found
 
 
-async def quorum_digests(ctx: NodeContext, origin: bytes, keys: Sequence[bytes]) -> list[int]:
+async def quorum_digests(
+    ctx: NodeContext, view: ClusterView, send: Send, origin: bytes, keys: Sequence[bytes]
+) -> list[int]:
     """For each key, the digest of the state that its quorum holds; 0 if there is none."""
-    view = ctx.view
     quorums = dict(zip(keys, quorums_of(view, keys), strict=True))
     asked: dict[NodeId, RegionDigests] = {}
     for key, quorum in quorums.items():
@@ -102,7 +103,7 @@ async def quorum_digests(ctx: NodeContext, origin: bytes, keys: Sequence[bytes])
                 asked[node] = RegionDigests(origin, node, [], view.ring.epoch)
             asked[node].keys.append(key)
     holders = {key: defaultdict[int, set[NodeId]](set) for key in keys}
-    for node, reply in (await call_all(ctx.send, asked, ctx.config.replica_timeout_s)).items():
+    for node, reply in (await call_all(send, asked, ctx.config.replica_timeout_s)).items():
         if not isinstance(reply, DynamoError):
             for key, digest in zip(asked[node].keys, reply.digests, strict=False):
                 holders[key][digest].add(node)

@@ -5,7 +5,7 @@ A node whose cluster is not a region runs none of their jobs, and its writes cal
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -19,7 +19,10 @@ from dynamo.core.session_tokens import SessionEntry
 from dynamo.core.siblings import Siblings
 from dynamo.errors import DynamoError, NotReady
 from dynamo.node.context import NodeContext
-from dynamo.node.maintenance import Maintenance
+from dynamo.node.generations.flusher import Flusher
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.fact_store import FactStore
+from dynamo.node.membership.publisher import Publisher
 from dynamo.node.part import Part
 from dynamo.node.pubsub.broker import Broker
 from dynamo.node.regions.admin.region_commands import RegionCommands
@@ -35,8 +38,10 @@ from dynamo.node.regions.sending.channels import ReplicationChannels
 from dynamo.node.regions.sending.messages import RegionBridge
 from dynamo.node.regions.sending.pieces import PieceAssembler
 from dynamo.node.regions.share_joiner import ShareJoiner
+from dynamo.node.regions.site import Site
 from dynamo.node.requests.reads.session_search import SessionSearch
 from dynamo.node.tasks import Tasks
+from dynamo.node.tombstones.collector import TombstoneCollector
 from dynamo.rpc.messages.regions import RegionSearch
 
 TASKS_MAX: Final = 4096
@@ -55,35 +60,61 @@ class RegionReplication:
     def __init__(
         self,
         ctx: NodeContext,
-        maintenance: Maintenance,
+        site: Site,
+        time: ClusterTime,
+        facts: FactStore,
+        publisher: Publisher,
+        flusher: Flusher,
+        collectors: Sequence[TombstoneCollector],
         session_search: SessionSearch,
         broker: Broker,
     ) -> None:
         self._ctx = ctx
-        self._view = ctx.view
+        self._site = site
+        self._stores = site.stores
+        self._local = site.local
+        self._link = site.link
+        self._view = site.view
         self._config = ctx.config
-        self._collectors = maintenance.tombstones, maintenance.expired
+        self._collectors = collectors
         self._tasks = tasks = Tasks(tasks_max=TASKS_MAX)
-        self._relay = TombstoneRelay(ctx)
-        self._share_joiner = ShareJoiner(ctx)
-        self._actor_renewer = ActorRenewer(ctx)
-        self._rollback_guard = RollbackGuard(ctx, self._relay, tasks)
+        self._relay = TombstoneRelay(ctx, site.view, site.send, site.local)
+        self._share_joiner = ShareJoiner(ctx, site.local, site.link)
+        self._actor_renewer = ActorRenewer(ctx, site.view, site.stores.objects, site.local)
+        self._rollback_guard = RollbackGuard(ctx, site.view, facts, site.local, self._relay, tasks)
         self._rounds: dict[bytes, SharedRounds] = {}
-        self._pinger = RegionPinger(ctx, self._rollback_guard, self._actor_renewer.on_region_answer)
+        self._pinger = RegionPinger(
+            ctx,
+            site.view,
+            time,
+            site.local,
+            site.link,
+            self._rollback_guard,
+            self._actor_renewer.on_region_answer,
+        )
         self._is_region = False
-        self.channels = ReplicationChannels(ctx)
+        self.channels = ReplicationChannels(ctx, site, time, flusher)
         reporting = RegionReporter(
-            ctx, self.channels, self._pinger.remote_statuses, self._dead_keys
+            ctx,
+            site.view,
+            time,
+            site.local,
+            site.link,
+            self.channels,
+            self._pinger.remote_statuses,
+            self._dead_keys,
         )
         self.report = reporting.report
-        self.commands = RegionCommands(ctx, self.channels, reporting)
-        self._piece_assembler = assembling = PieceAssembler(ctx)
-        answers = RegionAnswers(ctx, self.channels, self._relay, session_search, assembling, tasks)
-        self._bridge = bridge = RegionBridge(ctx, broker)
-        ctx.link.handlers = {**answers.for_regions(), **bridge.for_regions()}
-        session_search.abroad = self._searches
+        self.commands = RegionCommands(ctx, site, publisher, self.channels, reporting)
+        self._piece_assembler = assembling = PieceAssembler(ctx, site)
+        answers = RegionAnswers(
+            ctx, site, time, flusher, self.channels, self._relay, session_search, assembling, tasks
+        )
+        self._bridge = bridge = RegionBridge(ctx, site.view, site.local, site.link, broker)
+        site.link.handlers |= {**answers.for_regions(), **bridge.for_regions()}
+        session_search.abroad.append(self._searches)
         for collector in self._collectors:
-            collector.proof_of = self._proof_of
+            collector.other_proofs.append(self._proof_of)
         self.parts: list[Part] = [
             reporting,
             self.channels,
@@ -103,7 +134,7 @@ class RegionReplication:
         self._view.on_change.append(self._on_fact)
         self._follow_config()
         if self._config.link_port:
-            await self._ctx.link.listen(self._config.link_address)
+            await self._link.listen(self._config.link_address)
 
     async def close(self) -> None:
         """End all jobs and connections."""
@@ -111,7 +142,7 @@ class RegionReplication:
         for tasks in (self._tasks, *(channel.tasks for channel in self.channels)):
             await tasks.close()
         await self._bridge.tasks.close()
-        await self._ctx.link.close()
+        await self._link.close()
 
     # -- the region config -------------------------------------------------------------------------
 
@@ -123,15 +154,15 @@ class RegionReplication:
                 channel.outbox.require_resync(-math.inf, self._ctx.clock_s())
 
     def _follow_config(self) -> None:
-        ctx, region_config = self._ctx, self._ctx.region.config
-        ctx.stores.trees.share(region_config.prefixes)
-        ctx.stores.objects.on_written = self.channels.enqueue if region_config.shares else None
+        region_config = self._local.config
+        self._stores.trees.share(region_config.prefixes)
+        self._stores.objects.on_written = self.channels.enqueue if region_config.shares else None
         for tasks in self.channels.follow_config():
             self._tasks.spawn(tasks.close(), "closing a channel")
         self._rounds = {
             one: self._rounds.get(one) or self._new_rounds(one) for one in region_config.shares
         }
-        ctx.link.keep_connected()
+        self._link.keep_connected()
         if region_config.me and not self._is_region:
             self._is_region = True
             self._tasks.repeat(self._rollback_guard.step, "rollback counter")
@@ -144,7 +175,7 @@ class RegionReplication:
         ctx = self._ctx
 
         def is_needed() -> bool:
-            region_config = ctx.region.config
+            region_config = self._local.config
             share = region_config.shares[origin]
             is_paused = any(
                 region not in region_config.linked for region in region_config.others(share)
@@ -161,6 +192,7 @@ class RegionReplication:
 
         rounds = SharedRounds(
             ctx,
+            self._site,
             self._relay,
             origin,
             is_needed=is_needed,
@@ -170,7 +202,7 @@ class RegionReplication:
         return rounds
 
     def _proof_of(self, key: bytes) -> SharedRounds | None:
-        share = self._ctx.region.config.share_of(key)
+        share = self._local.config.share_of(key)
         return None if share is None else self._rounds[share.origin]
 
     def _dead_keys(self, share: Share) -> int:
@@ -189,7 +221,7 @@ class RegionReplication:
         self, key: bytes, entry: SessionEntry
     ) -> Mapping[str, Callable[[], Awaitable[Siblings]]]:
         """A search for each other region that may hold a session entry's dots, by region name."""
-        region_config = self._ctx.region.config
+        region_config = self._local.config
         if (share := region_config.share_of(key)) is None:
             return {}
         is_inner = are_inner(entry.context, self._rounds[share.origin].inner)
@@ -201,9 +233,9 @@ class RegionReplication:
         }
 
     async def _search(self, region: RegionId, request: RegionSearch) -> Siblings:
-        if not self._ctx.link.is_open(request.origin, region, [request.key]):
+        if not self._link.is_open(request.origin, region, [request.key]):
             raise NotReady("the link is closed")
-        state = decode_siblings((await self._ctx.link.call(region, request)).data)
+        state = decode_siblings((await self._link.call(region, request)).data)
         if roots := roots_in(state):
-            await fetch_from(self._ctx, region, request.origin, request.key, roots)
+            await fetch_from(self._site, region, request.origin, request.key, roots)
         return state

@@ -5,7 +5,10 @@ from collections.abc import Sequence
 from dynamo.core.ids import NodeId
 from dynamo.core.regions.region_config import NAME
 from dynamo.errors import BadRequest, NotReady
+from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.regions.local_region import LocalRegion
 from dynamo.node.tombstones.answers import KEYS_MAX
 from dynamo.node.tombstones.questions import CollectableKey, TombstoneQuestions
 from dynamo.node.tombstones.rounds import Round
@@ -22,10 +25,12 @@ class TombstoneRelay:
             (`rollback_guard.py`).
     """
 
-    def __init__(self, ctx: NodeContext) -> None:
+    def __init__(self, ctx: NodeContext, view: ClusterView, send: Send, local: LocalRegion) -> None:
         self.is_asked = False
         self._ctx = ctx
-        self._view = ctx.view
+        self._send = send
+        self._local = local
+        self._view = view
 
     async def round(self, origin: bytes) -> Clocks:
         """Read the clocks of all nodes. This also shows that they have stored this region config.
@@ -33,12 +38,12 @@ class TombstoneRelay:
         Raises:
             NotReady: a node has not answered, or knows other members or another region config.
         """
-        ctx, view, region_config = self._ctx, self._view, self._ctx.region.config
+        ctx, view, region_config = self._ctx, self._view, self._local.config
         if origin not in region_config.shares:
             raise NotReady(f"{region_config.name} does not share it any more")
-        terms, members = ctx.region.terms(region_config.shares[origin]), view.members_hash
+        terms, members = self._local.terms(region_config.shares[origin]), view.members_hash
         fingerprint = view.facts.fingerprint(NAME) or b""
-        clocks = await ctx.region.ask_all(TombstoneRound())
+        clocks = await self._local.ask_all(TombstoneRound())
         for node, clock in clocks.items():
             if clock.members != members:
                 raise NotReady(f"{node} of {region_config.name} knows other members or shares")
@@ -57,7 +62,7 @@ class TombstoneRelay:
         if not len(request.nodes) == len(request.processes) == len(request.clocks_ms):
             raise BadRequest("not a clock for each node")
         if {*request.nodes} != {self._view.me, *self._view.peers()}:
-            raise NotReady(f"the members of {self._ctx.region.config.name} changed meanwhile")
+            raise NotReady(f"the members of {self._local.config.name} changed meanwhile")
         moments = map(ProcessTimestamp, request.processes, request.clocks_ms)
         settled = Round(
             request.members, dict(zip(map(NodeId, request.nodes), moments, strict=True))
@@ -87,5 +92,5 @@ class TombstoneRelay:
         partitions = sorted({one.partition for one in collectable})
         timeout_s = self._ctx.config.replica_timeout_s
         return TombstoneQuestions(
-            self._view, self._ctx.send, partitions, settled, call_timeout_s=timeout_s
+            self._view, self._send, partitions, settled, call_timeout_s=timeout_s
         )

@@ -18,7 +18,10 @@ from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import DynamoError
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.part import Handlers, IncomingCall, Part
+from dynamo.node.regions.local_region import LocalRegion
 from dynamo.node.regions.proof import settle_s
 from dynamo.node.regions.relay import TombstoneRelay
 from dynamo.node.tasks import Tasks
@@ -28,11 +31,20 @@ from dynamo.rpc.messages.regions import StoreRollbackCounters
 class RollbackGuard(Part):
     """Raises the rollback counter of this region, and remembers those of the others."""
 
-    def __init__(self, ctx: NodeContext, relay: TombstoneRelay, tasks: Tasks) -> None:
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        facts: FactStore,
+        local: LocalRegion,
+        relay: TombstoneRelay,
+        tasks: Tasks,
+    ) -> None:
         self._ctx = ctx
-        self._view = ctx.view
+        self._local = local
+        self._view = view
         self._relay = relay
-        self._fact_store = ctx.facts
+        self._fact_store = facts
         self._tasks = tasks
 
     def handlers(self) -> Handlers:
@@ -62,15 +74,15 @@ class RollbackGuard(Part):
         Does nothing if another node has raised it meanwhile.
         """
         ctx, facts = self._ctx, self._view.regions
-        before = facts.rollback_counters.stored.get(ctx.region.config.me, 0)
+        before = facts.rollback_counters.stored.get(self._local.config.me, 0)
         await asyncio.sleep(settle_s(ctx.cluster.stragglers_s_max) / 4)
         is_asked, self._relay.is_asked = self._relay.is_asked, False
-        if is_asked and facts.rollback_counters.stored.get(ctx.region.config.me, 0) == before:
+        if is_asked and facts.rollback_counters.stored.get(self._local.config.me, 0) == before:
             counter = before + 1
             try:
-                await ctx.region.ask_all(
+                await self._local.ask_all(
                     StoreRollbackCounters(RollbackCounters(own=counter).to_fact().body)
                 )
             except DynamoError:  # no tombstone is collected while a node does not answer
                 return
-            self.remember(ctx.region.config.me, counter)
+            self.remember(self._local.config.me, counter)

@@ -31,7 +31,9 @@ from dynamo.core.reports.holdings import HintsWaited
 from dynamo.errors import DynamoError, Overloaded, PeerError
 from dynamo.node.calls import Send, has
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
+from dynamo.node.stores import Stores
 from dynamo.node.sync.state_puller import UNIT_BYTES
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.base import Done, Reply
@@ -87,20 +89,30 @@ class _Deliveries:
 class Handoff(Part):
     """Delivers the hints of this node."""
 
-    def __init__(self, ctx: NodeContext, send: Send) -> None:
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        stores: Stores,
+        is_serving: Callable[[], bool],
+        send: Send,
+    ) -> None:
         """Prepare the deliveries; `step` starts them.
 
         Args:
             ctx: the node.
+            view: the cluster.
+            stores: this node's data.
+            is_serving: whether this node accepts requests.
             send: sends a request to a node, and joins the writes of one turn of the loop.
         """
-        self._view = ctx.view
-        self._hints = ctx.stores.hints
+        self._view = view
+        self._hints = stores.hints
         self._send = send
         self._pacer = ctx.pacer
         self._tasks = ctx.tasks
         self._counters = ctx.counters
-        self._serving = ctx.is_serving
+        self._serving = is_serving
         self._delivers = ctx.config.hinted_handoff
         self._interval_s = ctx.config.handoff_interval_s
         self._replica_timeout_s = ctx.config.replica_timeout_s
@@ -109,7 +121,7 @@ class Handoff(Part):
         self._next: dict[NodeId, int] = {}
         self._waiters = 0
         self._wake = asyncio.Event()
-        ctx.view.on_return.append(self._wake.set)
+        view.on_return.append(self._wake.set)
 
     def jobs(self) -> Mapping[str, Job]:
         return {"handoff": self.step}

@@ -26,9 +26,11 @@ from typing import Final
 from dynamo.core.codec import clock_of, decode_clock
 from dynamo.core.ids import NodeId
 from dynamo.errors import Corrupted, DynamoError, Overloaded
-from dynamo.node.calls import call, give
+from dynamo.node.calls import Send, call, give
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
+from dynamo.node.stores import Stores
 from dynamo.rpc.messages.replicas import MISSING, ReplicaGet
 from dynamo.storage.hints.hint_format import HintRow
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
@@ -93,11 +95,11 @@ class HintAge:
 class HintExpiry(Part):
     """Drops the hints of this node that are not needed any more."""
 
-    def __init__(self, ctx: NodeContext) -> None:
+    def __init__(self, ctx: NodeContext, view: ClusterView, stores: Stores, send: Send) -> None:
         """Prepare the checks; `step` starts them."""
-        self._view = ctx.view
-        self._hints = ctx.stores.hints
-        self._send = ctx.send
+        self._view = view
+        self._hints = stores.hints
+        self._send = send
         self._pacer = ctx.pacer
         self._tasks = ctx.tasks
         self._clock_s = ctx.clock_s

@@ -6,6 +6,7 @@ by the callback of a commit, without tasks, which keeps a replica cheap.
 
 import logging
 from collections.abc import Sequence
+from typing import Protocol
 
 from dynamo.core.codec import clock_of
 from dynamo.core.conflicts import Liveness, liveness
@@ -22,7 +23,9 @@ from dynamo.errors import (
 )
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.node.stores import Stores
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
 from dynamo.rpc.messages.replicas import MISSING, CopyHeld, ReplicaGet, ReplicaPut
@@ -38,21 +41,33 @@ LOG_EVERY = 1000
 """One in this many failures is logged, as a full disk fails thousands of writes per second."""
 
 
+class Promises(Protocol):
+    """Judges the reads with a ballot and the writes with a stamp. Gets and puts have neither."""
+
+    def admits(self, key: bytes, ballot: bytes) -> bool:
+        """Whether a read with this ballot may be answered now."""
+
+    def check_write(self, key: bytes, stamp: bytes) -> None:
+        """Raise unless this replica may acknowledge a write with this stamp."""
+
+
 class Replica(Part):
     """The copies of this node, and the hints that it keeps for others."""
 
-    def __init__(self, ctx: NodeContext) -> None:
-        self.acceptor = ctx.terms.acceptor
-        self.fetcher = ctx.stores.objects.fetcher
-        self.chunks = ctx.stores.objects.chunks
-        self.space = ctx.stores.objects.space
-        self._objects = ctx.stores.objects
-        self._hints = ctx.stores.hints
+    def __init__(
+        self, ctx: NodeContext, time: ClusterTime, stores: Stores, promises: Promises
+    ) -> None:
+        self._promises = promises
+        self.fetcher = stores.objects.fetcher
+        self.chunks = stores.objects.chunks
+        self.space = stores.objects.space
+        self._objects = stores.objects
+        self._hints = stores.hints
         self._counters = ctx.counters
         self._wall_ms = ctx.wall_ms
-        self._cluster_ms = ctx.time.now_ms
+        self._cluster_ms = time.now_ms
         self._partitions = ctx.cluster.partitions
-        self._refill = ctx.stores.refill
+        self._refill = stores.refill
         self._takes_writes = True
 
     def handlers(self) -> Handlers:
@@ -114,13 +129,13 @@ class Replica(Part):
             raise
 
     def check_stamp(self, key: bytes, stamp: bytes) -> None:
-        """Refuse a stamped write that would break a Paxos promise (`Acceptor.check_write`)."""
+        """Refuse a stamped write that would break a promise."""
         if stamp:
-            self.acceptor.check_write(key, stamp)
+            self._promises.check_write(key, stamp)
 
     def admits(self, key: bytes, ballot: bytes) -> bool:
-        """Whether this node's Paxos promises allow a read with this ballot; True without one."""
-        return not ballot or self.acceptor.admits(key, ballot)
+        """Whether this node's promises allow a read with this ballot; True without one."""
+        return not ballot or self._promises.admits(key, ballot)
 
     def check_free_space(self, stands_in_for: NodeId, key: bytes, state: bytes) -> None:
         """Check that there is space for a hint now.

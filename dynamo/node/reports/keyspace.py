@@ -17,6 +17,9 @@ from dynamo.core.cluster.replica_counts import ReplicaCount
 from dynamo.core.ids import encode_bucket
 from dynamo.core.reports.keyspace import KeySample
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.stores import Stores
 from dynamo.storage.engine import Table
 from dynamo.storage.records import after_prefix, partition_prefix
 
@@ -36,12 +39,14 @@ _SampleByHash = Callable[[int], tuple[list[bytes], float]]
 class KeySampler:
     """Samples this node's keys, for the estimated key count of each Redis database."""
 
-    def __init__(self, ctx: NodeContext) -> None:
-        self._view = ctx.view
-        self._engine = ctx.engine
-        self._stores = ctx.stores
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, time: ClusterTime, stores: Stores
+    ) -> None:
+        self._view = view
+        self._engine = stores.engine
+        self._stores = stores
         self._clock_s = ctx.clock_s
-        self._cluster_ms = ctx.time.now_ms
+        self._cluster_ms = time.now_ms
         self._cached_samples: tuple[float, object, list[KeySample]] = -math.inf, None, []
 
     def samples(self) -> list[KeySample]:

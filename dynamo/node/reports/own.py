@@ -11,9 +11,15 @@ from dynamo.core.reports.regions import Regions
 from dynamo.core.reports.tombstones import Tombstones
 from dynamo.core.reports.vitals import RECENT_MIN, Vitals
 from dynamo.node.context import NodeContext
-from dynamo.node.maintenance import Maintenance
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.gate import MembershipGate
+from dynamo.node.membership.witnesses import Witnesses
 from dynamo.node.peers.links import Links
 from dynamo.node.reports.recorder import Recorder
+from dynamo.node.stores import Stores
+from dynamo.node.tombstones.collector import TombstoneCollector
+from dynamo.node.tombstones.expired import ExpiredKeyCollector
 
 
 class OwnReports:
@@ -22,24 +28,32 @@ class OwnReports:
     def __init__(
         self,
         ctx: NodeContext,
+        view: ClusterView,
+        time: ClusterTime,
+        stores: Stores,
+        gate: MembershipGate,
+        witnesses: Witnesses,
+        is_serving: Callable[[], bool],
         links: Links,
-        maintenance: Maintenance,
+        tombstones: TombstoneCollector,
+        expired: ExpiredKeyCollector,
         recorder: Recorder,
         *,
         regions: Callable[[], Regions] = Regions,
     ) -> None:
-        self._view = ctx.view
+        self._view = view
         self.links = links
-        self._stores = ctx.stores
-        self._maintenance = maintenance
-        self._gate = ctx.gate
-        self._witnesses = ctx.witnesses
+        self._stores = stores
+        self._tombstones = tombstones
+        self._expired = expired
+        self._gate = gate
+        self._witnesses = witnesses
         self.recorder = recorder
         self._clock_s = ctx.clock_s
         self._started_s = ctx.clock_s()
         self._wall_ms = ctx.wall_ms
-        self._cluster_ms = ctx.time.now_ms
-        self._is_serving = ctx.is_serving
+        self._cluster_ms = time.now_ms
+        self._is_serving = is_serving
         self._regions = regions
 
     def vitals(self) -> Vitals:
@@ -75,7 +89,7 @@ class OwnReports:
             strangers=self._gate.strangers,
             rivals=self._gate.rivals,
             awaited=sorted(self._witnesses.awaited),
-            expired=self._maintenance.expired.waiting,
+            expired=self._expired.waiting,
             clock_error_s=abs(recorder.read("clock_offset_seconds")),
             is_unprotected=bool(recorder.read("unprotected")),
             certificate_left_s=int(recorder.read(expiry)) if recorder.has(expiry) else None,
@@ -110,8 +124,8 @@ class OwnReports:
 
     def tombstones(self) -> Tombstones:
         """The deleted and expired keys held here, and why they are not collected yet."""
-        expired = self._maintenance.expired.waiting
-        return replace(self._maintenance.tombstones.report(), expired=expired)
+        expired = self._expired.waiting
+        return replace(self._tombstones.report(), expired=expired)
 
     def excerpts(self, key: bytes) -> list[Excerpt]:
         """This node's copy of an encoded key, and its hints for it."""

@@ -33,6 +33,7 @@ from dynamo.core.reports.vitals import (
 )
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Job, Part
 from dynamo.node.reports.journal import Journal
 from dynamo.node.reports.keyspace import KeySampler
@@ -61,26 +62,29 @@ class Reports(Part):
     def __init__(
         self,
         ctx: NodeContext,
+        view: ClusterView,
+        report_requests: ReportRequests,
+        sampler: KeySampler,
         own: OwnReports,
         coordinator: Coordinator,
         *,
         programs: Callable[[], Mapping[NodeId, Program | None]],
         move_status: Callable[[], Awaitable[MoveStatus]],
     ) -> None:
-        heartbeats, recorder, sampler = own.links.heartbeats, own.recorder, KeySampler(ctx)
+        heartbeats, recorder = own.links.heartbeats, own.recorder
         self.own = own
         self.recorder = recorder
         self.moves = SingleFlight(move_status, MOVES_FRESH_S, self.stamp)
-        self._view = ctx.view
+        self._view = view
         self._heartbeats = heartbeats
         self._wall_ms = ctx.wall_ms
         self._cluster_name = ctx.cluster.name
         self._programs = programs
-        self._journal = Journal(ctx.view, heartbeats, ctx.wall_ms)
+        self._journal = Journal(view, heartbeats, ctx.wall_ms)
         traffic = TrafficLog(ctx.clock_s)
         coordinator.on_sample.append(traffic.on_sample)
         coordinator.on_notable.append(traffic.on_notable)
-        self.report_requests = ReportRequests(ctx.view, ctx.send, ctx.clock_s)
+        self.report_requests = report_requests
         self.report_requests.offers |= {
             "vitals": lambda _: own.vitals(),
             "hints": lambda _: own.hints(),

@@ -19,9 +19,11 @@ from dynamo.core.ids import Key, decode_key, encode_key
 from dynamo.core.metrics import Count, Metric
 from dynamo.core.receipts import encode_receipt, version_tag
 from dynamo.errors import BadRequest, DynamoError
-from dynamo.node.calls import DONE
+from dynamo.node.calls import DONE, Send
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part
+from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.observers import Notable
 from dynamo.rpc.messages.replicas import ReplicaGet
 from dynamo.rpc.messages.reports import REQUEST_ID_CHARS_MAX, LogRequest
@@ -51,10 +53,10 @@ class _RunningRequest:
 class RequestLog(Part):
     """Writes the lines about single requests into this node's log."""
 
-    def __init__(self, ctx: NodeContext) -> None:
-        self._view = ctx.view
-        self._replica = ctx.replica
-        self._send = ctx.send
+    def __init__(self, ctx: NodeContext, view: ClusterView, send: Send, replica: Replica) -> None:
+        self._view = view
+        self._replica = replica
+        self._send = send
         self._clock_s = ctx.clock_s
         self._stopwatch_s = ctx.stopwatch_s
         # Keyed by task. A context variable would leak into the jobs and timers that a request

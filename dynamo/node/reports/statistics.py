@@ -10,6 +10,7 @@ from typing import Final
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.metrics import Metric, values_by_name
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.links import Links
 from dynamo.node.reports.last_minute import LastMinute
 from dynamo.node.reports.machine import machine_metrics
@@ -68,10 +69,12 @@ class Statistics:
         last_minute: its `take_sample` must be called at least once a second.
     """
 
-    def __init__(self, ctx: NodeContext, links: Links, recorder: Recorder) -> None:
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, links: Links, recorder: Recorder
+    ) -> None:
         self.metrics: list[Metric] = []
         self.last_minute = LastMinute((), _LAST_MINUTE_COUNTS)
-        self._view = ctx.view
+        self._view = view
         self._links = links
         self._stats = ctx.stats
         self._recorder = recorder

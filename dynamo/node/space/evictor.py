@@ -33,9 +33,12 @@ from dynamo.core.ids import ACTOR_BYTES, Actor, NodeId, decode_key
 from dynamo.core.needs import first_unmet, majorities
 from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.errors import DynamoError, PeerError
-from dynamo.node.calls import call, call_all, held_clock
+from dynamo.node.calls import Send, call, call_all, held_clock
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.space.victims import SMALL_BYTES, Victim, Victims
+from dynamo.node.stores import Stores
 from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet, ReplicaPut
 
 ASK_S_MAX: Final = 0.5
@@ -64,10 +67,20 @@ class _Commits:
 class Evictor:
     """Replaces expired and evicted values by tombstones."""
 
-    def __init__(self, ctx: NodeContext, victims: Victims) -> None:
-        self._view = ctx.view
-        self._stores = ctx.stores
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        time: ClusterTime,
+        stores: Stores,
+        send: Send,
+        victims: Victims,
+    ) -> None:
+        self._view = view
+        self._stores = stores
         self._ctx = ctx
+        self._time = time
+        self._send = send
         self._victims = victims
         self._timeout_s = ctx.config.replica_timeout_s
         self._silent_until_s: dict[NodeId, float] = {}
@@ -115,7 +128,7 @@ class Evictor:
 
     async def _ask(self, nodes: list[NodeId], key: bytes, timeout_s: float) -> dict[NodeId, bytes]:
         ctx, request = self._ctx, ReplicaGet(key, "", True)
-        replies = await call_all(ctx.send, dict.fromkeys(nodes, request), timeout_s)
+        replies = await call_all(self._send, dict.fromkeys(nodes, request), timeout_s)
         for node, reply in replies.items():
             if isinstance(reply, PeerError):
                 self._silent_until_s[node] = ctx.clock_s() + SILENT_S
@@ -130,7 +143,7 @@ class Evictor:
         for node, clock in clocks.items():
             if not merged.clock().covers(held_clock(clock)):
                 request = ReplicaGet(key, "", False)
-                held = await call(self._ctx.send, node, request, self._timeout_s)
+                held = await call(self._send, node, request, self._timeout_s)
                 theirs = theirs.merge(decode_siblings(held.data))
                 merged = self._stores.known(key).merge(theirs)
         return merged
@@ -156,12 +169,12 @@ class Evictor:
         if not merged.clock().covers(own.clock()):
             return
         if is_live(merged):
-            counters, is_evicted = self._ctx.counters, not is_dead(state, self._ctx.time.now_ms())
+            counters, is_evicted = self._ctx.counters, not is_dead(state, self._time.now_ms())
             state = self._write(key, merged, commits, has_copy=not own.is_empty)
             counters.evicted_keys += is_evicted
             counters.expired_keys_replaced += not is_evicted
             for node in self._others(key):
-                self._ctx.send(node, ReplicaPut(key, state, ""), self._timeout_s, _ignore)
+                self._send(node, ReplicaPut(key, state, ""), self._timeout_s, _ignore)
         elif is_live(own):  # another node has written the tombstone
             commits.begin(partial(objects.merge, key, state))
         for target in sorted(hints.targets()):

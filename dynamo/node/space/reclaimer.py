@@ -14,7 +14,7 @@ import asyncio
 import logging
 import math
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from dynamo.core.chunks.heads import whole_bytes
@@ -24,6 +24,7 @@ from dynamo.node.part import Job, Part
 from dynamo.node.repair.hint_expiry import FULLNESS_MAX, HintExpiry
 from dynamo.node.space.evictor import Evictor
 from dynamo.node.space.victims import SMALL_BYTES, Victim, Victims
+from dynamo.node.stores import Stores
 from dynamo.node.tasks import woken
 
 log = logging.getLogger(__name__)
@@ -54,15 +55,21 @@ class SpaceReclaimer(Part):
     """Frees the space of one node."""
 
     def __init__(
-        self, ctx: NodeContext, hint_expiry: HintExpiry, victims: Victims, evictor: Evictor
+        self,
+        ctx: NodeContext,
+        stores: Stores,
+        is_serving: Callable[[], bool],
+        hint_expiry: HintExpiry,
+        victims: Victims,
+        evictor: Evictor,
     ) -> None:
-        self._stores = ctx.stores
-        self._space = ctx.stores.objects.space
+        self._stores = stores
+        self._space = stores.objects.space
         self._clock_s = ctx.clock_s
         self._hint_expiry = hint_expiry
         self._victims = victims
         self._evictor = evictor
-        self._is_serving = ctx.is_serving
+        self._is_serving = is_serving
         self._victim_queue: deque[Victim] = deque()
         self._chosen_until_s = -math.inf
         self._pause_s = CHECK_S

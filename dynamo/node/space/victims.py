@@ -20,6 +20,9 @@ from dynamo.core.ids import decode_key, prefixes_of
 from dynamo.errors import CodecError, Corrupted
 from dynamo.node.calls import committed
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.stores import Stores
 from dynamo.storage.records import CUT_BYTES, after_prefix, partition_prefix
 
 SMALL_BYTES: Final = 192
@@ -67,10 +70,12 @@ class _LowestRanked:
 class Victims:
     """Chooses the keys (*victims*) whose values are dropped to free space, in copies and hints."""
 
-    def __init__(self, ctx: NodeContext) -> None:
-        self._view = ctx.view
-        self._stores = ctx.stores
-        self._passed_ms = ctx.time.passed_ms
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, time: ClusterTime, stores: Stores
+    ) -> None:
+        self._view = view
+        self._stores = stores
+        self._passed_ms = time.passed_ms
         self._rng = ctx.rng
 
     def expired_by_ms(self) -> int:

@@ -13,7 +13,7 @@ which it arrives. Collecting deleted keys relies on this: no old state may be ke
 import asyncio
 import contextlib
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from dynamo.core.ids import NodeId
 from dynamo.core.siblings import Clock
@@ -26,9 +26,11 @@ from dynamo.errors import (
     PeerError,
     StorageError,
 )
-from dynamo.node.calls import call, checked, give, held_clock
+from dynamo.node.calls import Send, call, checked, give, held_clock
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
+from dynamo.node.stores import Stores
 from dynamo.node.sync.comparison import ANY_N, Ask, Difference, TreeAnswers, TreeComparison
 from dynamo.node.sync.inflow import QUIET_S
 from dynamo.node.sync.state_puller import StatePuller
@@ -52,25 +54,34 @@ EXCHANGE_S_MAX = 60.0
 class AntiEntropy(Part):
     """Compares this node with its peers."""
 
-    def __init__(self, ctx: NodeContext, answers: TreeAnswers, puller: StatePuller) -> None:
-        self._view = ctx.view
-        self._trees = ctx.stores.trees
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        stores: Stores,
+        send: Send,
+        is_serving: Callable[[], bool],
+        answers: TreeAnswers,
+        puller: StatePuller,
+    ) -> None:
+        self._view = view
+        self._trees = stores.trees
         self._answers = answers
-        self._objects = ctx.stores.objects
+        self._objects = stores.objects
         self._puller = puller
-        self._send = ctx.send
+        self._send = send
         self._pacer = ctx.pacer
         self._counters = ctx.counters
         self._rng = ctx.rng
-        self._is_serving = ctx.is_serving
+        self._is_serving = is_serving
         self._interval_s = ctx.config.anti_entropy_interval_s
         self._call_timeout_s = ctx.config.replica_timeout_s
         self._wake = asyncio.Event()
         self._reachable: set[NodeId] = set()
         self._due: list[NodeId] = []
         self._last_peer = NodeId("")
-        ctx.view.on_return.append(self._wake.set)
-        ctx.view.on_placement.append(self._on_placement)
+        view.on_return.append(self._wake.set)
+        view.on_placement.append(self._on_placement)
 
     def jobs(self) -> Mapping[str, Job]:
         return {"anti-entropy": self.step}

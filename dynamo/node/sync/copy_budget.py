@@ -9,6 +9,7 @@ import asyncio
 from typing import Final
 
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.sync.state_puller import PAUSE_S_MAX, UNIT_BYTES
 
 PARTITIONS_AT_ONCE: Final = 3
@@ -30,8 +31,8 @@ _HEADROOM: Final = 1.5
 class CopyBudget:
     """Derives the page sizes and pauses of partition copies from the pacer."""
 
-    def __init__(self, ctx: NodeContext) -> None:
-        self._view = ctx.view
+    def __init__(self, ctx: NodeContext, view: ClusterView) -> None:
+        self._view = view
         self._pacer = ctx.pacer
         self._refill_rate_min = ctx.config.refill_bytes_per_s_min / UNIT_BYTES
 

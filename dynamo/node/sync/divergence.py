@@ -18,8 +18,10 @@ from dynamo.core.reports.divergence import Divergence as DivergenceReport
 from dynamo.core.reports.fields import name_of
 from dynamo.core.siblings import Clock
 from dynamo.errors import DeadlineExceeded, DynamoError
-from dynamo.node.calls import call, held_clock
+from dynamo.node.calls import Send, call, held_clock
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.stores import Stores
 from dynamo.node.sync.comparison import (
     ANY_N,
     NODES_MAX,
@@ -49,10 +51,10 @@ _Roots = dict[int, dict[NodeId, int]]
 class DivergenceChecker:
     """Compares all replicas on request."""
 
-    def __init__(self, ctx: NodeContext) -> None:
-        self._view = ctx.view
-        self._trees = ctx.stores.trees
-        self._send = ctx.send
+    def __init__(self, ctx: NodeContext, view: ClusterView, stores: Stores, send: Send) -> None:
+        self._view = view
+        self._trees = stores.trees
+        self._send = send
         self._rng = ctx.rng
         self._call_timeout_s = ctx.config.replica_timeout_s
 

@@ -25,9 +25,11 @@ from operator import xor
 from dynamo.core.ids import NodeId
 from dynamo.core.metrics import Gauge, Metric
 from dynamo.errors import DynamoError, NotReady, Overloaded, PeerError, ProtocolError, StorageError
-from dynamo.node.calls import call, committed, give
+from dynamo.node.calls import Send, call, committed, give
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Job, Part, answered_by
+from dynamo.node.stores import Stores
 from dynamo.node.sync.partition_pages import held_digests, root_of
 from dynamo.node.sync.primaries import primaries_of
 from dynamo.rpc.messages.sync import DigestsHeld, ReadDigests, ReadRoot
@@ -52,12 +54,21 @@ class Orphans(Part):
         obstacle: why orphans that were due were kept in the last round; "" if none were.
     """
 
-    def __init__(self, ctx: NodeContext, *, keep_s: float, page_bytes_max: int) -> None:
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        stores: Stores,
+        send: Send,
+        *,
+        keep_s: float,
+        page_bytes_max: int,
+    ) -> None:
         self.obstacle = ""
-        self._view = ctx.view
-        self._trees = ctx.stores.trees
-        self._objects = ctx.stores.objects
-        self._send = ctx.send
+        self._view = view
+        self._trees = stores.trees
+        self._objects = stores.objects
+        self._send = send
         self._pacer = ctx.pacer
         self._counters = ctx.counters
         self._call_timeout_s = ctx.config.replica_timeout_s
@@ -68,8 +79,8 @@ class Orphans(Part):
         self._aged_epoch = 1
         # For each recent placement: until when the keys that it moved away are kept, and its epoch.
         self._recent_epochs: deque[tuple[float, int]] = deque()
-        ctx.view.on_placement.append(
-            lambda: self._recent_epochs.append((ctx.clock_s() + keep_s, ctx.view.ring.epoch))
+        view.on_placement.append(
+            lambda: self._recent_epochs.append((ctx.clock_s() + keep_s, view.ring.epoch))
         )
 
     def handlers(self) -> Handlers:

@@ -9,14 +9,16 @@ the sample's keys in some range of the disk, it streams that range (`range_strea
 starts the list again. Level 1 has no streams.
 """
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from itertools import compress
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import NotReady, ProtocolError
-from dynamo.node.calls import call, committed
+from dynamo.node.calls import Send, call, committed
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.stores import Stores
 from dynamo.node.sync.copy_budget import CopyBudget
 from dynamo.node.sync.partition_pages import PAGE_KEYS_MAX, held_digests, root_of
 from dynamo.node.sync.primaries import are_held_here
@@ -25,6 +27,9 @@ from dynamo.node.sync.state_puller import StatePuller
 from dynamo.rpc.messages.sync import ListPartition, PartitionPage, ReadRange
 from dynamo.storage.ranges import Range, range_of
 from dynamo.storage.records import partition_prefix
+
+FetchPromises = Callable[[NodeId, Sequence[int]], Awaitable[None]]
+"""Adopts what a node has promised for some partitions, before their keys are copied from it."""
 
 
 @dataclass(slots=True)
@@ -48,16 +53,24 @@ class PartitionCopier:
     """Copies a partition page by page."""
 
     def __init__(
-        self, ctx: NodeContext, puller: StatePuller, streaming: RangeStreamer, budget: CopyBudget
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        stores: Stores,
+        send: Send,
+        puller: StatePuller,
+        streaming: RangeStreamer,
+        budget: CopyBudget,
+        fetch_promises: FetchPromises,
     ) -> None:
-        self._view = ctx.view
-        self._trees = ctx.stores.trees
-        self._objects = ctx.stores.objects
+        self._view = view
+        self._trees = stores.trees
+        self._objects = stores.objects
         self._puller = puller
         self._streamer = streaming
         self._budget = budget
-        self._acceptor = ctx.terms.acceptor
-        self._send = ctx.send
+        self._fetch_promises = fetch_promises
+        self._send = send
         self._call_timeout_s = ctx.config.replica_timeout_s
 
     async def copy(
@@ -86,7 +99,7 @@ class PartitionCopier:
             on_keys(await self._copy_page(partition, source, cursor))
         # Adopt the source's Paxos promises too. Their floor stands in for the stamps of the keys
         # that it has collected.
-        await self._acceptor.fetch(source, [partition])
+        await self._fetch_promises(source, [partition])
         return True
 
     async def _copy_page(self, partition: int, source: NodeId, cursor: CopyCursor) -> int:

@@ -8,6 +8,7 @@ from typing import Final
 from dynamo.errors import BadRequest, DynamoError, NotReady, StorageError
 from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, IncomingCall, Part
+from dynamo.node.stores import Stores
 from dynamo.node.sync.copy_budget import CopyBudget
 from dynamo.rpc.messages.sync import ListPartition, PartitionPage
 from dynamo.storage.objects import ObjectStore
@@ -20,8 +21,10 @@ PAGE_KEYS_MAX: Final = 256
 class Inventory(Part):
     """Lists the keys of a partition with their digests."""
 
-    def __init__(self, ctx: NodeContext, budget: CopyBudget, *, page_bytes_max: int) -> None:
-        self._trees = ctx.stores.trees
+    def __init__(
+        self, ctx: NodeContext, stores: Stores, budget: CopyBudget, *, page_bytes_max: int
+    ) -> None:
+        self._trees = stores.trees
         self._budget = budget
         self._partitions = ctx.cluster.partitions
         self._page_bytes_max = page_bytes_max

@@ -16,6 +16,7 @@ from typing import Final
 from dynamo.core.ids import NodeId, prefixes_of
 from dynamo.errors import DynamoError, ProtocolError
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.sync.copy_budget import (
     BUSY_PAGE_BYTES_MAX,
@@ -28,6 +29,7 @@ from dynamo.node.sync.state_puller import StatePuller, state_units
 from dynamo.rpc.messages.replicas import MISSING
 from dynamo.rpc.messages.sync import RangePage, ReadRange
 from dynamo.storage.engine import KEY_BYTES_MAX
+from dynamo.storage.objects import ObjectStore
 from dynamo.storage.ranges import Range
 from dynamo.storage.records import (
     PARTITION_BYTES,
@@ -73,9 +75,16 @@ def range_to_stream(partition: int, sample: Iterable[tuple[bytes, bool]]) -> Ran
 class RangeStreamer(Part):
     """Fetches ranges from peers, and answers their requests for ranges."""
 
-    def __init__(self, ctx: NodeContext, puller: StatePuller, budget: CopyBudget) -> None:
-        self._view = ctx.view
-        self._objects = ctx.stores.objects
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        objects: ObjectStore,
+        puller: StatePuller,
+        budget: CopyBudget,
+    ) -> None:
+        self._view = view
+        self._objects = objects
         self._puller = puller
         self._budget = budget
         self._page_bytes_max = min(PAGE_BYTES_MAX, ctx.config.siblings_bytes_max // 2)

@@ -11,7 +11,9 @@ from dynamo.core.ids import NodeId
 from dynamo.core.metrics import Gauge, Metric
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
+from dynamo.node.stores import Stores
 from dynamo.node.sync.copy_budget import PARTITIONS_AT_ONCE
 from dynamo.node.sync.pace import RefillMeter
 from dynamo.node.sync.partition_copier import CopyCursor, PartitionCopier
@@ -41,10 +43,17 @@ class _PartitionRefill:
 class Refiller(Part):
     """Copies from the remaining sources of a `Refill`, and reports each finished one to it."""
 
-    def __init__(self, ctx: NodeContext, copier: PartitionCopier, meter: RefillMeter) -> None:
-        self._view = ctx.view
-        self._refill = ctx.stores.refill
-        self._inflow = ctx.stores.inflow
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        stores: Stores,
+        copier: PartitionCopier,
+        meter: RefillMeter,
+    ) -> None:
+        self._view = view
+        self._refill = stores.refill
+        self._inflow = stores.inflow
         self._copier = copier
         self._meter = meter
         self._counters = ctx.counters

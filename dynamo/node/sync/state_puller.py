@@ -8,20 +8,20 @@ how long to wait before the next request.
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from itertools import chain
 from typing import Final
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import ChunksMissing, Corrupted, DynamoError, ProtocolError
-from dynamo.node.calls import checked
-from dynamo.node.chunks.pulled_heads import PulledHeads
+from dynamo.node.calls import Send, checked
 from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.messages.replicas import MISSING, CopyHeld, ReplicaGet
 from dynamo.rpc.messages.sync import ReadStates, StatesHeld
+from dynamo.storage.objects import ObjectStore
 
 PAGE_KEYS_MAX: Final = 32
 PAGE_BYTES_MAX: Final = 64 * 1024
@@ -40,6 +40,9 @@ PAUSE_S_MAX: Final = 10.0
 _States = list[tuple[bytes, bytes]]
 """Encoded keys with their states."""
 
+MergeChunked = Callable[[NodeId, _States, float], Awaitable[None]]
+"""Merges states whose chunks must be fetched first. Takes their sender and time of arrival too."""
+
 
 class StatePuller(Part):
     """Fetches states from peers, and answers their requests for states.
@@ -49,17 +52,17 @@ class StatePuller(Part):
         pulled_bytes: the size of all keys and states that have arrived.
     """
 
-    def __init__(self, ctx: NodeContext) -> None:
+    def __init__(
+        self, ctx: NodeContext, objects: ObjectStore, send: Send, merge_chunked: MergeChunked
+    ) -> None:
         self.page_bytes_max = min(PAGE_BYTES_MAX, ctx.config.siblings_bytes_max)
         self.pulled_bytes = 0
-        self._objects = ctx.stores.objects
-        self._send = ctx.send
+        self._objects = objects
+        self._send = send
         self._pacer = ctx.pacer
         self._refill_rate_min = ctx.config.refill_bytes_per_s_min / UNIT_BYTES
         self._call_timeout_s = ctx.config.replica_timeout_s
-        self._heads = PulledHeads(
-            ctx.stores.objects, ctx.chunks, ctx.send, ctx.config.replica_timeout_s
-        )
+        self._merge_chunked = merge_chunked
 
     def handlers(self) -> Handlers:
         return {ReadStates: self._on_read}
@@ -155,7 +158,7 @@ class StatePuller(Part):
         self._send(peer, request, self._call_timeout_s, on_reply)
         answer = checked(await ended)
         for reply, arrived_s in refused:
-            await self._heads.merge(peer, states_in(reply), arrived_s)
+            await self._merge_chunked(peer, states_in(reply), arrived_s)
         return answer
 
 

@@ -9,8 +9,10 @@ from dynamo.core.codec import clock_of
 from dynamo.core.deaths import is_collectable
 from dynamo.core.ids import check_encoded_key
 from dynamo.errors import BadRequest, DynamoError, StorageError
-from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.node.stores import Stores
 from dynamo.node.tombstones.watch import ProcessTimestamp
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.tombstones import (
@@ -77,7 +79,9 @@ class TombstoneAnswers(Part):
 
     def __init__(
         self,
-        ctx: NodeContext,
+        view: ClusterView,
+        time: ClusterTime,
+        stores: Stores,
         *,
         forget_detached: Callable[[bytes], None],
         has_detached: Callable[[], bool],
@@ -85,16 +89,18 @@ class TombstoneAnswers(Part):
         """Keep the stores that the answers are read from.
 
         Args:
-            ctx: the node.
+            view: the cluster.
+            time: the cluster time.
+            stores: this node's data.
             forget_detached: drops the detached writes of a key.
             has_detached: whether there are any detached writes.
         """
-        self._view = ctx.view
-        self._objects = ctx.stores.objects
-        self._hints = ctx.stores.hints
-        self._trees = ctx.stores.trees
-        self._watch = ctx.stores.watch
-        self._cluster_ms = ctx.time.passed_ms
+        self._view = view
+        self._objects = stores.objects
+        self._hints = stores.hints
+        self._trees = stores.trees
+        self._watch = stores.watch
+        self._cluster_ms = time.passed_ms
         self._forget_detached = forget_detached
         self._has_detached = has_detached
 

@@ -96,8 +96,11 @@ from dynamo.core.reports.tombstones import Tombstones as TombstoneReport
 from dynamo.core.reports.tombstones import TombstoneTally, WaitingKeys
 from dynamo.errors import DynamoError, StorageError
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Allowance
 from dynamo.node.part import Job, Part
+from dynamo.node.stores import Stores
 from dynamo.node.tombstones.answers import KEYS_MAX, PARTITIONS_MAX, digest_of
 from dynamo.node.tombstones.questions import SETTLING, CollectableKey, TombstoneQuestions
 from dynamo.node.tombstones.rounds import ClockRounds, Round
@@ -156,13 +159,17 @@ class TombstoneCollector(Part):
     """Collects the tombstones of the partitions that this node owns.
 
     Attributes:
-        proof_of: returns the proof for an encoded key that other regions have too; else None.
+        other_proofs: each returns the proof for an encoded key that also has copies outside this
+            cluster; else None.
         waiting_for: how many keys the last check has left to each such proof.
     """
 
     def __init__(
         self,
         ctx: NodeContext,
+        view: ClusterView,
+        time: ClusterTime,
+        stores: Stores,
         store: KeyList,
         rounds: ClockRounds,
         questions: Callable[[Sequence[int], Round], TombstoneQuestions],
@@ -172,23 +179,26 @@ class TombstoneCollector(Part):
 
         Args:
             ctx: the node.
+            view: the cluster.
+            time: the cluster time.
+            stores: this node's data.
             store: the list of deleted keys.
             rounds: find the time before which nothing can have an effect any more.
             questions: makes the questions about keys of some partitions.
             allowance: the minimum rate, whatever the pacer allows.
         """
-        self.proof_of: Callable[[bytes], Proof | None] = lambda _key: None
+        self.other_proofs: list[Callable[[bytes], Proof | None]] = []
         self.waiting_for = Counter[Proof | None]()
-        self._view = ctx.view
+        self._view = view
         self._store = store
-        self._objects = ctx.stores.objects
-        self._watch = ctx.stores.watch
+        self._objects = stores.objects
+        self._watch = stores.watch
         self._rounds = rounds
         self._questions = questions
         self._pacer = ctx.pacer
         self._allowance = allowance
         self._counters = ctx.counters
-        self._cluster_ms = ctx.time.passed_ms
+        self._cluster_ms = time.passed_ms
         self._collects = ctx.config.tombstone_collection
         self._waiting: TombstoneTally | None = None
 
@@ -276,9 +286,9 @@ class TombstoneCollector(Part):
             found.found(len(listed), page.oldest_ms)
             by_proof = defaultdict[Proof | None, dict[bytes, bytes]](dict)
             for storage_key, key in listed.items():
-                by_proof[self.proof_of(key)][storage_key] = key
+                by_proof[self._proof_of(key)][storage_key] = key
             # Fix each proof's clock round before any await, so that the round is not newer than the
-            # region config by which `proof_of` chose the proof.
+            # region config by which `_proof_of` chose the proof.
             checks |= {one: self._begin(one, partitions) for one in by_proof if one not in checks}
             for proof, keys in by_proof.items():
                 left[proof] += len(keys)
@@ -294,6 +304,12 @@ class TombstoneCollector(Part):
                     del check.collectable[:KEYS_MAX]
         for proof in [*checks]:
             await finish(proof)
+
+    def _proof_of(self, key: bytes) -> Proof | None:
+        for proof_of in self.other_proofs:
+            if (proof := proof_of(key)) is not None:
+                return proof
+        return None
 
     def _begin(self, proof: Proof | None, partitions: Sequence[int]) -> _CollectionBatch | None:
         """Start a batch of keys to collect; None while the grace period has not passed.

@@ -12,8 +12,9 @@ from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from dynamo.core.ids import NodeId
-from dynamo.node.calls import call_all
+from dynamo.node.calls import Send, call_all
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.tombstones.watch import ProcessTimestamp
 from dynamo.rpc.messages.tombstones import TombstoneClock, TombstoneRound
@@ -55,18 +56,28 @@ class ClockRounds(Part):
         obstacle: the reason why the last round was not answered by all nodes; "" if it was.
     """
 
-    def __init__(self, ctx: NodeContext, *, is_needed: Callable[[], bool], settle_s: float) -> None:
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        send: Send,
+        *,
+        is_needed: Callable[[], bool],
+        settle_s: float,
+    ) -> None:
         """Start without a settled round.
 
         Args:
             ctx: the node.
+            view: the cluster.
+            send: sends a request to a node.
             is_needed: whether there are tombstones; without any, no node is asked.
             settle_s: each of the two waiting periods in which messages in flight expire.
         """
         self.settled: Round | None = None
         self.obstacle = ""
-        self._view = ctx.view
-        self._send = ctx.send
+        self._view = view
+        self._send = send
         self._is_needed = is_needed
         self._settle_ms = settle_s * 1000
         self._call_timeout_s = ctx.config.replica_timeout_s

@@ -19,13 +19,15 @@ from dynamo.core.datatypes.join import content_now, values_of
 from dynamo.core.ids import NodeId, check_encoded_key
 from dynamo.core.metrics import Count, Metric
 from dynamo.errors import DynamoError, NotReady, Overloaded
-from dynamo.node.calls import DONE
+from dynamo.node.calls import DONE, Send
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.part import Handlers, IncomingCall, Job, Part
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.waiting import ChangeTickets, Ticket, WakeTickets
 from dynamo.storage.companions import ObjectChange
 from dynamo.storage.engine import Operation
+from dynamo.storage.objects import ObjectStore
 
 RENEWAL_S: Final = 1.0
 """How often a node renews the registrations (*tickets*) of its blocked clients at the primaries.
@@ -88,16 +90,20 @@ class WaitQueues(Part):
     The object store reports the changes through the `Companion` interface.
     """
 
-    def __init__(self, ctx: NodeContext) -> None:
-        self._objects = ctx.stores.objects
+    def __init__(
+        self, ctx: NodeContext, time: ClusterTime, objects: ObjectStore, send: Send
+    ) -> None:
+        self._objects = objects
         self._ctx = ctx
+        self._time = time
+        self._send = send
         self._loop = asyncio.get_running_loop()
         self._queues = defaultdict[bytes, _WaitQueue](_WaitQueue)
         self._leases: dict[NodeId, _TicketLease] = {}
         self._has_leases = asyncio.Event()
         self._due_keys: dict[bytes, None] = {}
         self._wake_ups = 0
-        ctx.stores.objects.add_companion(self)
+        objects.add_companion(self)
 
     def handlers(self) -> Handlers:
         return {ChangeTickets: self._change_tickets}
@@ -200,14 +206,14 @@ class WaitQueues(Part):
             self._loop.call_soon(self._check_due_keys)
         for node, some in numbers.items():
             self._wake_ups += len(some)
-            self._ctx.send(node, WakeTickets(some), RENEWAL_S, self._on_reply)
+            self._send(node, WakeTickets(some), RENEWAL_S, self._on_reply)
 
     def _tickets_to_wake(self, key: bytes, queue: _WaitQueue) -> list[_QueuedTicket]:
         try:
             state = self._objects.newest(key) or b""
             if (clock := state and clock_of(state)) != queue.clock:
                 queue.clock, queue.woken = clock, set()
-            content = content_now(values_of(decode_siblings(state)), self._ctx.time.now_ms)
+            content = content_now(values_of(decode_siblings(state)), self._time.now_ms)
         except DynamoError:  # the local copy is damaged; a pop can read the other replicas
             first = queue.turns[:1]
         else:

@@ -26,8 +26,9 @@ from dynamo.core.ids import Bucket, Key, NodeId, encode_key
 from dynamo.core.metrics import Gauge, Metric
 from dynamo.core.quorum import majority
 from dynamo.errors import DynamoError, Overloaded
-from dynamo.node.calls import DONE
-from dynamo.node.context import NodeContext
+from dynamo.node.calls import DONE, Send
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Job, Part, answered_by
 from dynamo.node.tasks import woken
 from dynamo.node.waiting.wait_queues import RENEWAL_S, TICKETS_BYTES_MAX, ticket_bytes
@@ -96,9 +97,10 @@ class _TicketFeed:
 class Waiters(Part):
     """Registers blocked clients at the primaries of their keys, and receives their wake-ups."""
 
-    def __init__(self, ctx: NodeContext) -> None:
-        self._view = ctx.view
-        self._ctx = ctx
+    def __init__(self, view: ClusterView, time: ClusterTime, send: Send) -> None:
+        self._view = view
+        self._time = time
+        self._send = send
         self._loop = asyncio.get_running_loop()
         self._numbers = count()
         self._issued_tickets: dict[int, _IssuedTicket] = {}
@@ -108,9 +110,9 @@ class Waiters(Part):
         self._reachable: set[NodeId] = set()
         self._view_changed = asyncio.Event()
         self._has_tickets = asyncio.Event()
-        ctx.view.on_change.append(self._on_view_change)
-        ctx.view.on_return.append(self._on_view_change)
-        ctx.view.on_placement.append(self._on_view_change)
+        view.on_change.append(self._on_view_change)
+        view.on_return.append(self._on_view_change)
+        view.on_placement.append(self._on_view_change)
 
     def __len__(self) -> int:
         return self._waiting_count
@@ -131,7 +133,7 @@ class Waiters(Part):
         Raises:
             Overloaded: too many wait.
         """
-        since_ms = self._ctx.time.now_ms()
+        since_ms = self._time.now_ms()
         tickets = [Ticket(next(self._numbers), encode_key(key), kind, since_ms) for key in keys]
         size_bytes = sum(ticket_bytes(ticket.key) for ticket in tickets)
         if self._size_bytes + size_bytes > TICKETS_BYTES_MAX // 2:
@@ -225,10 +227,10 @@ class Waiters(Part):
     def _send_soon(self, node: NodeId, feed: _TicketFeed) -> None:
         if not (feed.is_sending or feed.has_failed):
             feed.is_sending = True
-            self._loop.call_soon(self._send, node, feed)
+            self._loop.call_soon(self._send_next, node, feed)
 
-    def _send(self, node: NodeId, feed: _TicketFeed) -> None:
-        self._ctx.send(node, feed.next_message(), RENEWAL_S, self._on_reply)
+    def _send_next(self, node: NodeId, feed: _TicketFeed) -> None:
+        self._send(node, feed.next_message(), RENEWAL_S, self._on_reply)
 
     def _on_reply(self, node: NodeId, reply: Done | DynamoError) -> None:
         feed = self._feeds[node]

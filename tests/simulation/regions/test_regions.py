@@ -45,7 +45,7 @@ async def add_user(node, name):
 
 
 def link_of(globe, machine) -> RegionLink:
-    return globe.world_of(machine).node(machine).ctx.link
+    return globe.world_of(machine).node(machine).regions._link
 
 
 @pytest.mark.slow

@@ -1,25 +1,35 @@
-"""A context for tests of single parts of a node."""
+"""Builds single parts of a node for tests, with only the services that a test gives."""
 
 from dataclasses import fields
 from types import SimpleNamespace
 
 from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.node.context import NodeContext
+from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
 
 
 def node_context(**given):
-    """A context with only what is given: its own fields, settings, cluster times, and stores."""
-    ctx = NodeContext.__new__(NodeContext)
-    ctx.config, ctx.cluster = (
+    """A context with the given fields and settings. Most of its other fields are None."""
+    config, cluster = (
         SimpleNamespace(**{one.name: given.pop(one.name, one.default) for one in fields(settings)})
         for settings in (NodeConfig, ClusterConfig)
     )
-    times = ("now_ms", "sure_ms", "passed_ms")
-    ctx.time = SimpleNamespace(**{name: given.pop(name, lambda: 0) for name in times})
-    complete = SimpleNamespace(is_over=True, may_lack=lambda key: False)
-    ctx.stores, ctx.terms = SimpleNamespace(refill=complete), SimpleNamespace(acceptor=None)
-    ctx.counters, ctx.wall_ms = Counters(), lambda: 0
-    for name, value in given.items():
-        setattr(ctx if name in NodeContext.__slots__ else ctx.stores, name, value)
-    return ctx
+    usual = {"config": config, "cluster": cluster, "counters": Counters(), "wall_ms": lambda: 0}
+    return NodeContext(**dict.fromkeys(NodeContext.__slots__) | usual | given)
+
+
+def cluster_time(now_ms=lambda: 0):
+    """A cluster time on which all nodes agree."""
+    return SimpleNamespace(now_ms=now_ms, sure_ms=now_ms, passed_ms=now_ms)
+
+
+def stores_with(**stores):
+    """The given stores, on a disk that was never lost."""
+    return SimpleNamespace(refill=SimpleNamespace(is_over=True, may_lack=lambda _: False), **stores)
+
+
+def replica_with(*, objects, hints, **given):
+    """A replica that is sent no ballots or stamps. `given` is for its context."""
+    ctx = node_context(**given)
+    return Replica(ctx, cluster_time(ctx.wall_ms), stores_with(objects=objects, hints=hints), None)

@@ -88,7 +88,7 @@ class Replicas:
             "stragglers_s_max": 10.0,
             "siblings_bytes_max": 2**20,
         }
-        return node_context(me=me, send=self.send, send_batched=self.send, **usual | others)
+        return node_context(me=me, **usual | others)
 
     @property
     def senders(self):

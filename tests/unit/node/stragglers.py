@@ -88,7 +88,9 @@ class Stragglers:
         self._members = view.members_hash
         self._clocks: dict[NodeId, ProcessTimestamp] = {}
         self._rounds = ClockRounds(
-            node_context(view=view, send=self._ask, replica_timeout_s=1.0),
+            node_context(replica_timeout_s=1.0),
+            view,
+            self._ask,
             is_needed=lambda: True,
             settle_s=SETTLE_S,
         )

@@ -33,7 +33,7 @@ from dynamo.storage.tombstones import TombstoneStore
 from dynamo.storage.trees import MerkleTrees
 from tests.unit.node import replicas
 from tests.unit.node.asking import ask
-from tests.unit.node.contexts import node_context
+from tests.unit.node.contexts import cluster_time, node_context, stores_with
 
 PARTITIONS = 8
 SETTLE_S = 10.0
@@ -92,26 +92,26 @@ class Member:
         self.detached: list[bytes] = []
         send = self.cluster.send
         ctx = node_context(
-            view=self.view,
-            objects=self.objects,
-            hints=self.hints,
-            trees=self.trees,
-            watch=self.watch,
-            send=send,
-            pacer=Pacer(lambda: 0.0, p99_s_max=1.0),
-            counters=self.counters,
-            passed_ms=lambda: self.cluster_ms,
-            replica_timeout_s=1.0,
+            pacer=Pacer(lambda: 0.0, p99_s_max=1.0), counters=self.counters, replica_timeout_s=1.0
+        )
+        time = cluster_time(lambda: self.cluster_ms)
+        stores = stores_with(
+            objects=self.objects, hints=self.hints, trees=self.trees, watch=self.watch
         )
         self.answers = TombstoneAnswers(
-            ctx,
+            self.view,
+            time,
+            stores,
             forget_detached=lambda key: self.detached.clear(),
             has_detached=lambda: bool(self.detached),
         )
-        self.rounds = ClockRounds(ctx, is_needed=lambda: True, settle_s=SETTLE_S)
+        self.rounds = ClockRounds(ctx, self.view, send, is_needed=lambda: True, settle_s=SETTLE_S)
         self.job, self.expired = (
             kind(
                 ctx,
+                self.view,
+                time,
+                stores,
                 listed,
                 self.rounds,
                 partial(TombstoneQuestions, self.view, send, call_timeout_s=1.0),

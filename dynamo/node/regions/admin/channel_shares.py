@@ -8,25 +8,32 @@ from dynamo.core.regions.region_config import RegionId
 from dynamo.core.reports.regions import ChannelShareStatus
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
-from dynamo.node.membership.cluster_view import FACTS_MAX
+from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
+from dynamo.node.membership.publisher import Publisher
+from dynamo.node.regions.link import RegionLink
+from dynamo.node.regions.local_region import LocalRegion
 from dynamo.rpc.messages.pubsub import RegionChannels
 
 
-async def change(ctx: NodeContext, asked: ChannelSharing) -> None:
+async def change(
+    view: ClusterView, publisher: Publisher, local: LocalRegion, asked: ChannelSharing
+) -> None:
     """Begin, change or end the sharing of pub/sub channels. Raises `BadRequest` if invalid."""
-    ctx.view.require(Feature.PUBSUB, "sharing channels")
-    fact = ctx.view.regions.channels.change(ctx.region.config, asked)
-    await ctx.publisher.publish(fact, peers_max=FACTS_MAX)
+    view.require(Feature.PUBSUB, "sharing channels")
+    fact = view.regions.channels.change(local.config, asked)
+    await publisher.publish(fact, peers_max=FACTS_MAX)
 
 
-async def status(ctx: NodeContext) -> list[ChannelShareStatus]:
+async def status(
+    ctx: NodeContext, view: ClusterView, local: LocalRegion, link: RegionLink
+) -> list[ChannelShareStatus]:
     """The status of all channel shares. An unreachable region is reported elsewhere."""
-    region_config, theirs = ctx.region.config, dict[RegionId, tuple[bytes, ...]]()
-    shares = ctx.view.regions.channels.shares(region_config)
+    region_config, theirs = local.config, dict[RegionId, tuple[bytes, ...]]()
+    shares = view.regions.channels.shares(region_config)
     for region in sorted({region for others in shares.values() for region in others}):
         with suppress(DynamoError):
-            if ctx.link.is_up(region):
-                reply = await ctx.link.call(region, RegionChannels(), ctx.config.replica_timeout_s)
+            if link.is_up(region):
+                reply = await link.call(region, RegionChannels(), ctx.config.replica_timeout_s)
                 theirs[region] = (*reply.prefixes,)
     return [
         ChannelShareStatus(

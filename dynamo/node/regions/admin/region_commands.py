@@ -23,11 +23,13 @@ from dynamo.core.reports.regions import Regions, combine_reports
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, NotReady
 from dynamo.node.calls import call_all
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.publisher import Publisher
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.regions.admin import channel_shares
 from dynamo.node.regions.admin.reporter import RegionReporter
 from dynamo.node.regions.admin.share_changes import POLL_S, ShareChanges
 from dynamo.node.regions.sending.channels import ReplicationChannels
+from dynamo.node.regions.site import Site
 from dynamo.rpc.messages.regions import Prospect, ReadProspect, RegionShares
 from dynamo.settings import parse_address
 
@@ -36,13 +38,22 @@ class RegionCommands(Part):
     """Changes this region's config. An invalid request raises `BadRequest` and changes nothing."""
 
     def __init__(
-        self, ctx: NodeContext, channels: ReplicationChannels, reporting: RegionReporter
+        self,
+        ctx: NodeContext,
+        site: Site,
+        publisher: Publisher,
+        channels: ReplicationChannels,
+        reporting: RegionReporter,
     ) -> None:
         self._ctx = ctx
-        self._view = ctx.view
+        self._site = site
+        self._local = site.local
+        self._link = site.link
+        self._publisher = publisher
+        self._view = site.view
         self._channels = channels
-        self._share_changes = ShareChanges(ctx)
-        self._wire = ctx.region_wire
+        self._share_changes = ShareChanges(ctx, site.view, publisher, site.local, site.link)
+        self._wire = site.link.wire
         self._rng = ctx.rng
         self._cluster = ctx.cluster
         self._address = ctx.config.link_port and Address(
@@ -54,7 +65,7 @@ class RegionCommands(Part):
         return {ReadProspect: answered_by(self._prospect)}
 
     def _prospect(self, request: ReadProspect) -> Prospect:
-        stores, prefix = self._ctx.stores, request.prefix
+        stores, prefix = self._site.stores, request.prefix
         if prefix and not (stores.hints.is_empty and stores.refill.is_over):
             raise NotReady("it is still repairing replicas; try again")
         partitions = range(self._view.ring.partitions if prefix else 0)
@@ -65,15 +76,19 @@ class RegionCommands(Part):
         """The status of all regions, combined from the reports of this region's nodes."""
         ctx, reports, silent = self._ctx, [], []
         asked = dict.fromkeys(
-            sorted(self._view.peers() if ctx.region.config.me else ()), ReadProspect(b"")
+            sorted(self._view.peers() if self._local.config.me else ()), ReadProspect(b"")
         )
-        for node, reply in (await call_all(ctx.send, asked, ctx.config.replica_timeout_s)).items():
+        for node, reply in (
+            await call_all(self._site.send, asked, ctx.config.replica_timeout_s)
+        ).items():
             if isinstance(reply, Prospect):
                 reports.append(msgspec.json.decode(reply.report, type=Regions))
             else:
                 silent.append(str(node))
         report = combine_reports(self._report(), reports, silent)
-        return replace(report, channels=await channel_shares.status(ctx))
+        return replace(
+            report, channels=await channel_shares.status(ctx, self._view, self._local, self._link)
+        )
 
     async def card(self, asked: Naming) -> Card:
         """This region's card: the name, addresses and CA that other regions need to link with it.
@@ -82,8 +97,8 @@ class RegionCommands(Part):
         """
         self._view.require(Feature.REGIONS)
         identity = RegionId(self._rng.randbytes(8).hex())
-        changes.with_name(self._ctx.region.config, asked.name, identity)
-        prospects = await self._ctx.region.ask_all(ReadProspect(b""))
+        changes.with_name(self._local.config, asked.name, identity)
+        prospects = await self._local.ask_all(ReadProspect(b""))
         own = [one.address for one in prospects.values() if one.address]
         if not own:
             raise BadRequest("no node listens for other regions: set [node] link_port, and restart")
@@ -91,12 +106,12 @@ class RegionCommands(Part):
             _checked_addresses(asked.addresses or own[:ADDRESSES_MAX]),
             self._wire.authority(),
         )
-        await self._ctx.region.publish_config(
-            changes.with_name(self._ctx.region.config, asked.name, identity)
+        await self._local.publish_config(
+            changes.with_name(self._local.config, asked.name, identity)
         )
         return Card(
-            name=self._ctx.region.config.name,
-            identity=self._ctx.region.config.me,
+            name=self._local.config.name,
+            identity=self._local.config.me,
             cluster=self._cluster.name,
             partitions=self._cluster.partitions,
             addresses=addresses,
@@ -107,16 +122,16 @@ class RegionCommands(Part):
         """Link with the region that `card` describes, or update its addresses and CA."""
         self._view.require(Feature.REGIONS)
         _checked_addresses([*card.addresses])
-        region_config, partitions = self._ctx.region.config, self._cluster.partitions
-        await self._ctx.region.publish_config(
+        region_config, partitions = self._local.config, self._cluster.partitions
+        await self._local.publish_config(
             changes.with_card(region_config, card, partitions, has_tls=self._wire.has_tls)
         )
         return await self.status()
 
     async def turn(self, asked: Turn) -> Regions:
         """Pause, resume or remove a region."""
-        await self._ctx.region.publish_config(
-            changes.with_state(self._ctx.region.config, asked.region, asked.state)
+        await self._local.publish_config(
+            changes.with_state(self._local.config, asked.region, asked.state)
         )
         return await self.status()
 
@@ -127,7 +142,7 @@ class RegionCommands(Part):
 
     async def share_channels(self, asked: ChannelSharing) -> Regions:
         """Begin, change or end the sharing of pub/sub channels with other regions."""
-        await channel_shares.change(self._ctx, asked)
+        await channel_shares.change(self._view, self._publisher, self._local, asked)
         return await self.status()
 
     async def wait(self, asked: Awaited) -> Regions:
@@ -137,7 +152,7 @@ class RegionCommands(Part):
             DeadlineExceeded: the region has not caught up in time.
         """
         region, since_s = (
-            changes.other_region(self._ctx.region.config, asked.region),
+            changes.other_region(self._local.config, asked.region),
             self._ctx.clock_s(),
         )
         while obstacle := await self._why_not_delivered(region, asked.region, since_s):
@@ -154,7 +169,7 @@ class RegionCommands(Part):
         if left := [one.barriers for one in channels if not one.barriers.has_synced(since_s)]:
             return left[0].obstacle or "the comparison has not ended"
         try:
-            shares = (await self._ctx.link.call(region, RegionShares())).shares
+            shares = (await self._link.call(region, RegionShares())).shares
         except DynamoError as error:
             return str(error)
         is_filled = all(decode_as(one, Share).stage is ShareStage.SERVING for one in shares)

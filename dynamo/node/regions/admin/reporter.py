@@ -17,7 +17,11 @@ from dynamo.core.reports.regions import (
     slowest_key,
 )
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part
+from dynamo.node.regions.link import RegionLink
+from dynamo.node.regions.local_region import LocalRegion
 from dynamo.node.regions.pinger import RemoteRegionStatus
 from dynamo.node.regions.sending.channels import ReplicationChannels
 from dynamo.node.regions.sending.large_keys import SLOW_S
@@ -29,21 +33,28 @@ class RegionReporter(Part):
     def __init__(
         self,
         ctx: NodeContext,
+        view: ClusterView,
+        time: ClusterTime,
+        local: LocalRegion,
+        link: RegionLink,
         channels: ReplicationChannels,
         heard: Mapping[RegionId, RemoteRegionStatus],
         dead_keys: Callable[[Share], int],
     ) -> None:
         self._ctx = ctx
-        self._view = ctx.view
+        self._time = time
+        self._local = local
+        self._link = link
+        self._view = view
         self._channels = channels
         self._remote_statuses = heard
-        self._wire = ctx.region_wire
+        self._wire = link.wire
         self._dead_keys = dead_keys
         self._started_s = ctx.clock_s()
 
     def report(self, *, names_keys: bool = False) -> Regions:
         """The status of the regions. Key names may be secret, so they are left out by default."""
-        region_config = self._ctx.region.config
+        region_config = self._local.config
         regions = sorted(
             map(self._status_of, region_config.regions), key=lambda one: (one.name, one.state)
         )
@@ -54,20 +65,20 @@ class RegionReporter(Part):
 
     def _status_of(self, region: RegionId) -> RegionStatus:
         ctx, channels = self._ctx, self._channels.to_region(region)
-        known, lag_s = ctx.region.config.regions[region], self._channels.lag_s(region)
+        known, lag_s = self._local.config.regions[region], self._channels.lag_s(region)
         compared = [channel.anti_entropy.compared_s for channel in channels]
         ago_ms = [None if at_s is None else ctx.ms_since(at_s) for at_s in compared]
         until_s = None if known.is_removed else self._wire.valid_until_s(known.card)
         status = RegionStatus(
             name=known.card.name,
             state=known.state,
-            problem=ctx.link.contact(region).problem if known.state == "linked" else "",
+            problem=self._link.contact(region).problem if known.state == "linked" else "",
             lag_ms=None if lag_s == math.inf else math.ceil(1000 * lag_s),
             queued_keys=sum(len(channel.outbox) for channel in channels),
             compared_ms_ago=longest_time(ago_ms) if ago_ms else None,
-            authority_left_s=until_s and until_s - ctx.time.now_ms() // 1000,
+            authority_left_s=until_s and until_s - self._time.now_ms() // 1000,
         )
-        if not ctx.link.is_up(region):
+        if not self._link.is_up(region):
             return status
         obstacles = (one.barriers.obstacle for one in channels if one.outbox.lag_s > SLOW_S)
         return replace(
@@ -78,21 +89,20 @@ class RegionReporter(Part):
         )
 
     def _problem_with(self, share: Share, region: RegionId) -> str:
-        ctx = self._ctx
-        if not ctx.link.is_up(region):
+        if not self._link.is_up(region):
             return ""
         terms, name = (
             self._remote_statuses[region].terms.get(share.origin),
-            ctx.region.config.name_of(region),
+            self._local.config.name_of(region),
         )
         if terms is None:
             return f"{name} does not share it: run `dynamo region share` there, or `unshare` here"
-        if terms == ctx.region.terms(share):
+        if terms == self._local.terms(share):
             return ""
         theirs = self._remote_statuses[region].shares.get(share.origin, share)
-        if (share.claims, theirs.claims) == (ctx.region.config.me, region):
+        if (share.claims, theirs.claims) == (self._local.config.me, region):
             return (
-                f"both {ctx.region.config.name} and {name} decide its claims, so a lock can have"
+                f"both {self._local.config.name} and {name} decide its claims, so a lock can have"
                 " two holders: share it with the other's name as --claims in one of them"
             )
         return f"{name} has other regions, pauses or claims for it: run the same commands there"
@@ -105,11 +115,11 @@ class RegionReporter(Part):
         properties = self._view.properties.of(Bucket(*map(str.encode, share.names)))
         if properties and fixed_in(properties) == (share.conflicts, share.datatype):
             return ""
-        name = self._ctx.region.config.name
+        name = self._local.config.name
         return f"its conflict policy or data type has changed in {name}: set [cluster] as before"
 
     def _share_status(self, share: Share) -> ShareStatus:
-        region_config, others = self._ctx.region.config, self._ctx.region.config.others(share)
+        region_config, others = self._local.config, self._local.config.others(share)
         bucket_type, bucket = share.names
         return ShareStatus(
             bucket_type=bucket_type,
@@ -119,7 +129,7 @@ class RegionReporter(Part):
             stage=("joining", "filling", "serving")[share.stage - 1],
             problem=self._own_problem(share)
             or max((self._problem_with(share, region) for region in others), default=""),
-            keys_received=self._ctx.region.counts.received[share.origin],
+            keys_received=self._local.counts.received[share.origin],
             dead_keys=self._dead_keys(share),
             deletes="win" if share.deletes_win else "lose",
             other_deletes=sorted(
@@ -131,10 +141,10 @@ class RegionReporter(Part):
         )
 
     def metrics(self) -> Sequence[Metric]:
-        ctx, counts, report = self._ctx, self._ctx.region.counts, self.report
+        ctx, counts, report = self._ctx, self._local.counts, self.report
 
         def lag_s() -> float:
-            worst_s = max(map(self._channels.lag_s, ctx.region.config.linked), default=0.0)
+            worst_s = max(map(self._channels.lag_s, self._local.config.linked), default=0.0)
             return round(min(worst_s, ctx.clock_s() - self._started_s), 3)
 
         def clock_difference_s() -> float:
@@ -147,7 +157,7 @@ class RegionReporter(Part):
             Gauge(
                 "regions_unreachable",
                 "linked regions that this node cannot reach",
-                lambda: sum(not ctx.link.is_up(region) for region in ctx.region.config.linked),
+                lambda: sum(not self._link.is_up(region) for region in self._local.config.linked),
             ),
             Gauge(
                 "region_clock_difference_seconds",
@@ -183,5 +193,5 @@ class RegionReporter(Part):
                 "batches of keys that another region has not confirmed",
                 lambda: counts.pages_failed,
             ),
-            Count("region_bytes_out", "bytes to other regions", lambda: ctx.link.bytes_out),
+            Count("region_bytes_out", "bytes to other regions", lambda: self._link.bytes_out),
         ]

@@ -27,7 +27,10 @@ from dynamo.core.regions.region_config import (
 )
 from dynamo.errors import BadRequest, DynamoError, NotReady, UnknownBucketType
 from dynamo.node.context import NodeContext
-from dynamo.node.membership.cluster_view import FACTS_MAX
+from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
+from dynamo.node.membership.publisher import Publisher
+from dynamo.node.regions.link import RegionLink
+from dynamo.node.regions.local_region import LocalRegion
 from dynamo.node.regions.proof import settle_s
 from dynamo.rpc.messages.regions import ReadProspect, RegionFlush, RegionPing, RegionShares
 
@@ -46,9 +49,19 @@ TRIES_MAX: Final = 5
 class ShareChanges:
     """Changes which buckets this region shares, and with which regions."""
 
-    def __init__(self, ctx: NodeContext) -> None:
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        publisher: Publisher,
+        local: LocalRegion,
+        link: RegionLink,
+    ) -> None:
         self._ctx = ctx
-        self._view = ctx.view
+        self._publisher = publisher
+        self._local = local
+        self._link = link
+        self._view = view
         self._rng = ctx.rng
 
     async def make(self, asked: Sharing) -> str:
@@ -59,9 +72,9 @@ class ShareChanges:
             NotReady: a node of this region, or a linked region of the share, does not answer; or
                 this region is to take over the claims, and may lack some.
         """
-        ctx, before, fences = self._ctx, self._ctx.region.config, self._view.regions.fences
+        before, fences = self._local.config, self._view.regions.fences
         if not asked.among and asked.prefix in fences.restored:
-            await ctx.publisher.publish(fences.release_fact(asked.prefix), peers_max=FACTS_MAX)
+            await self._publisher.publish(fences.release_fact(asked.prefix), peers_max=FACTS_MAX)
             return ""
         for prefix, reason in fences.restored.items():
             if prefixes_overlap(prefix, asked.prefix):
@@ -69,8 +82,8 @@ class ShareChanges:
         if asked.among:
             await self._apply_share(asked)
         else:
-            await ctx.region.publish_config(changes.without_share(before, asked))
-        if warning := changes.warning_of(before, ctx.region.config, asked.prefix):
+            await self._local.publish_config(changes.without_share(before, asked))
+        if warning := changes.warning_of(before, self._local.config, asked.prefix):
             log.warning("a share has lost a region", extra={"reason": warning})
         return warning
 
@@ -88,7 +101,7 @@ class ShareChanges:
         Returns False if the region config changed while other nodes were asked, as when another
         share finished filling.
         """
-        ctx, region_config = self._ctx, self._ctx.region.config
+        ctx, region_config = self._ctx, self._local.config
         share = changes.draft_share(
             region_config, asked, self._properties(asked), self._rng.randbytes(8)
         )
@@ -102,17 +115,17 @@ class ShareChanges:
         }
         theirs = {region: one for region, one in offered.items() if one is not None}
         is_joining = theirs and before is None
-        prospects = await ctx.region.ask_all(ReadProspect(share.prefix if is_joining else b""))
+        prospects = await self._local.ask_all(ReadProspect(share.prefix if is_joining else b""))
         asked_s = ctx.clock_s()
         is_undone = bool(
             before and is_growing and await self._undoes_removal(before, share, theirs)
         )
-        if ctx.region.config.entries != region_config.entries:
+        if self._local.config.entries != region_config.entries:
             return False
         is_empty = not any(one.holds for one in prospects.values())
         era = self._view.generations.next_era() if self._view.level >= Feature.FLUSH.level else 0
         changed = changes.with_share(
-            ctx.region.config, share, theirs, is_empty=is_empty, is_undone=is_undone, era=era
+            self._local.config, share, theirs, is_empty=is_empty, is_undone=is_undone, era=era
         )
         if (
             before
@@ -125,7 +138,7 @@ class ShareChanges:
         if is_undone and ctx.clock_s() > asked_s + settle_s(ctx.cluster.stragglers_s_max):
             # Meanwhile the other region may have changed its settings and collected tombstones.
             return False
-        await ctx.region.publish_config(join_configs(ctx.region.config, changed))
+        await self._local.publish_config(join_configs(self._local.config, changed))
         return True
 
     async def _undoes_removal(
@@ -136,14 +149,13 @@ class ShareChanges:
         It does if a remaining region still has the requested settings, since no tombstone can have
         been collected then.
         """
-        ctx = self._ctx
         for region, other in theirs.items():
             if region in before.among and other.stage is not ShareStage.JOINING:
                 try:
-                    pong = await ctx.link.call(region, RegionPing())
+                    pong = await self._link.call(region, RegionPing())
                 except DynamoError as error:
-                    raise NotReady(f"{ctx.region.config.name_of(region)}: {error}") from error
-                terms = ctx.region.terms(replace(share, claims=other.claims))
+                    raise NotReady(f"{self._local.config.name_of(region)}: {error}") from error
+                terms = self._local.terms(replace(share, claims=other.claims))
                 if (share.origin, terms) in zip(pong.origins, pong.terms, strict=False):
                     return True
         return False
@@ -156,15 +168,15 @@ class ShareChanges:
             while not await self._has_synced(region, barrier):
                 if ctx.clock_s() > until_s:
                     raise NotReady(
-                        f"{ctx.region.config.name} may lack claims that were won in"
-                        f" {ctx.region.config.name_of(region)}: run `dynamo region wait"
-                        f" {ctx.region.config.name}` there, and then this again"
+                        f"{self._local.config.name} may lack claims that were won in"
+                        f" {self._local.config.name_of(region)}: run `dynamo region wait"
+                        f" {self._local.config.name}` there, and then this again"
                     )
                 await asyncio.sleep(POLL_S)
 
     async def _has_synced(self, region: RegionId, barrier: RegionFlush) -> bool:
         try:
-            return (await self._ctx.link.call(region, barrier)).is_done
+            return (await self._link.call(region, barrier)).is_done
         except DynamoError:
             return False
 
@@ -186,14 +198,14 @@ class ShareChanges:
 
     async def _offered_share(self, region: RegionId, prefix: bytes) -> Share | None:
         """What a region shares with this one under a prefix. The prefix is not sent."""
-        link, until_s = self._ctx.link, self._ctx.clock_s() + DIAL_S_MAX
+        link, until_s = self._link, self._ctx.clock_s() + DIAL_S_MAX
         while not link.is_up(region) and self._ctx.clock_s() < until_s:  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
         try:
             held = await link.call(region, RegionShares())
         except DynamoError as error:
             name, why = (
-                self._ctx.region.config.name_of(region),
+                self._local.config.name_of(region),
                 link.contact(region).problem or error,
             )
             raise NotReady(f"the region {name} cannot be reached: {why}") from error

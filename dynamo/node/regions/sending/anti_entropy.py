@@ -23,9 +23,11 @@ from dynamo.core.regions.region_config import RegionId, Share
 from dynamo.errors import DynamoError, NotReady, ProtocolError
 from dynamo.node.calls import committed
 from dynamo.node.context import NodeContext
+from dynamo.node.generations.flusher import Flusher
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.regions.sending.outbox import PAGES_MAX, Outbox
 from dynamo.node.regions.sending.window import TrafficLane
+from dynamo.node.regions.site import Site
 from dynamo.node.sync.comparison import NODES_MAX, bits_of
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.regions import RegionDigests, RegionOwners, RegionTrees
@@ -96,26 +98,37 @@ class RegionAntiEntropy:
         problem: the last error since then.
     """
 
-    def __init__(self, ctx: NodeContext, share: Share, region: RegionId, outbox: Outbox) -> None:
+    def __init__(
+        self,
+        ctx: NodeContext,
+        site: Site,
+        flusher: Flusher,
+        share: Share,
+        region: RegionId,
+        outbox: Outbox,
+    ) -> None:
         self.passes_begun = self.passes_done = 0
         self.compared_s: float | None = None
         self.problem = ""
         self._ctx = ctx
+        self._view = site.view
+        self._stores = site.stores
+        self._local = site.local
+        self._link = site.link
+        self._flusher = flusher
         self._origin, self._prefix = share.origin, share.prefix
         self._region = region
         self._outbox = outbox
         self._rng = ctx.rng
         self._passes_wanted = 0
         self._ending_pass: _FinishedPass | None = None
-        self._window = ctx.link.contact(region).window
+        self._window = site.link.contact(region).window
         self._wake = asyncio.Event()
 
     @property
     def obstacle(self) -> str:
         """What delays the current full comparison, for status reports; "" if nothing is known."""
-        waits = (
-            f"{self._ctx.view.me} of {self._ctx.region.config.name} is still sending a large key"
-        )
+        waits = f"{self._view.me} of {self._local.config.name} is still sending a large key"
         return waits if self._ending_pass else self.problem
 
     def request_passes(self, number: int) -> None:
@@ -135,7 +148,7 @@ class RegionAntiEntropy:
     async def step(self) -> None:
         """Compare with the other region if it can be reached, then sleep until the next run."""
         self._wake.clear()
-        if not self._ctx.link.is_open(self._origin, self._region):
+        if not self._link.is_open(self._origin, self._region):
             await asyncio.sleep(RETRY_S)
         elif await self._compare(
             is_pass=self._passes_wanted > self.passes_done and not self._ending_pass
@@ -149,14 +162,14 @@ class RegionAntiEntropy:
 
         Returns whether each differing key was delivered or queued as a large key.
         """
-        ctx, view, began_s = self._ctx, self._ctx.view, self._ctx.clock_s()
+        ctx, view, began_s = self._ctx, self._view, self._ctx.clock_s()
         self.passes_begun, losses = self.passes_begun + is_pass, self._outbox.large_keys.losses
         held = sorted(view.ring.served(view.me, N_MAX))
         owned = [partition for partition in held if owner_of(view, partition) == view.me]
-        is_refilled = ctx.stores.refill.is_over
+        is_refilled = self._stores.refill.is_over
         try:
-            await ctx.flusher.deliver(self._origin, self._region, is_pass=is_pass)
-            await committed(ctx.stores.trees.barrier)  # the index has only what is durable
+            await self._flusher.deliver(self._origin, self._region, is_pass=is_pass)
+            await committed(self._stores.trees.barrier)  # the index has only what is durable
             # Start with the partitions of which this node is the first replica. The other replicas
             # do the same, so the full comparison finds little left to send.
             is_whole = await self._compare_all(owned, RegionOwners())
@@ -180,9 +193,9 @@ class RegionAntiEntropy:
         self, partitions: Iterable[int], request: RegionOwners
     ) -> dict[ComparisonPartner, list[int]]:
         """Group partitions by the remote nodes to compare them with; named "" if none is up."""
-        owners = await self._ctx.link.call(self._region, request)
+        owners = await self._link.call(self._region, request)
         names = dict(enumerate(owners.nodes))
-        if len(owners.places) != self._ctx.view.ring.partitions:
+        if len(owners.places) != self._view.ring.partitions:
             raise ProtocolError("not an owner for each partition")
         found = defaultdict[ComparisonPartner, list[int]](list)
         for partition in partitions:
@@ -195,7 +208,7 @@ class RegionAntiEntropy:
         try:
             differing = await self._differing_tree_nodes(partner, partitions)
             async for listed in self._list_keys(partitions, differing):
-                keys = [*filterfalse(self._ctx.stores.objects.is_flushed, listed)]
+                keys = [*filterfalse(self._stores.objects.is_flushed, listed)]
                 theirs = await self._digests(RegionDigests(self._origin, node, keys), keys, keys)
                 lacking = [key for key, one in zip(keys, theirs, strict=True) if one != listed[key]]
                 if not await self._send(lacking):
@@ -206,19 +219,18 @@ class RegionAntiEntropy:
         return is_whole
 
     def _tree(self, partitions: Sequence[int]) -> SharedTree:
-        ctx = self._ctx
-        return tree_of(ctx.stores.trees, partitions, self._prefix, ctx.view.ring.partitions)
+        return tree_of(self._stores.trees, partitions, self._prefix, self._view.ring.partitions)
 
     async def _differing_tree_nodes(
         self, partner: ComparisonPartner, partitions: list[int]
     ) -> list[int]:
         """Tree nodes that together cover every key that differs."""
         if not partner.name:
-            name = self._ctx.region.config.name_of(self._region)
+            name = self._local.config.name_of(self._region)
             raise NotReady(f"too few primaries in {name} are up: see `dynamo status` there")
         nodes, bits = (
             self._tree(partitions).nodes,
-            bits_of(partitions, self._ctx.view.ring.partitions),
+            bits_of(partitions, self._view.ring.partitions),
         )
         descent = TreeDescent(nodes, breadth_max=nodes, turn=0)
         while asked := descent.asked:
@@ -239,9 +251,9 @@ class RegionAntiEntropy:
         keys: Sequence[bytes] = (),
     ) -> list[int]:
         await self._window.admit(TrafficLane.COMPARISON)
-        if not self._ctx.link.is_open(self._origin, self._region, keys):
+        if not self._link.is_open(self._origin, self._region, keys):
             raise NotReady("the link is closed")
-        link, size_bytes = self._ctx.link, _DIGEST_BYTES * len(asked) + sum(map(len, keys))
+        link, size_bytes = self._link, _DIGEST_BYTES * len(asked) + sum(map(len, keys))
         digests = (
             await link.call_in_window(self._region, request, TrafficLane.COMPARISON, size_bytes)
         ).digests
@@ -253,8 +265,8 @@ class RegionAntiEntropy:
         self, partitions: list[int], nodes: list[int]
     ) -> AsyncIterator[dict[bytes, int]]:
         """Pages of this node's shared keys below some tree nodes, with their digests."""
-        trees, tree = self._ctx.stores.trees, self._tree(partitions)
-        room_bytes = self._ctx.region.page_bytes(self._region)
+        trees, tree = self._stores.trees, self._tree(partitions)
+        room_bytes = self._local.page_bytes(self._region)
         page: dict[bytes, int] = {}
         read = 0
         for span in (span for node in nodes if tree.digest(node) for span in tree.spans(node)):
@@ -272,7 +284,7 @@ class RegionAntiEntropy:
                         room_bytes -= len(key) + _DIGEST_BYTES
                     if len(page) == LISTED_MAX or room_bytes < 0:
                         yield page
-                        page, room_bytes = {}, self._ctx.region.page_bytes(self._region)
+                        page, room_bytes = {}, self._local.page_bytes(self._region)
                 if (read := read + 4 + len(entries)) >= LISTED_MAX:
                     await self._ctx.pacer.admit()
                     await asyncio.sleep(read := 0)

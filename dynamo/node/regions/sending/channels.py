@@ -6,10 +6,13 @@ from collections.abc import Collection, Iterator
 from dynamo.core.regions.region_config import RegionId, Share
 from dynamo.errors import NotReady
 from dynamo.node.context import NodeContext
+from dynamo.node.generations.flusher import Flusher
+from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.regions.sending.anti_entropy import RegionAntiEntropy
 from dynamo.node.regions.sending.outbox import Outbox
 from dynamo.node.regions.sending.sync_barriers import SyncBarriers
+from dynamo.node.regions.site import Site
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.regions import Delivered, Passes, ReadDelivered, ReadPasses
 
@@ -23,12 +26,16 @@ class ReplicationChannel:
         number: a random id that distinguishes it from earlier channels, also across restarts.
     """
 
-    def __init__(self, ctx: NodeContext, share: Share, region: RegionId) -> None:
+    def __init__(
+        self, ctx: NodeContext, site: Site, flusher: Flusher, share: Share, region: RegionId
+    ) -> None:
         self.number = ctx.rng.getrandbits(63)
         self.tasks = Tasks(tasks_max=_TASKS_MAX)
-        self.outbox = Outbox(ctx, share.origin, region, self.tasks)
-        self.anti_entropy = RegionAntiEntropy(ctx, share, region, self.outbox)
-        self.barriers = SyncBarriers(ctx, share.origin, region, self.outbox)
+        self.outbox = Outbox(ctx, site, share.origin, region, self.tasks)
+        self.anti_entropy = RegionAntiEntropy(ctx, site, flusher, share, region, self.outbox)
+        self.barriers = SyncBarriers(
+            ctx, site.view, site.local, site.link, share.origin, region, self.outbox
+        )
         self.tasks.repeat(self.outbox.step, "outbox for a region")
         self.tasks.repeat(self.anti_entropy.step, "comparing with a region")
         self.tasks.repeat(self.barriers.step, "flushing to a region")
@@ -37,8 +44,11 @@ class ReplicationChannel:
 class ReplicationChannels(Part):
     """This node's replication channels: one per shared bucket and region in the region config."""
 
-    def __init__(self, ctx: NodeContext) -> None:
+    def __init__(self, ctx: NodeContext, site: Site, time: ClusterTime, flusher: Flusher) -> None:
         self._ctx = ctx
+        self._site = site
+        self._time = time
+        self._flusher = flusher
         self._keys_max = ctx.config.link_queue_keys_max
         self._channels: dict[tuple[bytes, RegionId], ReplicationChannel] = {}
         self._outboxes: list[tuple[bytes, Outbox]] = []
@@ -54,11 +64,11 @@ class ReplicationChannels(Part):
 
     def follow_config(self) -> list[Tasks]:
         """Make the channels match the region config. Returns the dropped channels' tasks."""
-        region_config, before = self._ctx.region.config, self._channels
+        region_config, before = self._site.local.config, self._channels
         self._channels = {
             (origin, region): before.pop((origin, region))
             if (origin, region) in before
-            else ReplicationChannel(self._ctx, share, region)
+            else ReplicationChannel(self._ctx, self._site, self._flusher, share, region)
             for origin, share in region_config.shares.items()
             for region in region_config.others(share)
         }
@@ -76,7 +86,7 @@ class ReplicationChannels(Part):
         """
         channel = self._channels.get((origin, RegionId(region)))
         if channel is None:
-            raise NotReady(f"{self._ctx.view.me} has not heard of that share")
+            raise NotReady(f"{self._site.view.me} has not heard of that share")
         return channel
 
     def to_region(self, region: str) -> list[ReplicationChannel]:
@@ -105,13 +115,13 @@ class ReplicationChannels(Part):
         lag_s = self.lag_s(region)
         if lag_s == math.inf or not self.to_region(region):
             return 0
-        return self._ctx.time.now_ms() - math.ceil(1000 * lag_s)
+        return self._time.now_ms() - math.ceil(1000 * lag_s)
 
     def _passes(self, request: ReadPasses) -> Passes:
         channel = self.of(request.origin, request.region)
         comparing = channel.anti_entropy
         comparing.request_passes(request.wanted)
-        has_hints = not self._ctx.stores.hints.is_empty
+        has_hints = not self._site.stores.hints.is_empty
         return Passes(
             channel.number,
             comparing.passes_begun,

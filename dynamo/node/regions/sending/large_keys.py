@@ -21,6 +21,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.regions.chunks import CollectionTransfer
 from dynamo.node.regions.sending import pieces
 from dynamo.node.regions.sending.window import TrafficLane
+from dynamo.node.regions.site import Site
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.regions import RegionDigests, RegionPut
 from dynamo.rpc.messages.replicas import KEYS_MAX
@@ -66,16 +67,28 @@ class LargeKeySender:
 
     Attributes:
         losses: counts the keys that this node did not hold any more when it was their turn.
-        on_loss: called with the time of the oldest write of each of them.
     """
 
-    def __init__(self, ctx: NodeContext, origin: bytes, region: RegionId, tasks: Tasks) -> None:
+    def __init__(
+        self,
+        ctx: NodeContext,
+        site: Site,
+        origin: bytes,
+        region: RegionId,
+        tasks: Tasks,
+        on_loss: Callable[[float], None],
+    ) -> None:
+        """`on_loss` is called with the time of the oldest write of each key in `losses`."""
         self.losses = 0
-        self.on_loss: Callable[[float], None] = lambda _since_s: None
+        self._on_loss = on_loss
         self._ctx = ctx
+        self._site = site
+        self._view = site.view
+        self._local = site.local
+        self._link = site.link
         self._origin = origin
         self._region = region
-        self._contact = ctx.link.contact(region)
+        self._contact = site.link.contact(region)
         self._tasks = tasks
         self._rng = ctx.rng
         self._sender = ctx.rng.getrandbits(63)
@@ -146,7 +159,7 @@ class LargeKeySender:
     def _due_keys(self, keys: dict[bytes, _UnsentKey]) -> Iterator[bytes]:
         """The next key that is due, and as many more as fit the current congestion window."""
         now_s, free_bytes, count = self._ctx.clock_s(), self._contact.window.size_bytes, 0
-        for key, one in keys.items() if self._ctx.link.is_open(self._origin, self._region) else ():
+        for key, one in keys.items() if self._link.is_open(self._origin, self._region) else ():
             if one.due_s <= now_s:
                 free_bytes, count = free_bytes - one.size_bytes, count + 1
                 if count > KEYS_MAX or (free_bytes < 0 and count > 1):
@@ -175,7 +188,7 @@ class LargeKeySender:
             waiting.arrived_bytes, waiting.failures, waiting.problem = transfer.arrived_bytes, 0, ""
             return RETRY_S
         pause_s, waiting.problem = RETRY_S, str(error)
-        if isinstance(error, PeerLost) and ctx.view.level < pieces.LEVEL:
+        if isinstance(error, PeerLost) and self._view.level < pieces.LEVEL:
             pause_s = max(took_s, RETRY_S)
             waiting.problem = (
                 f"it does not cross within stragglers_s_max; from level {pieces.LEVEL} on, it goes"
@@ -187,7 +200,7 @@ class LargeKeySender:
 
     async def _send(self, key: bytes, waiting: _UnsentKey) -> None:
         ctx, window = self._ctx, self._contact.window
-        await ctx.region.prefetch([key])
+        await self._local.prefetch([key])
         has_it = waiting.size_bytes > window.size_bytes and await self._region_has_key(key, waiting)
         if not has_it:
             await window.admit(TrafficLane.LARGE)
@@ -196,43 +209,47 @@ class LargeKeySender:
                 return
             page = RegionPut(self._origin, [key], [state])
             if roots_of(state):
-                sent = CollectionTransfer(ctx, self._region, page, waiting.arrived_bytes)
+                sent = CollectionTransfer(
+                    ctx, self._site, self._region, page, waiting.arrived_bytes
+                )
                 waiting.transfer = sent
                 await sent.run(is_paced=waiting.is_paced)
-            elif len(state) <= window.size_bytes or ctx.view.level < pieces.LEVEL:
-                await ctx.region.put(
+            elif len(state) <= window.size_bytes or self._view.level < pieces.LEVEL:
+                await self._local.put(
                     self._region, page, TrafficLane.LARGE, is_paced=waiting.is_paced
                 )
             else:
                 first = pieces.first_piece(self._origin, key, state, self._sender)
-                waiting.transfer = pieces.PieceTransfer(ctx, self._region, first, state)
+                waiting.transfer = pieces.PieceTransfer(
+                    ctx, self._site.stores, self._local, self._link, self._region, first, state
+                )
                 is_sent = await waiting.transfer.run(is_paced=waiting.is_paced)
                 # Delay the next transfer of this key, so that another node that waits to send it
                 # gets a turn.
                 waiting.due_s = ctx.clock_s() + (3 if is_sent else 1) * RETRY_S
                 if not is_sent:
                     return
-                ctx.region.counts.keys_sent += 1
+                self._local.counts.keys_sent += 1
         waiting.since_s = waiting.again_s
         waiting.failures, waiting.problem, waiting.arrived_bytes = 0, "", 0
 
     def _read(self, key: bytes, waiting: _UnsentKey) -> bytes:
         """The state of a key; b"" if only other replicas have it."""
-        state = self._ctx.region.state_of(key)
+        state = self._local.state_of(key)
         waiting.size_bytes, waiting.again_s = whole_bytes(state), math.inf
         return state
 
     async def _region_has_key(self, key: bytes, waiting: _UnsentKey) -> bool:
         """Whether a remote quorum has the current state, which another node may have sent."""
         digest = state_digest(key, self._read(key, waiting))
-        if not (digest and self._ctx.link.is_open(self._origin, self._region, [key])):
+        if not (digest and self._link.is_open(self._origin, self._region, [key])):
             return False
         try:
-            held = await self._ctx.link.call(self._region, RegionDigests(self._origin, "", [key]))
+            held = await self._link.call(self._region, RegionDigests(self._origin, "", [key]))
         except DynamoError:  # release 0.3.0 refuses this request, too
             return False
         return held.digests == [digest]
 
     def _give_up(self, key: bytes) -> None:
         self.losses += 1
-        self.on_loss(self._keys.pop(key).since_s)
+        self._on_loss(self._keys.pop(key).since_s)

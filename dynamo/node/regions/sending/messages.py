@@ -14,9 +14,12 @@ from dynamo.core.regions.region_config import REGIONS_MAX, RegionId
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.pubsub.batches import AGE_S_MAX, MessageBatch
 from dynamo.node.pubsub.broker import Broker
+from dynamo.node.regions.link import RegionLink
+from dynamo.node.regions.local_region import LocalRegion
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.pubsub import ChannelPrefixes, Deliver, RegionChannels, RegionDeliver
 
@@ -42,11 +45,20 @@ class _UnconfirmedBatches:
 class RegionBridge(Part):
     """Connects the broker with the link to other regions. Its owner closes `tasks`."""
 
-    def __init__(self, ctx: NodeContext, broker: Broker) -> None:
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        local: LocalRegion,
+        link: RegionLink,
+        broker: Broker,
+    ) -> None:
         self._ctx = ctx
+        self._local = local
+        self._link = link
         self._broker = broker
         self.tasks = Tasks(tasks_max=REGIONS_MAX * UNCONFIRMED_BYTES_MAX // _BATCH_BYTES)
-        self._shared_channels = ctx.view.regions.channels
+        self._shared_channels = view.regions.channels
         self._unconfirmed = defaultdict[RegionId, _UnconfirmedBatches](_UnconfirmedBatches)
         self._sent_count = self._dropped_count = 0
         broker.on_batch.append(self._on_batch)
@@ -78,7 +90,7 @@ class RegionBridge(Part):
         return Deliver(batch.source, batch.sequence, messages)
 
     def _on_batch(self, batch: MessageBatch) -> None:
-        for region, known in self._ctx.region.config.regions.items():
+        for region, known in self._local.config.regions.items():
             if not known.is_removed and (shared := self._shared_messages(batch, region)).messages:
                 try:
                     self.tasks.spawn(self._send(region, shared), "messages for a region")
@@ -87,14 +99,14 @@ class RegionBridge(Part):
 
     async def _send(self, region: RegionId, batch: Deliver) -> None:
         unconfirmed, now_s = self._unconfirmed[region], self._ctx.clock_s()
-        if unconfirmed.is_full(now_s) or not self._ctx.link.is_up(region):
+        if unconfirmed.is_full(now_s) or not self._link.is_up(region):
             self._dropped_count += len(batch.messages)
             return
         size_bytes = _BATCH_BYTES + sum(len(name) + len(text) for name, text in batch.messages)
         unconfirmed.sent_s[batch.sequence] = now_s
         unconfirmed.size_bytes += size_bytes
         try:
-            await self._ctx.link.call(region, RegionDeliver(batch), AGE_S_MAX)
+            await self._link.call(region, RegionDeliver(batch), AGE_S_MAX)
             self._sent_count += len(batch.messages)
         except DynamoError:
             self._dropped_count += len(batch.messages)

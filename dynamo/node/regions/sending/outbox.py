@@ -19,6 +19,7 @@ from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.regions.sending.large_keys import LargeKeySender
 from dynamo.node.regions.sending.window import TrafficLane
+from dynamo.node.regions.site import Site
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.regions import RegionPut
 from dynamo.rpc.messages.replicas import KEYS_MAX
@@ -48,14 +49,23 @@ class Outbox:
         large_keys: the keys that do not go in pages.
     """
 
-    def __init__(self, ctx: NodeContext, origin: bytes, region: RegionId, tasks: Tasks) -> None:
+    def __init__(
+        self, ctx: NodeContext, site: Site, origin: bytes, region: RegionId, tasks: Tasks
+    ) -> None:
         self.keys_max = 0
         self.needs_resync = asyncio.Event()
         self.problem = ""
-        self.large_keys = LargeKeySender(ctx, origin, region, tasks)
-        self.large_keys.on_loss = lambda since_s: self.require_resync(since_s, self._clock_s())
-        self._window = ctx.link.contact(region).window
-        self._ctx = ctx
+        self.large_keys = LargeKeySender(
+            ctx,
+            site,
+            origin,
+            region,
+            tasks,
+            lambda since_s: self.require_resync(since_s, self._clock_s()),
+        )
+        self._window = site.link.contact(region).window
+        self._local = site.local
+        self._link = site.link
         self._origin = origin
         self._region = region
         self._tasks = tasks
@@ -112,7 +122,7 @@ class Outbox:
         await self._wake.wait()
         await asyncio.sleep(LINGER_S)
         self._wake.clear()
-        if not self._ctx.link.is_open(self._origin, self._region):
+        if not self._link.is_open(self._origin, self._region):
             await asyncio.sleep(RETRY_S)
             self._wake.set()
             return
@@ -140,15 +150,15 @@ class Outbox:
 
         Returns whether each key has arrived or was handed to the sender of large keys.
         """
-        ctx, is_whole, is_paced = self._ctx, True, lane is TrafficLane.COMPARISON
+        is_whole, is_paced = True, lane is TrafficLane.COMPARISON
         if is_paced:  # every comparison finds the queued large keys again; do not read them
             for key in filter(self.large_keys.__contains__, keys):
                 self.large_keys.on_rewrite(key, since_s)
             keys = [key for key in keys if key not in self.large_keys]
         while keys:
-            await ctx.region.prefetch(keys)
+            await self._local.prefetch(keys)
             await self._window.admit(lane)
-            if not ctx.link.is_open(self._origin, self._region, keys):
+            if not self._link.is_open(self._origin, self._region, keys):
                 return False
             states, page = self._read(keys), RegionPut(self._origin, [], [])
             keys = keys[len(states) :]
@@ -168,9 +178,9 @@ class Outbox:
     def _read(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
         """Read states for the leading keys until a page is full; b"" for keys not held here."""
         states: dict[bytes, bytes] = {}
-        free_bytes = self._ctx.region.page_bytes(self._region)
+        free_bytes = self._local.page_bytes(self._region)
         for key in keys:
-            state = self._ctx.region.state_of(key)
+            state = self._local.state_of(key)
             free_bytes -= len(key) + len(state)
             if free_bytes < 0 and states:
                 break
@@ -192,7 +202,7 @@ class Outbox:
             return True
         is_paced, is_whole = lane is TrafficLane.COMPARISON, True
         try:
-            refused = await self._ctx.region.put(self._region, page, lane, is_paced=is_paced)
+            refused = await self._local.put(self._region, page, lane, is_paced=is_paced)
         except DynamoError as error:
             self.problem = str(error)
             return False

@@ -27,10 +27,14 @@ from dynamo.errors import BadRequest, DynamoError, NotReady, Overloaded
 from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.peers.large_states import INCOMING_BYTES_MAX, STATE_BYTES_MAX
+from dynamo.node.regions.link import RegionLink
+from dynamo.node.regions.local_region import LocalRegion
 from dynamo.node.regions.proof import settle_s
 from dynamo.node.regions.quorums import quorum_of, too_few
 from dynamo.node.regions.receiving import receive
 from dynamo.node.regions.sending.window import TrafficLane
+from dynamo.node.regions.site import Site
+from dynamo.node.stores import Stores
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.regions import Assembled, RegionPiece, RegionPut
 
@@ -60,12 +64,22 @@ class PieceTransfer:
     """
 
     def __init__(
-        self, ctx: NodeContext, region: RegionId, first: RegionPiece, state: bytes
+        self,
+        ctx: NodeContext,
+        stores: Stores,
+        local: LocalRegion,
+        link: RegionLink,
+        region: RegionId,
+        first: RegionPiece,
+        state: bytes,
     ) -> None:
         """`first` is a piece without data, which asks the receiver for the offset to resume at."""
         self.arrived_bytes = 0
         self.is_wanted = True
         self._ctx = ctx
+        self._stores = stores
+        self._local = local
+        self._link = link
         self._region = region
         self._first = first
         self._state = state
@@ -73,7 +87,7 @@ class PieceTransfer:
         self._problems: list[str] = []
         self._advanced_s = -math.inf
         self._recorded_s = ctx.clock_s()
-        ctx.stores.watch.removed_key(first.key)
+        stores.watch.removed_key(first.key)
 
     async def run(self, *, is_paced: bool) -> bool:
         """Send the pieces until a write quorum in the other region has the whole state.
@@ -108,12 +122,12 @@ class PieceTransfer:
     async def _send_pieces(self, is_paced: bool) -> None:
         ctx = self._ctx
         while True:
-            await ctx.link.contact(self._region).window.admit(TrafficLane.LARGE)
+            await self._link.contact(self._region).window.admit(TrafficLane.LARGE)
             if self._problems or self._offset == len(self._state):
                 return
             offset, size_bytes = (
                 self._offset,
-                ctx.region.page_bytes(self._region, is_paced=is_paced),
+                self._local.page_bytes(self._region, is_paced=is_paced),
             )
             data = self._state[offset : offset + size_bytes]
             self._offset += len(data)
@@ -126,18 +140,18 @@ class PieceTransfer:
             if offset + len(data) > self.arrived_bytes:
                 self.arrived_bytes, self._advanced_s = offset + len(data), ctx.clock_s()
             if is_paced:
-                await ctx.region.pause_after([data])
+                await self._local.pause_after([data])
 
     async def _send(self, piece: RegionPiece) -> Assembled:
         ctx, now_s = self._ctx, self._ctx.clock_s()
         if not self.is_wanted or now_s > self._recorded_s + settle_s(ctx.cluster.stragglers_s_max):
             raise NotReady("the state must be read again")
-        if not ctx.link.is_open(piece.origin, self._region, [piece.key]):
+        if not self._link.is_open(piece.origin, self._region, [piece.key]):
             raise NotReady("the link is closed")
         self._recorded_s = now_s
-        ctx.stores.watch.removed_key(piece.key)
+        self._stores.watch.removed_key(piece.key)
         size_bytes = len(piece.key) + len(piece.data)
-        return await ctx.link.call_in_window(self._region, piece, TrafficLane.LARGE, size_bytes)
+        return await self._link.call_in_window(self._region, piece, TrafficLane.LARGE, size_bytes)
 
 
 def first_piece(origin: bytes, key: bytes, state: bytes, sender: int) -> RegionPiece:
@@ -159,8 +173,11 @@ class _PartialState:
 class PieceAssembler(Part):
     """Puts the pieces of states together, and has their primaries merge them."""
 
-    def __init__(self, ctx: NodeContext) -> None:
+    def __init__(self, ctx: NodeContext, site: Site) -> None:
         self._ctx = ctx
+        self._site = site
+        self._view = site.view
+        self._local = site.local
         self._incoming_states: dict[bytes, _PartialState] = {}
         # When recent states were stored, by checksum and key.
         self._stored_s: dict[bytes, float] = {}
@@ -171,18 +188,18 @@ class PieceAssembler(Part):
     def forward(self, piece: RegionPiece, asked: IncomingCall) -> None:
         """Forward a piece from another region to the key's first reachable primary."""
         ctx, began_s = self._ctx, self._ctx.clock_s()
-        primaries = quorum_of(ctx.view, piece.key).primaries
-        node = next((one for one in primaries if one in ctx.view.reachable), None)
+        primaries = quorum_of(self._view, piece.key).primaries
+        node = next((one for one in primaries if one in self._view.reachable), None)
         if node is None:
-            raise too_few(ctx.region.config.name)
+            raise too_few(self._local.config.name)
 
         def on_reply(_node: NodeId, reply: Assembled | DynamoError) -> None:
             if isinstance(reply, DynamoError):
-                asked.respond(NotReady(f"{node} of {ctx.region.config.name}: {reply}"))
+                asked.respond(NotReady(f"{node} of {self._local.config.name}: {reply}"))
             else:
                 asked.respond(replace(reply, took_ms=ctx.ms_since(began_s)))
 
-        ctx.send(node, piece, asked.deadline_s - began_s, on_reply)
+        self._site.send(node, piece, asked.deadline_s - began_s, on_reply)
 
     def drop_idle(self, idle_s: float = KEPT_S) -> None:
         """Free the incomplete states that have received no piece for `idle_s`."""
@@ -229,7 +246,7 @@ class PieceAssembler(Part):
             asked.respond(Assembled(end))
 
         page = RegionPut(piece.origin, [piece.key], [whole])
-        receive(ctx, page, asked._replace(respond=stored))
+        receive(ctx, self._site, page, asked._replace(respond=stored))
 
     def _begin(self, piece: RegionPiece) -> _PartialState:
         if not 0 < piece.size_bytes <= STATE_BYTES_MAX:

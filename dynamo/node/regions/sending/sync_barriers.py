@@ -17,6 +17,9 @@ from typing import Final
 from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import DynamoError, NotReady
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.regions.link import RegionLink
+from dynamo.node.regions.local_region import LocalRegion
 from dynamo.node.regions.sending.outbox import Outbox
 from dynamo.rpc.messages.regions import ReadPasses
 
@@ -32,10 +35,22 @@ class SyncBarriers:
         obstacle: what the current sync barrier waits for.
     """
 
-    def __init__(self, ctx: NodeContext, origin: bytes, region: RegionId, outbox: Outbox) -> None:
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        local: LocalRegion,
+        link: RegionLink,
+        origin: bytes,
+        region: RegionId,
+        outbox: Outbox,
+    ) -> None:
         self.synced_s = -math.inf
         self.obstacle = ""
         self._ctx = ctx
+        self._view = view
+        self._local = local
+        self._link = link
         self._origin = origin
         self._region = region
         self._outbox = outbox
@@ -68,7 +83,7 @@ class SyncBarriers:
         await asyncio.sleep(RETRY_S)
 
     async def _sync_barrier(self) -> None:
-        ctx, view = self._ctx, self._ctx.view
+        view = self._view
         same = view.ring.epoch, view.peers()
         read = ReadPasses(self._origin, self._region, 0)
 
@@ -80,25 +95,25 @@ class SyncBarriers:
         self._check_link()
         hinting = sorted({view.me, *view.peers()})
         while True:
-            now = await ctx.region.ask_each(dict.fromkeys(hinting, read))
+            now = await self._local.ask_each(dict.fromkeys(hinting, read))
             if not (hinting := [node for node, passes in now.items() if passes.has_hints]):
                 break
-            await wait_for(f"{hinting[0]} of {ctx.region.config.name} has hints to deliver")
-        before = await ctx.region.ask_all(read)
+            await wait_for(f"{hinting[0]} of {self._local.config.name} has hints to deliver")
+        before = await self._local.ask_all(read)
         wanted = {n: ReadPasses(self._origin, self._region, p.begun + 1) for n, p in before.items()}
         while True:
-            now = await ctx.region.ask_each(wanted)
+            now = await self._local.ask_each(wanted)
             if any(passes.process != before[node].process for node, passes in now.items()):
                 raise NotReady("a node has restarted")
             if not (wanted := {n: one for n, one in wanted.items() if now[n].done < one.wanted}):
                 break
             problem = max(now[node].problem for node in wanted)
             await wait_for(
-                problem or f"{min(wanted)} of {ctx.region.config.name} is still comparing"
+                problem or f"{min(wanted)} of {self._local.config.name} is still comparing"
             )
         if same != (view.ring.epoch, view.peers()):
             raise NotReady("partitions have moved meanwhile")
 
     def _check_link(self) -> None:
-        if not self._ctx.link.is_open(self._origin, self._region):
-            raise NotReady(self._ctx.link.contact(self._region).problem or "the link is closed")
+        if not self._link.is_open(self._origin, self._region):
+            raise NotReady(self._link.contact(self._region).problem or "the link is closed")

@@ -58,13 +58,13 @@ class SessionSearch(Part):
     """Finds the writes that a session token names on other nodes, for read-your-writes.
 
     Attributes:
-        abroad: given an encoded key and its session entry, returns the other regions to search.
+        abroad: given an encoded key and its session entry, each returns other regions to search.
     """
 
     def __init__(
         self, ctx: NodeContext, view: ClusterView, stores: Stores, replica: Replica, send: Send
     ) -> None:
-        self.abroad: Callable[[bytes, SessionEntry], Abroad] = lambda _key, _entry: {}
+        self.abroad: list[Callable[[bytes, SessionEntry], Abroad]] = []
         self._view = view
         self._send = send
         self._replica = replica
@@ -118,10 +118,13 @@ class SessionSearch(Part):
         """
         entry, home = session.entry(key), home_of(self._view, key)
         if entry is not None and not state.clock().has_seen(entry.context):
-            abroad = {} if home and entry.home == home else self.abroad(key, entry)
+            abroad = {} if home and entry.home == home else self._abroad(key, entry)
             state, holders = await self._search(key, entry, state, until_s, abroad), 0
         session.read(key, state.clock(), holders, home if holders else b"")
         return state
+
+    def _abroad(self, key: bytes, entry: SessionEntry) -> Abroad:
+        return {name: search for one in self.abroad for name, search in one(key, entry).items()}
 
     async def here(self, key: bytes, entry: SessionEntry, until_s: float) -> Siblings:
         """Search this cluster on behalf of another region. Raises as `complete`."""

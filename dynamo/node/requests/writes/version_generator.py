@@ -67,7 +67,11 @@ class Store(Struct):
 
 
 class VersionGenerator:
-    """Makes the states of the writes that this node coordinates."""
+    """Makes the states of the writes that this node coordinates.
+
+    Attributes:
+        on_detached: called with the encoded key of each detached write.
+    """
 
     def __init__(
         self,
@@ -75,7 +79,6 @@ class VersionGenerator:
         time: ClusterTime,
         stores: Stores,
         *,
-        on_detached: Callable[[bytes], None],
         settled_ms: Callable[[bytes], int] = lambda _key: 0,
     ) -> None:
         """Create the generator.
@@ -84,11 +87,10 @@ class VersionGenerator:
             ctx: the node.
             time: the time by which values expire.
             stores: its copies and hints.
-            on_detached: called with the encoded key of each detached write.
             settled_ms: an instant up to which this node has missed no touch of an encoded key.
         """
         self._objects = stores.objects
-        self._on_detached = on_detached
+        self.on_detached: list[Callable[[bytes], None]] = []
         self._detached_actors = DetachedActors(ctx.rng.randbytes)
         self._clock_s = ctx.clock_s
         self._cluster_ms = time.sure_ms
@@ -203,7 +205,8 @@ class VersionGenerator:
 
         Unless it `replaces_all`, its values stay in memory for the next change to start from.
         """
-        self._on_detached(key)
+        for listener in self.on_detached:
+            listener(key)
         encoded = b""
 
         def checked(state: Siblings, actor: Actor) -> Siblings:

@@ -15,13 +15,12 @@ from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.coverage import key_lister as listings
 from dynamo.node.coverage.key_lister import LOOK_AHEAD, KeyLister
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.replica.replica import Replica
 from dynamo.rpc.messages.coverage import ListKeys
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from tests.unit.core.cluster.rings import ring_in_order
-from tests.unit.node.contexts import node_context
+from tests.unit.node.contexts import cluster_time, node_context, replica_with
 from tests.unit.node.replicas import N1, N2, N3
 from tests.unit.storage.samples import TOMBSTONE, A, B, Told
 
@@ -47,12 +46,10 @@ class Three:
         self.read = []
         self._objects = {node: self._store() for node in (N1, N2, N3)}
         self._replicas = {
-            node: Replica(
-                node_context(
-                    objects=objects,
-                    hints=HintStore(MemoryEngine(Disk()), lambda key: 0),
-                    partitions=PARTITIONS,
-                )
+            node: replica_with(
+                objects=objects,
+                hints=HintStore(MemoryEngine(Disk()), lambda key: 0),
+                partitions=PARTITIONS,
             )
             for node, objects in self._objects.items()
         }
@@ -61,13 +58,10 @@ class Three:
         view.reachable = {N1, N2}
         self._view = view
         self.key_lister = KeyLister(
-            node_context(
-                view=view,
-                send=self.send,
-                clock_s=lambda: 0.0,
-                sure_ms=lambda: 0,
-                replica_timeout_s=1.0,
-            ),
+            node_context(clock_s=lambda: 0.0, replica_timeout_s=1.0),
+            view,
+            cluster_time(),
+            self.send,
             self.get,
         )
 

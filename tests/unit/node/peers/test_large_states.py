@@ -12,7 +12,12 @@ from dynamo.core.siblings import EMPTY
 from dynamo.errors import BadRequest, Overloaded, PeerLost
 from dynamo.node.part import IncomingCall
 from dynamo.node.peers import large_states as module
-from dynamo.node.peers.large_states import BYTES_PER_S_MIN, READS_MAX, LargeStateTransfer
+from dynamo.node.peers.large_states import (
+    BYTES_PER_S_MIN,
+    READS_MAX,
+    LargeStateAnswers,
+    LargeStateTransfer,
+)
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import (
     CopyHeld,
@@ -40,11 +45,10 @@ class Peer(Replicas):
         self.held = CopyHeld(held, **known)
         self.stored = []
         self.transfer = LargeStateTransfer(
-            self.send,
-            lambda _: self.held,
-            self.store,
-            part_bytes_max=part_bytes_max,
-            timeout_s_max=10.0,
+            self.send, part_bytes_max=part_bytes_max, timeout_s_max=10.0
+        )
+        self.answers = LargeStateAnswers(
+            lambda _: self.held, self.store, part_bytes_max=part_bytes_max
         )
         self.replies = []
         self.timeouts_s = []
@@ -66,7 +70,7 @@ class Peer(Replicas):
             request = self.asked[-1][1]
             before(request)
             replies = []
-            ask(other.transfer, request, replies.append)
+            ask(other.answers, request, replies.append)
             self.answer(N1, *replies)
 
 
@@ -99,7 +103,7 @@ async def test_a_large_state_is_read_part_by_part(may_lack):
 
 async def test_only_the_clock_of_a_large_state_goes_in_one_message():
     replies = []
-    ask(Peer(part_bytes_max=10).transfer, ReplicaGet(b"key", "", True), replies.append)
+    ask(Peer(part_bytes_max=10).answers, ReplicaGet(b"key", "", True), replies.append)
     assert replies == [CopyHeld(LARGE)]
 
 
@@ -131,7 +135,7 @@ def part(offset, data, *, size_bytes=200, transfer=1):
 
 
 async def test_a_part_without_those_before_it_is_refused():
-    receiver = Peer().transfer
+    receiver = Peer().answers
     with pytest.raises(BadRequest):
         ask(receiver, part(100, b"x" * 100))
     ask(receiver, part(0, b"x" * 100))
@@ -146,14 +150,14 @@ async def test_states_that_arrive_in_parts_are_bounded_together(monkeypatch):
     now_s = asyncio.get_running_loop().time()
     replies = []
     begin = part(0, b"x" * 100, size_bytes=400)
-    peer.transfer.handlers()[ReplicaPutPart](begin, IncomingCall(N1, now_s, replies.append))
+    peer.answers.handlers()[ReplicaPutPart](begin, IncomingCall(N1, now_s, replies.append))
     with pytest.raises(Overloaded):
-        ask(peer.transfer, part(0, b"x" * 100, transfer=2))
+        ask(peer.answers, part(0, b"x" * 100, transfer=2))
     await asyncio.sleep(0.01)  # the first one's deadline has passed
-    ask(peer.transfer, part(0, b"x" * 100, transfer=2), replies.append)
+    ask(peer.answers, part(0, b"x" * 100, transfer=2), replies.append)
     assert replies == [Done(), Done()]
     with pytest.raises(BadRequest):
-        ask(peer.transfer, part(0, b"x", size_bytes=module.STATE_BYTES_MAX + 1, transfer=3))
+        ask(peer.answers, part(0, b"x", size_bytes=module.STATE_BYTES_MAX + 1, transfer=3))
 
 
 async def test_a_state_that_has_arrived_takes_no_memory_until_its_deadline():
@@ -163,7 +167,7 @@ async def test_a_state_that_has_arrived_takes_no_memory_until_its_deadline():
     try:
         for transfer in range(4):
             for offset in (0, len(half)):
-                ask(receiver.transfer, part(offset, half, size_bytes=2**21, transfer=transfer))
+                ask(receiver.answers, part(offset, half, size_bytes=2**21, transfer=transfer))
         assert len(receiver.stored) == 4
         receiver.stored.clear()
         assert tracemalloc.get_traced_memory()[0] < 2**20

@@ -19,7 +19,7 @@ from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet, ReplicaPut
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, MemoryEngine
-from tests.unit.node.contexts import node_context
+from tests.unit.node.contexts import node_context, stores_with
 from tests.unit.node.replicas import N1, N2, N3, N4, Pace, Replicas, record
 from tests.unit.storage.samples import TOMBSTONE, A, B, Told, key, state
 
@@ -39,16 +39,16 @@ class Holder:
         self.serves = True
         self.handoff = Handoff(
             node_context(
-                view=self.view,
-                hints=self.store,
                 pacer=self.pace,
                 tasks=self.tasks,
                 counters=self.counters,
-                is_serving=lambda: self.serves,
                 hinted_handoff=delivers,
                 handoff_interval_s=interval_s,
                 replica_timeout_s=1.0,
             ),
+            self.view,
+            stores_with(hints=self.store),
+            lambda: self.serves,
             self.replicas.send,
         )
 

@@ -14,7 +14,6 @@ from dynamo.core.codec import decode_siblings, encode_siblings
 from dynamo.errors import BadRequest, Corrupted, PeerLost
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.repair.hint_expiry import HINTS_AT_ONCE, PAUSE_FACTOR, HintAge, HintExpiry
-from dynamo.node.replica.replica import Replica
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import ReplicaGet, ReplicaPut
@@ -26,7 +25,7 @@ from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.trees import MerkleTrees
 from tests.unit.core.cluster.rings import ring_in_order
-from tests.unit.node.contexts import node_context
+from tests.unit.node.contexts import node_context, replica_with, stores_with
 from tests.unit.node.replicas import N1, N2, N3, N4, Pace
 from tests.unit.storage.samples import A, B, Told, key, state, texts, value
 
@@ -62,9 +61,6 @@ class Keeper:
         self.ahead_ms = 0
         self.expiry = HintExpiry(
             node_context(
-                view=self.view,
-                hints=self.store,
-                send=self.send,
                 pacer=Pace(),
                 tasks=self.tasks,
                 clock_s=lambda: self.now_s,
@@ -73,22 +69,17 @@ class Keeper:
                 handoff_interval_s=0,
                 replica_timeout_s=1.0,
                 hint_age_s_max=OLD_S,
-            )
+            ),
+            self.view,
+            stores_with(hints=self.store),
+            self.send,
         )
 
     def _replica(self, node):
         engine = MemoryEngine(self.disks[node])
         trees = MerkleTrees(engine, 8, lambda key: 0, lambda bucket: 3)
         objects = ObjectStore(engine, lambda key: 0, random.Random(node), [trees])
-        return Replica(
-            node_context(
-                objects=objects,
-                hints=self.store,
-                now_ms=self.wall_ms,
-                wall_ms=self.wall_ms,
-                partitions=8,
-            )
-        )
+        return replica_with(objects=objects, hints=self.store, wall_ms=self.wall_ms, partitions=8)
 
     def wall_ms(self):
         return int(self.now_s * 1000) + self.ahead_ms

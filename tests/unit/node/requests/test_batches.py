@@ -11,7 +11,6 @@ from dynamo.core.siblings import EMPTY
 from dynamo.errors import BadRequest, CodecError, NotReady, PeerLost
 from dynamo.node.peers.put_batches import PutBatches
 from dynamo.node.replica.batches import BatchAnswers
-from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import (
@@ -25,7 +24,7 @@ from dynamo.rpc.messages.replicas import (
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from tests.unit.node.asking import ask
-from tests.unit.node.contexts import node_context
+from tests.unit.node.contexts import replica_with
 from tests.unit.node.replicas import N1, N2, Replicas
 
 A, B, C = (encode_key(Key(b"default", b"b", name)) for name in (b"a", b"b", b"c"))
@@ -34,7 +33,7 @@ STATE = encode_siblings(EMPTY.write(b"a" * 8, bytes(100), {}, 0))
 
 def answering(*, takes_writes=True):
     objects = ObjectStore(MemoryEngine(Disk()), lambda _: 0, random.Random(1))
-    replica = Replica(node_context(objects=objects, hints=None, partitions=1))
+    replica = replica_with(objects=objects, hints=None, partitions=1)
     replica.take_writes(takes_writes)
     return BatchAnswers(replica, objects, Counters(), state_bytes_max=200)
 

@@ -21,7 +21,7 @@ from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import storage_key_of
-from tests.unit.node.contexts import node_context
+from tests.unit.node.contexts import replica_with
 from tests.unit.storage.samples import A, key, state
 
 LISTED = ListKeys(0, b"", b"", 10, False, "", Conflicts.SIBLINGS)
@@ -30,9 +30,7 @@ LISTED = ListKeys(0, b"", b"", 10, False, "", Conflicts.SIBLINGS)
 def replica() -> Replica:
     engine = MemoryEngine(Disk())
     objects = ObjectStore(engine, lambda key: 0, random.Random(1))
-    return Replica(
-        node_context(objects=objects, hints=HintStore(engine, lambda key: 0), partitions=8)
-    )
+    return replica_with(objects=objects, hints=HintStore(engine, lambda key: 0), partitions=8)
 
 
 async def store(holder: Replica, request: ReplicaPut) -> None:
@@ -86,9 +84,7 @@ async def with_damaged_records(names: list[bytes], damaged: list[bytes]) -> Repl
     disk = Disk()
     engine = MemoryEngine(disk)
     objects = ObjectStore(engine, lambda key: 0, random.Random(1))
-    holder = Replica(
-        node_context(objects=objects, hints=HintStore(engine, lambda key: 0), partitions=8)
-    )
+    holder = replica_with(objects=objects, hints=HintStore(engine, lambda key: 0), partitions=8)
     for name in names:
         await store(holder, ReplicaPut(name, state(A, b"x"), ""))
     for name in damaged:
@@ -143,9 +139,7 @@ async def test_hints_are_listed_in_pages_of_their_partition() -> None:
 
     engine = MemoryEngine(Disk())
     objects = ObjectStore(engine, partition_of, random.Random(1))
-    holder = Replica(
-        node_context(objects=objects, hints=HintStore(engine, partition_of), partitions=8)
-    )
+    holder = replica_with(objects=objects, hints=HintStore(engine, partition_of), partitions=8)
     names = sorted(key(b"%02d" % number) for number in range(40))
     for name in names:
         await store(holder, ReplicaPut(name, state(A, b"x"), "n2"))
@@ -178,10 +172,8 @@ async def test_a_disk_that_cannot_be_read_is_counted_and_logged(
 
     engine, counters = MemoryEngine(Disk()), Counters()
     objects = ObjectStore(engine, lambda key: 0, random.Random(1))
-    holder = Replica(
-        node_context(
-            objects=objects, hints=HintStore(engine, lambda key: 0), counters=counters, partitions=8
-        )
+    holder = replica_with(
+        objects=objects, hints=HintStore(engine, lambda key: 0), counters=counters, partitions=8
     )
     monkeypatch.setattr(engine, "get", fail)
     monkeypatch.setattr(engine, "scan", fail)

@@ -49,8 +49,8 @@ class _Node:
                 hints=HintStore(self.engine, lambda key: 0),
                 known=lambda _key: self.others,
             ),
-            on_detached=self.detached.append,
         )
+        self.versions.on_detached.append(self.detached.append)
 
     async def write(self, body: bytes = b"v") -> bytes | None:
         """Write blindly to the own copy, and wait for the commit."""

@@ -13,7 +13,6 @@ from dynamo.core.codec import encode_siblings
 from dynamo.core.ids import Actor, NodeId
 from dynamo.core.siblings import EMPTY
 from dynamo.errors import BadRequest, DynamoError, ProtocolError
-from dynamo.node.chunks.copier import ChunkCopier
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
 from dynamo.node.replica.replica import Replica
@@ -48,7 +47,7 @@ from dynamo.storage.records import seal, storage_key_of
 from dynamo.storage.trees import MerkleTrees
 from tests.unit.core.cluster.rings import ring_in_order
 from tests.unit.node.asking import ask
-from tests.unit.node.contexts import node_context
+from tests.unit.node.contexts import cluster_time, node_context, stores_with
 from tests.unit.storage.samples import A, B, Told, key
 
 PARTITIONS = 256
@@ -113,24 +112,21 @@ class Node:
         self.peer: Node | InvalidPeer | None = None
         self._traffic = traffic
         ctx = node_context(
-            view=view,
-            trees=self.trees,
-            objects=self.objects,
-            hints=hints,
-            send=self._send,
             pacer=Pacer(clock_s, p99_s_max=1),
             tasks=Tasks(tasks_max=1),
             counters=self.counters,
             rng=random.Random(1),
-            is_serving=lambda: True,
             partitions=PARTITIONS,
             anti_entropy_interval_s=1,
             replica_timeout_s=1,
         )
-        ctx.pacer.rate, ctx.chunks = 1e6, ChunkCopier(ctx)
-        self.replica = Replica(ctx)
-        self.puller = StatePuller(ctx)
-        self.anti_entropy = AntiEntropy(ctx, self.answers, self.puller)
+        ctx.pacer.rate = 1e6
+        stores = stores_with(trees=self.trees, objects=self.objects, hints=hints)
+        self.replica = Replica(ctx, cluster_time(), stores, None)
+        self.puller = StatePuller(ctx, self.objects, self._send, None)
+        self.anti_entropy = AntiEntropy(
+            ctx, view, stores, self._send, lambda: True, self.answers, self.puller
+        )
 
     def _send(self, node: NodeId, request: Request, timeout_s: float, on_reply: OnReply) -> None:
         assert self.peer is not None
@@ -391,9 +387,10 @@ async def test_a_report_counts_a_replica_with_an_invalid_answer_as_silent(
             node.answer(request, lambda reply: on_reply(to, reply))
 
     divergence = DivergenceChecker(
-        node_context(
-            view=view, trees=node.trees, send=send, rng=random.Random(1), replica_timeout_s=1.0
-        )
+        node_context(rng=random.Random(1), replica_timeout_s=1.0),
+        view,
+        stores_with(trees=node.trees),
+        send,
     )
     report = await divergence.report(keys_max=10, timeout_s=10.0)
     assert {tuple(compared.silent) for compared in report.partitions} == {(N2,)}

@@ -1,0 +1,82 @@
+"""Checks each request of a peer, and hands it to the part that answers it."""
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from dynamo.errors import NotReady
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.own_record import OwnRecord
+from dynamo.node.membership.restore import BackupCheck
+from dynamo.node.membership.witnesses import Witnesses
+from dynamo.node.part import Handler, Handlers, IncomingCall
+from dynamo.node.peers.cold_reads import holds_back, waits_for_space
+from dynamo.node.peers.epochs import Epochs
+from dynamo.rpc.messages.base import EpochCheck, Request
+from dynamo.rpc.messages.membership import GossipExchange, GossipOffer, Heartbeat
+from dynamo.rpc.messages.replicas import ReplicaGet
+from dynamo.storage.objects import ObjectStore
+
+_ALLOWED_FROM_REMOVED: Final = frozenset({Heartbeat, GossipOffer, GossipExchange})
+"""The messages still accepted from a removed node.
+
+One of release 0.1.0 is not refused in the handshake, and learns of its removal only by gossip.
+"""
+
+
+class Inbound:
+    """The checks that every request of a peer passes."""
+
+    def __init__(
+        self,
+        view: ClusterView,
+        objects: ObjectStore,
+        epochs: Epochs,
+        witnesses: Witnesses,
+        own: OwnRecord,
+        restore: BackupCheck,
+        handlers: Handlers,
+        *,
+        delays_read: Callable[[ReplicaGet, IncomingCall, Handler], bool],
+        guard_reply: Callable[[Request[Any], IncomingCall], IncomingCall],
+    ) -> None:
+        """Put the checks in front of `handlers`.
+
+        `delays_read` says whether a read has to wait, and then calls the given handler later.
+        `guard_reply` may return a call whose reply is held back.
+        """
+        self._view = view
+        self._epochs = epochs
+        self._witnesses = witnesses
+        self._own_record = own
+        self._restore = restore
+        self._fetcher = objects.fetcher
+        self._space = objects.space
+        self._handlers = handlers
+        self._delays_read = delays_read
+        self._guard_reply = guard_reply
+
+    def handle(self, request: Request[Any], asked: IncomingCall) -> None:
+        """Answer a peer. If this raises an error, it becomes the answer."""
+        if not (self._space.is_near and waits_for_space(self._space, request, asked, self._fetch)):
+            self._fetch(request, asked)
+
+    def _fetch(self, request: Request[Any], asked: IncomingCall) -> None:
+        if type(request) is ReplicaGet and self._delays_read(request, asked, self._fetch):
+            return
+        if not (
+            self._fetcher.is_needed and holds_back(self._fetcher, request, asked, self._answer)
+        ):
+            self._answer(request, asked)
+
+    def _answer(self, request: Request[Any], asked: IncomingCall) -> None:
+        peer = asked.node
+        if self._view.is_removed(peer) and type(request) not in _ALLOWED_FROM_REMOVED:
+            raise NotReady(f"{peer} was removed from the cluster")
+        if request.is_write and self._own_record.removed:
+            raise NotReady(f"{self._view.me} was removed from the cluster")
+        if not self._restore.is_accepted and request.fence is not EpochCheck.NONE:
+            raise NotReady(f"the backup of {self._view.me} may not belong to those of the others")
+        if not self._witnesses.are_enough and self._witnesses.holds_back(request, is_taken=True):
+            raise self._witnesses.refusal()
+        self._epochs.check(request)
+        self._handlers[type(request)](request, self._guard_reply(request, asked))
