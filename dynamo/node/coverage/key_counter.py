@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.conflicts import Liveness, liveness
 from dynamo.core.ids import TAG_START, Bucket, NodeId, encode_bucket, has_bucket
+from dynamo.core.needs import choose, first_unmet, needs_of
 from dynamo.core.quorum import Conflicts
 from dynamo.errors import BadRequest, DynamoError, NotReady
 from dynamo.node.calls import Send, call
@@ -97,14 +98,15 @@ class KeyCounter(Part):
     ) -> int | None:
         """A partition's key count if its replicas agree; None if it has to be listed."""
         view, quorum = self._view, properties.read_quorum()
-        prefix, needed = view.generations.tagged(bucket), max(quorum.needed, quorum.pr)
+        prefix, needs = view.generations.tagged(bucket), needs_of(quorum, (), (), {})
         replicas = view.ring.preference_list(
             partition, quorum.n, view.overrides.of(bucket, quorum.n)
         )
         request = CountKeys(partition, prefix, b"", properties.conflicts, view.ring.epoch)
         while view.level >= CountKeys.level and not replicas.sets:
-            nodes = [one for one in replicas.primaries if one in view.reachable - failed][:needed]
-            if len(nodes) < needed:
+            askable = view.reachable - failed
+            nodes = choose(needs, [one for one in replicas.primaries if one in askable])
+            if first_unmet(needs, {*nodes}):
                 break
             counts = await asyncio.gather(*(self._ask(one, request, failed) for one in nodes))
             if failed.isdisjoint(nodes):

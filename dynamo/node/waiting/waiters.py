@@ -24,7 +24,7 @@ from msgspec.structs import replace
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.ids import Bucket, Key, NodeId, encode_key
 from dynamo.core.metrics import Gauge, Metric
-from dynamo.core.quorum import majority
+from dynamo.core.needs import choose, majorities
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.calls import DONE, Send
 from dynamo.node.membership.cluster_time import ClusterTime
@@ -181,9 +181,9 @@ class Waiters(Part):
             return []
         route = self._view.route(encoded, properties.n_val, sloppy=False)
         nodes = [node for node, _ in route.slots]
-        return (
-            nodes if route.preference.sets else nodes[: majority(len(route.preference.primaries))]
-        )
+        if route.preference.sets:
+            return nodes
+        return choose(majorities(route.preference.replica_sets), nodes)
 
     def _withdraw(self, issued: _IssuedTicket) -> None:
         for node in issued.holders:
