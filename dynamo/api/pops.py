@@ -1,7 +1,7 @@
 """Pops from the first of several keys that has an element, and waits until one has.
 
 Each attempt is an ordinary update of one key. A waiting pop does not count for admission control;
-`node/waiting/` wakes it.
+`node/extensions/waiting/` wakes it.
 """
 
 import asyncio
@@ -15,9 +15,9 @@ from dynamo.core.datatypes.operations import LOOK, Outcome, Refusal
 from dynamo.core.features import Feature
 from dynamo.core.ids import Key
 from dynamo.errors import AccessRefused, BadRequest, DynamoError, NotReady
+from dynamo.node.extensions.waiting.waiters import Waiter as Waiter
 from dynamo.node.node import Node
 from dynamo.node.tasks import woken
-from dynamo.node.waiting.waiters import Waiter as Waiter
 
 RETRYING_S_MAX: Final = 5.0
 """How long a pop retries after failures that had no effect; longer than a failover takes."""

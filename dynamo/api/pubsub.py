@@ -15,8 +15,8 @@ from dynamo.core.steps import Steps
 from dynamo.core.users.channels import NO_CHANNELS, ChannelGrants
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import NotReady
+from dynamo.node.extensions.pubsub.broker import Delivery, Subscriber
 from dynamo.node.node import Node
-from dynamo.node.pubsub.broker import Delivery, Subscriber
 
 __all__ = ["Delivery", "PubSub", "Recipient"]
 

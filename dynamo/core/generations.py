@@ -14,9 +14,9 @@ The current generation of a bucket is a fact, and the highest wins. No step read
 
 1. A flush is answered when a *flush quorum* has its generation on disk: enough nodes to overlap
    every read quorum and write quorum, and to be a majority of each key's replicas. A shared bucket
-   needs one in each of its regions (`node/generations/flusher.py`).
+   needs one in each of its regions (`node/extensions/generations/flusher.py`).
 2. A node that is asked about another generation than its own holds its reply back until it has
-   exchanged facts with the sender (`node/generations/guard.py`).
+   exchanged facts with the sender (`node/extensions/generations/guard.py`).
 3. By 1 and 2, a request that begins after the flush's answer cannot meet its quorum before its
    coordinator knows of the flush, however long the coordinator was down.
 4. If a request's generation is flushed before the request ends, it is retried in the current one
@@ -28,7 +28,8 @@ The current generation of a bucket is a fact, and the highest wins. No step read
    at most one ahead, and can have no effect after a later one was answered.
 7. A node that copies a partition is told all generations as in 2. So moves and refills keep 1 true.
 8. A node drops the keys of a generation only when it has a later one on disk
-   (`node/generations/sweeper.py`). No other node has to agree, since no client can reach them.
+   (`node/extensions/generations/sweeper.py`). No other node has to agree, since no client can reach
+   them.
 
 A region joins a shared bucket empty, and must forget its own flushes of it: they would empty the
 bucket everywhere. So each join begins an *era* of this region, in which generations start from 0.

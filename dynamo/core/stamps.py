@@ -11,7 +11,8 @@ the value with the highest stamp is visible.
     SET b   (12)
 
 These are the carstamps of Gryff (Burke et al., NSDI 2020), with the ballots of Paxos as terms.
-`node/ordering/` has the protocol. An instant is in microseconds, and near the cluster's time.
+`node/extensions/ordering/` has the protocol. An instant is in microseconds, and near the cluster's
+time.
 
 A *ballot* is the lowest stamp that a write may get. The read before the write sends it to the
 replicas. The ballot of an ordered update has a root just above the *floor*, and so above all stamps

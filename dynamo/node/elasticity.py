@@ -30,7 +30,7 @@ from dynamo.node.placement.proposer import Proposer
 from dynamo.node.placement.surveys import Surveys
 from dynamo.node.placement.voter import Voter
 from dynamo.node.replica.replica import Replica
-from dynamo.node.stores import Stores
+from dynamo.node.stores.stores import Stores
 from dynamo.node.sync.copy_budget import CopyBudget
 from dynamo.node.sync.new_replicas import IncomingMoves
 from dynamo.node.sync.orphans import Orphans

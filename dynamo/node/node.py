@@ -1,4 +1,4 @@
-"""The life cycle of a node: start, join, serve, drain, stop. `assembly.py` builds its parts.
+"""The life cycle of a node: start, join, serve, drain, stop. `assembly/` builds its parts.
 
 Disk, network, clock and randomness are arguments, so that a simulation runs this class unchanged.
 The clock is that of the running event loop.
@@ -19,7 +19,7 @@ from dynamo.errors import (
     Overloaded,
     StartupError,
 )
-from dynamo.node.assembly import Assembly
+from dynamo.node.assembly.assembly import Assembly
 from dynamo.node.context import new_context
 from dynamo.node.membership.copies import check_old_address, forget_originals
 from dynamo.node.placement.planner import Planner

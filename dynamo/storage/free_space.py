@@ -1,6 +1,6 @@
 """Says when the free space of a store is short, and holds writes back while space is being freed.
 
-    short    less is free than is wanted: `node/space/reclaimer.py` frees what it may
+    short    less is free than is wanted: `node/extensions/space/reclaimer.py` frees what it may
     low      less than half of that: writes wait for it, so that they cannot outrun it
     full     a further key will hardly fit
 

@@ -1,4 +1,4 @@
-"""What a replica has promised to the coordinators of ordered updates (`node/ordering/`).
+"""What a replica has promised to the coordinators of ordered updates (`node/extensions/ordering/`).
 
 The promises are a term for each partition, and one floor for stamps. Both only rise. They are rows
 of `META`, so they can be stored on a full disk.

@@ -49,7 +49,7 @@ class TermIndex:
         is_kept: whether changes store their entries. Releases below level 3 would not maintain
             them.
         is_complete: whether older objects have their entries too
-            (`node/coverage/index_builder.py`).
+            (`node/extensions/coverage/index_builder.py`).
     """
 
     def __init__(self, engine: Engine) -> None:

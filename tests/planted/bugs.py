@@ -40,7 +40,7 @@ from dynamo.node.requests.writes import write as writes
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
 from dynamo.node.requests.writes.writer import Writer
-from dynamo.node.stores import Stores
+from dynamo.node.stores.stores import Stores
 from dynamo.node.sync import comparison
 from dynamo.node.tombstones.collector import TombstoneCollector
 from dynamo.storage.disk.lmdb_engine import LmdbEngine

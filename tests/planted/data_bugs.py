@@ -7,7 +7,7 @@ from dynamo.core import needs
 from dynamo.core.codec import decode_siblings, decode_value, encode_siblings, encode_value
 from dynamo.core.siblings import Siblings
 from dynamo.node.calls import DONE
-from dynamo.node.coverage.scans import Coverage
+from dynamo.node.extensions.coverage.scans import Coverage
 from dynamo.node.replica.batches import BatchAnswers
 from dynamo.node.requests.reads.read_batches import ReadBatches
 from dynamo.node.sync.orphans import Orphans

@@ -3,10 +3,10 @@
 import asyncio
 
 from dynamo.core.generations import Generations
-from dynamo.node.generations import quorum
-from dynamo.node.generations.flusher import Flusher
-from dynamo.node.generations.guard import GenerationGuard
-from dynamo.node.generations.sweeper import GenerationSweeper
+from dynamo.node.extensions.generations import quorum
+from dynamo.node.extensions.generations.flusher import Flusher
+from dynamo.node.extensions.generations.guard import GenerationGuard
+from dynamo.node.extensions.generations.sweeper import GenerationSweeper
 from dynamo.node.requests import batcher
 from tests.planted.replacing import replaced
 

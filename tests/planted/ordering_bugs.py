@@ -9,11 +9,11 @@ from dynamo.core import expiry
 from dynamo.core.datatypes import updates
 from dynamo.core.siblings import EMPTY
 from dynamo.core.stamps import OrderPosition, cluster_of, instant_of, term_ballot, term_of
+from dynamo.node.extensions.ordering.acceptor import Acceptor
+from dynamo.node.extensions.ordering.modes import UpdateMode, UpdateModes
+from dynamo.node.extensions.ordering.terms import Terms
 from dynamo.node.extensions.updates import ordered
 from dynamo.node.extensions.updates.updater import Updater
-from dynamo.node.ordering.acceptor import Acceptor
-from dynamo.node.ordering.modes import UpdateMode, UpdateModes
-from dynamo.node.ordering.terms import Terms
 from dynamo.storage.promises import PromiseStore
 from tests.planted.replacing import replaced
 

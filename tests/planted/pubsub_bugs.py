@@ -1,9 +1,9 @@
 """Ways to publish and subscribe that look right. They are planted as the bugs of `bugs.py` are."""
 
 from dynamo.core.commands.channels import ScriptChannels
-from dynamo.node.pubsub.batches import BatchSender
-from dynamo.node.pubsub.feed import SubscriptionFeed
-from dynamo.node.pubsub.table import SubscriptionTable
+from dynamo.node.extensions.pubsub.batches import BatchSender
+from dynamo.node.extensions.pubsub.feed import SubscriptionFeed
+from dynamo.node.extensions.pubsub.table import SubscriptionTable
 from dynamo.resp.mailbox import Mailbox
 from tests.planted.replacing import replaced
 

@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from dynamo.node.coverage import queries
-from dynamo.node.coverage.value_rows import RowsCache
+from dynamo.node.extensions.coverage import queries
+from dynamo.node.extensions.coverage.value_rows import RowsCache
 from tests.planted.replacing import replaced
 
 

@@ -9,19 +9,19 @@ from dynamo.core.deaths import death_ms, is_dead
 from dynamo.core.regions import changes
 from dynamo.core.regions.facts import NodeInnerActors, RegionFacts
 from dynamo.core.regions.region_config import Region, ShareStage
-from dynamo.node.regions.local_region import LocalRegion
-from dynamo.node.regions.pauses import ActorRenewer
-from dynamo.node.regions.proof import SharedQuestions, SharedRounds
-from dynamo.node.regions.regions import RegionReplication
-from dynamo.node.regions.relay import TombstoneRelay
-from dynamo.node.regions.rollback_guard import RollbackGuard
-from dynamo.node.regions.sending.anti_entropy import RegionAntiEntropy
-from dynamo.node.regions.sending.outbox import Outbox
-from dynamo.node.regions.sending.pieces import PieceTransfer
-from dynamo.node.regions.sending.window import TrafficLane
+from dynamo.node.extensions.regions.local_region import LocalRegion
+from dynamo.node.extensions.regions.pauses import ActorRenewer
+from dynamo.node.extensions.regions.proof import SharedQuestions, SharedRounds
+from dynamo.node.extensions.regions.regions import RegionReplication
+from dynamo.node.extensions.regions.relay import TombstoneRelay
+from dynamo.node.extensions.regions.rollback_guard import RollbackGuard
+from dynamo.node.extensions.regions.sending.anti_entropy import RegionAntiEntropy
+from dynamo.node.extensions.regions.sending.outbox import Outbox
+from dynamo.node.extensions.regions.sending.pieces import PieceTransfer
+from dynamo.node.extensions.regions.sending.window import TrafficLane
+from dynamo.node.stores.watch import RemovalTracker
 from dynamo.node.tombstones import answers
 from dynamo.node.tombstones.answers import digest_of
-from dynamo.node.tombstones.watch import RemovalTracker
 from dynamo.rpc.messages.regions import Obstacles
 from dynamo.rpc.messages.tombstones import TombstoneCollect, TombstoneRound
 from tests.planted.replacing import replaced

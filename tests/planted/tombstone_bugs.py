@@ -8,11 +8,11 @@ from contextlib import contextmanager
 from typing import Any
 
 from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.stores.watch import RemovalTracker
 from dynamo.node.tombstones import answers as tombstone_answers
 from dynamo.node.tombstones import rounds as tombstone_rounds
 from dynamo.node.tombstones.answers import TombstoneAnswers
 from dynamo.node.tombstones.rounds import ClockRounds, Round
-from dynamo.node.tombstones.watch import RemovalTracker
 from dynamo.rpc.transit import SendTimeEstimator
 from tests.planted.replacing import Wrong, replaced
 

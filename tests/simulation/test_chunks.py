@@ -16,8 +16,8 @@ from dynamo.core.dumps.tries import ChunkOrderCheck
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.moves.changes import Changes
 from dynamo.errors import BadRequest, CodecError, NotReady
-from dynamo.node.chunks import dumps
-from dynamo.node.chunks.answers import PIN_S_MAX
+from dynamo.node.extensions.chunks import dumps
+from dynamo.node.extensions.chunks.answers import PIN_S_MAX
 from dynamo.storage.engine import DeleteRow, Table
 from tests.planted import chunk_storage_bugs as bugs
 from tests.simulation.regions.globe import on_globe

@@ -18,7 +18,7 @@ from dynamo.core.moves.changes import Changes
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, LevelTooLow, NotReady, QuorumError, RequestError
-from dynamo.node.coverage import dump_reader, scans
+from dynamo.node.extensions.coverage import dump_reader, scans
 from dynamo.storage.engine import Table
 from dynamo.storage.records import partition_prefix, storage_key_of
 from tests.search import sized

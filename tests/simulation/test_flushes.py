@@ -15,8 +15,8 @@ from dynamo.core.quorum import Conflicts, ReadQuorum
 from dynamo.core.session_tokens import SessionState
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, NotReady
-from dynamo.node.coverage import key_counter, scans
-from dynamo.node.generations import flusher
+from dynamo.node.extensions.coverage import key_counter, scans
+from dynamo.node.extensions.generations import flusher
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.sync.partition_copier import CopyCursor
 from dynamo.storage.engine import Table

@@ -11,7 +11,7 @@ from dynamo.config import NodeConfig
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, Key, NodeId, encode_key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.errors import QuorumError
-from dynamo.node.coverage import scans
+from dynamo.node.extensions.coverage import scans
 from dynamo.node.node import Node
 from dynamo.storage.engine import Table
 from dynamo.storage.records import storage_key_of

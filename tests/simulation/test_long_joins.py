@@ -8,7 +8,7 @@ from dynamo.api.databases import DATABASES
 from dynamo.core.chunks import forest
 from dynamo.core.datatypes.members import rewrite
 from dynamo.core.metrics import values_by_name
-from dynamo.node.chunks import copier
+from dynamo.node.extensions.chunks import copier
 from dynamo.resp.commands.command import TIMEOUT_S
 from tests.simulation.support.chunks import wrong_chunks
 from tests.simulation.support.redis_clients import redis

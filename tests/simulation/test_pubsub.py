@@ -7,7 +7,7 @@ import pytest
 from dynamo.core.metrics import values_by_name
 from dynamo.errors import DeadlineExceeded
 from dynamo.node.calls import call
-from dynamo.node.pubsub import feed
+from dynamo.node.extensions.pubsub import feed
 from dynamo.rpc.messages.pubsub import Deliver
 from tests.planted import pubsub_bugs
 from tests.simulation import swarm

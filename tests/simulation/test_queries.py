@@ -12,9 +12,9 @@ from dynamo.core.queries.query import term_query
 from dynamo.core.queries.rows import name_in
 from dynamo.core.values import Value
 from dynamo.errors import LevelTooLow, QuorumError
-from dynamo.node.coverage import queries
-from dynamo.node.coverage.index_builder import IndexBuilder
-from dynamo.node.coverage.query_answers import QueryAnswers
+from dynamo.node.extensions.coverage import queries
+from dynamo.node.extensions.coverage.index_builder import IndexBuilder
+from dynamo.node.extensions.coverage.query_answers import QueryAnswers
 from dynamo.storage.engine import DeleteRow, PutRow, Table
 from tests.planted.replacing import replaced
 from tests.simulation.support.asking import key_of

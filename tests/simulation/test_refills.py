@@ -8,7 +8,7 @@ import pytest
 from dynamo.core.ids import Bucket, encode_key
 from dynamo.node import pacing
 from dynamo.node.calls import committed
-from dynamo.node.generations import sweeper
+from dynamo.node.extensions.generations import sweeper
 from dynamo.node.sync import partition_copier, partition_pages
 from dynamo.node.sync.state_puller import UNIT_BYTES
 from dynamo.rpc.messages.replicas import ReplicaPut, ReplicaPuts

@@ -11,7 +11,7 @@ from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.values import Value
 from dynamo.errors import OutOfSpace
 from dynamo.http.failures import reply_to
-from dynamo.node.space.evictor import Evictor
+from dynamo.node.extensions.space.evictor import Evictor
 from tests.simulation.support.copies import holders, primaries, wrong_ledgers
 from tests.simulation.support.links import Weather
 from tests.simulation.support.redis_clients import redis

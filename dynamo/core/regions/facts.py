@@ -2,10 +2,10 @@
 
 A region raises its *rollback counter* while dead keys are collected, and the others
 remember it. A region whose disks show a lower one has been rolled back
-(`node/regions/rollback_guard.py`).
+(`node/extensions/regions/rollback_guard.py`).
 
 An *inner* actor was drawn after all nodes had stopped talking to a paused region, so that region
-has none of its values (`node/regions/pauses.py`).
+has none of its values (`node/extensions/regions/pauses.py`).
 """
 
 from collections.abc import Iterable, Mapping

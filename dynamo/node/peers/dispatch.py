@@ -3,7 +3,7 @@
 A request to a peer passes these layers; each passes on what it does not handle:
 
     put_batches.py      joins the small writes of one turn of the loop (of clients, and hints)
-    chunked_puts.py     supplies the chunks of a large collection (in `node/chunks/`)
+    chunked_puts.py     supplies the chunks of a large collection (in `node/extensions/chunks/`)
     dispatch.py         answers here if this node is the receiver
     large_states.py     cuts a large state into parts
     epochs.py           brings a peer that is behind up to the placement, and sends again

@@ -21,7 +21,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.replica.replica import Replica
-from dynamo.node.stores import Stores
+from dynamo.node.stores.stores import Stores
 from dynamo.node.sync.partition_pages import root_of
 from dynamo.rpc.messages.replicas import ReplicaPut
 from dynamo.storage.hints.hint_format import HintRow

@@ -33,7 +33,7 @@ from dynamo.node.calls import Send, has
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
-from dynamo.node.stores import Stores
+from dynamo.node.stores.stores import Stores
 from dynamo.node.sync.state_puller import UNIT_BYTES
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.base import Done, Reply

@@ -30,7 +30,7 @@ from dynamo.node.calls import Send, call, give
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
-from dynamo.node.stores import Stores
+from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.replicas import MISSING, ReplicaGet
 from dynamo.storage.hints.hint_format import HintRow
 from dynamo.storage.large_objects import LARGE_BYTES_MIN

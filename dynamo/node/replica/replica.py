@@ -25,7 +25,7 @@ from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.part import Handlers, Part, answered_by
-from dynamo.node.stores import Stores
+from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
 from dynamo.rpc.messages.replicas import MISSING, CopyHeld, ReplicaGet, ReplicaPut

@@ -19,7 +19,7 @@ from dynamo.core.reports.keyspace import KeySample
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.stores import Stores
+from dynamo.node.stores.stores import Stores
 from dynamo.storage.engine import Table
 from dynamo.storage.records import after_prefix, partition_prefix
 

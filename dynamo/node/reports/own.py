@@ -17,7 +17,7 @@ from dynamo.node.membership.gate import MembershipGate
 from dynamo.node.membership.witnesses import Witnesses
 from dynamo.node.peers.links import Links
 from dynamo.node.reports.recorder import Recorder
-from dynamo.node.stores import Stores
+from dynamo.node.stores.stores import Stores
 from dynamo.node.tombstones.collector import TombstoneCollector
 from dynamo.node.tombstones.expired import ExpiredKeyCollector
 

@@ -4,7 +4,7 @@ At an interval, and immediately after a node returns or a move ends, this node c
 hash trees with those of the next peer that it shares partitions with (`comparison.py`). For each
 key that differs, both clocks are read, and each side is sent what it lacks. This finds everything
 that hints and read repair have missed, and restores keys whose records are damaged or lost. A
-node that is getting its missing data in bulk is left alone meanwhile (`sync/inflow.py`).
+node that is getting its missing data in bulk is left alone meanwhile (`stores/inflow.py`).
 
 A state is sent in the same turn of the event loop in which it is read, and merged in the turn in
 which it arrives. Collecting deleted keys relies on this: no old state may be kept in memory.
@@ -30,9 +30,9 @@ from dynamo.node.calls import Send, call, checked, give, held_clock
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
-from dynamo.node.stores import Stores
+from dynamo.node.stores.inflow import QUIET_S
+from dynamo.node.stores.stores import Stores
 from dynamo.node.sync.comparison import ANY_N, Ask, Difference, TreeAnswers, TreeComparison
-from dynamo.node.sync.inflow import QUIET_S
 from dynamo.node.sync.state_puller import StatePuller
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.base import Reply

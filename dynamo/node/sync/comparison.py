@@ -18,7 +18,7 @@ from dynamo.errors import BadRequest, NotReady, ProtocolError, StorageError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part, answered_by
 from dynamo.node.stats import Counters
-from dynamo.node.sync.inflow import Inflow
+from dynamo.node.stores.inflow import Inflow
 from dynamo.rpc.messages.base import ANY_EPOCH, Reply
 from dynamo.rpc.messages.sync import ListTreeKeys, ReadTrees, TreeDigests, TreeKeys
 from dynamo.storage.tree_index import TreeEntry

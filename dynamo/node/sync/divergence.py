@@ -21,7 +21,7 @@ from dynamo.errors import DeadlineExceeded, DynamoError
 from dynamo.node.calls import Send, call, held_clock
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.stores import Stores
+from dynamo.node.stores.stores import Stores
 from dynamo.node.sync.comparison import (
     ANY_N,
     NODES_MAX,

@@ -29,7 +29,7 @@ from dynamo.node.calls import Send, call, committed, give
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Job, Part, answered_by
-from dynamo.node.stores import Stores
+from dynamo.node.stores.stores import Stores
 from dynamo.node.sync.partition_pages import held_digests, root_of
 from dynamo.node.sync.primaries import primaries_of
 from dynamo.rpc.messages.sync import DigestsHeld, ReadDigests, ReadRoot

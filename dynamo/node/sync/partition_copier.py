@@ -18,7 +18,7 @@ from dynamo.errors import NotReady, ProtocolError
 from dynamo.node.calls import Send, call, committed
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.stores import Stores
+from dynamo.node.stores.stores import Stores
 from dynamo.node.sync.copy_budget import CopyBudget
 from dynamo.node.sync.partition_pages import PAGE_KEYS_MAX, held_digests, root_of
 from dynamo.node.sync.primaries import are_held_here

@@ -8,7 +8,7 @@ from typing import Final
 from dynamo.errors import BadRequest, DynamoError, NotReady, StorageError
 from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, IncomingCall, Part
-from dynamo.node.stores import Stores
+from dynamo.node.stores.stores import Stores
 from dynamo.node.sync.copy_budget import CopyBudget
 from dynamo.rpc.messages.sync import ListPartition, PartitionPage
 from dynamo.storage.objects import ObjectStore

@@ -13,7 +13,7 @@ from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
-from dynamo.node.stores import Stores
+from dynamo.node.stores.stores import Stores
 from dynamo.node.sync.copy_budget import PARTITIONS_AT_ONCE
 from dynamo.node.sync.pace import RefillMeter
 from dynamo.node.sync.partition_copier import CopyCursor, PartitionCopier

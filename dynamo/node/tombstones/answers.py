@@ -12,8 +12,8 @@ from dynamo.errors import BadRequest, DynamoError, StorageError
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, answered_by
-from dynamo.node.stores import Stores
-from dynamo.node.tombstones.watch import ProcessTimestamp
+from dynamo.node.stores.stores import Stores
+from dynamo.node.stores.watch import ProcessTimestamp
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.tombstones import (
     HeldPartitions,

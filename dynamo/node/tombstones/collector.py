@@ -31,8 +31,8 @@ are two *waits*, in each of which the clock of every node advances by 3 S + H.
 1. Disks. After the end of the first round, no node can read a stale copy from its disk. When it is
    asked after the last round, each node holds nothing but the tombstone, and has removed no value
    since it received the question of the first round. It knows this because it records the time
-   whenever a value is deleted or dropped, or a hint is removed (`watch.py`). Everything that it had
-   begun to store or drop before the question is on disk before its answer, which waits for a
+   whenever a value is deleted or dropped, or a hint is removed (`stores/watch.py`). Everything that
+   it had begun to store or drop before the question is on disk before its answer, which waits for a
    commit.
 2. Memory. So a process with a stale copy in memory has had or requested it since before the end of
    the first round, and so since before its answer to the next round. It sends to others what it has
@@ -77,7 +77,7 @@ The proof does not cover a disk that returns to an older state: a node restored 
 is older than the collection, or a machine that loses what its disk had confirmed. Such a node must
 be started with an empty disk instead.
 
-Keys that other regions have too need a wider proof (`node/regions/proof.py`).
+Keys that other regions have too need a wider proof (`node/extensions/regions/proof.py`).
 
 It follows that a node which sends on a state that was read from a disk must do so within S, or keep
 the state on its disk until it has arrived.
@@ -100,7 +100,7 @@ from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Allowance
 from dynamo.node.part import Job, Part
-from dynamo.node.stores import Stores
+from dynamo.node.stores.stores import Stores
 from dynamo.node.tombstones.answers import KEYS_MAX, PARTITIONS_MAX, digest_of
 from dynamo.node.tombstones.questions import SETTLING, CollectableKey, TombstoneQuestions
 from dynamo.node.tombstones.rounds import ClockRounds, Round
@@ -279,7 +279,7 @@ class TombstoneCollector(Part):
             if not (listed := self._store.keys_in(page)):
                 continue
             # A pass over millions of keys must follow the rounds. Against an old round, writes of
-            # other keys or a restart make every key look recently changed (`watch.py`).
+            # other keys or a restart make every key look recently changed (`stores/watch.py`).
             for proof, check in [*checks.items()]:
                 if check is None or check.settled is not (proof or self._rounds).settled:
                     await finish(proof)

@@ -122,4 +122,4 @@ class RedisAddress(Reply):
 
 @request(61, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class AskRedisAddress(Request[RedisAddress]):
-    """Asks whether the peer takes Redis clients (`node/membership/redis_addresses.py`)."""
+    """Asks whether the peer takes Redis clients (`node/extensions/redis_addresses.py`)."""

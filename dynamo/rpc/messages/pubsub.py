@@ -1,4 +1,4 @@
-"""Messages for publish and subscribe (`node/pubsub/`)."""
+"""Messages for publish and subscribe (`node/extensions/pubsub/`)."""
 
 from dynamo.rpc.messages.base import Awaits, Done, EpochCheck, Items, Reply, Request, reply, request
 

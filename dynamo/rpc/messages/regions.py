@@ -1,4 +1,4 @@
-"""Between regions, and between the nodes of a region on behalf of others (`node/regions/`).
+"""Between regions, and within a region on behalf of others (`node/extensions/regions/`).
 
 Only the requests that begin with `Region` are answered on the link. They go to any node of the
 other region, its *contact*, which alone needs to know the placement there. `origin` names a share.
@@ -115,7 +115,7 @@ class Assembled(Reply):
 
 @request(202, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING, level=4)
 class RegionPiece(Request[Assembled]):
-    """A piece of a large state (`node/regions/sending/pieces.py`). The contact passes it on.
+    """A piece of a large state (`regions/sending/pieces.py`). The contact passes it on.
 
     Attributes:
         origin: the id of the shared bucket.
@@ -284,7 +284,7 @@ class InnerActors(Reply):
 
 @request(171, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class RegionInner(Request[InnerActors]):
-    """Asks for the actors drawn during the pause that `seal` names (`node/regions/pauses.py`)."""
+    """Asks for the actors drawn during the pause that `seal` names (`regions/pauses.py`)."""
 
     seal: bytes
 

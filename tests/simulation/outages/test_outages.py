@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from dynamo.node.regions.quorums import Quorum
-from dynamo.node.space.reclaimer import SpaceReclaimer
+from dynamo.node.extensions.regions.quorums import Quorum
+from dynamo.node.extensions.space.reclaimer import SpaceReclaimer
 from tests.planted import datatype_bugs
 from tests.planted.replacing import replaced
 from tests.simulation import swarm

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from dynamo.core.moves.changes import Changes
-from dynamo.node.waiting.wait_queues import LEASE_S
+from dynamo.node.extensions.waiting.wait_queues import LEASE_S
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.links import Cut
 from tests.simulation.support.redis_clients import redis

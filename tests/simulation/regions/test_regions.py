@@ -14,8 +14,8 @@ from dynamo.core.regions.changes import Sharing
 from dynamo.core.session_tokens import SessionState
 from dynamo.core.users.changes import UserChange
 from dynamo.errors import BadRequest, DeadlineExceeded, NotReady
+from dynamo.node.extensions.regions.link import RegionLink
 from dynamo.node.membership.cluster_time import REPAIR_S
-from dynamo.node.regions.link import RegionLink
 from dynamo.rpc.messages.base import REQUESTS
 from dynamo.rpc.messages.regions import RegionPut, RegionSearch
 from dynamo.rpc.messages.replicas import ReplicaGet

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from dynamo.core.ids import encode_key
 from dynamo.errors import NotReady
-from dynamo.node.regions.sending import pieces
+from dynamo.node.extensions.regions.sending import pieces
 from tests.simulation.regions.clients import RESIDENT
 from tests.simulation.regions.globe import cart, on_globe, options_of
 from tests.simulation.regions.test_regions import link_of

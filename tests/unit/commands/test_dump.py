@@ -17,7 +17,7 @@ from dynamo.cli import main
 from dynamo.client.client import Client
 from dynamo.commands import dump_requests
 from dynamo.errors import NotReady
-from dynamo.node.coverage import dump_restorer, scans
+from dynamo.node.extensions.coverage import dump_restorer, scans
 from tests.unit.http.nodes import running
 from tests.unit.http.talk import serving
 

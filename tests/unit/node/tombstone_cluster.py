@@ -17,12 +17,12 @@ from dynamo.node.calls import committed
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Allowance, Pacer
 from dynamo.node.stats import Counters
+from dynamo.node.stores.watch import RemovalTracker
 from dynamo.node.tombstones.answers import TombstoneAnswers
 from dynamo.node.tombstones.collector import TombstoneCollector
 from dynamo.node.tombstones.expired import ExpiredKeyCollector
 from dynamo.node.tombstones.questions import TombstoneQuestions
 from dynamo.node.tombstones.rounds import ClockRounds
-from dynamo.node.tombstones.watch import RemovalTracker
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Reply, Request
 from dynamo.rpc.messages.tombstones import TombstoneCollect

@@ -8,7 +8,7 @@ from dynamo.core.commands import channels
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant, Permission
 from dynamo.errors import BadRequest, LevelTooLow
-from dynamo.node.pubsub import broker, table
+from dynamo.node.extensions.pubsub import broker, table
 from dynamo.resp import mailbox, output
 from tests.unit.http.nodes import until
 from tests.unit.resp.talk import CLOSED, HeldUpdates, door

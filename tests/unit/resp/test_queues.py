@@ -8,7 +8,7 @@ from dynamo.api.databases import DATABASES
 from dynamo.core.datatypes import updates
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant
-from dynamo.node.waiting import waiters
+from dynamo.node.extensions.waiting import waiters
 from tests.simulation.support.world import until
 from tests.unit.http.nodes import HeldJobs
 from tests.unit.resp.talk import CLOSED, door

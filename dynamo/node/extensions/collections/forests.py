@@ -15,8 +15,8 @@ from dynamo.core.chunks.forest import Forest, Unfinished
 from dynamo.core.metrics import Count, Metric
 from dynamo.errors import ChunksMissing, DynamoError, NotReady
 from dynamo.node.calls import checked
-from dynamo.node.chunks.answers import PIN_S_MAX, PIN_S_MIN
-from dynamo.node.chunks.copier import ChunkCopier
+from dynamo.node.extensions.chunks.answers import PIN_S_MAX, PIN_S_MIN
+from dynamo.node.extensions.chunks.copier import ChunkCopier
 from dynamo.node.part import Part
 from dynamo.node.tasks import Tasks, woken
 from dynamo.storage.chunks.key_chunks import RECEIVED_MAX

@@ -25,9 +25,9 @@ from dynamo.core.ids import check_encoded_key
 from dynamo.core.siblings import Siblings
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, NotReady, Overloaded
 from dynamo.node.calls import Send, call
-from dynamo.node.chunks.answers import PIN_S_MIN
-from dynamo.node.chunks.copier import ChunkCopier
 from dynamo.node.context import NodeContext
+from dynamo.node.extensions.chunks.answers import PIN_S_MIN
+from dynamo.node.extensions.chunks.copier import ChunkCopier
 from dynamo.node.extensions.collections.forests import KeyForests
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView

@@ -27,12 +27,12 @@ from dynamo.core.touches import touch_until
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError, NotReady, QuorumError
 from dynamo.node.context import NodeContext
+from dynamo.node.extensions.ordering.modes import UpdateModes
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
 from dynamo.node.extensions.updates.update import UpdateSteps
 from dynamo.node.extensions.updates.updater import keeps_resets, quorums_for
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.ordering.modes import UpdateModes
 from dynamo.node.requests.batcher import Batcher
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.observers import Notable, Observers

@@ -15,9 +15,9 @@ from dynamo.core.datatypes.versions import pack
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, NotReady, Outranked, PlacementPassed, QuorumError
 from dynamo.node.context import NodeContext
+from dynamo.node.extensions.ordering.terms import Terms
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.ordering.terms import Terms
 from dynamo.node.peers.epochs import Epochs
 from dynamo.node.requests.phases import QUEUED
 from dynamo.node.requests.writes.forwarder import WriteForwarder, coordinators_before

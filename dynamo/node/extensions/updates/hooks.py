@@ -4,9 +4,9 @@ from dynamo.core.buckets.eviction import Eviction
 from dynamo.core.ids import NodeId, decode_key
 from dynamo.core.stamps import term_number, term_of
 from dynamo.errors import ChunksMissing, DynamoError, OutcomeUnknown, Outranked, RequestError
-from dynamo.node.chunks.copier import ChunkCopier
+from dynamo.node.extensions.chunks.copier import ChunkCopier
+from dynamo.node.extensions.ordering.terms import Terms
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.ordering.terms import Terms
 from dynamo.node.requests.writes.write import WriteHooks
 
 

@@ -1,4 +1,4 @@
-"""The Paxos steps of an ordered update. Rule numbers refer to `node/ordering/__init__.py`.
+"""The Paxos steps of an ordered update. Rule numbers refer to `../ordering/__init__.py`.
 
 Until it has its stamp, an update has had no effect. So any obstacle before that raises `Outranked`,
 and `update.py` retries the update, perhaps at another coordinator.
@@ -13,9 +13,9 @@ from dynamo.core.ids import Actor, NodeId
 from dynamo.core.siblings import EMPTY, Context, Siblings
 from dynamo.core.stamps import OrderPosition, cluster_of, highest_stamps, is_own, term_of
 from dynamo.errors import DeadlineExceeded, DynamoError, Outranked
+from dynamo.node.extensions.ordering.terms import Term, Terms
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateAttempt
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.ordering.terms import Term, Terms
 from dynamo.node.requests.phases import QUEUED
 
 PAUSE_S_MIN: Final = 0.002

@@ -9,8 +9,8 @@ from dynamo.core.datatypes.operations import Result, Update
 from dynamo.core.datatypes.updates import UpdateOutcome
 from dynamo.core.ids import Actor
 from dynamo.core.siblings import Clock, Context, Siblings
-from dynamo.node.ordering.modes import UpdateMode
-from dynamo.node.ordering.terms import Term
+from dynamo.node.extensions.ordering.modes import UpdateMode
+from dynamo.node.extensions.ordering.terms import Term
 from dynamo.node.requests.key_request import WriteRequest
 from dynamo.node.requests.phases import WriteAttempt
 

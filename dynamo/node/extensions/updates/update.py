@@ -45,6 +45,8 @@ from dynamo.errors import (
     Outranked,
     QuorumError,
 )
+from dynamo.node.extensions.ordering.modes import UpdateModes
+from dynamo.node.extensions.ordering.terms import CannotCoordinate, Terms
 from dynamo.node.extensions.updates import ordered
 from dynamo.node.extensions.updates.forwarder import UpdateForwarder, to_message
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
@@ -52,8 +54,6 @@ from dynamo.node.extensions.updates.updater import Updater, quorums_for
 from dynamo.node.extensions.updates.writer import UpdateWriter
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.ordering.modes import UpdateModes
-from dynamo.node.ordering.terms import CannotCoordinate, Terms
 from dynamo.node.part import IncomingCall
 from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import AnyKeyRequest, Sender

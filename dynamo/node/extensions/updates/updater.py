@@ -31,12 +31,12 @@ from dynamo.core.siblings import Siblings, join_contexts
 from dynamo.errors import DynamoError, OutcomeUnknown, QuorumError, RequestError
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.collections.forests import KeyForests
+from dynamo.node.extensions.ordering.modes import UpdateMode, UpdateModes
+from dynamo.node.extensions.ordering.terms import Terms
 from dynamo.node.extensions.updates import ordered
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateAttempt
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.ordering.modes import UpdateMode, UpdateModes
-from dynamo.node.ordering.terms import Terms
 from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.key_request import read_again
 from dynamo.node.requests.phases import HAS_READ

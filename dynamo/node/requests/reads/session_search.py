@@ -28,7 +28,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.replica.replica import Replica
-from dynamo.node.stores import Stores
+from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.replicas import MISSING, ClocksHeld, FindCopies, ReplicaGet
 
 SEARCH_S_MAX: Final = 2.0

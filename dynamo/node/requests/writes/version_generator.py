@@ -29,7 +29,7 @@ from dynamo.errors import BadRequest, NotReady, StorageError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.requests.writes.detached_actors import DetachedActors
-from dynamo.node.stores import Stores
+from dynamo.node.stores.stores import Stores
 from dynamo.storage.engine import OnCommit
 from dynamo.storage.objects import MakeState
 

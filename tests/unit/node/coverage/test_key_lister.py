@@ -12,8 +12,8 @@ from dynamo.core.quorum import Conflicts, ReadQuorum
 from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError, Overloaded
-from dynamo.node.coverage import key_lister as listings
-from dynamo.node.coverage.key_lister import LOOK_AHEAD, KeyLister
+from dynamo.node.extensions.coverage import key_lister as listings
+from dynamo.node.extensions.coverage.key_lister import LOOK_AHEAD, KeyLister
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.rpc.messages.coverage import ListKeys
 from dynamo.storage.hints.hints import HintStore

@@ -17,11 +17,11 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
+from dynamo.node.stores.inflow import Inflow
 from dynamo.node.sync import anti_entropy, comparison
 from dynamo.node.sync.anti_entropy import AntiEntropy
 from dynamo.node.sync.comparison import TreeAnswers
 from dynamo.node.sync.divergence import DivergenceChecker
-from dynamo.node.sync.inflow import Inflow
 from dynamo.node.sync.state_puller import StatePuller
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.caller import OnReply

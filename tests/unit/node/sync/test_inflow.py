@@ -1,6 +1,6 @@
 """Hints that never end do not keep anti-entropy away for ever."""
 
-from dynamo.node.sync.inflow import HINTS_S_MAX, Inflow
+from dynamo.node.stores.inflow import HINTS_S_MAX, Inflow
 
 
 def test_a_steady_flow_of_hints_leaves_anti_entropy_about_half_of_the_time():

@@ -8,7 +8,8 @@ from dynamo.core.codec import encode_siblings, encode_value
 from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
 from dynamo.node.calls import committed
-from dynamo.node.tombstones import expired, watch
+from dynamo.node.stores import watch
+from dynamo.node.tombstones import expired
 from tests.planted import expiry_bugs
 from tests.unit.node.tombstone_cluster import LIVE, A, C, Cluster, key_named
 

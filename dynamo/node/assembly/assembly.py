@@ -1,0 +1,370 @@
+"""Builds background work, requests and reports on `foundation.py`, and connects all parts.
+
+Parts are built from the bottom up, so each constructor gets finished ones. A lower part reaches a
+higher one only through a table of handlers or a list of listeners, which the higher one joins.
+"""
+
+from abc import ABC, abstractmethod
+from functools import partial
+
+from dynamo.core.backups import Backup, window_s
+from dynamo.core.reports.holdings import Hints
+from dynamo.node.assembly.foundation import Foundation
+from dynamo.node.assembly.maintenance import Maintenance
+from dynamo.node.context import NodeContext
+from dynamo.node.elasticity import Elasticity
+from dynamo.node.extensions.chunks.answers import ChunkAnswers
+from dynamo.node.extensions.chunks.dumps import DumpedChunks
+from dynamo.node.extensions.collections.forests import KeyForests
+from dynamo.node.extensions.collections.member_reads import MemberReads
+from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient
+from dynamo.node.extensions.coverage.dump_reader import DumpReader
+from dynamo.node.extensions.coverage.dump_restorer import DumpRestorer
+from dynamo.node.extensions.coverage.index_builder import IndexBuilder
+from dynamo.node.extensions.coverage.key_counter import KeyCounter
+from dynamo.node.extensions.coverage.key_lister import KeyLister
+from dynamo.node.extensions.coverage.query_answers import QueryAnswers
+from dynamo.node.extensions.generations.flusher import Flusher
+from dynamo.node.extensions.generations.quorum import FlushQuorum
+from dynamo.node.extensions.generations.sweeper import GenerationSweeper
+from dynamo.node.extensions.pubsub.broker import Broker
+from dynamo.node.extensions.regions.link import RegionLink
+from dynamo.node.extensions.regions.local_region import LocalRegion
+from dynamo.node.extensions.regions.regions import RegionReplication
+from dynamo.node.extensions.regions.site import Site
+from dynamo.node.extensions.updates.coordinator import DataTypeCoordinator
+from dynamo.node.extensions.updates.emptied import EmptiedKeys
+from dynamo.node.extensions.updates.forwarder import UpdateForwarder
+from dynamo.node.extensions.updates.hooks import ExtensionHooks
+from dynamo.node.extensions.updates.script_runner import ScriptRunner
+from dynamo.node.extensions.updates.update import UpdateSteps
+from dynamo.node.extensions.updates.updater import Updater
+from dynamo.node.extensions.updates.writer import UpdateWriter
+from dynamo.node.extensions.waiting.wait_queues import WaitQueues
+from dynamo.node.extensions.waiting.waiters import Waiters
+from dynamo.node.membership.cluster_joiner import ClusterJoiner
+from dynamo.node.membership.lineage_tracker import LineageAnnouncer
+from dynamo.node.membership.restore import BackupCheck
+from dynamo.node.part import Part, merged
+from dynamo.node.peers.inbound import Inbound
+from dynamo.node.peers.large_states import LargeStateAnswers
+from dynamo.node.peers.senders import Senders
+from dynamo.node.placement.planner import Planner
+from dynamo.node.placement.voter import Voter
+from dynamo.node.replica.batches import BatchAnswers
+from dynamo.node.reports.keyspace import KeySampler
+from dynamo.node.reports.own import OwnReports
+from dynamo.node.reports.recorder import Recorder
+from dynamo.node.reports.report_requests import ReportRequests
+from dynamo.node.reports.reports import Reports
+from dynamo.node.reports.request_log import RequestLog
+from dynamo.node.reports.statistics import Statistics
+from dynamo.node.requests.batcher import Batcher
+from dynamo.node.requests.observers import Observers
+from dynamo.node.requests.reads.get import Reader
+from dynamo.node.requests.reads.session_search import SessionSearch
+from dynamo.node.requests.writes.forwarded import ForwardedWrites
+from dynamo.node.requests.writes.put import PutSteps
+from dynamo.node.requests.writes.version_generator import VersionGenerator
+from dynamo.node.requests.writes.whole_contexts import WholeContexts
+from dynamo.node.requests.writes.writer import Writer
+from dynamo.node.sync.divergence import DivergenceChecker
+from dynamo.rpc.regions.wire import RegionWire
+from dynamo.rpc.wire import Wire
+from dynamo.storage.disk.lineage import LineageStore
+from dynamo.storage.engine import Engine
+from dynamo.storage.level_lock import LevelLock
+
+
+class Assembly(Foundation, ABC):
+    """The parts of a node. The subclass `Node` starts and stops them, and documents the arguments.
+
+    Attributes:
+        coordinator: coordinates reads and writes.
+        broker: publish and subscribe.
+        script_runner: runs scripts.
+        waiters: the clients that wait in a blocking pop.
+        key_lister: lists keys and buckets.
+        key_counter: counts keys.
+        flusher: flushes buckets.
+        dump_reader: reads the pages of dumps.
+        dump_restorer: restores the pages of dumps.
+        metrics: the metrics of all parts and front ends.
+        statistics: collects the metrics of the parts and front ends, and reports them.
+        reports: builds the reports on this node and on the cluster for operators.
+        request_log: logs single requests.
+        plans: changes the members.
+        elasticity: this node's part in moves of partitions.
+        maintenance: the background jobs.
+        regions: the link to other regions.
+        forwarded: coordinates the writes that peers forward.
+    """
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        *,
+        engine: Engine,
+        lineage: LineageStore,
+        level_lock: LevelLock,
+        wire: Wire,
+        region_wire: RegionWire,
+        level_max: int,
+        backup: Backup | None,
+        planner: Planner,
+    ) -> None:
+        super().__init__(ctx, engine, lineage, level_lock, wire, level_max)
+        self._build_background_work(planner, backup)
+        self._build_requests()
+        self._build_coverage()
+        self._build_regions(region_wire)
+        self._parts = self._all_parts()
+        self._build_reports()
+        self._serve()
+
+    @property
+    @abstractmethod
+    def serving(self) -> bool:
+        """Whether this node accepts requests."""
+
+    @property
+    def divergence(self) -> DivergenceChecker:
+        """Reports whether all replicas are equal."""
+        return self.maintenance.divergence
+
+    def _is_serving(self) -> bool:
+        return self.serving
+
+    # -- parts -----------------------------------------------------------------------------------
+
+    def _build_background_work(self, planner: Planner, backup: Backup | None) -> None:
+        ctx, view, time, stores = self.ctx, self.view, self.time, self.stores
+        send, links = self._senders.send, self.links
+        self._versions = VersionGenerator(
+            ctx,
+            time,
+            stores,
+            settled_ms=lambda key: view.regions.settled_ms(key, time.settled_ms()),
+        )
+        self._versions.on_detached.append(stores.watch.removed_key)
+        self.maintenance = Maintenance(
+            ctx, view, time, stores, send, self.chunks, self._is_serving, self._versions
+        )
+        self.elasticity = Elasticity(
+            ctx,
+            view,
+            stores,
+            send,
+            self._publisher,
+            Voter(ctx, view, stores.refill, self.witnesses, self._votes),
+            self.replica,
+            self.maintenance.puller,
+            self.maintenance.orphans,
+            fetch_promises=self.terms.acceptor.fetch,
+            on_founding=self.upgrade.found,
+            planner=planner,
+        )
+        self._decommissioner = self.elasticity.decommissioner
+        self.plans = self.elasticity.plans
+        self._restore = BackupCheck(
+            view,
+            stores.refill,
+            links.gossip,
+            backup,
+            window_s=window_s(ctx.cluster.stragglers_s_max),
+            copied=lambda: self.elasticity.incoming_moves.copied,
+        )
+        self._joiner = ClusterJoiner(
+            ctx,
+            view,
+            links.peers,
+            links.gossip,
+            self._own,
+            seeds=frozenset(links.seeds),
+            callers=links.instances.nodes,
+            found=self.elasticity.found,
+        )
+
+    def _build_requests(self) -> None:
+        ctx, view, send = self.ctx, self.view, self._senders.send
+        self._session_search = SessionSearch(ctx, view, self.stores, self.replica, send)
+        self._forests = KeyForests(self.chunks, ctx.tasks)
+        start = self._lineage_tracker.lineage.last_start
+        self.broker = Broker(view, send, start, self.links.instances.nodes)
+        self.script_runner = ScriptRunner(self.broker.audience)
+        self._build_coordinator(self._senders, self._forests)
+        self.request_log = RequestLog(ctx, view, send, self.replica)
+        self.coordinator.on_notable.append(self.request_log.on_notable)
+        self.waiters = Waiters(view, self.time, send)
+
+    def _build_coordinator(self, senders: Senders, forests: KeyForests) -> None:
+        ctx, view, time, replica = self.ctx, self.view, self.time, self.replica
+        modes, terms, chunks = self.modes, self.terms, self.chunks
+        self._member_reads = MemberReads(ctx, view, time, senders.send, chunks, forests)
+        reader = Reader(ctx, view, time, senders, self._session_search, self._member_reads)
+        hooks = ExtensionHooks(view, terms, chunks)
+        writer = Writer(ctx, view, replica, senders, self._versions, hooks)
+        observers = Observers(ctx.stats, ctx.pacer, ctx.clock_s, ctx.stopwatch_s)
+        batcher = Batcher(ctx, view, time, replica, senders, reader, writer, observers)
+        contexts = WholeContexts(ctx.me, self.stores.known, senders.send)
+        puts = PutSteps(ctx, view, batcher, writer, contexts)
+        updates = UpdateSteps(
+            view,
+            time,
+            modes,
+            terms,
+            batcher.begin,
+            UpdateForwarder(ctx, view, senders.epochs, terms, batcher.forwarder),
+            reader,
+            Updater(ctx, view, time, replica, modes, terms, forests, self.script_runner.run),
+            writer,
+            UpdateWriter(ctx, writer, forests),
+        )
+        self.coordinator = DataTypeCoordinator(
+            ctx, view, time, modes, batcher, writer, puts, updates, observers
+        )
+        self.forwarded = ForwardedWrites(ctx, (puts, updates), self._is_serving)
+
+    def _build_coverage(self) -> None:
+        ctx, view, time, send = self.ctx, self.view, self.time, self._senders.send
+        self.key_lister = KeyLister(ctx, view, time, send, self.coordinator.get)
+        self.key_counter = KeyCounter(ctx, view, time, self.stores, send, self.key_lister)
+        replicas = BulkReplicaClient(ctx.me, send, replica_timeout_s=ctx.config.replica_timeout_s)
+        self._report_requests = ReportRequests(view, send, ctx.clock_s)
+        hints = partial(self._report_requests.ask, "hints", Hints)
+        self.dump_reader = DumpReader(view, time, replicas, DumpedChunks(view, self.chunks), hints)
+        self.dump_restorer = DumpRestorer(ctx, view, time, replicas)
+
+    def _build_regions(self, wire: RegionWire) -> None:
+        def unfit() -> str:
+            # Without witnesses, this node's disk may have been rolled back.
+            is_fit = self.serving and self.witnesses.are_enough
+            return "" if is_fit else f"{ctx.me} is starting or stopping"
+
+        ctx, view, stores, send = self.ctx, self.view, self.stores, self._senders.send
+        link = RegionLink(ctx, view, wire, self.upgrade.program, unfit)
+        self.flusher = Flusher(view, FlushQuorum(view, send, self.links.gossip), link.call)
+        local = LocalRegion(ctx, view, stores.objects, send, self._publisher, link)
+        self.upgrade.on_prepared.append(link.reconnect)
+        self.regions = RegionReplication(
+            ctx,
+            Site(view, stores, send, self.chunks, local, link),
+            self.time,
+            self._facts,
+            self._publisher,
+            self.flusher,
+            (self.maintenance.tombstones, self.maintenance.expired),
+            self._session_search,
+            self.broker,
+        )
+        self._versions.on_detached.append(self.regions.channels.enqueue_detached)
+
+    def _all_parts(self) -> list[Part]:
+        """List all parts, and build those that no other part refers to."""
+        ctx, view, time, stores = self.ctx, self.view, self.time, self.stores
+        parts = [
+            ctx.tasks,
+            self._facts,
+            self._own,
+            self._lineage_tracker,
+            LineageAnnouncer(view, self.dispatch.send, self._lineage_tracker, self._restore),
+            self.gate,
+            self.removal,
+            time,
+            stores,
+            self.replica,
+            BatchAnswers(
+                self.replica,
+                stores.objects,
+                ctx.counters,
+                state_bytes_max=ctx.config.siblings_bytes_max,
+                on_backlog=stores.inflow.note_hints,
+            ),
+            ChunkAnswers(self.replica),
+            self.chunks,
+            self._forests,
+            emptied := EmptiedKeys(ctx, view, self.coordinator),
+            self._member_reads,
+            self.terms,
+            self.terms.acceptor,
+            self.links,
+            self._senders.epochs,
+            *self.elasticity.parts,
+            self.upgrade,
+            self._session_search,
+            self.forwarded,
+            self.coordinator.batcher,
+            self.request_log,
+            self.waiters,
+            WaitQueues(ctx, time, stores.objects, self._senders.send),
+            self.key_lister,
+            self.key_counter,
+            self._guard,
+            self.flusher,
+            GenerationSweeper(ctx, view, stores),
+            index_builder := IndexBuilder(ctx, view, stores, self._level_lock),
+            QueryAnswers(view, time, stores),
+            self.bucket_types,
+            self.redis_addresses,
+            *self.broker.parts,
+            *self.maintenance.parts,
+            *self.regions.parts,
+        ]
+        self.maintenance.scrubber.on_object += index_builder.check, emptied.check
+        return parts
+
+    def _build_reports(self) -> None:
+        ctx, view, time, stores = self.ctx, self.view, self.time, self.stores
+        recorder = Recorder(ctx.stats, ctx.clock_s, ctx.wall_ms)
+        self.statistics = Statistics(ctx, view, self.links, recorder)
+        self.statistics.add([*ctx.stats.metrics, *(m for p in self._parts for m in p.metrics())])
+        self.metrics = self.statistics.metrics
+        own = OwnReports(
+            ctx,
+            view,
+            time,
+            stores,
+            self.gate,
+            self.witnesses,
+            self._is_serving,
+            self.links,
+            self.maintenance.tombstones,
+            self.maintenance.expired,
+            recorder,
+            regions=self.regions.report,
+        )
+        self.reports = Reports(
+            ctx,
+            view,
+            self._report_requests,
+            KeySampler(ctx, view, time, stores),
+            own,
+            self.coordinator,
+            programs=self.upgrade.programs,
+            move_status=self.plans.status,
+        )
+        self._report_requests.offers |= {
+            "stats": lambda _: self.statistics.read(),
+            "term": self.terms.current_term_number,
+        }
+        self._parts.append(self.reports)
+
+    def _serve(self) -> None:
+        """Enter the handlers of all parts. Large states are split only for peers."""
+        self._handlers |= merged(self._parts)
+        large = LargeStateAnswers(
+            self.replica.get, self.replica.put, part_bytes_max=self.config.siblings_bytes_max
+        )
+        for_peers = {**self._handlers, **large.handlers()}
+        inbound = Inbound(
+            self.view,
+            self.stores.objects,
+            self._senders.epochs,
+            self.witnesses,
+            self._own,
+            self._restore,
+            for_peers,
+            delays_read=self.terms.acceptor.holds_back,
+            guard_reply=self._guard.guarded,
+        )
+        self.links.served |= dict.fromkeys(for_peers, inbound.handle)

@@ -1,0 +1,151 @@
+"""Creates the background jobs of a node: handoff, anti-entropy, scrubbing, collecting deleted keys.
+
+No client waits for them, so one pacer limits them all (`pacing.py`). They do not call each
+other, but work on the same stores, so some can be switched off while the others continue.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from typing import TypeVar
+
+from dynamo.core.backups import window_s
+from dynamo.node.calls import Send
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.chunks.copier import ChunkCopier
+from dynamo.node.extensions.chunks.pulled_heads import PulledHeads
+from dynamo.node.extensions.chunks.upkeep import ChunkUpkeep
+from dynamo.node.extensions.space.evictor import Evictor
+from dynamo.node.extensions.space.reclaimer import SpaceReclaimer
+from dynamo.node.extensions.space.victims import Victims
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.pacing import Allowance
+from dynamo.node.part import Part
+from dynamo.node.peers.put_batches import PutBatches
+from dynamo.node.repair.handoff import Handoff
+from dynamo.node.repair.hint_expiry import HintExpiry
+from dynamo.node.repair.scrubber import Scrubber
+from dynamo.node.requests.writes.version_generator import VersionGenerator
+from dynamo.node.stores.stores import Stores
+from dynamo.node.sync.anti_entropy import AntiEntropy
+from dynamo.node.sync.comparison import TreeAnswers
+from dynamo.node.sync.divergence import DivergenceChecker
+from dynamo.node.sync.orphans import Orphans
+from dynamo.node.sync.state_puller import StatePuller
+from dynamo.node.tombstones.answers import TombstoneAnswers
+from dynamo.node.tombstones.collector import TombstoneCollector
+from dynamo.node.tombstones.expired import ExpiredKeyCollector
+from dynamo.node.tombstones.questions import TombstoneQuestions
+from dynamo.node.tombstones.rounds import ClockRounds
+from dynamo.rpc.handshake import HANDSHAKE_S_MAX
+from dynamo.storage.tombstones import KeyList
+
+_Collector = TypeVar("_Collector", bound=TombstoneCollector)
+
+
+class Maintenance:
+    """The background jobs of this node, and its answers to those of other nodes.
+
+    Attributes:
+        parts: all parts that are switched on.
+        pacer: limits the rate of background work.
+        puller: fetches keys from other nodes.
+        handoff: delivers hints.
+        anti_entropy: compares this node with others.
+        orphans: drops keys of which this node is no replica.
+        scrubber: checks the disk.
+        tombstones: collects deleted keys.
+        expired: collects expired keys.
+        divergence: reports whether all replicas are equal.
+    """
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        time: ClusterTime,
+        stores: Stores,
+        send: Send,
+        chunks: ChunkCopier,
+        is_serving: Callable[[], bool],
+        versions: VersionGenerator,
+    ) -> None:
+        """Create the jobs without starting them.
+
+        `versions` remembers the writes that this node has versioned without storing them
+        (*detached* writes), which tombstone collection must allow for.
+        """
+        config = ctx.config
+        keep_moved_s = window_s(ctx.cluster.stragglers_s_max)
+        # After this time, no earlier request or message can still take effect.
+        settle_s = 3 * ctx.cluster.stragglers_s_max + HANDSHAKE_S_MAX
+        self.pacer = ctx.pacer
+        heads = PulledHeads(stores.objects, chunks, send, config.replica_timeout_s)
+        self.puller = StatePuller(ctx, stores.objects, send, heads.merge)
+        self.handoff = Handoff(
+            ctx,
+            view,
+            stores,
+            is_serving,
+            PutBatches(view.me, send, state_bytes_max=config.siblings_bytes_max).send,
+        )
+        hint_expiry = HintExpiry(ctx, view, stores, send)
+        tree_answers = TreeAnswers(view, stores.trees, ctx.counters, stores.inflow)
+        self.anti_entropy = AntiEntropy(
+            ctx, view, stores, send, is_serving, tree_answers, self.puller
+        )
+        self.orphans = Orphans(
+            ctx, view, stores, send, keep_s=keep_moved_s, page_bytes_max=self.puller.page_bytes_max
+        )
+        self.scrubber = Scrubber(
+            stores.trees, stores.objects, self.pacer, partitions=view.ring.partitions
+        )
+        upkeep = ChunkUpkeep(ctx, view, stores.objects, send)
+        self.scrubber.on_object.append(upkeep.check)
+        rounds = ClockRounds(
+            ctx,
+            view,
+            send,
+            is_needed=lambda: stores.deleted.held > 0 or stores.deleted.expiring.held > 0,
+            settle_s=settle_s,
+        )
+
+        def collector(kind: type[_Collector], listed: KeyList) -> _Collector:
+            return kind(
+                ctx,
+                view,
+                time,
+                stores,
+                listed,
+                rounds,
+                partial(TombstoneQuestions, view, send, call_timeout_s=config.replica_timeout_s),
+                Allowance(
+                    ctx.clock_s, lambda: listed.stored, units_each=2.0, spread_s=3 * settle_s
+                ),
+            )
+
+        self.tombstones = collector(TombstoneCollector, stores.deleted)
+        self.expired = collector(ExpiredKeyCollector, stores.deleted.expiring)
+        self.divergence = DivergenceChecker(ctx, view, stores, send)
+        tombstone_answers = TombstoneAnswers(
+            view, time, stores, forget_detached=versions.forget, has_detached=versions.has_detached
+        )
+        victims = Victims(ctx, view, time, stores)
+        replacing = Evictor(ctx, view, time, stores, send, victims)
+        self.parts: list[Part] = [
+            self.pacer,
+            self.handoff,
+            hint_expiry,
+            self.scrubber,
+            upkeep,
+            tree_answers,
+            tombstone_answers,
+            self.puller,
+            self.orphans,
+            self.expired,
+            SpaceReclaimer(ctx, stores, is_serving, hint_expiry, victims, replacing),
+        ]
+        if config.anti_entropy:
+            self.parts.append(self.anti_entropy)
+        if config.tombstone_collection:
+            self.parts += [rounds, self.tombstones]

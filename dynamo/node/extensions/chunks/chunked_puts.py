@@ -1,0 +1,168 @@
+"""Sends a replica the chunks of a large collection whenever it is sent the collection's head.
+
+    usual     the chunks that this node has made go just ahead of their head: one round trip
+    behind    the replica refuses the head; it is sent what it lacks, and the same request again
+    far off   the time of the request is up, so the refusal stands. The copy goes on, and then the
+              replica is sent what this node holds of the key by then
+
+So a head is never sent later than its request allows (`node/tombstones/collector.py`).
+"""
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from dynamo.core.chunks.heads import roots_of
+from dynamo.core.ids import NodeId
+from dynamo.errors import ChunksMissing, DynamoError, Overloaded
+from dynamo.node.calls import DONE, Send, call_all
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.chunks.copier import ChunkCopier
+from dynamo.node.peers.put_batches import each_reply
+from dynamo.rpc.caller import OnReply
+from dynamo.rpc.failures import to_failed
+from dynamo.rpc.messages.base import Done, Reply, Request
+from dynamo.rpc.messages.chunks import OfferChunks
+from dynamo.rpc.messages.replicas import PutsFailed, ReplicaPut, ReplicaPuts
+from dynamo.storage.objects import ObjectStore
+
+WAITING_MAX: Final = 1024
+"""How many requests may wait for chunks. Further ones fail with the replica's refusal."""
+
+SENDS_MAX: Final = 4
+
+_AnyPut = ReplicaPut | ReplicaPuts
+_Outcomes = list[Done | DynamoError]
+
+
+class ChunkedPuts:
+    """Wraps `send`, so that a replica gets the chunks that a write of a large collection needs."""
+
+    def __init__(
+        self, ctx: NodeContext, objects: ObjectStore, send: Send, chunks: ChunkCopier
+    ) -> None:
+        self._me = ctx.me
+        self._objects = objects
+        self._cache = objects.chunks.cache
+        self._copier = chunks
+        self._send = send
+        self._tasks = ctx.tasks
+        self._clock_s = asyncio.get_running_loop().time
+        self._waiting = 0
+        self._deferred_heads: set[tuple[NodeId, bytes]] = set()
+
+    def send(
+        self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
+    ) -> None:
+        """Send a request. `on_reply` is called once, as if there was only one message."""
+        if type(request) is ReplicaPuts or (
+            type(request) is ReplicaPut and not request.stands_in_for
+        ):
+            if self._cache.receivers and node != self._me:
+                roots = [root for _, state in _writes(request) for root in roots_of(state)]
+                if chunks := self._cache.take_unsent(roots, node, self._copier.page_bytes_max):
+                    self._send(node, OfferChunks(chunks), timeout_s, _ignore)
+            on_reply = partial(self._received, request, self._clock_s(), timeout_s, on_reply)
+        self._send(node, request, timeout_s, on_reply)
+
+    def _received(
+        self,
+        request: _AnyPut,
+        sent_s: float,
+        timeout_s: float,
+        on_reply: OnReply[Any],
+        node: NodeId,
+        reply: Reply | DynamoError,
+    ) -> None:
+        if type(reply) in (ChunksMissing, PutsFailed) and self._waiting < WAITING_MAX:
+            outcomes = each_reply(reply, len([*_writes(request)]))
+            if any(type(one) is ChunksMissing for one in outcomes):
+                with suppress(Overloaded):
+                    again = self._put_again(node, request, outcomes, sent_s, timeout_s, on_reply)
+                    self._tasks.spawn(again, "a write that waits for chunks")
+                    self._waiting += 1
+                    return
+        on_reply(node, reply)
+
+    async def _put_again(
+        self,
+        node: NodeId,
+        request: _AnyPut,
+        outcomes: _Outcomes,
+        sent_s: float,
+        timeout_s: float,
+        on_reply: OnReply[Any],
+    ) -> None:
+        supply = partial(self._supply, node, sent_s + timeout_s * 3 / 4, timeout_s)
+        writes = [*_writes(request)]
+        try:
+            for _ in range(SENDS_MAX):
+                # Of several states of a key, the last one usually covers the others.
+                refused = [at for at, one in enumerate(outcomes) if type(one) is ChunksMissing]
+                heads = dict(writes[at] for at in refused)
+                supplied = await asyncio.gather(*map(supply, heads, heads.values()))
+                errors = dict(zip(heads, supplied, strict=True))
+                for at in refused:
+                    outcomes[at] = errors[writes[at][0]] or outcomes[at]
+                if all(supplied) or (left_s := sent_s + timeout_s - self._clock_s()) <= 0:
+                    break
+                reply = (await call_all(self._send, {node: request}, left_s))[node]
+                outcomes = [*map(_combined_outcome, outcomes, each_reply(reply, len(writes)))]
+        finally:
+            self._waiting -= 1
+        on_reply(node, outcomes[0] if type(request) is ReplicaPut else _as_one_reply(outcomes))
+
+    async def _supply(
+        self, node: NodeId, until_s: float, timeout_s: float, key: bytes, state: bytes
+    ) -> DynamoError | None:
+        """Send a node the chunks of a head. Returns an error if resending the head is pointless."""
+        copier = self._copier
+        try:
+            if not (copying_s := copier.copying_s(node, key)):
+                await copier.supply(node, key, roots_of(state), until_s)
+            # Chunks of this key are already being copied to the node. Wait for that copy: with the
+            # chunks sent since, it is probably enough for this write.
+            elif copying_s > timeout_s / 2 or (
+                not await copier.finished(node, key, until_s) and self._clock_s() >= until_s
+            ):
+                raise ChunksMissing
+        except DynamoError as error:
+            if copier.copying_s(node, key) and (node, key) not in self._deferred_heads:
+                with suppress(Overloaded):
+                    self._tasks.spawn(self._follow(node, key, timeout_s), "a head after its chunks")
+                    self._deferred_heads.add((node, key))
+            return error.with_traceback(None)
+        return None
+
+    async def _follow(self, node: NodeId, key: bytes, timeout_s: float) -> None:
+        """Once a slow copy of chunks has ended, send the node the key's current state."""
+        has_chunks = await self._copier.finished(node, key)
+        self._deferred_heads.remove((node, key))
+        if has_chunks and (state := self._objects.get(key)):
+            self.send(node, ReplicaPut(key, state, ""), timeout_s, _ignore)
+
+
+def _writes(request: _AnyPut) -> Iterator[tuple[bytes, bytes]]:
+    if isinstance(request, ReplicaPut):
+        return iter([(request.key, request.state)])
+    return zip(request.keys, request.states, strict=True)
+
+
+def _combined_outcome(first: Done | DynamoError, second: Done | DynamoError) -> Done | DynamoError:
+    """The outcome of a write that was sent twice."""
+    is_undone = isinstance(first, DynamoError) and first.definite
+    return second if is_undone or isinstance(second, Done) else first
+
+
+def _as_one_reply(outcomes: _Outcomes) -> Done | PutsFailed:
+    failed = {at: to_failed(one) for at, one in enumerate(outcomes) if isinstance(one, DynamoError)}
+    if not failed:
+        return DONE
+    codes, texts = [one.code for one in failed.values()], [one.text for one in failed.values()]
+    return PutsFailed([*failed], codes, texts, [one.definite for one in failed.values()])
+
+
+def _ignore(_node: NodeId, _reply: object) -> None:
+    """Ignore the reply. A replica that lacks chunks says so at the key's next write."""

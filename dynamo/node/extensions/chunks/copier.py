@@ -1,0 +1,253 @@
+"""Copies the chunks of large collections: the receiver names those it lacks, any holder sends.
+
+Both ends pin the tries, so a copy ends however often the key is written meanwhile. A copy carries
+no head. So clients see nothing of it, and no time limit of `node/tombstones/collector.py` applies.
+
+The pacer does not slow a copy down, because a replica takes no write of a key until it has caught
+up with it. Instead a long copy pauses for half of the time.
+"""
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import count
+from typing import Final, TypeVar
+
+from dynamo.core.chunks.chunk import ChunkId, id_of
+from dynamo.core.ids import NodeId
+from dynamo.core.metrics import Count, Metric
+from dynamo.errors import ChunksMissing, DynamoError
+from dynamo.node.calls import Send, call, checked
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.chunks.answers import PAGE_BYTES_MAX, PIN_S_MAX, PIN_S_MIN, keep
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Part
+from dynamo.node.tasks import woken
+from dynamo.rpc.messages.chunks import ChunksWanted, FillTries, ReadChunks
+from dynamo.storage.chunks import key_chunks
+from dynamo.storage.chunks.key_chunks import Roots
+from dynamo.storage.objects import ObjectStore
+
+_T = TypeVar("_T")
+
+SHORT_PAGES: Final = 8
+"""A copy of more pages counts as long. Catching up on a few writes takes one per trie level."""
+
+QUICK_S: Final = 0.25
+PAUSE_S_MAX: Final = 0.01
+UNPAUSED_S: Final = 4.0
+"""A copy does not pause during this initial time, because a client's write may wait for it."""
+
+
+@dataclass(slots=True)
+class _RunningCopy:
+    roots: Roots
+    began_s: float
+    ended: asyncio.Event = field(default_factory=asyncio.Event)
+    error: DynamoError | None = field(default_factory=ChunksMissing)
+
+
+class ChunkCopier(Part):
+    """Copies the chunks of large collections to the nodes that lack them. Keys are encoded."""
+
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, objects: ObjectStore, send: Send
+    ) -> None:
+        self.store = objects.chunks
+        self.page_bytes_max = min(PAGE_BYTES_MAX, ctx.config.siblings_bytes_max // 2)
+        self._view = view
+        self._send = send
+        self._tasks = ctx.tasks
+        self._call_timeout_s = ctx.config.replica_timeout_s
+        self._clock_s = asyncio.get_running_loop().time
+        self._running: dict[tuple[NodeId, bytes], _RunningCopy] = {}
+        self.copied = 0
+
+    def metrics(self) -> Sequence[Metric]:
+        return [Count("chunks_copied", "chunks that a replica lacked", lambda: self.copied)]
+
+    def sources(self, key: bytes, first: Sequence[NodeId] = ()) -> list[NodeId]:
+        """The nodes to ask for chunks of a key, in order."""
+        view = self._view
+        primaries = filter(view.reachable.__contains__, view.primaries(key))
+        return [*dict.fromkeys((*first, view.me, *primaries))]
+
+    async def read_page(self, sources: list[NodeId], request: ReadChunks) -> list[bytes]:
+        """The answer of the first source that has any of the chunks.
+
+        That source moves to the front of `sources`.
+
+        Raises:
+            ChunksMissing: no source has any of the chunks.
+        """
+        for node in sources[:]:
+            try:
+                held = await call(self._send, node, request, self._call_timeout_s)
+            except DynamoError:
+                continue
+            if held.chunks and id_of(held.chunks[0]) in request.ids:
+                sources.sort(key=node.__ne__)
+                return held.chunks
+        raise ChunksMissing("no node in reach has a part of this large collection; try again")
+
+    # -- whole tries -----------------------------------------------------------------------------
+
+    async def fill_at(self, node: NodeId, request: FillTries) -> ChunksWanted:
+        """Send a node a page of chunks, wait until they are stored, and return what it lacks."""
+        wanted = await call(self._send, node, request, self._call_timeout_s)
+        while not (wanted.is_complete or wanted.ids):
+            request = FillTries(request.key, request.roots, [], request.pin_s)
+            wanted = await call(self._send, node, request, self._call_timeout_s)
+        return wanted
+
+    async def give(
+        self, node: NodeId | None, key: bytes, roots: Roots, chunks: Iterable[bytes], pin_s: int
+    ) -> None:
+        """Store and pin encoded chunks, parents first, at a node; None is this node."""
+        node, page, size_bytes = node or self._view.me, list[bytes](), 0
+        for data in chunks:
+            size_bytes += len(data)
+            if page and (
+                size_bytes > self.page_bytes_max or len(page) >= 2 * key_chunks.SLICE_CHUNKS
+            ):
+                await self.fill_at(node, FillTries(key, [*roots], page, pin_s))
+                page, size_bytes = [], len(data)
+            page.append(data)
+        await self.fill_at(node, FillTries(key, [*roots], page, pin_s))
+
+    async def copy(
+        self,
+        key: bytes,
+        roots: Roots,
+        read: Callable[[ReadChunks], Awaitable[list[bytes]]],
+        fill: Callable[[FillTries], Awaitable[ChunksWanted]],
+    ) -> None:
+        """Pass chunks from `read` to `fill` until the receiver has all chunks under `roots`."""
+        chunks: list[bytes] = []
+        unpaused_until_s = self._clock_s() + UNPAUSED_S
+        for pages in count():
+            began_s = self._clock_s()
+            # Pinned chunks make writes of the key more expensive, so a short copy pins them only
+            # briefly.
+            is_long = pages >= SHORT_PAGES and began_s > unpaused_until_s
+            pin_s = PIN_S_MAX if is_long else PIN_S_MIN
+            wanted = await fill(FillTries(key, [*roots], chunks, pin_s))
+            self.copied += len(chunks)
+            if wanted.is_complete:
+                return
+            if is_long:
+                await asyncio.sleep(min(self._clock_s() - began_s, PAUSE_S_MAX))
+            # Most collections fit into one page, so the first read pins no chunks at the source.
+            pin_s = pin_s if pages else 0
+            asked = ReadChunks(
+                key, [*roots], wanted.ids, wanted.has_nothing, self.page_bytes_max, pin_s
+            )
+            chunks = await read(asked) if wanted.ids else []
+
+    def copying_s(self, node: NodeId, key: bytes) -> float:
+        """The age of the running copy of a key's chunks to `node`; 0 if there is none."""
+        running = self._running.get((node, key))
+        return 0.0 if running is None else self._clock_s() - running.began_s
+
+    async def supply(
+        self,
+        node: NodeId,
+        key: bytes,
+        roots: Roots,
+        until_s: float = math.inf,
+        first: Sequence[NodeId] = (),
+    ) -> None:
+        """Copy all chunks under `roots` to a node and pin them, so that it accepts their head.
+
+        One copy of a key to a node runs at a time, so the next sends only what differs from it.
+
+        Raises:
+            ChunksMissing: no source has them, or the time is up. Then the copy goes on.
+            DynamoError: the node has refused them.
+        """
+        while True:
+            if (running := self._running.get((node, key))) is None:
+                running = _RunningCopy(roots, self._clock_s())
+                self._tasks.spawn(self._run(node, key, running, first), "a copy of chunks")
+                self._running[node, key] = running
+            await self.finished(node, key, until_s)
+            if not running.ended.is_set():
+                raise ChunksMissing(f"this large collection is being copied to {node}; try again")
+            if running.roots == roots:
+                return checked(running.error)
+
+    async def finished(self, node: NodeId, key: bytes, until_s: float = math.inf) -> bool:
+        """Wait for the running copy of a key's chunks to `node`. Returns whether it succeeded."""
+        if (running := self._running.get((node, key))) is None:
+            return True
+        ended = running.ended
+        await (ended.wait() if until_s == math.inf else woken(ended, until_s - self._clock_s()))
+        return running.error is None
+
+    async def _run(
+        self, node: NodeId, key: bytes, running: _RunningCopy, first: Sequence[NodeId]
+    ) -> None:
+        try:
+            read = partial(self.read_page, sorted(self.sources(key, first), key=node.__eq__))
+            await self.copy(key, running.roots, read, partial(self.fill_at, node))
+            running.error = None
+        except DynamoError as error:
+            running.error = error.with_traceback(None)
+        finally:
+            del self._running[node, key]
+            running.ended.set()
+
+    async def fetch(
+        self, key: bytes, roots: Roots, until_s: float = math.inf, first: Sequence[NodeId] = ()
+    ) -> None:
+        """Copy all chunks under `roots` to this node, and pin them (see `supply`)."""
+        await self.supply(self._view.me, key, roots, until_s, first)
+
+    async def fetch_if_quick(self, key: bytes, roots: Roots, until_s: float) -> bool:
+        """As `fetch`, but returns False once a copy has run for `QUICK_S`, or has failed."""
+        if (left_s := QUICK_S - self.copying_s(self._view.me, key)) > 0:
+            with suppress(DynamoError):
+                await self.fetch(key, roots, min(until_s, self._clock_s() + left_s))
+                return True
+        return False
+
+    # -- single chunks ---------------------------------------------------------------------------
+
+    async def fetch_one(self, key: bytes, roots: Roots, chunk_id: ChunkId) -> None:
+        """Fetch one chunk into the cache unless this node has it. Raises `ChunksMissing`."""
+        if self.store.of(key).find(chunk_id) is None:
+            await self._read_ahead(key, roots, [chunk_id], self.sources(key), 0)
+        else:
+            await asyncio.sleep(0)
+
+    async def read(self, key: bytes, roots: Roots, work: Callable[[], _T], until_s: float) -> _T:
+        """Call `work` until it succeeds, and fetch the missing chunks after each failure.
+
+        The tries stay pinned for some seconds, so that further calls find them.
+
+        Raises:
+            ChunksMissing: no source has one, or the time is up.
+        """
+        keep(self.store.of(key), roots, PIN_S_MIN)
+        sources, misses = self.sources(key), 0
+        while True:
+            try:
+                return work()
+            except ChunksMissing as missing:
+                if not (ids := missing.ids) or self._clock_s() >= until_s:
+                    raise
+            misses += 1
+            await self._read_ahead(key, roots, ids, sources, misses)
+
+    async def _read_ahead(
+        self, key: bytes, roots: Roots, ids: Sequence[ChunkId], sources: list[NodeId], misses: int
+    ) -> None:
+        """Fetch chunks into the cache. After many `misses`, also prefetch their descendants."""
+        is_long = misses > SHORT_PAGES
+        request = ReadChunks(
+            key, [*roots], [*ids], is_long, self.page_bytes_max, PIN_S_MIN if is_long else 0
+        )
+        self.store.cache.receive(await self.read_page(sources, request))

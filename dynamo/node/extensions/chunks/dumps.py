@@ -1,0 +1,139 @@
+"""Adds the chunks of large collections to the pages of a dump, and hands them back in a restore.
+
+A collection may take many pages. Its tries are pinned meanwhile, so it is dumped as it was at one
+moment. If they are gone anyway, as when a dump is resumed much later, the key begins again.
+"""
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+from typing import Final
+
+from msgspec.structs import replace
+
+from dynamo.core.chunks.heads import roots_of
+from dynamo.core.dumps.contents import DumpCursor, DumpPage, OpenKey, PageWanted, TriePiece
+from dynamo.core.dumps.tries import awaited_after
+from dynamo.core.ids import NodeId, decode_key
+from dynamo.errors import BadRequest, ChunksMissing, CodecError, DynamoError, NotReady
+from dynamo.node.extensions.chunks.answers import PIN_S_MAX
+from dynamo.node.extensions.chunks.copier import ChunkCopier
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.rpc.messages.chunks import ReadChunks
+
+PAGE_BYTES: Final = 2 * 2**20
+PIECES_MAX: Final = 128
+
+RESTARTS_MAX: Final = 3
+KEYS_AT_ONCE: Final = 8
+
+
+class DumpedChunks:
+    """Dumps and restores chunks. It keeps no state between requests."""
+
+    def __init__(self, view: ClusterView, copier: ChunkCopier) -> None:
+        self._view = view
+        self._copier = copier
+
+    # -- dumping ---------------------------------------------------------------------------------
+
+    async def with_chunks(self, page: DumpPage, start: DumpCursor, wanted: PageWanted) -> DumpPage:
+        """Add the chunks of its large collections to a dump page that begins at `start`.
+
+        The page is cut short if the chunks fill it.
+
+        Raises:
+            BadRequest: the dump's format has no chunks.
+            NotReady: no node has had a chunk of a key, several times.
+        """
+        pieces: list[TriePiece] = []
+        for at, (key, state) in enumerate(zip(page.keys, page.states, strict=True)):
+            if not (roots := roots_of(state)):
+                continue
+            if wanted.format < 2:
+                raise BadRequest(
+                    "this cluster has large collections, which need a newer format: begin the dump"
+                    " again, with the same release as the nodes"
+                )
+            before = DumpCursor(start.partition, page.keys[at - 1]) if at else start
+            if fill_a_page(pieces):
+                return DumpPage(page.keys[:at], page.states[:at], before, page.may_lack, pieces)
+            may_lack = page.may_lack
+            try:
+                if not (awaited := await self._read(key, roots, before.open, pieces)):
+                    continue
+                cursor = replace(before, open=OpenKey(key, state, awaited))
+            except CodecError as error:
+                raise BadRequest(f"a large collection cannot be dumped: {error}") from error
+            except ChunksMissing as error:
+                cursor = replace(before, open=None, restarts=before.restarts + 1)
+                if cursor.restarts > RESTARTS_MAX and wanted.best_effort:
+                    cursor, may_lack = DumpCursor(start.partition, key), True
+                elif cursor.restarts > RESTARTS_MAX:
+                    raise NotReady(
+                        f"no node in reach has all of the collection {decode_key(key).key!r:.100}:"
+                        " start the nodes that are down and dump again, or leave it out with"
+                        " --best-effort"
+                    ) from error
+            return DumpPage(page.keys[:at], page.states[:at], cursor, may_lack, pieces)
+        return replace(page, pieces=pieces)
+
+    async def _read(
+        self, key: bytes, roots: list[bytes], begun: OpenKey | None, pieces: list[TriePiece]
+    ) -> list[bytes]:
+        """Append a key's chunks to `pieces` until the page is full.
+
+        Returns the ids still to read.
+        """
+        copier, is_first = self._copier, begun is None
+        awaited = begun.awaited if begun else roots
+        sources = [*dict.fromkeys([*copier.sources(key), *sorted(self._view.reachable)])]
+        while awaited and not fill_a_page(pieces):
+            # Most collections fit into the first piece, so their chunks need not be pinned.
+            pin_s = 0 if is_first else PIN_S_MAX
+            request = ReadChunks(key, roots, awaited, True, copier.page_bytes_max, pin_s)
+            pieces.append(TriePiece(key, roots, await copier.read_page(sources, request), is_first))
+            awaited, is_first = awaited_after(awaited, pieces[-1].chunks), False
+            await asyncio.sleep(0)
+        return awaited
+
+    # -- restoring -------------------------------------------------------------------------------
+
+    async def restore(self, pieces: Sequence[TriePiece]) -> None:
+        """Store and pin dumped chunks at their keys' primaries.
+
+        A primary that misses some gets them later, when the key itself is restored.
+
+        Raises:
+            BadRequest: a piece is malformed.
+            DynamoError: less than half of the primaries in reach have stored one.
+        """
+        errors: list[DynamoError] = []
+
+        async def work(left: Iterator[list[TriePiece]]) -> None:
+            while not errors and (own := next(left, None)):
+                key = own[0].key
+                nodes = [one for one in self._view.primaries(key) if one in self._view.reachable]
+                failed = [*filter(None, await asyncio.gather(*(self._give(n, own) for n in nodes)))]
+                if not nodes or 2 * len(failed) > len(nodes):
+                    errors.extend(failed or [NotReady("no primary of a key can be reached")])
+
+        by_key = ([*own] for _, own in groupby(pieces, lambda piece: piece.key))
+        await asyncio.gather(*map(work, [by_key] * KEYS_AT_ONCE))
+        if errors and isinstance(errors[0], CodecError):
+            raise BadRequest(f"a large collection cannot be restored: {errors[0]}")
+        if errors:
+            raise NotReady(f"a large collection was not stored: {errors[0]}")
+
+    async def _give(self, node: NodeId, pieces: Sequence[TriePiece]) -> DynamoError | None:
+        try:
+            for piece in pieces:
+                await self._copier.give(node, piece.key, piece.roots, piece.chunks, PIN_S_MAX)
+        except DynamoError as error:
+            return error.with_traceback(None)
+        return None
+
+
+def fill_a_page(pieces: Sequence[TriePiece]) -> bool:
+    """Whether these pieces of large collections fill a page of a dump."""
+    return len(pieces) >= PIECES_MAX or sum(piece.size_bytes for piece in pieces) >= PAGE_BYTES

@@ -1,0 +1,82 @@
+"""Merges states from a peer that include large collections whose chunks are not here yet.
+
+A state waits for its chunks no longer than a large state may take for its parts. After that it is
+read again, and only what has changed meanwhile is fetched (`node/tombstones/collector.py`).
+"""
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from dynamo.core.chunks.heads import roots_of
+from dynamo.core.ids import NodeId
+from dynamo.errors import ChunksMissing, Corrupted, DynamoError
+from dynamo.node.calls import Send, call, checked, committed
+from dynamo.node.extensions.chunks.copier import ChunkCopier
+from dynamo.rpc.messages.replicas import MISSING, ReplicaGet
+from dynamo.storage.objects import ObjectStore
+
+KEYS_AT_ONCE: Final = 8
+FETCHES_MAX: Final = 8
+"""Attempts for a key that changes faster than it is fetched. A later call continues the copy."""
+
+
+class PulledHeads:
+    """Merges fetched states for `StatePuller` when their chunks have to be fetched first."""
+
+    def __init__(
+        self, objects: ObjectStore, copier: ChunkCopier, send: Send, call_timeout_s: float
+    ) -> None:
+        self._objects = objects
+        self._copier = copier
+        self._send = send
+        self._timeout_s = call_timeout_s
+
+    async def merge(
+        self, peer: NodeId, states: Sequence[tuple[bytes, bytes]], arrived_s: float
+    ) -> None:
+        """Merge encoded keys' states durably. One that fails does not hold up the others.
+
+        Raises:
+            DynamoError: the peer or the disk has failed, or no node has a chunk.
+        """
+        errors: list[DynamoError] = []
+
+        async def work(left: Iterator[tuple[bytes, bytes]]) -> None:
+            for key, state in left:
+                try:
+                    await self._merge_one(peer, key, state, arrived_s)
+                except DynamoError as error:
+                    errors.append(error.with_traceback(None))
+                    if not isinstance(error, ChunksMissing):
+                        return
+
+        if self._is_fresh(arrived_s):
+            plain = [one for one in states if not roots_of(one[1])]
+            states = [one for one in states if roots_of(one[1])]
+            await committed(partial(self._objects.merge_batch, plain))
+        await asyncio.gather(*map(work, [iter(states)] * KEYS_AT_ONCE))
+        checked(errors[0] if errors else None)
+
+    def _is_fresh(self, arrived_s: float) -> bool:
+        return asyncio.get_running_loop().time() <= arrived_s + self._timeout_s
+
+    async def _merge_one(self, peer: NodeId, key: bytes, state: bytes, read_s: float) -> None:
+        for _ in range(FETCHES_MAX):
+            if not self._is_fresh(read_s):
+                read_s = asyncio.get_running_loop().time()
+                if (state := await self._read(peer, key)) == MISSING:
+                    return
+            if self._is_fresh(read_s):
+                with suppress(ChunksMissing):
+                    return await committed(partial(self._objects.merge, key, state))
+            await self._copier.fetch(key, roots_of(state), first=[peer])
+        raise ChunksMissing(f"a large collection changes faster than it is copied from {peer}")
+
+    async def _read(self, peer: NodeId, key: bytes) -> bytes:
+        try:
+            return (await call(self._send, peer, ReplicaGet(key, "", False), self._timeout_s)).data
+        except Corrupted:
+            return MISSING

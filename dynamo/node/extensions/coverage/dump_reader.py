@@ -1,0 +1,229 @@
+"""Reads the pages of a dump, so that it has every write that was acknowledged before it began.
+
+A read of R primaries would miss sloppy writes that wait in hints, or that a hint has brought to a
+former replica. So a dump relies on a counting argument:
+
+1. A write is acknowledged by W distinct nodes, each for another primary.
+2. The dump first waits for the delivery of existing hints. A node is *behind* if it does not report
+   its hints, or if a hint for it is not delivered in time.
+3. Each page is read from all nodes, primaries or not. No move hides a copy then: a node drops one
+   only long after others have confirmed it, and a page counts only with the current placement.
+4. So each node that is behind or silent hides at most one of the W copies. If they are fewer than
+   W, the page has the write or what replaced it. Otherwise it is refused.
+
+   For example, with W = 2 one node may be down, because another has each write. With two nodes
+   down, the page is refused: they may hold both copies of a write.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Set
+from itertools import compress
+from typing import Final
+
+from msgspec.structs import replace
+
+from dynamo.core.buckets.properties import Properties
+from dynamo.core.cluster.ring import Slot
+from dynamo.core.deaths import is_dead
+from dynamo.core.dumps.buckets import selected_buckets
+from dynamo.core.dumps.contents import DumpCursor, DumpPage, PageWanted
+from dynamo.core.ids import TAG_START, NodeId, generation_prefix, prefixes_of, untagged
+from dynamo.core.quorum import Conflicts
+from dynamo.core.reports.holdings import Hints
+from dynamo.core.reports.wording import pluralize, subject_and_verb
+from dynamo.errors import NotReady, QuorumTooLarge, RequestError
+from dynamo.node.extensions.chunks.dumps import DumpedChunks, fill_a_page
+from dynamo.node.extensions.coverage import scans
+from dynamo.node.extensions.coverage.bulk_replica_client import PAGE_BYTES, BulkReplicaClient
+from dynamo.node.extensions.coverage.replica_scans import ReplicaScan, merge_order
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.rpc.messages.coverage import KeysPage, ListKeys
+from dynamo.storage.records import CUT_BYTES, PARTITION_BYTES, after_prefix
+
+HINTS_S_MAX: Final = 20.0
+HINTS_POLL_S: Final = 0.5
+
+PAGE_S: Final = 1.0
+"""After this time a page is returned even if it is not full."""
+
+
+class DumpReader:
+    """Reads dumps. It keeps nothing between pages, so any node can read the next."""
+
+    def __init__(
+        self,
+        view: ClusterView,
+        time: ClusterTime,
+        replica_client: BulkReplicaClient,
+        chunks: DumpedChunks,
+        hints: Callable[[], Awaitable[Mapping[NodeId, Hints | None]]],
+    ) -> None:
+        """`hints` asks all members which hints they hold."""
+        self.chunks = chunks
+        self._view = view
+        self._replica_client = replica_client
+        self._hints = hints
+        self._cluster_ms = time.passed_ms
+        self._clock_s = asyncio.get_running_loop().time
+
+    async def behind(self) -> list[NodeId]:
+        """Wait for the delivery of existing hints. Returns the nodes that are behind."""
+        until_s, reports = self._clock_s() + HINTS_S_MAX, await self._hints()
+        silent = {node for node in self._keepers() if reports.get(node) is None}
+        awaited = {(holder, target) for holder, target in _held(reports) if target not in silent}
+        while awaited and self._clock_s() < until_s:
+            await asyncio.sleep(HINTS_POLL_S)
+            reports = await self._hints()
+            held = _held(reports)
+            awaited = {pair for pair in awaited if pair in held or reports.get(pair[0]) is None}
+        return sorted(silent.union(target for _, target in awaited))
+
+    async def page(self, wanted: PageWanted) -> DumpPage:
+        """The live keys after a cursor, from one partition or several.
+
+        Raises:
+            BadRequest: the selection is not valid.
+            NotReady: too many nodes are behind or silent.
+            PlacementPassed: the replicas have changed; ask again.
+        """
+        until_s, needed = self._clock_s() + PAGE_S, self._copies_min(wanted)
+        page, size_bytes = DumpPage([], [], wanted.cursor), 0
+        while page.cursor.partition < self._view.ring.partitions:
+            try:
+                more = page.cursor.reopened() or await self._part(wanted, page.cursor, needed)
+                more = await self.chunks.with_chunks(more, page.cursor, wanted)
+            except RequestError:
+                if page.cursor == wanted.cursor:
+                    raise
+                break
+            page = page.followed_by(more)
+            size_bytes += sum(map(len, more.states))
+            is_full = len(page.keys) >= scans.PAGE_KEYS or size_bytes >= PAGE_BYTES
+            if is_full or fill_a_page(page.pieces) or self._clock_s() >= until_s:
+                break
+        # Strip the flush generation from the keys, so that a dump can be restored into any
+        # generation.
+        current = [*map(self._view.generations.is_current, page.keys)]
+        keys, states = map(untagged, compress(page.keys, current)), compress(page.states, current)
+        pieces = [replace(piece, key=untagged(piece.key)) for piece in page.pieces]
+        return DumpPage([*keys], [*states], page.cursor, page.may_lack, pieces)
+
+    def _keepers(self) -> frozenset[NodeId]:
+        """The nodes that may hold one of the W copies.
+
+        That includes leaving nodes and new gateways, which may hold hints.
+        """
+        view = self._view
+        members = view.placement.members
+        return view.placement.nodes.union(node for node in members if not view.is_removed(node))
+
+    def _copies_min(self, wanted: PageWanted) -> int:
+        """The lowest W among the wanted buckets."""
+        if self._view.overrides.is_changing:  # earlier writes met their quorums under another n_val
+            return 1
+        buckets = selected_buckets(self._view.properties, wanted.selection)
+        return min(map(_w_of, buckets.values()), default=1)
+
+    async def _part(self, wanted: PageWanted, cursor: DumpCursor, needed: int) -> DumpPage:
+        """The next keys of one partition, up to the end of the nodes' shortest page."""
+        ring, generations = self._view.ring, self._view.generations
+        prefix = generations.tagged(wanted.selection.encoded())
+        listings = await self._listings(cursor, prefix)
+        # A flush became known meanwhile.
+        if prefix != generations.tagged(wanted.selection.encoded()):
+            return DumpPage([], [], cursor)
+        if cursor.after and cursor.after < self._generation_start(cursor.after):
+            # The cursor's bucket was flushed during the dump. Skip its new keys in this partition:
+            # some may be in the dump already, and a restore would merge their old and new values.
+            tagged_keys = prefixes_of(cursor.after)[0] + TAG_START
+            return DumpPage([], [], DumpCursor(cursor.partition, after_prefix(tagged_keys) or b""))
+        ends = [listing.last for listing in listings.values() if listing.last]
+        until = min(ends, key=merge_order, default=None)
+        taken = {node: listing.pop_until(until) for node, listing in listings.items()}
+        # Move past the keys of earlier flushes, so that only a later flush passes the check above.
+        until = until and max(until, self._generation_start(until))
+        holders = [node for node, (live, dead) in taken.items() if live or dead]
+        types = set(wanted.bucket_types)
+        listed = {key for live, _ in taken.values() for key in live if generations.is_current(key)}
+        keys = sorted(
+            (key for key in listed if key.startswith(prefix) and prefixes_of(key)[1][1:] in types),
+            key=merge_order,
+        )
+        found = await self._replica_client.read(
+            keys[: scans.PAGE_KEYS], lambda _: holders, ring.epoch
+        )
+        if len(found) < len(keys):
+            until = found[-1].key
+        unheard = {*wanted.behind, *self._keepers().difference(listings)}
+        # Count the missing answers per key: different keys may be damaged on different nodes.
+        gaps = ({*holders} - {*one.clocks} for one in found if len(one.clocks) < len(holders))
+        worst = max((unheard | gap for gap in gaps), key=len, default=unheard)
+        may_lack = len(worst) >= needed
+        if may_lack and not wanted.best_effort:
+            raise _too_few_nodes_error(worst, needed)
+        now_ms = self._cluster_ms()
+        live = [one for one in found if one.state and not is_dead(one.state, now_ms)]
+        after = (
+            DumpCursor(cursor.partition + 1)
+            if until is None
+            else DumpCursor(cursor.partition, until)
+        )
+        return DumpPage([one.key for one in live], [one.state for one in live], after, may_lack)
+
+    def _generation_start(self, key: bytes) -> bytes:
+        """The prefix of the keys in the current generation of an encoded key's bucket."""
+        return self._view.generations.tagged(prefixes_of(key)[0])
+
+    async def _listings(self, cursor: DumpCursor, prefix: bytes) -> dict[NodeId, ReplicaScan]:
+        """The next keys of each node that answers; some may not have the prefix."""
+        view = self._view
+        # Shorten the prefix: a listing starts after it, so it would skip a key equal to the prefix,
+        # and long storage keys are truncated.
+        if prefix and len(prefix) > len(generation_prefix(prefix)):
+            prefix = prefix[:-1][: CUT_BYTES - PARTITION_BYTES]
+        request = ListKeys(
+            cursor.partition,
+            prefix,
+            cursor.after,
+            scans.PAGE_KEYS,
+            False,
+            "",
+            Conflicts.SIBLINGS,
+            view.ring.epoch,
+        )
+        nodes = sorted(view.reachable)
+        replies = await self._replica_client.ask_all([(node, request) for node in nodes])
+        listings = {node: ReplicaScan(Slot(node), cursor.after) for node in nodes}
+        for node, reply in zip(nodes, replies, strict=True):
+            listings[node].add_reply(reply, _is_valid)
+        return {node: listing for node, listing in listings.items() if not listing.has_failed}
+
+
+def _held(reports: Mapping[NodeId, Hints | None]) -> set[tuple[NodeId, NodeId]]:
+    """The pairs of a node that holds hints and the target of those hints."""
+    return {
+        (holder, kept.target)
+        for holder, report in reports.items()
+        for kept in (report.hints if report else ())
+        if kept.hints
+    }
+
+
+def _w_of(properties: Properties) -> int:
+    try:
+        return properties.write_quorum().needed
+    except QuorumTooLarge:  # the bucket refuses writes now; earlier ones may have had any W
+        return 1
+
+
+def _is_valid(page: KeysPage) -> bool:
+    return all(page.keys)
+
+
+def _too_few_nodes_error(nodes: Set[NodeId], needed: int) -> NotReady:
+    return NotReady(
+        f"{subject_and_verb(nodes, 'is', 'are')} down, damaged or behind, and a write needs only"
+        f" {pluralize(needed, 'node')}, so acknowledged writes could be missing (see `dynamo"
+        " status`)"
+    )

@@ -1,0 +1,177 @@
+"""Restores the pages of a dump: reads what the primaries hold, merges, and sends them the result.
+
+Only primaries count towards W, and no hints are kept: a restore would fill their space, and
+anti-entropy brings the keys to a replica that is down. Each page waits for all primaries that can
+be reached, so that the slowest does not fall behind.
+"""
+
+import asyncio
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from dynamo.core.cluster.ring import PreferenceList
+from dynamo.core.codec import clock_of
+from dynamo.core.dumps.states import DumpedState, Outcome
+from dynamo.core.ids import NodeId, decode_key, prefixes_of
+from dynamo.core.quorum import Conflicts, WriteQuorum
+from dynamo.core.tally import QuorumVerdict, Tally
+from dynamo.errors import DeadlineExceeded, DynamoError, QuorumError, UnknownBucketType
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.coverage import scans
+from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, each_reply
+from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaPut, ReplicaPuts
+
+PAGE_S: Final = 5.0
+"""After this time a page is answered with the keys restored so far."""
+
+
+class _RestoreGroup(NamedTuple):
+    """The conflict policy, quorum and replicas of the keys of one bucket in one partition."""
+
+    conflicts: Conflicts
+    quorum: WriteQuorum
+    preference: PreferenceList
+    reachable: Sequence[NodeId]
+
+
+class DumpRestorer:
+    """Restores dumps."""
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        time: ClusterTime,
+        replica_client: BulkReplicaClient,
+    ) -> None:
+        self._view = view
+        self._replica_client = replica_client
+        self._cluster_ms = time.passed_ms
+        self._stragglers_s_max = ctx.cluster.stragglers_s_max
+        self._batch_bytes_max = min(ctx.config.siblings_bytes_max, BATCH_BYTES_MAX)
+        self._clock_s = asyncio.get_running_loop().time
+
+    async def page(
+        self, states: Mapping[bytes, DumpedState], *, is_own: bool, undelete: bool
+    ) -> Counter[Outcome]:
+        """Restore the first of these encoded keys: as many as time allows, and at least one.
+
+        The flags are those of `restored` in `core/dumps/states.py`.
+
+        It can be repeated after any error.
+
+        Raises:
+            UnknownBucketType: the type of a key is not active.
+            QuorumError: too few primaries of a key have answered, or stored it.
+            RequestError: the replicas have changed, or failed in between.
+        """
+        until_s, keys = self._clock_s() + PAGE_S, list(states)
+        outcomes: Counter[Outcome] = Counter()
+        while (done := outcomes.total()) < len(keys) and (not done or self._clock_s() < until_s):
+            epoch, began_s = self._view.ring.epoch, self._clock_s()
+            groups = self._groups(keys[done : done + scans.PAGE_KEYS])
+            nodes = {key: group.reachable for key, group in groups.items()}
+            found = await self._replica_client.read(list(groups), nodes.__getitem__, epoch)
+            now_ms = self._cluster_ms()
+            lacking: dict[NodeId, dict[bytes, bytes]] = defaultdict(dict)
+            for copies in found:
+                key, group = copies.key, groups[copies.key]
+                _require_quorum(group, copies.clocks, {})
+                # In a shared bucket, the actors in the dump may still be writing in another region.
+                may_run = is_own or self._view.regions.region_config.share_of(key) is not None
+                outcome, state = states[key].restored(
+                    copies.state, group.conflicts, now_ms, is_own=may_run, undelete=undelete
+                )
+                outcomes[outcome] += 1
+                clock = clock_of(state)
+                for node in group.reachable if state else ():
+                    if copies.clocks.get(node) != clock:
+                        lacking[node][key] = state
+            # What was read may have been deleted and collected since (`tombstones/collector.py`).
+            if self._clock_s() > began_s + self._stragglers_s_max:
+                raise DeadlineExceeded
+            await self._store(lacking, groups, epoch)
+        return outcomes
+
+    def _groups(self, keys: Sequence[bytes]) -> dict[bytes, _RestoreGroup]:
+        partition_of = self._view.ring.partition_of
+        known: dict[tuple[bytes, int], _RestoreGroup] = {}
+        groups = {}
+        for key in keys:
+            name = prefixes_of(key)[0], partition_of(key)
+            groups[key] = known.get(name) or known.setdefault(name, self._group(key))
+        return groups
+
+    def _group(self, key: bytes) -> _RestoreGroup:
+        bucket_type, bucket, _ = decode_key(key)
+        properties = self._view.properties.of((bucket_type, bucket))
+        if properties is None:
+            raise UnknownBucketType(bucket_type)
+        quorum = replace(properties.write_quorum(), sloppy=False)
+        route = self._view.route(key, quorum.n, sloppy=False)
+        nodes = [slot.node for slot in route.slots]
+        return _RestoreGroup(properties.conflicts, quorum, route.preference, nodes)
+
+    async def _store(
+        self,
+        lacking: Mapping[NodeId, Mapping[bytes, bytes]],
+        groups: Mapping[bytes, _RestoreGroup],
+        epoch: int,
+    ) -> None:
+        """Send each primary, this node too, the states that it lacks. A batch is one commit."""
+        batches = [(node, keys) for node, own in lacking.items() for keys in self._batches(own)]
+        requests = [(node, _put(keys, lacking[node], epoch)) for node, keys in batches]
+        failures: dict[bytes, dict[NodeId, DynamoError]] = defaultdict(dict)
+        replies = await self._replica_client.ask_all(requests)
+        for (node, keys), reply in zip(batches, replies, strict=True):
+            for key, own in zip(keys, each_reply(reply, len(keys)), strict=True):
+                if isinstance(own, DynamoError):
+                    failures[key][node] = own
+        for key, failed in failures.items():
+            _require_quorum(groups[key], set(groups[key].reachable) - failed.keys(), failed)
+
+    def _batches(self, states: Mapping[bytes, bytes]) -> Iterator[list[bytes]]:
+        """The keys of each message. A state that is too large for a batch is sent singly."""
+        keys: list[bytes] = []
+        size_bytes = 0
+        for key, state in states.items():
+            size_bytes += len(key) + len(state)
+            if keys and (size_bytes > self._batch_bytes_max or len(keys) == KEYS_MAX):
+                yield keys
+                keys, size_bytes = [], len(key) + len(state)
+            keys.append(key)
+        yield keys
+
+
+def _put(keys: list[bytes], states: Mapping[bytes, bytes], epoch: int) -> ReplicaPut | ReplicaPuts:
+    if len(keys) == 1:  # a single state may be large, and only `ReplicaPut` can be split into parts
+        return ReplicaPut(keys[0], states[keys[0]], "", epoch)
+    return ReplicaPuts(keys, [states[key] for key in keys], epoch)
+
+
+def _require_quorum(
+    group: _RestoreGroup, confirmed: Collection[NodeId], failed: Mapping[NodeId, DynamoError]
+) -> None:
+    """Check that these primaries are enough for a write.
+
+    Raises:
+        QuorumError: they are not.
+    """
+    primaries = group.preference.primaries
+    if len(confirmed) == len(primaries) >= group.quorum.n:
+        return
+    preference = group.preference
+    tally = Tally(group.quorum, preference.slots, preference.sets, preference.machines)
+    for node in primaries:
+        (tally.succeeded if node in confirmed else tally.failed)(node)
+    if tally.verdict is not QuorumVerdict.MET:
+        what, needed, got = tally.shortfall()
+        error = QuorumError(what, needed=needed, got=got, definite=False)
+        lacking = (node for node in primaries if node not in confirmed)
+        error.reason = "; ".join(f"{node}: {failed.get(node, 'no answer')}" for node in lacking)
+        raise error

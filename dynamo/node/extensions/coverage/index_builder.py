@@ -1,0 +1,139 @@
+"""Indexes the values that a node stored before its cluster reached level 3, and repairs entries.
+
+From level 3 on, each change stores its own entries (`storage/terms.py`). One pass over the disk
+adds the others, and then marks the index complete. Until then this node answers no query for terms.
+A restart begins the pass again.
+"""
+
+import asyncio
+import logging
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Final
+
+from dynamo.core.codec import index_entries
+from dynamo.core.metrics import Count, Gauge, Metric
+from dynamo.errors import Corrupted, DynamoError, NotReady
+from dynamo.node.calls import committed
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Job, Part
+from dynamo.node.stores.stores import Stores
+from dynamo.rpc.messages.coverage import FindRows
+from dynamo.storage.level_lock import LevelLock
+
+log = logging.getLogger(__name__)
+
+OBJECTS_AT_ONCE: Final = 100
+BYTES_AT_ONCE: Final = 2**20
+
+PAGES_PER_S_MIN: Final = 50.0
+"""The minimum rate even on a busy node, because queries fail until the index is built."""
+
+RETRY_S: Final = 5.0
+
+
+class IndexBuilder(Part):
+    """Builds the secondary index for this node's older values, and repairs wrong entries."""
+
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, stores: Stores, level_lock: LevelLock
+    ) -> None:
+        self._view = view
+        self._lock = level_lock
+        self._objects = stores.objects
+        self._terms = stores.terms
+        self._pacer = ctx.pacer
+        self._repaired_count = 0
+        self._due = asyncio.Event()
+        view.on_change.append(lambda _fact: self._wake_if_due())
+        self._wake_if_due()
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"indexing": self._complete_index}
+
+    def metrics(self) -> Sequence[Metric]:
+        return [
+            Gauge(
+                "index_building",
+                "1 while values from before the upgrade are being indexed",
+                lambda: int(self._due.is_set()),
+            ),
+            Count(
+                "index_entries_mended",
+                "keys whose wrong index entries were repaired",
+                lambda: self._repaired_count,
+            ),
+        ]
+
+    def _wake_if_due(self) -> None:
+        if self._view.level >= FindRows.level and not self._terms.is_complete:
+            self._due.set()
+
+    async def _complete_index(self) -> None:
+        await self._due.wait()
+        try:
+            if self._lock.level < FindRows.level:
+                raise NotReady("older programs are not locked out of the data yet")
+            self._terms.is_kept = True
+            # wait until all earlier changes are on disk
+            await committed(partial(self._terms.repair, ()))
+            await self._index_all()
+            while self._objects.has_lost:  # the index terms of damaged records are unknown
+                log.warning("the index waits for damaged records to be replaced")
+                await asyncio.sleep(12 * RETRY_S)
+            await committed(self._terms.mark_complete)
+        except DynamoError as error:
+            log.warning("the index is not complete yet", extra={"reason": str(error)})
+            await asyncio.sleep(RETRY_S)
+        else:
+            self._terms.is_complete = True
+            self._due.clear()
+
+    async def _index_all(self) -> None:
+        start = b""
+        while True:
+            page = start, None, OBJECTS_AT_ONCE, BYTES_AT_ONCE
+            fetched = asyncio.Event()
+            self._objects.prefetch_range(*page, fetched.set)
+            await fetched.wait()
+            keys, states, start = self._objects.read_range(*page)
+            pairs = zip(keys, states, strict=True)
+            await self._index([(key, state) for key, state in pairs if index_entries(state)])
+            if not start:
+                return
+            await self._pacer.admit(rate_min=PAGES_PER_S_MIN)
+            await asyncio.sleep(0)
+
+    async def check(self, key: bytes, state: bytes | None) -> None:
+        """Correct the index entries of a key, unless they match its stored `state`.
+
+        Raises:
+            StorageError: the disk failed.
+            Overloaded: too many writes wait for the disk.
+        """
+        terms = self._terms
+        if (
+            terms.is_complete
+            and state
+            and not terms.is_right(self._objects.storage_key(key), key, state)
+        ):
+            self._repaired_count += 1
+            await self._index([(key, state)])
+
+    async def _index(self, durable: Sequence[tuple[bytes, bytes]]) -> None:
+        """Store the index entries of durable states.
+
+        A key with a pending change gets its entries from that change, unless it fails.
+        """
+        objects = self._objects
+        changing = {key for key, state in durable if objects.newest(key) != state}
+        if some := [
+            (objects.storage_key(key), key, held) for key, held in durable if key not in changing
+        ]:
+            await committed(partial(self._terms.repair, some))
+        for key in sorted(changing):
+            await committed(partial(objects.after_newest, key))
+            state = objects.get(key)
+            if state and not self._terms.is_right(objects.storage_key(key), key, state):
+                raise Corrupted("a write failed while its key was being indexed")

@@ -1,0 +1,178 @@
+"""Counts the keys of a bucket exactly, without sending their names.
+
+R primaries count each partition in parallel, and answer with a checksum of the live keys. If they
+agree, a listing would find just these keys. Otherwise the partition is listed (`key_lister.py`).
+"""
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import aclosing
+from functools import partial
+from typing import Final
+
+from mmh3 import mmh3_x64_128_utupledigest as hash_halves
+from msgspec.structs import replace
+
+from dynamo.core.buckets.properties import Properties
+from dynamo.core.conflicts import Liveness, liveness
+from dynamo.core.ids import TAG_START, Bucket, NodeId, encode_bucket, has_bucket
+from dynamo.core.needs import choose, first_unmet, needs_of
+from dynamo.core.quorum import Conflicts
+from dynamo.errors import BadRequest, DynamoError, NotReady
+from dynamo.node.calls import Send, call
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.coverage.key_lister import KeyLister
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Handlers, IncomingCall, Part
+from dynamo.node.stores.stores import Stores
+from dynamo.rpc.messages.coverage import CountKeys, KeysCounted
+from dynamo.storage.engine import KEY_BYTES_MAX
+from dynamo.storage.records import CUT_BYTES, after_prefix, partition_prefix
+
+PAGE_KEYS: Final = 1000
+PAGE_BYTES: Final = 2**20
+
+PARTITIONS_AT_ONCE: Final = 4
+
+
+class KeyCounter(Part):
+    """Counts keys for clients, and its own copies for peers."""
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        time: ClusterTime,
+        stores: Stores,
+        send: Send,
+        listing: KeyLister,
+    ) -> None:
+        self._view = view
+        self._objects = stores.objects
+        self._refill = stores.refill
+        self._key_lister = listing
+        self._time = time
+        self._send = send
+        self._call_timeout_s = ctx.config.replica_timeout_s
+
+    def handlers(self) -> Handlers:
+        return {CountKeys: self._answer}
+
+    async def count(self, bucket: Bucket, properties: Properties, timeout_s: float) -> int:
+        """The number of live keys. `timeout_s` is for each page; errors as for listings."""
+        failed = set[NodeId]()
+
+        async def count_some(prefix: bytes, partitions: Iterator[int]) -> int:
+            keys = 0
+            for partition in partitions:
+                agreed = await self._agreed_count(prefix, partition, properties, failed)
+                keys += await listed(partition) if agreed is None else agreed
+            return keys
+
+        async def listed(partition: int) -> int:
+            one, quorum = range(partition, partition + 1), properties.read_quorum()
+            pages = self._key_lister.keys(
+                bucket,
+                quorum,
+                properties.conflicts,
+                timeout_s=timeout_s,
+                step_timeout_s=timeout_s,
+                partitions=one,
+            )
+            async with aclosing(pages):
+                return sum([len(page) async for page in pages])
+
+        with self._key_lister.limit_concurrency():
+            partitions = iter(range(self._view.ring.partitions))
+            work = partial(count_some, encode_bucket(bucket), partitions)
+            tasks = [asyncio.create_task(work()) for _ in range(PARTITIONS_AT_ONCE)]
+            try:
+                return sum(await asyncio.gather(*tasks))
+            finally:
+                for task in tasks:
+                    task.cancel()
+
+    async def _agreed_count(
+        self, bucket: bytes, partition: int, properties: Properties, failed: set[NodeId]
+    ) -> int | None:
+        """A partition's key count if its replicas agree; None if it has to be listed."""
+        view, quorum = self._view, properties.read_quorum()
+        prefix, needs = view.generations.tagged(bucket), needs_of(quorum, (), (), {})
+        replicas = view.ring.preference_list(
+            partition, quorum.n, view.overrides.of(bucket, quorum.n)
+        )
+        request = CountKeys(partition, prefix, b"", properties.conflicts, view.ring.epoch)
+        while view.level >= CountKeys.level and not replicas.sets:
+            askable = view.reachable - failed
+            nodes = choose(needs, [one for one in replicas.primaries if one in askable])
+            if first_unmet(needs, {*nodes}):
+                break
+            counts = await asyncio.gather(*(self._ask(one, request, failed) for one in nodes))
+            if failed.isdisjoint(nodes):
+                is_agreed = len({*counts}) == 1 and view.generations.is_current(prefix)
+                return counts[0][0] if is_agreed and counts[0] else None
+        return None
+
+    async def _ask(
+        self, node: NodeId, request: CountKeys, failed: set[NodeId]
+    ) -> tuple[int, int] | None:
+        """A node's count and checksum of a whole partition; None if it cannot tell."""
+        keys = checksum = 0
+        while True:
+            try:
+                page = await call(self._send, node, request, self._call_timeout_s)
+            except DynamoError:
+                failed.add(node)
+                return None
+            if not page.is_sure or b"" < page.rest <= request.start:
+                return None
+            keys, checksum = keys + page.keys, checksum ^ page.checksum
+            if not page.rest:
+                return keys, checksum
+            request = replace(request, start=page.rest)
+            await asyncio.sleep(0)  # local calls return at once, so yield
+
+    # -- own copies ------------------------------------------------------------------------------
+
+    def _answer(self, request: CountKeys, asked: IncomingCall) -> None:
+        if not (
+            0 <= request.partition < self._view.ring.partitions
+            and request.policy in [*Conflicts]
+            and has_bucket(request.bucket)
+            and len(request.bucket) < CUT_BYTES
+            and len(request.start) <= KEY_BYTES_MAX
+        ):
+            raise BadRequest("not a page of a bucket in a partition")
+        if not self._refill.is_over:
+            raise NotReady("some keys may have been lost with the disk")
+        objects, whole = self._objects, partition_prefix(request.partition) + request.bucket
+        bounds = max(request.start, whole), after_prefix(whole), PAGE_KEYS, PAGE_BYTES
+
+        def answer() -> None:
+            try:
+                page = self._count_page(request, *objects.read_range(*bounds))
+            except DynamoError as error:
+                asked.respond(error)
+            else:
+                asked.respond(page)
+
+        if objects.fetcher.is_needed:
+            objects.prefetch_range(*bounds, answer)
+        else:
+            answer()
+
+    def _count_page(
+        self, request: CountKeys, keys: list[bytes], states: list[bytes], rest: bytes
+    ) -> KeysCounted:
+        policy, now_ms = Conflicts(request.policy), self._time.now_ms()
+        page = KeysCounted(0, 0, not self._objects.has_lost, rest)
+        later = request.bucket + TAG_START
+        for key, state in zip(keys, states, strict=True):
+            said = liveness(state, policy, now_ms)
+            if said is Liveness.LIVE and not key.startswith(later):
+                page.keys += 1
+                page.checksum ^= hash_halves(key)[1] >> 1
+            elif said is Liveness.UNSETTLED:
+                page.is_sure = False
+        return page

@@ -1,0 +1,354 @@
+"""Lists keys and buckets: each partition is scanned by as many replicas as a read asks.
+
+R replicas list the keys of a partition in parallel, and their pages are merged (`scans.py`). So
+with R + W > N every acknowledged write is listed, as it would be read. If one replica shows a value
+of a key and another only a tombstone, or has lost its record, the key is read through a quorum to
+find out. Keys that the replicas agree upon cost no read.
+
+The first pages of the next few partitions are requested ahead. Everything else is requested only
+when the client has taken what came before.
+
+A range of keys or of terms is found by asking each node once (`queries.py`).
+"""
+
+import logging
+from collections import deque
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator, Sequence
+from contextlib import aclosing, contextmanager, suppress
+from dataclasses import replace
+from functools import partial
+from itertools import filterfalse
+from typing import Any, Protocol
+
+from dynamo.core.chunks.heads import roots_in
+from dynamo.core.datatypes.members.queries import MemberQuery
+from dynamo.core.datatypes.operations import ReadResult
+from dynamo.core.ids import (
+    TAG_START,
+    Bucket,
+    Key,
+    decode_key,
+    encode_bucket,
+    generation_prefix,
+    type_prefix,
+)
+from dynamo.core.metrics import Gauge, Metric
+from dynamo.core.queries.query import RangeQuery, prefix_query
+from dynamo.core.queries.rows import KEYS, visible_row_starts
+from dynamo.core.quorum import Conflicts, ReadQuorum
+from dynamo.core.siblings import Siblings
+from dynamo.errors import BadRequest, DeadlineExceeded, Overloaded, QuorumError
+from dynamo.node.calls import Send
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.coverage.queries import IndexSearch
+from dynamo.node.extensions.coverage.scans import Coverage, Scan
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Part
+from dynamo.rpc.messages.coverage import FindRows
+
+log = logging.getLogger(__name__)
+
+LOOK_AHEAD = 4
+"""The partitions whose first pages are requested ahead, which saves as many round trips."""
+
+BATCH_KEYS = 100
+"""Key names are gathered across partitions until there are this many to send to the client."""
+
+LISTINGS_MAX = 64
+"""The most concurrent listings.
+
+Each buffers some pages while its client reads: 300 KB with typical keys, 40 MB with the longest.
+From a stand-in it buffers all keys of one partition, at most `HINTED_BYTES_MAX` bytes.
+"""
+
+_Pages = AsyncGenerator[list[bytes], None]
+
+
+class KeyRead(Protocol):
+    """A quorum read that starts when it is awaited.
+
+    If `queries` is set, `seen` afterwards holds the join of a large collection's siblings.
+    """
+
+    queries: Sequence[MemberQuery] | None
+    seen: ReadResult | None
+
+    def __await__(self) -> Generator[Any, None, Siblings]: ...
+
+
+class QuorumRead(Protocol):
+    """Reads a key through a quorum."""
+
+    def __call__(self, key: Key, quorum: ReadQuorum, *, timeout_s: float) -> KeyRead:
+        """The merged state of the replicas that answer."""
+        ...
+
+
+class KeyLister(Part):
+    """Lists the keys and buckets of a cluster."""
+
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, time: ClusterTime, send: Send, get: QuorumRead
+    ) -> None:
+        self._view = view
+        self._send = send
+        self._get = get
+        self._clock_s = ctx.clock_s
+        self._cluster_ms = time.sure_ms
+        self._replica_timeout_s = ctx.config.replica_timeout_s
+        self._running_count = 0
+
+    def metrics(self) -> Sequence[Metric]:
+        return [Gauge("list_fsm_active", "key listings in progress", lambda: self._running_count)]
+
+    async def keys(
+        self,
+        bucket: Bucket,
+        quorum: ReadQuorum,
+        conflicts: Conflicts,
+        *,
+        timeout_s: float,
+        partitions: range | None = None,
+        prefix: bytes | None = None,
+        step_timeout_s: float = 0.0,
+    ) -> AsyncGenerator[list[bytes], None]:
+        """The names of all live keys of a bucket, some at a time, each once, in no order.
+
+        `partitions` and `prefix` restrict the listing. Keys with a prefix are found by a range
+        query, and come in order. Where that is not possible (below level 3, with too few primaries,
+        among very long keys), the rest are filtered from a full scan. With `step_timeout_s`, a full
+        scan gets that much time anew after each page and each read.
+
+        Raises:
+            BadRequest: the bucket name is invalid.
+            QuorumError: too few replicas of some partition answer.
+            DeadlineExceeded: not in time.
+            Overloaded: too many listings are under way.
+        """
+        whole = prefix_query(bucket, prefix or b"")
+
+        async def find(query: RangeQuery, coverage: Coverage) -> _Pages:
+            if prefix is not None and self._view.level >= FindRows.level:
+                with suppress(QuorumError, BadRequest):
+                    async with aclosing(
+                        self._search(query, replace(coverage), partitions)
+                    ) as pages:
+                        async for page in pages:
+                            query = query._replace(start=page[-1] + b"\0")
+                            yield page
+                    return
+            async with aclosing(self._scanned_keys(coverage, partitions)) as pages:
+                async for page in pages:
+                    yield [*filter(query.has, page)] if prefix is not None else page
+
+        coverage = self._coverage(whole.bucket, quorum, conflicts, timeout_s)
+        coverage.step_timeout_s = step_timeout_s
+        with self.limit_concurrency():
+            async with aclosing(self._in_current_generation(whole, coverage, find)) as pages:
+                async for page in pages:
+                    yield page
+
+    async def rows(
+        self,
+        query: RangeQuery,
+        quorum: ReadQuorum,
+        conflicts: Conflicts,
+        *,
+        timeout_s: float,
+        wanted: int | None = None,
+    ) -> AsyncGenerator[list[bytes], None]:
+        """The first `wanted` rows of a query or all, in order, some at a time. Needs level 3.
+
+        Raises:
+            BadRequest: too many rows share a long prefix to be sorted.
+            QuorumError: too few primaries of some partition answer.
+            DeadlineExceeded: not in time.
+            Overloaded: too many listings are under way.
+        """
+        coverage = self._coverage(query.bucket, replace(quorum, sloppy=False), conflicts, timeout_s)
+        with self.limit_concurrency(logs=False):
+            find = partial(self._search, partitions=None, wanted=wanted)
+            async with aclosing(self._in_current_generation(query, coverage, find)) as pages:
+                async for page in pages:
+                    yield page
+
+    async def _in_current_generation(
+        self, query: RangeQuery, coverage: Coverage, find: Callable[[RangeQuery, Coverage], _Pages]
+    ) -> _Pages:
+        """Run `find` on the current generation of the query's bucket.
+
+        A flush that was acknowledged earlier becomes known with the first page, and restarts the
+        search. A later flush ends the search, since no key has existed throughout.
+        """
+        generations, has_begun = self._view.generations, False
+        while not has_begun:
+            prefix = generations.tagged(query.bucket)
+            pages = find(query._replace(bucket=prefix), coverage.with_prefix(prefix))
+            async with aclosing(pages):
+                async for page in pages:
+                    if not generations.is_current(prefix):
+                        break
+                    # After a bucket's first flush, repair may bring keys of the new generation
+                    # before gossip announces it.
+                    is_mixed = query.field == KEYS and prefix == query.bucket
+                    if rows := [r for r in page if not (is_mixed and r.startswith(TAG_START))]:
+                        has_begun = True
+                        yield rows
+            has_begun |= generations.is_current(prefix)
+
+    def _search(
+        self,
+        query: RangeQuery,
+        coverage: Coverage,
+        partitions: range | None,
+        wanted: int | None = None,
+    ) -> AsyncGenerator[list[bytes], None]:
+        asked = range(self._view.ring.partitions) if partitions is None else partitions
+        read = partial(self._read_starts, coverage, query.field, query.bucket)
+        return IndexSearch(query, coverage, asked, read).pages(wanted)
+
+    async def _scanned_keys(
+        self, coverage: Coverage, partitions: range | None
+    ) -> AsyncGenerator[list[bytes], None]:
+        prefix = coverage.prefix
+        batch: list[bytes] = []
+        enough = 1  # the first names go out at once
+        for scan in self._scans(coverage, partitions):
+            while not scan.ended:
+                if len(batch) >= enough:
+                    yield batch
+                    batch = []
+                    enough = BATCH_KEYS
+                found = await scan.advance()
+                coverage.note_progress()
+                batch += [key[len(prefix) :] for key in found.live]
+                for key in found.contested:
+                    if await self._is_live(key, coverage):
+                        batch.append(key[len(prefix) :])
+                    coverage.note_progress()
+        if batch:
+            yield batch
+
+    async def buckets(
+        self, bucket_type: bytes, quorum: ReadQuorum, conflicts: Conflicts, *, timeout_s: float
+    ) -> AsyncIterator[list[bytes]]:
+        """The names of all buckets of a type that hold live keys, each once, in no order.
+
+        Quorum and policy are those of the type, for all its buckets.
+
+        Raises:
+            QuorumError: too few replicas of some partition answer.
+            DeadlineExceeded: not in time.
+            Overloaded: too many listings are under way.
+        """
+        prefix, generations = type_prefix(bucket_type), self._view.generations
+        coverage = self._coverage(prefix, quorum, conflicts, timeout_s, buckets_only=True)
+        listed: set[bytes] = set()
+        with self.limit_concurrency():
+            for scan in self._scans(coverage):
+                # Each replica skips to the next bucket after its first live key. If the replicas
+                # disagree on that key, their pages do not show whether the bucket has a live key.
+                in_doubt: set[bytes] = set()
+                while not scan.ended:
+                    found = await scan.advance()
+                    flushed = filterfalse(generations.is_current, found.live)
+                    in_doubt.update(decode_key(key).bucket for key in (*found.contested, *flushed))
+                    names = {decode_key(key).bucket for key in found.live} - in_doubt - listed
+                    listed |= names
+                    if names:
+                        yield sorted(names)
+                for name in sorted(in_doubt - listed):
+                    bucket = encode_bucket(Bucket(bucket_type, name))
+                    whole = coverage.with_prefix(generations.tagged(bucket))
+                    if await self._holds_keys(Scan(scan.partition, whole)):
+                        listed.add(name)
+                        yield [name]
+
+    @contextmanager
+    def limit_concurrency(self, *, logs: bool = True) -> Iterator[None]:
+        """Count a running listing.
+
+        With `logs`, log a quorum failure, which its client may not see.
+        """
+        if self._running_count >= LISTINGS_MAX:
+            raise Overloaded(f"{self._running_count} listings are under way, which is the most")
+        self._running_count += 1
+        try:
+            yield
+        except QuorumError as error:
+            if logs and error.reason:
+                log.error("a list could not be made", extra={"reason": error.reason})
+            raise
+        finally:
+            self._running_count -= 1
+
+    def _coverage(
+        self,
+        prefix: bytes,
+        quorum: ReadQuorum,
+        conflicts: Conflicts,
+        timeout_s: float,
+        *,
+        buckets_only: bool = False,
+    ) -> Coverage:
+        return Coverage(
+            self._view,
+            self._send,
+            self._clock_s,
+            prefix=prefix,
+            quorum=quorum,
+            conflicts=conflicts,
+            buckets_only=buckets_only,
+            deadline_s=self._clock_s() + timeout_s,
+            replica_timeout_s=self._replica_timeout_s,
+        )
+
+    def _scans(self, coverage: Coverage, partitions: range | None = None) -> Iterator[Scan]:
+        """Yield a scan for each partition, with the next `LOOK_AHEAD` scans already started."""
+        begun: deque[Scan] = deque()
+        for partition in range(self._view.ring.partitions) if partitions is None else partitions:
+            scan = Scan(partition, coverage)
+            scan.begin()
+            begun.append(scan)
+            if len(begun) > LOOK_AHEAD:
+                yield begun.popleft()
+        while begun:
+            yield begun.popleft()
+
+    async def _holds_keys(self, scan: Scan) -> bool:
+        """Whether a scan finds a live key."""
+        while not scan.ended:
+            found = await scan.advance()
+            if found.live:
+                return True
+            for key in found.contested:
+                if await self._is_live(key, scan.coverage):
+                    return True
+        return False
+
+    async def _is_live(self, key: bytes, coverage: Coverage) -> bool:
+        """Whether a client that reads the key would be shown a value."""
+        bucket = generation_prefix(key)
+        return bool(await self._read_starts(coverage, KEYS, bucket, key[len(bucket) :]))
+
+    async def _read_starts(
+        self, coverage: Coverage, field: bytes, bucket: bytes, name: bytes
+    ) -> set[bytes]:
+        """Read a key through a quorum, and return its index terms (`visible_row_starts`)."""
+        key, timeout_s = bucket + name, coverage.remaining_s
+        if timeout_s <= 0:
+            raise DeadlineExceeded(definite=True)
+        read = partial(self._get, decode_key(key), coverage.read_quorum(), timeout_s=timeout_s)
+        try:
+            if roots_in(state := await read()) and len(state) > 1:
+                # Only the chunks show whether any member survives the join of the siblings.
+                (request := read()).queries = ()
+                state = await request
+                if request.seen is not None and request.seen.found is None:
+                    return set()
+        except QuorumError:
+            # The log names the key, so that an operator need not look for it among a million.
+            log.warning("a listing ends at a key that cannot be read", extra={"key": repr(key)})
+            raise
+        return visible_row_starts(field, state, coverage.conflicts, self._cluster_ms)

@@ -1,0 +1,183 @@
+"""Runs a query for a range of keys or terms, with one message to each node for a page.
+
+1. R primaries are chosen for each partition; while it moves, of its old and of its new replicas.
+2. Each node returns the first rows of its partitions, and how far it has looked. All nodes have
+   examined the rows before the lowest of these positions, so those rows are decided now.
+3. A row that all R show, with equal digests, is a result: a read would find the same state.
+4. Any other row is decided by reading its key through a quorum. The union of the answers would list
+   a key under a term that a lagging replica still holds.
+
+So with R + W > N a key that matches throughout is found, since one of the R holds its value. And
+one that has lost its term is not, since one of them lacks the row or has another digest.
+
+For example, a key's term changes from "red" to "blue", and n2 misses the write. A query for "red"
+gets the row from n2 but not from n1. So the key is read, found to be "blue", and left out.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
+from typing import Final
+
+from dynamo.core.cluster.ring import PreferenceList
+from dynamo.core.ids import KEY_BYTES_MAX, NodeId
+from dynamo.core.needs import Need, choose, first_unmet, in_each_set
+from dynamo.core.queries.query import RangeQuery
+from dynamo.core.queries.rows import name_in
+from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, PlacementPassed
+from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient
+from dynamo.node.extensions.coverage.scans import CATCH_UP_S, Coverage
+from dynamo.rpc.messages.coverage import PARTITIONS_MAX, ROWS_MAX, UNSURE, FindRows, RowsPage
+
+READS_AT_ONCE: Final = 16
+
+ReadStarts = Callable[[bytes], Awaitable[set[bytes]]]
+"""Reads the named key through a quorum, and returns its index terms (`visible_row_starts`)."""
+
+
+def is_agreed(digests: Sequence[int], replicas: int) -> bool:
+    """Whether all replicas that were asked about a row show it, in the same state."""
+    return digests[0] != UNSURE and digests.count(digests[0]) == replicas
+
+
+class IndexSearch:
+    """One query, from its first page to its last."""
+
+    def __init__(
+        self, query: RangeQuery, coverage: Coverage, partitions: range, read_starts: ReadStarts
+    ) -> None:
+        self._query = query
+        self._coverage = coverage
+        self._partitions = partitions
+        self._read_starts = read_starts
+
+    async def pages(self, wanted: int | None) -> AsyncGenerator[list[bytes], None]:
+        """The first `wanted` rows or all, in order, some at a time.
+
+        Raises:
+            QuorumError: too few primaries of some partition answer.
+            DeadlineExceeded: not in time.
+            BadRequest: too many rows cannot be put in order (`query_answers.py`).
+        """
+        limit = min(wanted or ROWS_MAX, ROWS_MAX)
+        while True:
+            replicas, pages = await self._ask(limit)
+            until = min((page.until for page in pages if page.until), default=b"")
+            rows = (await self._decide(replicas, pages, until))[:wanted]
+            if rows:
+                yield rows
+            wanted = wanted and wanted - len(rows)
+            if not until or wanted == 0:
+                return
+            self._query = self._query._replace(start=until)
+
+    async def _ask(self, limit: int) -> tuple[dict[int, int], list[RowsPage]]:
+        """How many replicas of each partition have answered, and their pages."""
+        coverage = self._coverage
+        while True:
+            timeout_s = min(coverage.remaining_s, coverage.replica_timeout_s)
+            if timeout_s <= 0:
+                raise DeadlineExceeded(definite=True)
+            chosen = self._choose_nodes()
+            requests = [*self._requests(chosen, limit)]
+            replica_client = BulkReplicaClient(
+                coverage.view.me, coverage.send, replica_timeout_s=timeout_s
+            )
+            try:
+                replies = await replica_client.ask_all(requests)
+            except PlacementPassed:
+                await asyncio.sleep(CATCH_UP_S)
+                continue
+            pages = []
+            for (node, _), reply in zip(requests, replies, strict=True):
+                if isinstance(reply, BadRequest):
+                    raise reply
+                if isinstance(reply, DynamoError) or not self._is_valid(reply):
+                    coverage.failed.add(node)
+                    why = reply if isinstance(reply, DynamoError) else "its answer is malformed"
+                    coverage.reasons[node] = str(why)
+                else:
+                    pages.append(reply)
+            if len(pages) == len(requests):
+                return {partition: len(nodes) for partition, nodes in chosen.items()}, pages
+
+    def _choose_nodes(self) -> dict[int, list[NodeId]]:
+        """The nodes to ask about each partition."""
+        chosen, known = {}, {}
+        for partition in self._partitions:
+            preference = self._coverage.preference_list(partition)
+            alike = preference.primaries, preference.sets
+            if alike not in known:
+                known[alike] = self._quorum_of(preference)
+            chosen[partition] = known[alike]
+        return chosen
+
+    def _quorum_of(self, preference: PreferenceList) -> list[NodeId]:
+        """Choose R primaries.
+
+        All partitions use one order of preference, starting at this node, so that few nodes are
+        asked.
+        """
+        coverage, view = self._coverage, self._coverage.view
+        need, primaries = Need("R", coverage.needed), preference.primaries
+        usable = sorted(
+            (node for node in primaries if node in view.reachable and node not in coverage.failed),
+            key=lambda node: (node in preference.newcomers, node < view.me, node),
+        )
+        needs = [*in_each_set([need], coverage.quorum.n, preference.sets), need]
+        if shortfall := first_unmet(needs, {*usable}):
+            raise coverage.quorum_error(*shortfall)
+        return choose(needs, usable)
+
+    def _requests(
+        self, chosen: Mapping[int, list[NodeId]], limit: int
+    ) -> Iterable[tuple[NodeId, FindRows]]:
+        by_node: dict[NodeId, list[int]] = defaultdict(list)
+        for partition, nodes in chosen.items():
+            for node in nodes:
+                by_node[node].append(partition)
+        policy, epoch = self._coverage.conflicts, self._coverage.view.ring.epoch
+        for node, partitions in by_node.items():
+            for at in range(0, len(partitions), PARTITIONS_MAX):
+                some = partitions[at : at + PARTITIONS_MAX]
+                yield node, FindRows(*self._query, some, limit, policy, epoch)
+
+    def _is_valid(self, page: RowsPage) -> bool:
+        query = self._query
+        return (
+            len(page.digests) == len(page.rows) == len(set(page.rows))
+            and (not page.until or page.until > query.start)
+            and all(query.has(row) for row in page.rows)
+            and all(0 < len(name_in(query.field, row)) <= KEY_BYTES_MAX for row in page.rows)
+        )
+
+    async def _decide(
+        self, replicas: Mapping[int, int], pages: Iterable[RowsPage], until: bytes
+    ) -> list[bytes]:
+        """The matching rows before `until`, sorted.
+
+        A quorum read decides where replicas disagree.
+        """
+        said: dict[bytes, list[int]] = defaultdict(list)
+        for page in pages:
+            for row, digest in zip(page.rows, page.digests, strict=True):
+                if not until or row < until:
+                    said[row].append(digest)
+        query, partition_of = self._query, self._coverage.view.ring.partition_of
+        found: list[bytes] = []
+        contested: dict[bytes, set[bytes]] = defaultdict(set)
+        for row, digests in said.items():
+            name = name_in(query.field, row)
+            if is_agreed(digests, replicas.get(partition_of(query.bucket + name), 0)):
+                found.append(row)
+            else:
+                contested[name].add(row.removesuffix(name))
+        names = [*contested]
+        for at in range(0, len(names), READS_AT_ONCE):
+            some = names[at : at + READS_AT_ONCE]
+            read = await asyncio.gather(*map(self._read_starts, some), return_exceptions=True)
+            for name, shown in zip(some, read, strict=True):
+                if isinstance(shown, BaseException):
+                    raise shown
+                found += [start + name for start in contested[name] & shown]
+        return sorted(found)

@@ -1,0 +1,239 @@
+"""Answers range and index queries from this node's copies, checking each hit against its object."""
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import groupby, islice
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+from dynamo.core.queries.query import RangeQuery
+from dynamo.core.queries.rows import KEYS, start_in
+from dynamo.core.quorum import Conflicts
+from dynamo.errors import (
+    BadRequest,
+    Corrupted,
+    DeadlineExceeded,
+    DynamoError,
+    NotReady,
+    Overloaded,
+    PlacementPassed,
+)
+from dynamo.node.extensions.coverage.value_rows import NO_ROWS, RowsCache, ValueRows
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Handlers, IncomingCall, Part
+from dynamo.node.stores.stores import Stores
+from dynamo.rpc.messages.coverage import PARTITIONS_MAX, ROWS_MAX, UNSURE, FindRows, RowsPage
+from dynamo.storage.candidates import Candidate, candidates
+from dynamo.storage.engine import KEY_BYTES_MAX
+from dynamo.storage.objects import ObjectStore
+from dynamo.storage.pages import PAGE_BYTES_MAX
+from dynamo.storage.records import PARTITION_BYTES, storage_key_of
+from dynamo.storage.terms import field_prefix
+from dynamo.storage.tree_index import state_digest
+
+CANDIDATES_MAX: Final = 2 * ROWS_MAX
+"""A page ends after this many candidates, including deleted keys and other partitions' keys."""
+
+ALIKE_MAX: Final = 2000
+ALIKE_BYTES_MAX: Final = 64 * 2**20
+"""Limits on the index rows that are equal once truncated to the length of a storage key.
+
+To sort such rows, all their objects are read in one turn of the event loop.
+"""
+
+_ROWS_BYTES_MAX: Final = 2**19
+
+_POLICIES: Final = frozenset(Conflicts)
+
+
+class QueryAnswers(Part):
+    """Finds the rows of a query in some partitions."""
+
+    def __init__(self, view: ClusterView, time: ClusterTime, stores: Stores) -> None:
+        self._view = view
+        self._engine = stores.engine
+        self._objects = stores.objects
+        self._terms = stores.terms
+        self._refill = stores.refill
+        self._cache = RowsCache(time.sure_ms, lambda: asyncio.get_running_loop().time())
+
+    def handlers(self) -> Handlers:
+        return {FindRows: self._find}
+
+    def _find(self, request: FindRows, asked: IncomingCall) -> None:
+        self._check(request)
+        if not self._engine.is_cold:
+            asked.respond(self._page(request))
+            return
+        epoch, objects = self._view.ring.epoch, self._objects
+
+        def fetched(is_in_time: bool) -> None:
+            try:
+                if not is_in_time:
+                    raise DeadlineExceeded(definite=True)
+                if self._view.ring.epoch != epoch:
+                    raise PlacementPassed(f"epoch {epoch} has passed")
+                answer: RowsPage | DynamoError = self._page(request)
+            except DynamoError as error:
+                answer = error
+            asked.respond(answer)
+
+        first = islice(self._candidates(request), request.limit)
+        keys = [one.key for one in first if one.key and one.key not in objects.large]
+        objects.fetcher.fetch(keys, asked.deadline_s, fetched)
+
+    def _check(self, request: FindRows) -> None:
+        partitions = request.partitions
+        if not 0 < request.limit <= ROWS_MAX or len(partitions) > PARTITIONS_MAX:
+            raise BadRequest(f"a page has 1 to {ROWS_MAX} rows of {PARTITIONS_MAX} partitions")
+        if not all(0 <= partition < self._view.ring.partitions for partition in partitions):
+            raise BadRequest("there is no such partition")
+        if request.policy not in _POLICIES:
+            raise BadRequest(f"{request.policy} is not a conflict policy")
+        if not self._refill.is_over:
+            raise Corrupted("some keys may have been lost with the disk")
+        if request.field != KEYS and not self._terms.is_complete:
+            raise NotReady("it is still indexing the values from before the upgrade")
+
+    def _candidates(self, request: FindRows) -> Iterator[Candidate]:
+        return candidates(self._engine, _query_of(request), request.partitions, request.limit)
+
+    def _page(self, request: FindRows) -> RowsPage:
+        self._cache.drop_unused()
+        page = _QueryPage(request, self._objects, self._cache)
+        until = b""
+        for stem, alike in groupby(self._candidates(request), attrgetter("stem")):
+            if page.is_full:
+                until = stem
+                break
+            page.add(alike)
+        if page.surplus:
+            with suppress(Overloaded):  # the next query finds these stale entries again
+                self._terms.strike(page.surplus)
+        return page.reply(until)
+
+
+class _LocalRows(NamedTuple):
+    """The index rows and the digest of this node's copy of a key."""
+
+    rows: ValueRows
+    digest: int
+
+    def digest_of(self, start: bytes) -> int | None:
+        """The digest to report for the index row with this term; None if the object is dead.
+
+        It is `UNSURE` if only a quorum read can tell whether the row is visible.
+        """
+        held, shown = self.rows
+        if shown is None:
+            return None
+        return self.digest if shown is held or start in shown else UNSURE
+
+
+class _QueryPage:
+    """Builds one page of this node's answer to a range or index query.
+
+    Attributes:
+        surplus: the storage keys of index entries that their objects do not have.
+    """
+
+    def __init__(self, request: FindRows, objects: ObjectStore, cache: RowsCache) -> None:
+        self.surplus: list[bytes] = []
+        self._query = _query_of(request)
+        self._limit = request.limit
+        self._partitions = set(request.partitions)
+        self._conflicts = Conflicts(request.policy)
+        self._objects = objects
+        self._cache = cache
+        self._digests: dict[bytes, int] = {}
+        self._candidates = self._read_bytes = 0
+        self._prefix = field_prefix(request.bucket, request.field)
+        # Cached, so that a value with thousands of index terms is read only once.
+        self._rows_by_key: dict[bytes, _LocalRows | None] = {}
+        self._starts: dict[tuple[bytes, bytes], dict[bytes, bytes]] = {}
+
+    @property
+    def is_full(self) -> bool:
+        return (
+            len(self._digests) >= self._limit
+            or self._candidates >= CANDIDATES_MAX
+            or self._read_bytes > PAGE_BYTES_MAX
+        )
+
+    def add(self, alike: Iterator[Candidate]) -> None:
+        """Check and add index entries that are equal in their truncated form (their `stem`)."""
+        for count, candidate in enumerate(alike):
+            if count == ALIKE_MAX or (count and self._read_bytes > ALIKE_BYTES_MAX):
+                raise BadRequest(
+                    f"more than {ALIKE_MAX} results, or {ALIKE_BYTES_MAX >> 20} MiB of values,"
+                    f" agree in the first {len(candidate.stem)} bytes of term and key, and cannot"
+                    " be put in order; use shorter terms and keys"
+                )
+            self._candidates += 1
+            key = candidate.key or self._key_at(candidate.object_storage_key)
+            if key and self._objects.partition_of(key) in self._partitions:
+                self._take(candidate, key)
+
+    def _key_at(self, object_storage_key: bytes) -> bytes | None:
+        if not object_storage_key:
+            raise Corrupted("an entry of the index is damaged")
+        if int.from_bytes(object_storage_key[:PARTITION_BYTES]) not in self._partitions:
+            return None
+        key = self._objects.key_of(object_storage_key)
+        return key if key and key.startswith(self._query.bucket) else None
+
+    def _take(self, candidate: Candidate, key: bytes) -> None:
+        if key not in self._rows_by_key:
+            self._rows_by_key[key] = self._read(key)
+        query, said = self._query, self._rows_by_key[key]
+        name = key[len(query.bucket) :]
+        start: bytes | None = b""
+        if query.field != KEYS and candidate.key:
+            start = candidate.storage_key[len(self._prefix) :].removesuffix(name)
+        elif query.field != KEYS:
+            start = self._recover_truncated_term(candidate, key)
+        if start is not None and (said is None or start in said.rows.held):
+            digest = UNSURE if said is None else said.digest_of(start)
+            if digest is not None and query.has(row := start + name):
+                self._digests[row] = digest
+        elif query.field != KEYS and self._objects.newest(key) == self._objects.get(key):
+            self.surplus.append(candidate.storage_key)
+
+    def _recover_truncated_term(self, candidate: Candidate, key: bytes) -> bytes | None:
+        """Recover the full term of a truncated index entry; None if its object has no such term."""
+        if (said := self._rows_by_key[key]) is None:
+            raise Corrupted("a record is damaged, and its long term is lost with it")
+        head, name = start_in(candidate.stem), key[len(self._query.bucket) :]
+        if (key, head) not in self._starts:
+            self._starts[key, head] = starts = {
+                storage_key_of(self._prefix, start + name): start
+                for start in said.rows.held.beginning_with(head)
+            }
+            self._read_bytes += len(starts) * KEY_BYTES_MAX
+        return self._starts[key, head].get(candidate.storage_key)
+
+    def _read(self, key: bytes) -> _LocalRows | None:
+        """The index rows and digest of the local copy of a key; None if its record is damaged."""
+        if (state := self._objects.get(key)) is None:
+            return None if self._objects.is_lost(key) else _LocalRows(NO_ROWS, UNSURE)
+        self._read_bytes += len(state)
+        rows = self._cache.rows(key, state, self._query.field, self._conflicts)
+        return _LocalRows(rows, state_digest(key, state))
+
+    def reply(self, until: bytes) -> RowsPage:
+        """The first rows that were found before `until`."""
+        page, size_bytes = RowsPage([], [], until), 0
+        for row in sorted(self._digests):
+            if len(page.rows) == self._limit or size_bytes > _ROWS_BYTES_MAX:
+                page.until = row
+                break
+            page.rows.append(row)
+            page.digests.append(self._digests[row])
+            size_bytes += len(row)
+        return page
+
+
+def _query_of(request: FindRows) -> RangeQuery:
+    return RangeQuery(request.bucket, request.field, request.start, request.stop)

@@ -1,0 +1,330 @@
+"""Scans one partition at R replicas in parallel, and merges their pages.
+
+Each replica answers with a page of keys in the order of their storage keys. The keys up to the end
+of the shortest page are merged, because all replicas have listed that far. A replica that is not
+ahead of the others is then asked for its next page. One that fails is replaced by the next of the
+preference list, which begins after the keys that were merged.
+
+    n1   a b c d|          merged: up to d; then n1 is asked to go on behind d
+    n2   a b   d e f|      e and f of n2 wait for the next merge
+
+While a partition moves, R of its old replicas and R of the new ones have to scan it, as for a read.
+If its replicas change during the scan, the new ones continue after the keys that were merged.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Final, NamedTuple
+
+from dynamo.core.cluster.replica_counts import Counts, ReplicaCount, entry_of
+from dynamo.core.cluster.ring import PreferenceList, Slot
+from dynamo.core.ids import KEY_BYTES_MAX, NodeId, decode_key
+from dynamo.core.needs import Need, Shortfall, first_unmet, in_each_set
+from dynamo.core.quorum import Conflicts, ReadQuorum
+from dynamo.errors import (
+    CodecError,
+    DeadlineExceeded,
+    DynamoError,
+    PlacementPassed,
+    QuorumError,
+    StorageError,
+)
+from dynamo.node.calls import Send
+from dynamo.node.extensions.coverage.replica_scans import ReplicaScan, merge_order
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.coverage import KeysPage, ListKeys
+
+PAGE_KEYS: Final = 500
+
+CATCH_UP_S: Final = 0.02
+"""The pause before a scan that was refused for an old placement is retried, if none newer came."""
+
+
+class MergedKeys(NamedTuple):
+    """Encoded keys that all scanning replicas have listed.
+
+    Attributes:
+        live: keys for which some replica has a value, and none has only tombstones.
+        contested: keys for which one replica has a value, and another only tombstones.
+    """
+
+    live: list[bytes]
+    contested: list[bytes]
+
+
+@dataclass(slots=True)
+class Coverage:
+    """The parameters of one listing and its failed nodes, shared by all its partition scans.
+
+    Attributes:
+        prefix: what the encoded keys begin with.
+        quorum: how many replicas scan a partition.
+        conflicts: what counts as live.
+        buckets_only: one live key of each bucket is enough.
+        deadline_s: by the loop's clock.
+        step_timeout_s: if not 0, each page or read has this much time, however long all take.
+        failed: nodes that failed to answer; asked again only if nobody else is left.
+        reasons: the error messages of failed nodes.
+    """
+
+    view: ClusterView
+    send: Send
+    clock_s: Callable[[], float]
+    prefix: bytes = field(kw_only=True)
+    quorum: ReadQuorum = field(kw_only=True)
+    conflicts: Conflicts = field(kw_only=True)
+    buckets_only: bool = field(kw_only=True)
+    deadline_s: float = field(kw_only=True)
+    replica_timeout_s: float = field(kw_only=True)
+    step_timeout_s: float = field(default=0.0, kw_only=True)
+    failed: set[NodeId] = field(default_factory=set, init=False)
+    reasons: dict[NodeId, str] = field(default_factory=dict, init=False)
+    _first_counts: Counts = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._first_counts = self._counts()
+
+    def _counts(self) -> Counts:
+        placement = self.view.ring.placement
+        return placement.counts if placement else {}
+
+    def _changed_count(self) -> ReplicaCount | None:
+        """How many replicas the keys have, if that has changed since the listing began.
+
+        A listing may outlast several changes of n_val, and the overrides know only the last.
+        """
+        count = entry_of(self._counts(), self.prefix)
+        return None if count == entry_of(self._first_counts, self.prefix) else count
+
+    def with_prefix(self, prefix: bytes) -> "Coverage":
+        """A copy of this coverage that lists all keys with another prefix."""
+        coverage = replace(self, prefix=prefix, buckets_only=False)
+        coverage._first_counts = self._first_counts
+        return coverage
+
+    def read_quorum(self) -> ReadQuorum:
+        """The quorum for reading one of the keys now."""
+        count = self._changed_count()
+        return self.quorum if count is None else replace(self.quorum, n=count.n)
+
+    def ask(
+        self,
+        partition: int,
+        replica: ReplicaScan,
+        epoch: int,
+        timeout_s: float,
+        on_reply: Callable[[Reply | DynamoError], None],
+    ) -> None:
+        """Ask a replica for its next page.
+
+        It refuses if the replicas have changed since `epoch`.
+        """
+        node, stands_in_for = replica.slot
+        request = ListKeys(
+            partition,
+            self.prefix,
+            replica.after,
+            PAGE_KEYS,
+            self.buckets_only,
+            stands_in_for or "",
+            self.conflicts,
+            epoch,
+        )
+        self.send(node, request, timeout_s, lambda _, reply: on_reply(reply))
+
+    def preference_list(self, partition: int) -> PreferenceList:
+        """The nodes of a partition now."""
+        view, n = self.view, self.quorum.n
+        count = self._changed_count() or view.overrides.of(self.prefix, n)
+        return view.ring.preference_list(partition, n, count)
+
+    @property
+    def remaining_s(self) -> float:
+        """The time until the deadline."""
+        return self.deadline_s - self.clock_s()
+
+    def note_progress(self) -> None:
+        """Set the deadline to `step_timeout_s` from now, if the listing has such a limit."""
+        if self.step_timeout_s:
+            self.deadline_s = self.clock_s() + self.step_timeout_s
+
+    @property
+    def needed(self) -> int:
+        """How many replicas have to scan a partition."""
+        return max(self.quorum.needed, self.quorum.pr)
+
+    def quorum_error(self, what: str, needed: int, got: int) -> QuorumError:
+        """The error for too few replicas, with what is known of their failures."""
+        error = QuorumError(what, needed=needed, got=got, definite=True)
+        error.reason = "; ".join(f"{node}: {why}" for node, why in self.reasons.items())
+        return error
+
+    def slots(self, preference: PreferenceList) -> list[Slot]:
+        """Who can be asked for a partition now: primaries before stand-ins, this node first."""
+        view = self.view
+        slots = preference.slots_among(view.reachable)
+        return sorted(
+            (slot for slot in slots if slot.stands_in_for is None or self.quorum.sloppy),
+            key=lambda slot: (
+                slot.stands_in_for is not None,
+                slot.node in self.failed,
+                slot.node in preference.newcomers,
+                # A bucket with a lower n_val than its type is only on the first primaries.
+                self.buckets_only or slot.node != view.me,
+            ),
+        )
+
+    def is_valid(self, page: KeysPage) -> bool:
+        """Whether a page has only keys that were asked for, and not too many."""
+        keys, dead = page.keys, page.dead
+        return max(len(keys), len(dead)) <= PAGE_KEYS and all(map(self._is_wanted, keys + dead))
+
+    def _is_wanted(self, key: bytes) -> bool:
+        prefix = self.prefix
+        if not self.buckets_only:
+            return key.startswith(prefix) and 0 < len(key) - len(prefix) <= KEY_BYTES_MAX
+        try:
+            decode_key(key)
+        except CodecError:
+            return False
+        return key.startswith(prefix)
+
+
+class Scan:
+    """The scan of one partition.
+
+    Attributes:
+        partition: the partition's number.
+        coverage: the parameters of the listing.
+        ended: all keys were merged.
+    """
+
+    def __init__(self, partition: int, coverage: Coverage) -> None:
+        """Prepare the scan. `begin` sends the first requests."""
+        self.partition = partition
+        self.coverage = coverage
+        self.ended = False
+        self._replicas: list[ReplicaScan] = []
+        self._tried_nodes: set[NodeId] = set()
+        self._epoch = coverage.view.ring.epoch
+        self._preference = coverage.preference_list(partition)
+        self._refused_epoch: int | None = None
+        self._merged_until = b""
+        self._wakeup = asyncio.Event()
+
+    def begin(self) -> None:
+        """Request the next page from each replica that has no page buffered or requested.
+
+        Raises:
+            QuorumError: too few replicas can be asked. The request had no effect (`definite`).
+            DeadlineExceeded: no time is left.
+        """
+        coverage = self.coverage
+        timeout_s = min(coverage.remaining_s, coverage.replica_timeout_s)
+        if timeout_s <= 0:
+            raise DeadlineExceeded(definite=True)
+        self._replace_failed()
+        for replica in self._replicas:
+            if not replica.has_page and not replica.is_asked:
+                replica.is_asked = True
+                on_reply = partial(self._on_reply, replica)
+                coverage.ask(self.partition, replica, self._epoch, timeout_s, on_reply)
+
+    @property
+    def _is_ready(self) -> bool:
+        return bool(self._replicas) and all(replica.has_page for replica in self._replicas)
+
+    async def advance(self) -> MergedKeys:
+        """The next keys, none of which was returned before.
+
+        Raises:
+            QuorumError: too few replicas answer. The request had no effect (`definite`).
+            DeadlineExceeded: not in time.
+        """
+        while not self._is_ready:
+            if not self._replicas and self._refused_epoch == self.coverage.view.ring.epoch:
+                await asyncio.sleep(CATCH_UP_S)
+            self._wakeup.clear()
+            self.begin()
+            if self._wakeup.is_set():
+                # This node answers itself at once, so nothing else would run until the scan ends.
+                await asyncio.sleep(0)
+            elif not self._is_ready:  # dropping a failed replica may have made it ready
+                await self._wakeup.wait()
+        await asyncio.sleep(0)  # yield even if all pages had already arrived
+        return self._merge()
+
+    def _replace_failed(self) -> None:
+        """Drop the failed replicas, and add others until the quorum is met.
+
+        Raises:
+            QuorumError: there are too few.
+        """
+        coverage = self.coverage
+        self._replicas = [replica for replica in self._replicas if not replica.has_failed]
+        if not self._replicas:
+            self._epoch = coverage.view.ring.epoch
+            self._preference = coverage.preference_list(self.partition)
+        slots, quorum = coverage.slots(self._preference), coverage.quorum
+        sloppy_slots = slots if quorum.sloppy and not quorum.pr else ()
+        untried = [slot for slot in slots if slot.node not in self._tried_nodes]
+        while shortfall := self._shortfall(Need("R", coverage.needed), sloppy_slots):
+            if not untried:
+                raise coverage.quorum_error(*shortfall)
+            self._add(untried.pop(0))
+        if shortfall := self._shortfall(Need("PR", quorum.pr, of_primaries=True)):
+            raise coverage.quorum_error(*shortfall)
+
+    def _shortfall(self, need: Need, sloppy_slots: Sequence[Slot] = ()) -> Shortfall | None:
+        """By how much the scanning replicas miss the quorum `need`; None if they meet it."""
+        scanning = dict(replica.slot for replica in self._replicas)
+        in_sets = in_each_set([need], self.coverage.quorum.n, self._preference.sets, sloppy_slots)
+        return first_unmet([need, *in_sets], scanning.keys(), scanning)
+
+    def _add(self, slot: Slot) -> None:
+        self._tried_nodes.add(slot.node)
+        self._replicas.append(ReplicaScan(slot, self._merged_until))
+
+    def _on_reply(self, replica: ReplicaScan, reply: KeysPage | DynamoError) -> None:
+        coverage, node = self.coverage, replica.slot.node
+        if replica not in self._replicas:
+            return  # it was asked with an older placement
+        if isinstance(reply, PlacementPassed):
+            self._restart()
+            return
+        if isinstance(reply, StorageError):
+            coverage.reasons[node] = str(reply)
+        replica.add_reply(reply, coverage.is_valid)
+        if replica.has_failed:
+            coverage.failed.add(node)
+        self._wakeup.set()
+
+    def _restart(self) -> None:
+        """The replicas have changed: ask the new ones for what was not merged yet."""
+        self._replicas = []
+        self._refused_epoch = self._epoch
+        self._tried_nodes.clear()
+        self._wakeup.set()
+
+    def _merge(self) -> MergedKeys:
+        """Merge the keys that all replicas have listed."""
+        ends = [replica.last for replica in self._replicas if replica.last]
+        until = min(ends, key=merge_order) if ends else None
+        live: dict[bytes, None] = {}
+        dead: set[bytes] = set()
+        for replica in self._replicas:
+            some_live, some_dead = replica.pop_until(until)
+            live.update(dict.fromkeys(some_live))
+            dead.update(some_dead)
+        if until is None:
+            self.ended = True
+        else:
+            self._merged_until = until
+        if dead.isdisjoint(live):
+            return MergedKeys(list(live), [])
+        return MergedKeys(
+            [key for key in live if key not in dead], [key for key in live if key in dead]
+        )

@@ -1,0 +1,233 @@
+"""Brings each message to the subscribers of its channel, on all nodes.
+
+While node A is connected to node B, a message published at A reaches a confirmed subscription at B
+once, and in order:
+
+1. A sends it to B if its table shows a subscriber there, or may lack one (`polls.py`).
+2. B confirms a subscription only once each node that polls it has that in its table (`feed.py`).
+   A node that does not poll B knows that its table may lack one.
+3. Polls and messages use the one connection from A to B, so they fail together.
+4. Nothing is sent twice. B drops a batch that is late, or that a later one has overtaken, as can
+   happen when a connection is replaced.
+"""
+
+import asyncio
+from collections.abc import Callable, Collection, Iterable, Sequence, Set
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple, TypeAlias
+
+from dynamo.core.commands.channels import Audience, Topic
+from dynamo.core.features import Feature
+from dynamo.core.ids import NodeId
+from dynamo.core.metrics import Count, Gauge, Metric
+from dynamo.errors import DeadlineExceeded, Overloaded
+from dynamo.node.calls import DONE, Send
+from dynamo.node.extensions.pubsub.batches import BatchSender, MessageBatch
+from dynamo.node.extensions.pubsub.feed import SubscriptionFeed
+from dynamo.node.extensions.pubsub.polls import SubscriptionPolls
+from dynamo.node.extensions.pubsub.table import SubscriptionTable
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.pubsub import Deliver
+
+BATCH_MESSAGES_MAX: Final = 256
+BATCH_BYTES_MAX: Final = 64 * 2**10
+BATCH_STEPS_MAX: Final = 2**14
+"""A batch is sent as soon as it reaches one of these limits."""
+
+UNCONFIRMED_BYTES_MAX = 32 * 2**20
+"""Limit for published messages that peers have not confirmed yet.
+
+It is half of what a connection may queue, which leaves space for reads and writes.
+"""
+
+_SOURCES_MAX: Final = 8192
+_RECEIVERS_PER_STEP: Final = 4
+
+
+@dataclass(slots=True)
+class Delivery:
+    """A message for the subscribers of one topic.
+
+    Attributes:
+        encoded: its bytes by protocol version. The first subscriber caches them for the others.
+    """
+
+    topic: Topic
+    channel: bytes
+    message: bytes
+    encoded: dict[int, Sequence[bytes]] = field(default_factory=dict)
+
+
+Subscriber: TypeAlias = Callable[[Delivery], None]
+"""The callback that receives a published message. It must not wait, raise, or (un)subscribe."""
+
+
+class PublishResult(NamedTuple):
+    """How many subscriptions a message goes to, and the `ended` event of its `MessageBatch`."""
+
+    receivers: int
+    ended: asyncio.Event
+
+
+class Broker(Part):
+    """Delivers messages to this node's subscribers, and forwards them to other nodes.
+
+    Attributes:
+        on_batch: called with what was published at this node.
+        parts: the broker, its feed and its polls, for the node's list of parts.
+    """
+
+    def __init__(
+        self, view: ClusterView, send: Send, source: bytes, connected: Callable[[], Set[NodeId]]
+    ) -> None:
+        """`source` identifies this process. `connected` returns the connected peers."""
+        self.table = SubscriptionTable(view.reachable)
+        self.feed = SubscriptionFeed(view.me, self.table, connected)
+        self.polls = SubscriptionPolls(view, self.table, send)
+        self.parts = self, self.feed, self.polls
+        self.on_batch: list[Callable[[MessageBatch], None]] = []
+        self._view = view
+        self._loop = asyncio.get_running_loop()
+        self._sender = BatchSender(send)
+        self._batch = MessageBatch(source, 1)
+        self._subscribers: dict[Topic, dict[Subscriber, None]] = {}
+        self._sequences: dict[bytes, int] = {}
+        self._subscriptions = self._published_count = self._delivered_count = 0
+
+    def handlers(self) -> Handlers:
+        return {Deliver: answered_by(self._on_deliver)}
+
+    def metrics(self) -> Sequence[Metric]:
+        return [
+            Gauge(
+                "subscriptions",
+                "subscriptions to channels and patterns",
+                lambda: self._subscriptions,
+            ),
+            Count("messages_published", "messages published here", lambda: self._published_count),
+            Count(
+                "messages_delivered", "messages to subscribers here", lambda: self._delivered_count
+            ),
+            Count(
+                "messages_forwarded",
+                "messages that a peer has taken for its subscribers",
+                lambda: self._sender.forwarded,
+            ),
+            Count(
+                "messages_dropped",
+                "messages that a peer with subscribers has not confirmed",
+                lambda: self._sender.dropped,
+            ),
+        ]
+
+    def audience(self) -> Audience:
+        """The subscriptions of the cluster. Raises `LevelTooLow` if its level has no pub/sub."""
+        self._view.require(Feature.PUBSUB)
+        self.polls.start()
+        return self.table
+
+    # -- subscribers -----------------------------------------------------------------------------
+
+    def subscribe(self, subscriber: Subscriber, topics: Collection[Topic]) -> None:
+        """Subscribe to all `topics`, or raise `BadRequest` and subscribe to none.
+
+        The caller must await `feed.confirmed` before it confirms this to the client.
+        """
+        self.table.require_space(topics)
+        self._subscriptions += len(topics)
+        for topic in topics:
+            self._subscribers.setdefault(topic, {})[subscriber] = None
+            self.feed.put(topic, len(self._subscribers[topic]))
+
+    def unsubscribe(self, subscriber: Subscriber, topics: Collection[Topic]) -> None:
+        """End subscriptions that exist. They get no further message."""
+        self._subscriptions -= len(topics)
+        for topic in topics:
+            del self._subscribers[topic][subscriber]
+            self.feed.put(topic, len(self._subscribers[topic]))
+            if not self._subscribers[topic]:
+                del self._subscribers[topic]
+
+    # -- messages --------------------------------------------------------------------------------
+
+    def require_capacity(self) -> None:
+        """Raise `Overloaded` if too many messages are on their way."""
+        if self._sender.unconfirmed_bytes >= UNCONFIRMED_BYTES_MAX:
+            raise Overloaded("too many messages are on their way to other nodes")
+
+    def publish(self, channel: bytes, message: bytes) -> PublishResult:
+        """Deliver a message to local subscribers, and to peers at the end of this loop turn."""
+        batch = self._batch
+        if not batch.messages:
+            self._loop.call_soon(self._flush)
+        self._published_count += 1
+        receivers = self._route(batch, channel, message)
+        if (
+            len(batch.messages) >= BATCH_MESSAGES_MAX
+            or batch.size_bytes >= BATCH_BYTES_MAX
+            or batch.steps >= BATCH_STEPS_MAX
+        ):
+            self._flush()
+        return PublishResult(receivers, batch.ended)
+
+    def relay(self, request: Deliver) -> None:
+        """Bring the messages of another region to the subscribers of this one.
+
+        Raises:
+            RequestError: all were dropped.
+        """
+        self.audience()
+        self.require_capacity()
+        self._require_in_order(request)
+        batch = MessageBatch(request.source, request.sequence)
+        for channel, message in request.messages:
+            self._route(batch, channel, message)
+        self._sender.send(batch)
+
+    def _route(self, batch: MessageBatch, channel: bytes, message: bytes) -> int:
+        table, steps_before = self.table, self.table.work.steps
+        topics, nodes = table.matching(channel), {*self.polls.unknown_peers()}
+        receivers = sum(map(table.subscribers, topics))
+        nodes.update(*map(table.counts, topics))
+        for node in sorted(nodes):
+            if node == self._view.me:
+                self._deliver(topics, channel, message)
+            else:
+                batch.by_node[node].append((channel, message))
+        table.work.steps += receivers // _RECEIVERS_PER_STEP
+        batch.messages.append((channel, message))
+        batch.size_bytes += len(channel) + len(message)
+        batch.steps += table.work.steps - steps_before
+        return receivers
+
+    def _flush(self) -> None:
+        if (batch := self._batch).messages:
+            self._batch = MessageBatch(batch.source, batch.sequence + 1)
+            self._sender.send(batch)
+            for published in self.on_batch:
+                published(batch)
+
+    def _on_deliver(self, request: Deliver) -> Done:
+        self._require_in_order(request)
+        for channel, message in request.messages:
+            self._deliver(self.table.matching(channel), channel, message)
+        return DONE
+
+    def _require_in_order(self, request: Deliver) -> None:
+        sequences = self._sequences
+        last = sequences.pop(request.source, 0)
+        sequences[request.source] = max(last, request.sequence)
+        if len(sequences) > _SOURCES_MAX:
+            del sequences[next(iter(sequences))]
+        if request.sequence <= last:
+            raise DeadlineExceeded("later messages have overtaken these", definite=True)
+
+    def _deliver(self, topics: Iterable[Topic], channel: bytes, message: bytes) -> None:
+        for topic in topics:
+            if subscribers := self._subscribers.get(topic):
+                self._delivered_count += len(subscribers)
+                delivery = Delivery(topic, channel, message)
+                for subscriber in subscribers:
+                    subscriber(delivery)

@@ -1,0 +1,49 @@
+"""Shares pub/sub channels with other regions, and reports whether those share them too."""
+
+from contextlib import suppress
+
+from dynamo.core.features import Feature
+from dynamo.core.regions.channels import ChannelSharing
+from dynamo.core.regions.region_config import RegionId
+from dynamo.core.reports.regions import ChannelShareStatus
+from dynamo.errors import DynamoError
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.regions.link import RegionLink
+from dynamo.node.extensions.regions.local_region import LocalRegion
+from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
+from dynamo.node.membership.publisher import Publisher
+from dynamo.rpc.messages.pubsub import RegionChannels
+
+
+async def change(
+    view: ClusterView, publisher: Publisher, local: LocalRegion, asked: ChannelSharing
+) -> None:
+    """Begin, change or end the sharing of pub/sub channels. Raises `BadRequest` if invalid."""
+    view.require(Feature.PUBSUB, "sharing channels")
+    fact = view.regions.channels.change(local.config, asked)
+    await publisher.publish(fact, peers_max=FACTS_MAX)
+
+
+async def status(
+    ctx: NodeContext, view: ClusterView, local: LocalRegion, link: RegionLink
+) -> list[ChannelShareStatus]:
+    """The status of all channel shares. An unreachable region is reported elsewhere."""
+    region_config, theirs = local.config, dict[RegionId, tuple[bytes, ...]]()
+    shares = view.regions.channels.shares(region_config)
+    for region in sorted({region for others in shares.values() for region in others}):
+        with suppress(DynamoError):
+            if link.is_up(region):
+                reply = await link.call(region, RegionChannels(), ctx.config.replica_timeout_s)
+                theirs[region] = (*reply.prefixes,)
+    return [
+        ChannelShareStatus(
+            prefix=prefix.decode(errors="replace"),
+            among=sorted(map(region_config.name_of, (region_config.me, *others))),
+            refused_by=sorted(
+                region_config.name_of(one)
+                for one in others
+                if not prefix.startswith(theirs.get(one, b""))
+            ),
+        )
+        for prefix, others in shares.items()
+    ]

@@ -1,0 +1,213 @@
+"""Begins, changes and ends the sharing of buckets, after asking local nodes and other regions.
+
+A region that was left out of a share may hold values that were collected since, so it comes back
+only empty. But nothing is collected while the regions differ in their terms (`proof.py`). So the
+mistake can be undone as long as another region of the share still has the former terms.
+"""
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from dynamo.core.buckets.properties import Properties
+from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.features import Feature
+from dynamo.core.regions import changes
+from dynamo.core.regions.changes import Sharing
+from dynamo.core.regions.region_config import (
+    RegionId,
+    Share,
+    ShareStage,
+    decode_as,
+    join_configs,
+    prefixes_overlap,
+)
+from dynamo.errors import BadRequest, DynamoError, NotReady, UnknownBucketType
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.regions.link import RegionLink
+from dynamo.node.extensions.regions.local_region import LocalRegion
+from dynamo.node.extensions.regions.proof import settle_s
+from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
+from dynamo.node.membership.publisher import Publisher
+from dynamo.rpc.messages.regions import ReadProspect, RegionFlush, RegionPing, RegionShares
+
+log = logging.getLogger(__name__)
+
+POLL_S: Final = 0.1
+
+DIAL_S_MAX: Final = 5.0
+"""How long to wait for a connection to a region, which may have been linked only a moment ago."""
+
+CATCH_UP_S_MAX: Final = 20.0
+
+TRIES_MAX: Final = 5
+
+
+class ShareChanges:
+    """Changes which buckets this region shares, and with which regions."""
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        publisher: Publisher,
+        local: LocalRegion,
+        link: RegionLink,
+    ) -> None:
+        self._ctx = ctx
+        self._publisher = publisher
+        self._local = local
+        self._link = link
+        self._view = view
+        self._rng = ctx.rng
+
+    async def make(self, asked: Sharing) -> str:
+        """Share or unshare a bucket. Returns a warning if the change may be irreversible.
+
+        Raises:
+            BadRequest: the request is invalid, and nothing was changed.
+            NotReady: a node of this region, or a linked region of the share, does not answer; or
+                this region is to take over the claims, and may lack some.
+        """
+        before, fences = self._local.config, self._view.regions.fences
+        if not asked.among and asked.prefix in fences.restored:
+            await self._publisher.publish(fences.release_fact(asked.prefix), peers_max=FACTS_MAX)
+            return ""
+        for prefix, reason in fences.restored.items():
+            if prefixes_overlap(prefix, asked.prefix):
+                raise BadRequest(f"{reason}; unshare it by that name first")
+        if asked.among:
+            await self._apply_share(asked)
+        else:
+            await self._local.publish_config(changes.without_share(before, asked))
+        if warning := changes.warning_of(before, self._local.config, asked.prefix):
+            log.warning("a share has lost a region", extra={"reason": warning})
+        return warning
+
+    async def _apply_share(self, asked: Sharing) -> None:
+        if asked.deletes == "win":
+            self._view.require(Feature.WINNING_DELETES)
+        for _ in range(TRIES_MAX):
+            if await self._try_share(asked):
+                return
+        raise NotReady("the shares have changed meanwhile: try again")
+
+    async def _try_share(self, asked: Sharing) -> bool:
+        """Try once to enter a shared bucket in the region config.
+
+        Returns False if the region config changed while other nodes were asked, as when another
+        share finished filling.
+        """
+        ctx, region_config = self._ctx, self._local.config
+        share = changes.draft_share(
+            region_config, asked, self._properties(asked), self._rng.randbytes(8)
+        )
+        changes.check_takeover(region_config, share, asked)
+        before = region_config.shares.get(share.origin)
+        is_growing = before is None or not {*share.among} <= {*before.among}
+        offered = {
+            region: await self._offered_share(region, share.prefix)
+            for region in region_config.others(share)
+            if is_growing or region in region_config.linked
+        }
+        theirs = {region: one for region, one in offered.items() if one is not None}
+        is_joining = theirs and before is None
+        prospects = await self._local.ask_all(ReadProspect(share.prefix if is_joining else b""))
+        asked_s = ctx.clock_s()
+        is_undone = bool(
+            before and is_growing and await self._undoes_removal(before, share, theirs)
+        )
+        if self._local.config.entries != region_config.entries:
+            return False
+        is_empty = not any(one.holds for one in prospects.values())
+        era = self._view.generations.next_era() if self._view.level >= Feature.FLUSH.level else 0
+        changed = changes.with_share(
+            self._local.config, share, theirs, is_empty=is_empty, is_undone=is_undone, era=era
+        )
+        if (
+            before
+            and before.stage is ShareStage.SERVING
+            and before.claims != share.claims == region_config.me
+        ):
+            await self._catch_up(
+                share, [r for r in theirs if theirs[r].stage is ShareStage.SERVING]
+            )
+        if is_undone and ctx.clock_s() > asked_s + settle_s(ctx.cluster.stragglers_s_max):
+            # Meanwhile the other region may have changed its settings and collected tombstones.
+            return False
+        await self._local.publish_config(join_configs(self._local.config, changed))
+        return True
+
+    async def _undoes_removal(
+        self, before: Share, share: Share, theirs: Mapping[RegionId, Share]
+    ) -> bool:
+        """Whether the request only undoes the removal of a region from a shared bucket.
+
+        It does if a remaining region still has the requested settings, since no tombstone can have
+        been collected then.
+        """
+        for region, other in theirs.items():
+            if region in before.among and other.stage is not ShareStage.JOINING:
+                try:
+                    pong = await self._link.call(region, RegionPing())
+                except DynamoError as error:
+                    raise NotReady(f"{self._local.config.name_of(region)}: {error}") from error
+                terms = self._local.terms(replace(share, claims=other.claims))
+                if (share.origin, terms) in zip(pong.origins, pong.terms, strict=False):
+                    return True
+        return False
+
+    async def _catch_up(self, share: Share, regions: list[RegionId]) -> None:
+        """Wait for the conditional writes won in these regions, so none is won again here."""
+        ctx, barrier = self._ctx, RegionFlush(share.origin, 1 + self._rng.getrandbits(62))
+        until_s = ctx.clock_s() + CATCH_UP_S_MAX
+        for region in regions:
+            while not await self._has_synced(region, barrier):
+                if ctx.clock_s() > until_s:
+                    raise NotReady(
+                        f"{self._local.config.name} may lack claims that were won in"
+                        f" {self._local.config.name_of(region)}: run `dynamo region wait"
+                        f" {self._local.config.name}` there, and then this again"
+                    )
+                await asyncio.sleep(POLL_S)
+
+    async def _has_synced(self, region: RegionId, barrier: RegionFlush) -> bool:
+        try:
+            return (await self._link.call(region, barrier)).is_done
+        except DynamoError:
+            return False
+
+    def _properties(self, asked: Sharing) -> Properties:
+        registry, names = self._view.properties, asked.names
+        if (properties := registry.of(names)) is None:
+            raise UnknownBucketType(names.bucket_type)
+        if names.bucket_type == REDIS_TYPE and not asked.claims:
+            raise BadRequest(
+                "say who decides SET NX and the like: `--claims REGION` for one winner, which other"
+                " regions then refuse, or `--claims each` for one winner in each region"
+            )
+        for bucket, own in registry.in_use().items():
+            is_part = changes.prefix_of(bucket).startswith(asked.prefix)
+            if is_part and changes.fixed_in(own) != changes.fixed_in(properties):
+                name = bucket.bucket.decode(errors="replace")
+                raise BadRequest(f"the bucket {name!r} treats conflicts unlike its type: reset it")
+        return properties
+
+    async def _offered_share(self, region: RegionId, prefix: bytes) -> Share | None:
+        """What a region shares with this one under a prefix. The prefix is not sent."""
+        link, until_s = self._link, self._ctx.clock_s() + DIAL_S_MAX
+        while not link.is_up(region) and self._ctx.clock_s() < until_s:  # noqa: ASYNC110
+            await asyncio.sleep(POLL_S)
+        try:
+            held = await link.call(region, RegionShares())
+        except DynamoError as error:
+            name, why = (
+                self._local.config.name_of(region),
+                link.contact(region).problem or error,
+            )
+            raise NotReady(f"the region {name} cannot be reached: {why}") from error
+        shares = (decode_as(encoded, Share) for encoded in held.shares)
+        return next((share for share in shares if share.prefix == prefix), None)

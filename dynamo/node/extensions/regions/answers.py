@@ -1,0 +1,274 @@
+"""Answers other regions, on behalf of all nodes of this one.
+
+Every request that names a key or asks for a digest passes `RegionConfig.may_cross` first.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from hashlib import blake2b
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from dynamo.core.codec import decode_context, encode_siblings
+from dynamo.core.ids import NodeId
+from dynamo.core.regions.region_config import RegionId
+from dynamo.core.session_tokens import SessionEntry
+from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.generations.flusher import Flusher
+from dynamo.node.extensions.regions.chunks import answer_fill, answer_read
+from dynamo.node.extensions.regions.quorums import quorum_digests, quorums_by_partition
+from dynamo.node.extensions.regions.receiving import receive
+from dynamo.node.extensions.regions.relay import TombstoneRelay
+from dynamo.node.extensions.regions.sending.anti_entropy import LISTED_MAX, owner_of, tree_of
+from dynamo.node.extensions.regions.sending.channels import ReplicationChannels
+from dynamo.node.extensions.regions.sending.pieces import PieceAssembler
+from dynamo.node.extensions.regions.site import Site
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.part import Handler, Handlers, IncomingCall, Part, answered_by
+from dynamo.node.requests.reads.session_search import SessionSearch
+from dynamo.node.sync.comparison import NODES_MAX, partitions_of
+from dynamo.node.tasks import Tasks
+from dynamo.rpc.messages import regions as messages
+from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.chunks import RegionChunks, RegionFill
+from dynamo.rpc.messages.generations import RegionGeneration
+from dynamo.rpc.messages.replicas import CopyHeld
+from dynamo.rpc.messages.sync import DigestsHeld
+
+FRESH_S: Final = 1.0
+"""How long this node caches what its peers report about their lag towards another region."""
+
+_MISMATCH_DIGEST: Final = 1
+"""The digest sent when local replicas disagree, so that the other region sees a difference.
+
+It equals the caller's digest as rarely as any other value would.
+"""
+
+
+class RegionAnswers(Part):
+    """Answers requests of other regions, also those that a local peer relays to this node."""
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        site: Site,
+        time: ClusterTime,
+        flusher: Flusher,
+        channels: ReplicationChannels,
+        relay: TombstoneRelay,
+        session_search: SessionSearch,
+        assembling: PieceAssembler,
+        tasks: Tasks,
+    ) -> None:
+        self._ctx = ctx
+        self._site = site
+        self._stores = site.stores
+        self._local = site.local
+        self._time = time
+        self._flusher = flusher
+        self._view = site.view
+        self._channels = channels
+        self._relay = relay
+        self._session_search = session_search
+        self._piece_assembler = assembling
+        self._authority = site.link.wire.authority
+        self._tasks = tasks
+        self._delivered_ms: dict[str, int] = {}
+        self._asked_s: dict[str, float] = {}
+
+    def handlers(self) -> Handlers:
+        return {
+            messages.RegionTrees: answered_by(self._answer_trees),
+            messages.RegionDigests: answered_by(self._answer_digests),
+        }
+
+    def for_regions(self) -> Handlers:
+        """The handlers for requests from other regions. `IncomingCall.node` is that region."""
+        relay, later, crossing = self._relay, self._as_task_handler, self._only_for_shared_keys
+        return {
+            messages.RegionPing: lambda _, asked: asked.respond(self._pong(RegionId(asked.node))),
+            messages.RegionShares: lambda _, asked: asked.respond(
+                self._answer_shares(RegionId(asked.node))
+            ),
+            messages.RegionOwners: lambda request, asked: asked.respond(
+                self._answer_owners(request, asked)
+            ),
+            messages.RegionRound: later(self._answer_round),
+            messages.RegionInner: answered_by(
+                lambda asked: messages.InnerActors(self._view.regions.sealed_by(asked.seal))
+            ),
+            messages.RegionPut: crossing(
+                lambda page, asked: receive(self._ctx, self._site, page, asked)
+            ),
+            messages.RegionPiece: crossing(self._piece_assembler.forward),
+            RegionFill: crossing(
+                later(lambda request, _: answer_fill(self._ctx, self._site, request))
+            ),
+            RegionChunks: crossing(
+                later(lambda request, _: answer_read(self._site.chunks, request))
+            ),
+            messages.RegionTrees: crossing(later(self._trees_of_nodes)),
+            messages.RegionDigests: crossing(later(self._digests_of_nodes)),
+            messages.RegionSearch: crossing(later(self._answer_search)),
+            messages.RegionFlush: crossing(self._sync_barrier),
+            RegionGeneration: crossing(later(self._flusher.answer)),
+            messages.RegionAsk: crossing(later(lambda request, _: relay.ask(request))),
+            messages.RegionCollect: crossing(later(lambda request, _: relay.collect(request))),
+        }
+
+    def _only_for_shared_keys(self, handler: Handler) -> Handler:
+        """Wrap a handler so that it refuses keys that are not shared with the calling region.
+
+        The check is repeated at the reply, because the region config may change meanwhile.
+        """
+
+        def guarded(request: Any, asked: IncomingCall) -> None:  # noqa: ANN401  any that has an origin
+            origin, region = request.origin, RegionId(asked.node)
+            keys = [request.key] if hasattr(request, "key") else getattr(request, "keys", ())
+
+            def respond(reply: Reply | DynamoError) -> None:
+                may_cross = self._local.config.may_cross(origin, region, ())
+                asked.respond(reply if may_cross else self._not_shared_error())
+
+            if not self._local.config.may_cross(origin, region, keys):
+                raise self._not_shared_error()
+            handler(request, asked._replace(respond=respond))
+
+        return guarded
+
+    def _not_shared_error(self) -> NotReady:
+        return NotReady(
+            f"{self._local.config.name} does not share that with this region now;"
+            " run `dynamo region share` there, or see `dynamo region status`"
+        )
+
+    def _as_task_handler(self, answer: Callable[[Any, IncomingCall], Awaitable[Reply]]) -> Handler:
+        async def respond(request: object, asked: IncomingCall) -> None:
+            reply: Reply | DynamoError = OutcomeUnknown(f"{self._view.me} has failed or stopped")
+            try:
+                reply = await answer(request, asked)
+            except DynamoError as error:
+                reply = error
+            finally:
+                asked.respond(reply)
+
+        return lambda request, asked: self._tasks.spawn(respond(request, asked), "for a region")
+
+    # -- how this region stands ------------------------------------------------------------------
+
+    def _pong(self, region: RegionId) -> messages.Pong:
+        ctx, region_config = self._ctx, self._local.config
+        shares = [share for share in region_config.shares.values() if region in share.among]
+        if shares and ctx.clock_s() >= self._asked_s.get(region, 0.0):
+            self._asked_s[region] = ctx.clock_s() + ctx.config.replica_timeout_s
+            self._tasks.spawn(self._ask_outboxes(region), "outboxes for a region")
+        return messages.Pong(
+            [share.origin for share in shares],
+            [self._local.terms(share) for share in shares],
+            self._delivered_ms.get(region, 0),
+            self._view.regions.rollback_counters.stored.get(region_config.me, 0),
+            2 * len(self._view.reachable) <= len(self._view.peers()),
+            self._time.now_ms(),
+            blake2b(msgspec.msgpack.encode(self._answer_shares(region)), digest_size=8).digest(),
+        )
+
+    async def _ask_outboxes(self, region: RegionId) -> None:
+        began_s = self._ctx.clock_s()
+        try:
+            delivered = await self._local.ask_all(messages.ReadDelivered(region))
+        except NotReady:
+            return
+        self._delivered_ms[region] = min(one.at_ms for one in delivered.values())
+        self._asked_s[region] = began_s + FRESH_S
+
+    def _answer_shares(self, region: RegionId) -> messages.SharesHeld:
+        shares = (one for one in self._local.config.shares.values() if region in one.among)
+        return messages.SharesHeld(
+            [*map(msgspec.msgpack.encode, shares)], [*self._local.gone], self._authority()
+        )
+
+    def _answer_owners(
+        self, request: messages.RegionOwners, asked: IncomingCall
+    ) -> messages.Owners:
+        view = self._view
+        if not request.origin:
+            owners = [owner_of(view, partition) or "" for partition in range(view.ring.partitions)]
+        elif share := self._local.config.shared_with(request.origin, RegionId(asked.node)):
+            owners = [*map("+".join, quorums_by_partition(view, share))]
+        else:
+            raise self._not_shared_error()
+        places = {name: place for place, name in enumerate(sorted({*filter(None, owners)}))}
+        found = messages.Owners([*places], [places.get(name, -1) for name in owners])
+        return replace(found, are_quorums=True, epoch=view.ring.epoch) if request.origin else found
+
+    async def _answer_round(
+        self, request: messages.RegionRound, asked: IncomingCall
+    ) -> messages.Clocks:
+        if self._local.config.shared_with(request.origin, RegionId(asked.node)) is None:
+            raise self._not_shared_error()
+        self._relay.is_asked = True
+        return await self._relay.round(request.origin)
+
+    def _sync_barrier(self, request: messages.RegionFlush, asked: IncomingCall) -> None:
+        barriers = self._channels.of(request.origin, asked.node).barriers
+        asked.respond(messages.Flushed(barriers.has_synced_for(request.ticket)))
+
+    # -- keys ------------------------------------------------------------------------------------
+
+    async def _answer_search(self, request: messages.RegionSearch, asked: IncomingCall) -> CopyHeld:
+        entry = SessionEntry(decode_context(request.context), request.primaries)
+        return CopyHeld(
+            encode_siblings(await self._session_search.here(request.key, entry, asked.deadline_s))
+        )
+
+    async def _trees_of_nodes(
+        self, request: messages.RegionTrees, _asked: IncomingCall
+    ) -> DigestsHeld:
+        asked = {NodeId(node): replace(request, node=node) for node in request.node.split("+")}
+        try:
+            held = await self._local.ask_each(asked)
+        except NotReady:
+            if len(asked) == 1:
+                raise
+            # Report a difference, not an error: other primaries may still form a quorum.
+            return DigestsHeld([_MISMATCH_DIGEST] * len(request.nodes))
+        columns = zip(*(one.digests for one in held.values()), strict=False)
+        return DigestsHeld([one[0] if len({*one}) == 1 else _MISMATCH_DIGEST for one in columns])
+
+    async def _digests_of_nodes(
+        self, request: messages.RegionDigests, _: IncomingCall
+    ) -> DigestsHeld:
+        self._prefix(request.origin, request.keys, LISTED_MAX)
+        if node := NodeId(request.node):
+            return (await self._local.ask_each({node: request}))[node]
+        return DigestsHeld(
+            await quorum_digests(
+                self._ctx, self._view, self._site.send, request.origin, request.keys
+            )
+        )
+
+    def _prefix(self, origin: bytes, asked: Sequence[object], most: int) -> bytes:
+        if len(asked) > most:
+            raise BadRequest(f"at most {most} digests at once, got {len(asked)}")
+        if origin not in self._local.config.shares:
+            raise self._not_shared_error()
+        return self._local.config.shares[origin].prefix
+
+    def _answer_trees(self, request: messages.RegionTrees) -> DigestsHeld:
+        prefix, in_all = (
+            self._prefix(request.origin, request.nodes, NODES_MAX),
+            self._view.ring.partitions,
+        )
+        if len(request.partitions) != in_all // 8:
+            raise BadRequest(f"not a bit for each of {in_all} partitions")
+        tree = tree_of(self._stores.trees, partitions_of(request.partitions), prefix, in_all)
+        if not all(0 < node < tree.nodes for node in request.nodes):
+            raise BadRequest(f"the tree has {tree.nodes} nodes")
+        return DigestsHeld([tree.digest(node) for node in request.nodes])
+
+    def _answer_digests(self, request: messages.RegionDigests) -> DigestsHeld:
+        self._prefix(request.origin, request.keys, LISTED_MAX)
+        index = self._stores.trees.index
+        return DigestsHeld([index.digest(key) or 0 for key in request.keys])

@@ -1,0 +1,258 @@
+"""The connections to other regions: one from this node to a contact in each, and theirs to it.
+
+A contact is any node on a region's card. If it fails, the next one is dialled. Frames, calls and
+the age limit of messages are those between peers, but the port, the handshake and the table of
+handlers are not. So another region cannot ask for facts, reports or hints.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+from dynamo.core.cluster.levels import Program
+from dynamo.core.ids import Address, NodeId
+from dynamo.core.regions.region_config import RegionId
+from dynamo.errors import BadRequest, DynamoError, NotReady, PeerLost, PeerUnreachable
+from dynamo.node.calls import call
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.regions.sending.window import CongestionWindow, TrafficLane
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import HandlerTable, IncomingCall
+from dynamo.node.peers.links import TLS_S_MAX
+from dynamo.rpc.caller import PeersLimits
+from dynamo.rpc.handshake import HANDSHAKE_S_MAX
+from dynamo.rpc.instances import Instances
+from dynamo.rpc.messages.base import R, Request
+from dynamo.rpc.messages.regions import Pong, RegionPing
+from dynamo.rpc.peers import Peers
+from dynamo.rpc.regions.handshake import RegionGreeter, region_and_node
+from dynamo.rpc.regions.wire import RegionWire
+from dynamo.rpc.server import Respond, RpcServer, ServerLimits
+from dynamo.settings import parse_address
+
+CALL_S_MAX: Final = 15.0
+"""Timeout of a request to another region that carries no object states.
+
+The node that receives it may have to ask its peers several times.
+"""
+
+PINGS_APART_MAX: Final = 5
+"""After this many pings to a remote node that is cut off from its region, another is dialled.
+
+The same node is used again if the region has no other address.
+"""
+
+PING_S_MAX: Final = 3.0
+BYTES_PER_S_MIN: Final = 400_000
+"""The bandwidth assumed when a ping's timeout is extended for the states in flight before it."""
+
+
+class RegionContact:
+    """The state of this node's connection to one region.
+
+    Attributes:
+        slot: counts the addresses that were tried.
+        problem: why the last ping has failed; "" if it was answered.
+        window: limits the bytes in flight.
+        turns: a lock for each size class of large keys, common to all shares
+            (`sending/large_keys.py`).
+        carried: counts the messages in the window that were answered.
+        pings_apart: consecutive pings in which the contact reported being cut off from its own
+            region.
+    """
+
+    def __init__(self, slot: int, stragglers_s_max: float) -> None:
+        self.slot = slot
+        self.problem = "it was not dialled yet"
+        self.window = CongestionWindow(stragglers_s_max)
+        self.turns = defaultdict[int, asyncio.Lock](asyncio.Lock)
+        self.carried = self.pings_apart = 0
+
+
+class RegionLink:
+    """Calls other regions, and hands their calls to `handlers`.
+
+    Attributes:
+        handlers: the requests that other regions may make.
+        expulsions: see `RegionGreeter`.
+    """
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        wire: RegionWire,
+        program: Callable[[], Program],
+        unfit: Callable[[], str],
+    ) -> None:
+        """`unfit` says why this node must not use the link now; "" if it may."""
+        self.handlers: HandlerTable = {}
+        self.wire = wire
+        self._view = view
+        self._stragglers_s_max = ctx.cluster.stragglers_s_max
+        self._clock_s = asyncio.get_running_loop().time
+        self._contacts: dict[RegionId, RegionContact] = {}
+        self._instances = Instances(silence_s=0)
+        self._greeter = RegionGreeter(view.me, view.regions, program, unfit, has_tls=wire.has_tls)
+        self.expulsions = self._greeter.expulsions
+        wire.trust(lambda: [one.card for one in view.regions.region_config.regions.values()])
+        self._peers = Peers(
+            wire,
+            self._greeter,
+            self._instances,
+            resolve=self._resolve,
+            rng=ctx.rng,
+            on_outcome=lambda _node, _ok: None,
+            limits=PeersLimits(
+                frame_bytes_max=ctx.frame_bytes_max, dial_timeout_s=HANDSHAKE_S_MAX + TLS_S_MAX
+            ),
+        )
+        self._server = RpcServer(
+            wire,
+            self._greeter,
+            self._instances,
+            self._handle,
+            limits=ServerLimits(frame_bytes_max=ctx.frame_bytes_max),
+        )
+        self._peers.proven_by = self._server.proven_by = wire.proven_by
+        self.listen = self._server.start
+
+    @property
+    def bytes_out(self) -> int:
+        """The bytes sent to other regions, in requests and replies."""
+        return self._peers.bytes_out + self._server.bytes_out
+
+    def reconnect(self) -> None:
+        """Close the connections in both directions, so that new handshakes check the levels."""
+        self._instances.end(lambda _claim: True)
+
+    async def close(self) -> None:
+        """End all connections."""
+        await self._peers.close()
+        await self._server.close()
+
+    def _handle(
+        self, peer: NodeId, request: Request[Any], until_s: float, respond: Respond
+    ) -> None:
+        region, node = region_and_node(peer)
+        # Check again, because the region config may have changed since the handshake.
+        if refusal := self._greeter.refusal(region, node):
+            raise NotReady(refusal)
+        if type(request) not in self.handlers:
+            raise BadRequest(f"another region cannot ask for a {type(request).__name__}")
+        self.handlers[type(request)](request, IncomingCall(NodeId(region), until_s, respond))
+
+    # -- calling ---------------------------------------------------------------------------------
+
+    def contact(self, region: RegionId) -> RegionContact:
+        """The state of the connection to a region.
+
+        Each local node first dials a different address.
+        """
+        if region not in self._contacts:
+            slot = sum(one < self._view.me for one in self._view.peers())
+            self._contacts[region] = RegionContact(slot, self._stragglers_s_max)
+        return self._contacts[region]
+
+    def is_up(self, region: RegionId) -> bool:
+        """Whether a region is linked, and has answered the last ping."""
+        return (
+            region in self._view.regions.region_config.linked and not self.contact(region).problem
+        )
+
+    def is_open(self, origin: bytes, region: RegionId, keys: Sequence[bytes] = ()) -> bool:
+        """Whether a region can be reached, and may be told of these keys of a shared bucket."""
+        config = self._view.regions.region_config
+        return config.may_cross(origin, region, keys) and self.is_up(region)
+
+    def keep_connected(self) -> None:
+        """Connect to the contacts of the linked regions, and to no others."""
+        self._peers.keep(map(self._contact_name, self._view.regions.region_config.linked))
+
+    def _contact_name(self, region: RegionId) -> NodeId:
+        card = self._view.regions.region_config.regions[region].card
+        return NodeId(f"{card.name}/{self.contact(region).slot % max(len(card.addresses), 1)}")
+
+    def _resolve(self, dialled: NodeId) -> Address | None:
+        name, slot = dialled.split("/")
+        region_config = self._view.regions.region_config
+        with suppress(LookupError, ValueError):
+            card = region_config.regions[region_config.named(name) or RegionId("")].card
+            return parse_address(card.addresses[int(slot)])
+        return None
+
+    async def call(self, region: RegionId, request: Request[R], timeout_s: float = CALL_S_MAX) -> R:
+        """Send a request in this turn of the loop, and wait for the reply.
+
+        Raises:
+            DynamoError: the region may not be talked to, has not answered, or has refused.
+        """
+        dialled = self._contact_name(region)
+        self._check(region, dialled)
+        reply = await call(self._peers.send, dialled, request, timeout_s)
+        self._check(region, dialled)
+        return reply
+
+    async def call_in_window(
+        self, region: RegionId, request: Request[R], lane: TrafficLane, size_bytes: int
+    ) -> R:
+        """Like `call`, for a request that the congestion window has admitted. Updates the window.
+
+        Writes time out at `stragglers_s_max`.
+        """
+        contact, sent_s = self.contact(region), self._clock_s()
+        flight = contact.window.on_sent(lane, size_bytes)
+        try:
+            timeout_s = self._stragglers_s_max if request.is_write else CALL_S_MAX
+            reply = await self.call(region, request, timeout_s)
+        except PeerLost:
+            contact.window.on_lost(flight)
+            raise
+        finally:
+            contact.window.on_ended(flight)
+        contact.carried += 1
+        # Subtract the receiver's own time: a slow disk there is no congestion of the link.
+        there_s = getattr(reply, "took_ms", 0) / 1000
+        contact.window.on_arrived(flight, self._clock_s() - sent_s - there_s)
+        return reply
+
+    def _check(self, region: RegionId, dialled: NodeId) -> None:
+        answered, node = self._greeter.answered.get(dialled, (region, ""))
+        if refusal := self._greeter.refusal(region, node):
+            raise PeerUnreachable(refusal)
+        if answered != region and dialled in self._peers.connected:
+            self._peers.reset(dialled)
+            raise PeerUnreachable("its name was that of a removed region until now")
+
+    async def ping(self, region: RegionId) -> Pong | None:
+        """Ping the contact of a linked region. If that fails, switch to the next address."""
+        contact, dialled = self.contact(region), self._contact_name(region)
+        carried = contact.carried
+        try:
+            if dialled not in self._peers.connected:
+                await self._peers.dialled(dialled)
+            timeout_s = min(
+                PING_S_MAX + contact.window.in_flight_bytes / BYTES_PER_S_MIN, CALL_S_MAX
+            )
+            sent_s = self._clock_s()
+            pong = await self.call(region, RegionPing(), timeout_s)
+        except DynamoError as error:
+            is_busy = contact.carried > carried and dialled in self._peers.connected
+            if not (is_busy and isinstance(error, PeerLost)):
+                contact.problem = str(error)
+                self._switch_contact(region)
+            return None
+        contact.problem = ""
+        contact.window.on_ping(self._clock_s() - sent_s)
+        contact.pings_apart = contact.pings_apart + 1 if pong.is_apart else 0
+        if contact.pings_apart >= PINGS_APART_MAX:
+            self._switch_contact(region)
+        return pong
+
+    def _switch_contact(self, region: RegionId) -> None:
+        contact = self.contact(region)
+        self._peers.reset(self._contact_name(region))
+        contact.slot, contact.pings_apart = contact.slot + 1, 0
+        self.keep_connected()

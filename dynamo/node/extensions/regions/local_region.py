@@ -1,0 +1,193 @@
+"""This node's own region: its config, requests to all its nodes, and sending to other regions."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+from msgspec.structs import replace
+
+from dynamo.core.chunks.heads import roots_of
+from dynamo.core.cluster.facts import Fact
+from dynamo.core.features import Feature
+from dynamo.core.ids import NodeId
+from dynamo.core.regions.region_config import RegionConfig, RegionId, Share
+from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
+from dynamo.node.calls import Send, call_all
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.regions.link import RegionLink
+from dynamo.node.extensions.regions.sending.window import TrafficLane
+from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
+from dynamo.node.membership.publisher import Publisher
+from dynamo.node.peers.put_batches import BATCH_BYTES_MAX
+from dynamo.node.sync.state_puller import state_units
+from dynamo.node.tasks import woken
+from dynamo.rpc.messages.base import R, Request
+from dynamo.rpc.messages.regions import RegionPut, RegionStored
+from dynamo.storage.objects import ObjectStore
+
+REGION_CONFIG_BYTES_MAX: Final = 200_000
+
+
+@dataclass(slots=True)
+class LinkCounters:
+    """Counts of keys sent to and received from other regions. `received` is by shared bucket."""
+
+    keys_sent: int = 0
+    pages_failed: int = 0
+    received: Counter[bytes] = field(default_factory=Counter)
+
+
+class LocalRegion:
+    """Helpers for `regions/`: read the region config, ask local nodes, send states to regions."""
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        objects: ObjectStore,
+        send: Send,
+        publisher: Publisher,
+        link: RegionLink,
+    ) -> None:
+        self.counts = LinkCounters()
+        self._ctx = ctx
+        self._send = send
+        self._publisher = publisher
+        self._view = view
+        self._link = link
+        self._objects = objects
+        self._page_bytes_max = min(BATCH_BYTES_MAX, ctx.config.siblings_bytes_max // 2)
+        self._bytes_per_s_max = ctx.config.link_bytes_per_s_max
+        self._free_at_s = 0.0
+
+    @property
+    def config(self) -> RegionConfig:
+        """The region config as this node knows it now."""
+        return self._view.regions.region_config
+
+    @property
+    def is_first(self) -> bool:
+        """Whether this node has the lowest reachable id, and so runs the once-per-region jobs."""
+        return self._view.me == min(self._view.reachable, default=None)
+
+    @property
+    def gone(self) -> tuple[str, ...]:
+        """The nodes that this region has removed, in order."""
+        names = (record.node_id for record in self._view.membership.all())
+        return tuple(sorted(filter(self._view.is_removed, names)))
+
+    def terms(self, share: Share) -> bytes:
+        """A hash of the settings of a shared bucket that all its regions must agree on."""
+        return self.config.terms(share, self.gone)
+
+    async def prefetch(self, keys: Sequence[bytes]) -> None:
+        """Wait until reading the first of these keys does not block the loop."""
+        if self._objects.fetcher.is_needed:
+            fetched = asyncio.Event()
+            self._objects.prefetch(keys, self._page_bytes_max, fetched.set)
+            await woken(fetched, self._ctx.cluster.stragglers_s_max)
+
+    def state_of(self, key: bytes) -> bytes:
+        """The newest local state of an encoded key; b"" if only other replicas have it."""
+        try:
+            return self._objects.newest(key) or b""
+        except DynamoError:
+            return b""
+
+    def page_bytes(self, region: RegionId, *, is_paced: bool = False) -> int:
+        """The size of a message to a region. If paced, it is at most one second's worth."""
+        size_bytes = min(self._link.contact(region).window.size_bytes // 2, self._page_bytes_max)
+        return min(size_bytes, (self._bytes_per_s_max if is_paced else 0) or size_bytes)
+
+    async def put(
+        self, region: RegionId, page: RegionPut, lane: TrafficLane, *, is_paced: bool
+    ) -> list[bytes]:
+        """Send states to another region, and wait until a write quorum there has each.
+
+        The states must have been read in the current turn of the event loop.
+
+        Returns:
+            The keys that were not stored, because the region lacks some of their chunks.
+
+        Raises:
+            DynamoError: the region has not confirmed that.
+        """
+        if not self._link.is_open(page.origin, region, page.keys):
+            raise NotReady("the link is closed")
+        page, cache = replace(page, is_timed=True), self._objects.chunks.cache
+        if cache.receivers and lane is TrafficLane.QUEUE:
+            roots = [root for state in page.states for root in roots_of(state)]
+            page.chunks = cache.take_unsent(roots, region, self.page_bytes(region))
+        size_bytes = sum(map(len, (*page.keys, *page.states, *page.chunks)))
+        try:
+            stored = await self._link.call_in_window(region, page, lane, size_bytes)
+        except DynamoError:
+            self.counts.pages_failed += 1
+            raise
+        lacking = stored.lack_chunks if isinstance(stored, RegionStored) else ()
+        refused = [key for at, key in enumerate(page.keys) if at in lacking] if lacking else []
+        self.counts.keys_sent += len(page.keys) - len(refused)
+        if is_paced:
+            await self.pause_after(page.states)
+        return refused
+
+    async def ask_all(self, request: Request[R]) -> dict[NodeId, R]:
+        """Send one request to all nodes of this region; see `ask_each`."""
+        return await self.ask_each(
+            dict.fromkeys(sorted({self._view.me, *self._view.peers()}), request)
+        )
+
+    async def ask_each(self, requests: Mapping[NodeId, Request[R]]) -> dict[NodeId, R]:
+        """Send each given node of this region its request, and return the replies by node.
+
+        Raises:
+            NotReady: one has not answered.
+        """
+        if away := sorted(requests.keys() - self._view.reachable):
+            raise NotReady(f"{away[0]} of {self.config.name or 'this cluster'} cannot be reached")
+        replies = {}
+        for node, reply in (
+            await call_all(self._send, requests, self._ctx.config.replica_timeout_s)
+        ).items():
+            if isinstance(reply, DynamoError):
+                raise NotReady(f"{node} of {self.config.name or 'this cluster'}: {reply}")
+            replies[node] = reply
+        return replies
+
+    async def publish(self, fact: Fact) -> None:
+        """Publish a fact for a background job. If the disk is slow, it is stored later."""
+        with suppress(OutcomeUnknown):
+            await self._publisher.publish(fact, peers_max=FACTS_MAX)
+
+    async def publish_config(self, region_config: RegionConfig) -> None:
+        """Publish a region config that an operator has changed.
+
+        Raises:
+            BadRequest: the region config is too large.
+            RequestError: the level is too low, or as for `Publisher.publish`.
+        """
+        self._view.require(Feature.REGIONS)
+        if region_config != self.config:
+            if len((fact := region_config.to_fact()).body) > REGION_CONFIG_BYTES_MAX:
+                raise BadRequest("too many regions and shares were added in this cluster's life")
+            await self._publisher.publish(fact, peers_max=FACTS_MAX)
+
+    async def pause_after(self, states: Sequence[bytes]) -> None:
+        """Pause after anti-entropy has sent states, to spare client requests and the link."""
+        units = state_units(states)
+        # Full pages mean that a region is being filled or is catching up, so they are paced like
+        # rebalancing.
+        pause_ms = (
+            self._ctx.pacer.charge_copy_ms(units, 0)
+            if units >= 2
+            else self._ctx.pacer.charge_ms(units)
+        )
+        now_s, pause_s = self._ctx.clock_s(), pause_ms / 1000
+        if self._bytes_per_s_max:
+            took_s = sum(map(len, states)) / self._bytes_per_s_max
+            self._free_at_s = max(self._free_at_s, now_s) + took_s
+            pause_s = max(pause_s, self._free_at_s - now_s)
+        await asyncio.sleep(pause_s)

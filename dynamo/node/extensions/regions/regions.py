@@ -1,0 +1,241 @@
+"""Puts the parts of `regions/` together, and keeps them in step with the region config.
+
+A node whose cluster is not a region runs none of their jobs, and its writes call none of them.
+"""
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from typing import Final
+
+from dynamo.core.chunks.heads import roots_in
+from dynamo.core.cluster.facts import MEMBER, Fact
+from dynamo.core.cluster.membership import decode_member
+from dynamo.core.codec import decode_siblings, encode_context
+from dynamo.core.regions.facts import are_inner
+from dynamo.core.regions.region_config import NAME, RegionId, Share, ShareStage
+from dynamo.core.session_tokens import SessionEntry
+from dynamo.core.siblings import Siblings
+from dynamo.errors import DynamoError, NotReady
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.generations.flusher import Flusher
+from dynamo.node.extensions.pubsub.broker import Broker
+from dynamo.node.extensions.regions.admin.region_commands import RegionCommands
+from dynamo.node.extensions.regions.admin.reporter import RegionReporter
+from dynamo.node.extensions.regions.answers import RegionAnswers
+from dynamo.node.extensions.regions.chunks import fetch_from
+from dynamo.node.extensions.regions.pauses import ActorRenewer
+from dynamo.node.extensions.regions.pinger import PING_S, RegionPinger, RemoteRegionStatus
+from dynamo.node.extensions.regions.proof import SharedRounds
+from dynamo.node.extensions.regions.relay import TombstoneRelay
+from dynamo.node.extensions.regions.rollback_guard import RollbackGuard
+from dynamo.node.extensions.regions.sending.channels import ReplicationChannels
+from dynamo.node.extensions.regions.sending.messages import RegionBridge
+from dynamo.node.extensions.regions.sending.pieces import PieceAssembler
+from dynamo.node.extensions.regions.share_joiner import ShareJoiner
+from dynamo.node.extensions.regions.site import Site
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.fact_store import FactStore
+from dynamo.node.membership.publisher import Publisher
+from dynamo.node.part import Part
+from dynamo.node.requests.reads.session_search import SessionSearch
+from dynamo.node.tasks import Tasks
+from dynamo.node.tombstones.collector import TombstoneCollector
+from dynamo.rpc.messages.regions import RegionSearch
+
+TASKS_MAX: Final = 4096
+
+
+class RegionReplication:
+    """This node's part in the link to other regions.
+
+    Attributes:
+        commands: handles the operator's commands.
+        channels: send what is written here.
+        report: returns this node's own view of the regions.
+        parts: the parts that have handlers or metrics.
+    """
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        site: Site,
+        time: ClusterTime,
+        facts: FactStore,
+        publisher: Publisher,
+        flusher: Flusher,
+        collectors: Sequence[TombstoneCollector],
+        session_search: SessionSearch,
+        broker: Broker,
+    ) -> None:
+        self._ctx = ctx
+        self._site = site
+        self._stores = site.stores
+        self._local = site.local
+        self._link = site.link
+        self._view = site.view
+        self._config = ctx.config
+        self._collectors = collectors
+        self._tasks = tasks = Tasks(tasks_max=TASKS_MAX)
+        self._relay = TombstoneRelay(ctx, site.view, site.send, site.local)
+        self._share_joiner = ShareJoiner(ctx, site.local, site.link)
+        self._actor_renewer = ActorRenewer(ctx, site.view, site.stores.objects, site.local)
+        self._rollback_guard = RollbackGuard(ctx, site.view, facts, site.local, self._relay, tasks)
+        self._rounds: dict[bytes, SharedRounds] = {}
+        self._pinger = RegionPinger(
+            ctx,
+            site.view,
+            time,
+            site.local,
+            site.link,
+            self._rollback_guard,
+            self._actor_renewer.on_region_answer,
+        )
+        self._is_region = False
+        self.channels = ReplicationChannels(ctx, site, time, flusher)
+        reporting = RegionReporter(
+            ctx,
+            site.view,
+            time,
+            site.local,
+            site.link,
+            self.channels,
+            self._pinger.remote_statuses,
+            self._dead_keys,
+        )
+        self.report = reporting.report
+        self.commands = RegionCommands(ctx, site, publisher, self.channels, reporting)
+        self._piece_assembler = assembling = PieceAssembler(ctx, site)
+        answers = RegionAnswers(
+            ctx, site, time, flusher, self.channels, self._relay, session_search, assembling, tasks
+        )
+        self._bridge = bridge = RegionBridge(ctx, site.view, site.local, site.link, broker)
+        site.link.handlers |= {**answers.for_regions(), **bridge.for_regions()}
+        session_search.abroad.append(self._searches)
+        for collector in self._collectors:
+            collector.other_proofs.append(self._proof_of)
+        self.parts: list[Part] = [
+            reporting,
+            self.channels,
+            self.commands,
+            self._rollback_guard,
+            answers,
+            bridge,
+            assembling,
+        ]
+
+    async def start(self) -> None:
+        """Start the jobs and listen for other regions. The stored facts must be loaded first.
+
+        Raises:
+            OSError: the address for other regions cannot be used.
+        """
+        self._view.on_change.append(self._on_fact)
+        self._follow_config()
+        if self._config.link_port:
+            await self._link.listen(self._config.link_address)
+
+    async def close(self) -> None:
+        """End all jobs and connections."""
+        self._view.on_change[:] = [one for one in self._view.on_change if one != self._on_fact]
+        for tasks in (self._tasks, *(channel.tasks for channel in self.channels)):
+            await tasks.close()
+        await self._bridge.tasks.close()
+        await self._link.close()
+
+    # -- the region config -------------------------------------------------------------------------
+
+    def _on_fact(self, fact: Fact) -> None:
+        if fact.name == NAME:
+            self._follow_config()
+        elif fact.name[:1] == MEMBER and self._view.is_removed(decode_member(fact).node_id):
+            for channel in self.channels:  # the removed node's outbox is lost
+                channel.outbox.require_resync(-math.inf, self._ctx.clock_s())
+
+    def _follow_config(self) -> None:
+        region_config = self._local.config
+        self._stores.trees.share(region_config.prefixes)
+        self._stores.objects.on_written = self.channels.enqueue if region_config.shares else None
+        for tasks in self.channels.follow_config():
+            self._tasks.spawn(tasks.close(), "closing a channel")
+        self._rounds = {
+            one: self._rounds.get(one) or self._new_rounds(one) for one in region_config.shares
+        }
+        self._link.keep_connected()
+        if region_config.me and not self._is_region:
+            self._is_region = True
+            self._tasks.repeat(self._rollback_guard.step, "rollback counter")
+            self._tasks.repeat(self._maintain_shares, "shares")
+        for region in sorted(region_config.linked.keys() - self._pinger.remote_statuses.keys()):
+            self._pinger.remote_statuses[region] = RemoteRegionStatus()
+            self._tasks.repeat(partial(self._pinger.step, region), "pinging a region")
+
+    def _new_rounds(self, origin: bytes) -> SharedRounds:
+        ctx = self._ctx
+
+        def is_needed() -> bool:
+            region_config = self._local.config
+            share = region_config.shares[origin]
+            is_paused = any(
+                region not in region_config.linked for region in region_config.others(share)
+            )
+            has_dead = any(collector.waiting_for[rounds] for collector in self._collectors)
+            return has_dead or is_paused or share.stage is ShareStage.JOINING
+
+        async def run() -> None:
+            while self._rounds.get(origin) is rounds:
+                try:
+                    await rounds.step()
+                except DynamoError:  # a disk error
+                    await asyncio.sleep(PING_S)
+
+        rounds = SharedRounds(
+            ctx,
+            self._site,
+            self._relay,
+            origin,
+            is_needed=is_needed,
+            on_round=self._share_joiner.on_round,
+        )
+        self._tasks.spawn(run(), "rounds of a share")
+        return rounds
+
+    def _proof_of(self, key: bytes) -> SharedRounds | None:
+        share = self._local.config.share_of(key)
+        return None if share is None else self._rounds[share.origin]
+
+    def _dead_keys(self, share: Share) -> int:
+        return sum(one.waiting_for[self._rounds[share.origin]] for one in self._collectors)
+
+    async def _maintain_shares(self) -> None:
+        await asyncio.sleep(PING_S / 2)
+        self._actor_renewer.renew()
+        self._piece_assembler.drop_idle()
+        await self._actor_renewer.seal(self._rounds.values())
+        await self._share_joiner.ask_for_barriers()
+
+    # -- session tokens --------------------------------------------------------------------------
+
+    def _searches(
+        self, key: bytes, entry: SessionEntry
+    ) -> Mapping[str, Callable[[], Awaitable[Siblings]]]:
+        """A search for each other region that may hold a session entry's dots, by region name."""
+        region_config = self._local.config
+        if (share := region_config.share_of(key)) is None:
+            return {}
+        is_inner = are_inner(entry.context, self._rounds[share.origin].inner)
+        request = RegionSearch(share.origin, key, encode_context(entry.context), entry.primaries)
+        return {
+            region_config.name_of(region): partial(self._search, region, request)
+            for region in region_config.others(share)
+            if region in region_config.linked or not is_inner
+        }
+
+    async def _search(self, region: RegionId, request: RegionSearch) -> Siblings:
+        if not self._link.is_open(request.origin, region, [request.key]):
+            raise NotReady("the link is closed")
+        state = decode_siblings((await self._link.call(region, request)).data)
+        if roots := roots_in(state):
+            await fetch_from(self._site, region, request.origin, request.key, roots)
+        return state

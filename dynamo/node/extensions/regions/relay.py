@@ -1,0 +1,96 @@
+"""Relays tombstone collection requests for shared buckets to all local nodes (`proof.py`)."""
+
+from collections.abc import Sequence
+
+from dynamo.core.ids import NodeId
+from dynamo.core.regions.region_config import NAME
+from dynamo.errors import BadRequest, NotReady
+from dynamo.node.calls import Send
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.regions.local_region import LocalRegion
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.stores.watch import ProcessTimestamp
+from dynamo.node.tombstones.answers import KEYS_MAX
+from dynamo.node.tombstones.questions import CollectableKey, TombstoneQuestions
+from dynamo.node.tombstones.rounds import Round
+from dynamo.rpc.messages.regions import Clocks, Obstacles, RegionAsk, RegionCollect
+from dynamo.rpc.messages.tombstones import TombstoneRound, TombstonesKept
+
+
+class TombstoneRelay:
+    """Asks all nodes of this region whether tombstones can go, for a collector in any region.
+
+    Attributes:
+        is_asked: set when this node takes part in a collection round with another region
+            (`rollback_guard.py`).
+    """
+
+    def __init__(self, ctx: NodeContext, view: ClusterView, send: Send, local: LocalRegion) -> None:
+        self.is_asked = False
+        self._ctx = ctx
+        self._send = send
+        self._local = local
+        self._view = view
+
+    async def round(self, origin: bytes) -> Clocks:
+        """Read the clocks of all nodes. This also shows that they have stored this region config.
+
+        Raises:
+            NotReady: a node has not answered, or knows other members or another region config.
+        """
+        ctx, view, region_config = self._ctx, self._view, self._local.config
+        if origin not in region_config.shares:
+            raise NotReady(f"{region_config.name} does not share it any more")
+        terms, members = self._local.terms(region_config.shares[origin]), view.members_hash
+        fingerprint = view.facts.fingerprint(NAME) or b""
+        clocks = await self._local.ask_all(TombstoneRound())
+        for node, clock in clocks.items():
+            if clock.members != members:
+                raise NotReady(f"{node} of {region_config.name} knows other members or shares")
+        return Clocks(
+            terms,
+            fingerprint,
+            members,
+            [*clocks],
+            [clock.process for clock in clocks.values()],
+            [clock.clock_ms for clock in clocks.values()],
+            round(1000 * ctx.cluster.stragglers_s_max),
+        )
+
+    async def ask(self, request: RegionAsk) -> Obstacles:
+        """For each dead key, why this region cannot collect it yet; "" if it can."""
+        if not len(request.nodes) == len(request.processes) == len(request.clocks_ms):
+            raise BadRequest("not a clock for each node")
+        if {*request.nodes} != {self._view.me, *self._view.peers()}:
+            raise NotReady(f"the members of {self._local.config.name} changed meanwhile")
+        moments = map(ProcessTimestamp, request.processes, request.clocks_ms)
+        settled = Round(
+            request.members, dict(zip(map(NodeId, request.nodes), moments, strict=True))
+        )
+        collectable = self._collectable(request.keys, request.digests)
+        waits = await self._questions(collectable, settled).check(collectable)
+        return Obstacles([waits.get(key, "") for key in request.keys])
+
+    async def collect(self, request: RegionCollect) -> TombstonesKept:
+        """Collect dead keys on this region's primaries.
+
+        Returns the keys that a primary may keep.
+        """
+        collectable = self._collectable(request.keys, request.digests)
+        return TombstonesKept(
+            [*await self._questions(collectable, Round(b"", {})).drop(collectable)]
+        )
+
+    def _collectable(self, keys: Sequence[bytes], digests: Sequence[bytes]) -> list[CollectableKey]:
+        if not len(keys) == len(digests) <= KEYS_MAX or not all(digests):
+            raise BadRequest(f"at most {KEYS_MAX} keys at once, and a digest for each")
+        return [*map(CollectableKey, keys, map(self._view.ring.partition_of, keys), digests)]
+
+    def _questions(
+        self, collectable: Sequence[CollectableKey], settled: Round
+    ) -> TombstoneQuestions:
+        partitions = sorted({one.partition for one in collectable})
+        timeout_s = self._ctx.config.replica_timeout_s
+        return TombstoneQuestions(
+            self._view, self._send, partitions, settled, call_timeout_s=timeout_s
+        )

@@ -1,0 +1,303 @@
+"""Anti-entropy between regions: compares this node's keys of a shared bucket, sends what differs.
+
+The outbox is best effort, and this guarantees delivery: it repairs crashes, overflows and outages,
+fills a new region, and carries states around a cut link. A node only sends. What it lacks comes by
+the other side's comparisons.
+
+A share has hash trees of its own, so a digest says nothing of unshared keys. Below the tree nodes
+that differ, this node lists its own keys of the share, and asks for their digests in the other
+region.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import AsyncIterator, Iterable, Sequence
+from functools import partial
+from itertools import filterfalse
+from typing import Final, NamedTuple
+
+from dynamo.core.ids import NodeId
+from dynamo.core.merkle import SharedTree, TreeDescent, leaves_of
+from dynamo.core.quorum import N_MAX
+from dynamo.core.regions.region_config import RegionId, Share
+from dynamo.errors import DynamoError, NotReady, ProtocolError
+from dynamo.node.calls import committed
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.generations.flusher import Flusher
+from dynamo.node.extensions.regions.sending.outbox import PAGES_MAX, Outbox
+from dynamo.node.extensions.regions.sending.window import TrafficLane
+from dynamo.node.extensions.regions.site import Site
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.sync.comparison import NODES_MAX, bits_of
+from dynamo.node.tasks import woken
+from dynamo.rpc.messages.regions import RegionDigests, RegionOwners, RegionTrees
+from dynamo.rpc.messages.replicas import KEYS_MAX
+from dynamo.storage.trees import MerkleTrees
+
+INTERVAL_S: Final = 10.0
+RETRY_S: Final = 1.0
+
+LISTED_MAX: Final = 1024
+"""The most keys whose digests are requested from the other region in one message."""
+
+_DIGEST_BYTES: Final = 9
+
+
+def owner_of(view: ClusterView, partition: int) -> NodeId | None:
+    """The first replica of a partition that can be reached."""
+    return next((n for n in view.placement.replicas[partition] if n in view.reachable), None)
+
+
+def tree_of(
+    trees: MerkleTrees, partitions: Sequence[int], prefix: bytes, in_all: int
+) -> SharedTree:
+    """One combined hash tree of a share's keys in these partitions.
+
+    Raises:
+        NotReady: a partition's trees are not loaded.
+    """
+    if any(trees.trees_of(partition) is None for partition in partitions):
+        raise NotReady("the hash trees are being loaded")
+    return SharedTree(trees.of_share(partitions, prefix), leaves_of(in_all))
+
+
+class ComparisonPartner(NamedTuple):
+    """Whose hash trees in the other region this node compares some partitions with.
+
+    `name` is one node id or, if `is_quorum`, the ids of a write quorum joined by "+". `epoch` is
+    that of the other region's placement.
+    """
+
+    name: str
+    is_quorum: bool
+    epoch: int
+
+
+class _FinishedPass(NamedTuple):
+    """A full comparison that has ended, but whose large keys are still being sent.
+
+    `at_s` is its end time, and `losses` was `LargeKeySender.losses` at its start.
+    """
+
+    at_s: float
+    losses: int
+
+
+class RegionAntiEntropy:
+    """Anti-entropy for one shared bucket with one other region.
+
+    Periodically, this node compares the partitions that it owns with their owners in the other
+    region. When a sync barrier asks for it (`sync_barriers.py`), a *pass* follows, which compares
+    all partitions that the node holds with a write quorum there (`quorums.py`).
+
+    Attributes:
+        passes_begun: the number of passes that were begun.
+        passes_done: the number of the last pass that left nothing out, and whose large keys have
+            arrived.
+        compared_s: when the last complete comparison began.
+        problem: the last error since then.
+    """
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        site: Site,
+        flusher: Flusher,
+        share: Share,
+        region: RegionId,
+        outbox: Outbox,
+    ) -> None:
+        self.passes_begun = self.passes_done = 0
+        self.compared_s: float | None = None
+        self.problem = ""
+        self._ctx = ctx
+        self._view = site.view
+        self._stores = site.stores
+        self._local = site.local
+        self._link = site.link
+        self._flusher = flusher
+        self._origin, self._prefix = share.origin, share.prefix
+        self._region = region
+        self._outbox = outbox
+        self._rng = ctx.rng
+        self._passes_wanted = 0
+        self._ending_pass: _FinishedPass | None = None
+        self._window = site.link.contact(region).window
+        self._wake = asyncio.Event()
+
+    @property
+    def obstacle(self) -> str:
+        """What delays the current full comparison, for status reports; "" if nothing is known."""
+        waits = f"{self._view.me} of {self._local.config.name} is still sending a large key"
+        return waits if self._ending_pass else self.problem
+
+    def request_passes(self, number: int) -> None:
+        """Update `passes_done`, and schedule full comparisons until it reaches `number`."""
+        large = self._outbox.large_keys
+        if self._ending_pass and large.since_s > self._ending_pass.at_s:
+            self.passes_done = (
+                self.passes_begun if large.losses == self._ending_pass.losses else self.passes_done
+            )
+            self._ending_pass = None
+            if self._passes_wanted > self.passes_done:
+                self._wake.set()
+        if min(number, self.passes_begun + 1) > max(self._passes_wanted, self.passes_done):
+            self._passes_wanted = min(number, self.passes_begun + 1)
+            self._wake.set()
+
+    async def step(self) -> None:
+        """Compare with the other region if it can be reached, then sleep until the next run."""
+        self._wake.clear()
+        if not self._link.is_open(self._origin, self._region):
+            await asyncio.sleep(RETRY_S)
+        elif await self._compare(
+            is_pass=self._passes_wanted > self.passes_done and not self._ending_pass
+        ):
+            await woken(self._wake, INTERVAL_S)
+        else:
+            await asyncio.sleep(RETRY_S * self._rng.uniform(1, 3))
+
+    async def _compare(self, *, is_pass: bool) -> bool:
+        """Compare the partitions that this node owns or, with `is_pass`, all that it holds.
+
+        Returns whether each differing key was delivered or queued as a large key.
+        """
+        ctx, view, began_s = self._ctx, self._view, self._ctx.clock_s()
+        self.passes_begun, losses = self.passes_begun + is_pass, self._outbox.large_keys.losses
+        held = sorted(view.ring.served(view.me, N_MAX))
+        owned = [partition for partition in held if owner_of(view, partition) == view.me]
+        is_refilled = self._stores.refill.is_over
+        try:
+            await self._flusher.deliver(self._origin, self._region, is_pass=is_pass)
+            await committed(self._stores.trees.barrier)  # the index has only what is durable
+            # Start with the partitions of which this node is the first replica. The other replicas
+            # do the same, so the full comparison finds little left to send.
+            is_whole = await self._compare_all(owned, RegionOwners())
+            if is_pass:
+                is_whole = await self._compare_all(held, RegionOwners(self._origin))
+        except DynamoError as error:
+            self.problem = str(error)
+            return False
+        if is_whole := is_whole and is_refilled:
+            self.compared_s, self.problem = began_s, ""
+            self._ending_pass = (
+                _FinishedPass(ctx.clock_s(), losses) if is_pass else self._ending_pass
+            )
+        return is_whole
+
+    async def _compare_all(self, partitions: list[int], request: RegionOwners) -> bool:
+        partners = await self._group_by_partner(partitions, request) if partitions else {}
+        return all([await self._compare_with(*one) for one in partners.items()])
+
+    async def _group_by_partner(
+        self, partitions: Iterable[int], request: RegionOwners
+    ) -> dict[ComparisonPartner, list[int]]:
+        """Group partitions by the remote nodes to compare them with; named "" if none is up."""
+        owners = await self._link.call(self._region, request)
+        names = dict(enumerate(owners.nodes))
+        if len(owners.places) != self._view.ring.partitions:
+            raise ProtocolError("not an owner for each partition")
+        found = defaultdict[ComparisonPartner, list[int]](list)
+        for partition in partitions:
+            name = names.get(owners.places[partition], "")
+            found[ComparisonPartner(name, owners.are_quorums, owners.epoch)].append(partition)
+        return found
+
+    async def _compare_with(self, partner: ComparisonPartner, partitions: list[int]) -> bool:
+        is_whole, node = True, "" if partner.is_quorum else partner.name
+        try:
+            differing = await self._differing_tree_nodes(partner, partitions)
+            async for listed in self._list_keys(partitions, differing):
+                keys = [*filterfalse(self._stores.objects.is_flushed, listed)]
+                theirs = await self._digests(RegionDigests(self._origin, node, keys), keys, keys)
+                lacking = [key for key, one in zip(keys, theirs, strict=True) if one != listed[key]]
+                if not await self._send(lacking):
+                    is_whole, self.problem = False, self._outbox.problem
+        except DynamoError as error:  # go on with the other partners, which may answer
+            self.problem = str(error)
+            return False
+        return is_whole
+
+    def _tree(self, partitions: Sequence[int]) -> SharedTree:
+        return tree_of(self._stores.trees, partitions, self._prefix, self._view.ring.partitions)
+
+    async def _differing_tree_nodes(
+        self, partner: ComparisonPartner, partitions: list[int]
+    ) -> list[int]:
+        """Tree nodes that together cover every key that differs."""
+        if not partner.name:
+            name = self._local.config.name_of(self._region)
+            raise NotReady(f"too few primaries in {name} are up: see `dynamo status` there")
+        nodes, bits = (
+            self._tree(partitions).nodes,
+            bits_of(partitions, self._view.ring.partitions),
+        )
+        descent = TreeDescent(nodes, breadth_max=nodes, turn=0)
+        while asked := descent.asked:
+            ours: list[int] = []
+            theirs: list[int] = []
+            for start in range(0, len(asked), NODES_MAX):
+                some = asked[start : start + NODES_MAX]
+                request = RegionTrees(self._origin, partner.name, bits, some, partner.epoch)
+                theirs += await self._digests(request, some)
+                ours += map(self._tree(partitions).digest, some)
+            descent.answer(ours, theirs)
+        return descent.differing
+
+    async def _digests(
+        self,
+        request: RegionTrees | RegionDigests,
+        asked: Sequence[object],
+        keys: Sequence[bytes] = (),
+    ) -> list[int]:
+        await self._window.admit(TrafficLane.COMPARISON)
+        if not self._link.is_open(self._origin, self._region, keys):
+            raise NotReady("the link is closed")
+        link, size_bytes = self._link, _DIGEST_BYTES * len(asked) + sum(map(len, keys))
+        digests = (
+            await link.call_in_window(self._region, request, TrafficLane.COMPARISON, size_bytes)
+        ).digests
+        if len(digests) != len(asked):
+            raise ProtocolError(f"{len(digests)} digests are no answer to {len(asked)}")
+        return digests
+
+    async def _list_keys(
+        self, partitions: list[int], nodes: list[int]
+    ) -> AsyncIterator[dict[bytes, int]]:
+        """Pages of this node's shared keys below some tree nodes, with their digests."""
+        trees, tree = self._stores.trees, self._tree(partitions)
+        room_bytes = self._local.page_bytes(self._region)
+        page: dict[bytes, int] = {}
+        read = 0
+        for span in (span for node in nodes if tree.digest(node) for span in tree.spans(node)):
+            partition, after, more = partitions[span.tree], b"", True
+            while more:
+                entries, more = trees.index.span(
+                    partition, span.first, span.last, after, LISTED_MAX
+                )
+                for after, key, digest in entries:  # noqa: B007
+                    if key is None or digest is None:
+                        trees.recheck([partition])
+                        raise NotReady(f"the index of partition {partition} is damaged")
+                    if key.startswith(self._prefix):
+                        page[key] = digest
+                        room_bytes -= len(key) + _DIGEST_BYTES
+                    if len(page) == LISTED_MAX or room_bytes < 0:
+                        yield page
+                        page, room_bytes = {}, self._local.page_bytes(self._region)
+                if (read := read + 4 + len(entries)) >= LISTED_MAX:
+                    await self._ctx.pacer.admit()
+                    await asyncio.sleep(read := 0)
+        if page:
+            yield page
+
+    async def _send(self, keys: list[bytes]) -> bool:
+        pages = (keys[start : start + KEYS_MAX] for start in range(0, len(keys), KEYS_MAX))
+
+        send = partial(self._outbox.send, lane=TrafficLane.COMPARISON, since_s=self._ctx.clock_s())
+
+        async def send_pages() -> bool:
+            return all([await send(page) for page in pages])
+
+        at_once = min(PAGES_MAX // 2, len(keys) // KEYS_MAX + 1)
+        return all(await asyncio.gather(*(send_pages() for _ in range(at_once))))

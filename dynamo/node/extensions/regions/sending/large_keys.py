@@ -1,0 +1,255 @@
+"""Sends the keys whose states exceed the window of the link, so that small ones need not wait.
+
+A key stays here until it has arrived. Keys of similar size are sent in sequence, and different size
+classes in parallel. From level 4 on a state goes in pieces (`pieces.py`). Before that it goes
+whole, and must cross within `stragglers_s_max`. After a failure both the key and its sender back
+off for a random time, the key for longer each time, so that the nodes that share a link take turns.
+"""
+
+import asyncio
+import math
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Final
+
+from dynamo.core.chunks.heads import roots_of, whole_bytes
+from dynamo.core.ids import decode_key
+from dynamo.core.regions.region_config import RegionId
+from dynamo.core.reports.regions import SlowKey
+from dynamo.errors import DynamoError, PeerLost
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.regions.chunks import CollectionTransfer
+from dynamo.node.extensions.regions.sending import pieces
+from dynamo.node.extensions.regions.sending.window import TrafficLane
+from dynamo.node.extensions.regions.site import Site
+from dynamo.node.tasks import Tasks
+from dynamo.rpc.messages.regions import RegionDigests, RegionPut
+from dynamo.rpc.messages.replicas import KEYS_MAX
+from dynamo.storage.tree_index import state_digest
+
+RETRY_S: Final = 1.0
+DOUBLINGS_MAX: Final = 5
+"""How often the retry delay of a failing key doubles."""
+
+SLOW_S: Final = 10.0
+"""A key that has waited this long is named in the status report."""
+
+
+@dataclass(slots=True)
+class _UnsentKey:
+    """A large key that waits to be sent to another region.
+
+    Attributes:
+        size_bytes: of its state, when that was last read.
+        since_s: the time of its oldest write that may not have arrived.
+        is_paced: anti-entropy has found the key, so sending it is rate-limited.
+        again_s: the time of its oldest write after the state was last read.
+        due_s: it is not tried before this time.
+        failures: the attempts in a row that have failed without progress.
+        problem: why the last of these has failed.
+        arrived_bytes: how much had arrived by the end of the last attempt.
+        transfer: the current attempt, if it goes in pieces.
+    """
+
+    size_bytes: int
+    since_s: float
+    is_paced: bool
+    again_s: float = math.inf
+    due_s: float = 0.0
+    failures: int = 0
+    problem: str = ""
+    arrived_bytes: int = 0
+    transfer: pieces.PieceTransfer | CollectionTransfer | None = None
+
+
+class LargeKeySender:
+    """Sends the large keys of one shared bucket to one region, and retries until they arrive.
+
+    Attributes:
+        losses: counts the keys that this node did not hold any more when it was their turn.
+    """
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        site: Site,
+        origin: bytes,
+        region: RegionId,
+        tasks: Tasks,
+        on_loss: Callable[[float], None],
+    ) -> None:
+        """`on_loss` is called with the time of the oldest write of each key in `losses`."""
+        self.losses = 0
+        self._on_loss = on_loss
+        self._ctx = ctx
+        self._site = site
+        self._view = site.view
+        self._local = site.local
+        self._link = site.link
+        self._origin = origin
+        self._region = region
+        self._contact = site.link.contact(region)
+        self._tasks = tasks
+        self._rng = ctx.rng
+        self._sender = ctx.rng.getrandbits(63)
+        self._keys: dict[bytes, _UnsentKey] = {}
+        self._by_size: dict[int, dict[bytes, _UnsentKey]] = {}
+
+    def __len__(self) -> int:
+        return len(self._keys)
+
+    def __contains__(self, key: bytes) -> bool:
+        return key in self._keys
+
+    @property
+    def since_s(self) -> float:
+        """The time of the oldest write that waits here; infinite without one."""
+        return min((one.since_s for one in self._keys.values()), default=math.inf)
+
+    def slowest(self) -> SlowKey | None:
+        """The key that has waited longest, if it has waited at least `SLOW_S`."""
+        key = min(self._keys, key=lambda one: self._keys[one].since_s, default=None)
+        if key is None or self._ctx.clock_s() < (waiting := self._keys[key]).since_s + SLOW_S:
+            return None
+        bucket_type, bucket, name = (one.decode(errors="replace") for one in decode_key(key))
+        return SlowKey(
+            bucket=f"{bucket_type}/{bucket}",
+            key=name,
+            size_bytes=waiting.size_bytes,
+            arrived_bytes=(waiting.transfer or waiting).arrived_bytes,
+            waited_ms=self._ctx.ms_since(waiting.since_s),
+            problem=waiting.problem,
+        )
+
+    def add(self, key: bytes, size_bytes: int, since_s: float, *, is_paced: bool) -> None:
+        """Queue an encoded key that is not queued yet. `since_s` is the time of its write."""
+        size_class = size_bytes.bit_length() // 3
+        if size_class not in self._by_size:
+            self._tasks.spawn(self._send_all(size_class), "large keys for a region")
+        self._keys[key] = _UnsentKey(size_bytes, since_s, is_paced)
+        self._by_size.setdefault(size_class, {})[key] = self._keys[key]
+
+    def on_rewrite(self, key: bytes, since_s: float) -> None:
+        """Note that a queued key may have been written again at `since_s`."""
+        waiting = self._keys[key]
+        waiting.since_s = min(waiting.since_s, since_s)
+        waiting.again_s = min(waiting.again_s, since_s)
+
+    def on_shrink(self, key: bytes) -> None:
+        """Cancel the transfer of a key's large state, because a small state has replaced it."""
+        if waiting := self._keys.get(key):
+            waiting.size_bytes = waiting.failures = waiting.due_s = 0
+            if waiting.transfer:
+                waiting.transfer.is_wanted = False
+
+    async def _send_all(self, size_class: int) -> None:
+        keys = self._by_size[size_class]
+        try:
+            while keys:
+                # All shared buckets use one lock per size class, which bounds the states in memory.
+                async with self._contact.turns[size_class]:
+                    due = [*self._due_keys(keys)]
+                    pauses_s = await asyncio.gather(*(self._try_send(key, keys) for key in due))
+                await asyncio.sleep(max(pauses_s, default=RETRY_S / 2))
+        finally:
+            # Keys are left only after a bug or at shutdown.
+            for key in self._by_size.pop(size_class):
+                self._give_up(key)
+
+    def _due_keys(self, keys: dict[bytes, _UnsentKey]) -> Iterator[bytes]:
+        """The next key that is due, and as many more as fit the current congestion window."""
+        now_s, free_bytes, count = self._ctx.clock_s(), self._contact.window.size_bytes, 0
+        for key, one in keys.items() if self._link.is_open(self._origin, self._region) else ():
+            if one.due_s <= now_s:
+                free_bytes, count = free_bytes - one.size_bytes, count + 1
+                if count > KEYS_MAX or (free_bytes < 0 and count > 1):
+                    return
+                yield key
+
+    async def _try_send(self, key: bytes, keys: dict[bytes, _UnsentKey]) -> float:
+        """Try once to send a key, and requeue it last if needed. Returns how long to pause."""
+        waiting, began_s = keys[key], self._ctx.clock_s()
+        try:
+            await self._send(key, waiting)
+            pause_s = 0.0
+        except DynamoError as error:
+            pause_s = self._record_failure(waiting, error, self._ctx.clock_s() - began_s)
+        waiting.transfer = None
+        del keys[key]
+        if waiting.since_s == math.inf:
+            del self._keys[key]
+        elif key in self._keys:
+            keys[key] = waiting
+        return pause_s
+
+    def _record_failure(self, waiting: _UnsentKey, error: DynamoError, took_s: float) -> float:
+        ctx, transfer = self._ctx, waiting.transfer
+        if transfer and (transfer.arrived_bytes > waiting.arrived_bytes or not transfer.is_wanted):
+            waiting.arrived_bytes, waiting.failures, waiting.problem = transfer.arrived_bytes, 0, ""
+            return RETRY_S
+        pause_s, waiting.problem = RETRY_S, str(error)
+        if isinstance(error, PeerLost) and self._view.level < pieces.LEVEL:
+            pause_s = max(took_s, RETRY_S)
+            waiting.problem = (
+                f"it does not cross within stragglers_s_max; from level {pieces.LEVEL} on, it goes"
+                " in pieces (`dynamo cluster upgrade`)"
+            )
+        backoff = 2 ** min(waiting.failures, DOUBLINGS_MAX) * self._rng.uniform(1, 2)
+        waiting.failures, waiting.due_s = waiting.failures + 1, ctx.clock_s() + backoff * pause_s
+        return self._rng.uniform(0, 3 * pause_s)
+
+    async def _send(self, key: bytes, waiting: _UnsentKey) -> None:
+        ctx, window = self._ctx, self._contact.window
+        await self._local.prefetch([key])
+        has_it = waiting.size_bytes > window.size_bytes and await self._region_has_key(key, waiting)
+        if not has_it:
+            await window.admit(TrafficLane.LARGE)
+            if not (state := self._read(key, waiting)):
+                self._give_up(key)
+                return
+            page = RegionPut(self._origin, [key], [state])
+            if roots_of(state):
+                sent = CollectionTransfer(
+                    ctx, self._site, self._region, page, waiting.arrived_bytes
+                )
+                waiting.transfer = sent
+                await sent.run(is_paced=waiting.is_paced)
+            elif len(state) <= window.size_bytes or self._view.level < pieces.LEVEL:
+                await self._local.put(
+                    self._region, page, TrafficLane.LARGE, is_paced=waiting.is_paced
+                )
+            else:
+                first = pieces.first_piece(self._origin, key, state, self._sender)
+                waiting.transfer = pieces.PieceTransfer(
+                    ctx, self._site.stores, self._local, self._link, self._region, first, state
+                )
+                is_sent = await waiting.transfer.run(is_paced=waiting.is_paced)
+                # Delay the next transfer of this key, so that another node that waits to send it
+                # gets a turn.
+                waiting.due_s = ctx.clock_s() + (3 if is_sent else 1) * RETRY_S
+                if not is_sent:
+                    return
+                self._local.counts.keys_sent += 1
+        waiting.since_s = waiting.again_s
+        waiting.failures, waiting.problem, waiting.arrived_bytes = 0, "", 0
+
+    def _read(self, key: bytes, waiting: _UnsentKey) -> bytes:
+        """The state of a key; b"" if only other replicas have it."""
+        state = self._local.state_of(key)
+        waiting.size_bytes, waiting.again_s = whole_bytes(state), math.inf
+        return state
+
+    async def _region_has_key(self, key: bytes, waiting: _UnsentKey) -> bool:
+        """Whether a remote quorum has the current state, which another node may have sent."""
+        digest = state_digest(key, self._read(key, waiting))
+        if not (digest and self._link.is_open(self._origin, self._region, [key])):
+            return False
+        try:
+            held = await self._link.call(self._region, RegionDigests(self._origin, "", [key]))
+        except DynamoError:  # release 0.3.0 refuses this request, too
+            return False
+        return held.digests == [digest]
+
+    def _give_up(self, key: bytes) -> None:
+        self.losses += 1
+        self._on_loss(self._keys.pop(key).since_s)

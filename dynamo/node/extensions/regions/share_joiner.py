@@ -1,0 +1,67 @@
+"""Takes this region through the stages of joining a bucket that other regions already share.
+
+joining    It is empty, and takes nothing. A round shows when every node of every region has
+           the same terms. From then on no key is collected without asking this region.
+filling    It takes states, until every other region has completed a sync barrier to it
+           (`sending/sync_barriers.py`).
+serving    Clients get 503 before this. A delete with a context from elsewhere could otherwise
+           be collected here alone, and its value would arrive afterwards.
+"""
+
+import logging
+
+from msgspec.structs import replace
+
+from dynamo.core.regions.region_config import Share, ShareStage
+from dynamo.errors import DynamoError
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.regions.link import RegionLink
+from dynamo.node.extensions.regions.local_region import LocalRegion
+from dynamo.node.extensions.regions.proof import SharedRounds
+from dynamo.rpc.messages.regions import RegionFlush
+
+log = logging.getLogger(__name__)
+
+
+class ShareJoiner:
+    """Advances this region's shared buckets from joining through filling to serving."""
+
+    def __init__(self, ctx: NodeContext, local: LocalRegion, link: RegionLink) -> None:
+        self._local = local
+        self._link = link
+        self._rng = ctx.rng
+        self._tickets: dict[Share, int] = {}
+
+    async def on_round(self, rounds: SharedRounds) -> None:
+        """Begin to fill a shared bucket, now that all its regions report the same settings."""
+        share = self._local.config.shares[rounds.origin]
+        if share.stage is ShareStage.JOINING and not rounds.paused:
+            await self._advance(share, ShareStage.FILLING)
+
+    async def ask_for_barriers(self) -> None:
+        """Ask the other regions to send all keys of newly shared buckets; serve these once done."""
+        region_config = self._local.config
+        filling = [one for one in region_config.shares.values() if one.stage is ShareStage.FILLING]
+        self._tickets = {
+            one: self._tickets.get(one) or 1 + self._rng.getrandbits(62) for one in filling
+        }
+        for share, ticket in self._tickets.items() if self._local.is_first else ():
+            barrier = RegionFlush(share.origin, ticket)
+            try:
+                answers = [
+                    await self._link.call(one, barrier) for one in region_config.others(share)
+                ]
+            except DynamoError:
+                continue
+            if all(answer.is_done for answer in answers):
+                await self._advance(share, ShareStage.SERVING)
+
+    async def _advance(self, share: Share, stage: ShareStage) -> None:
+        region_config = self._local.config
+        if region_config.shares.get(share.origin) == share:
+            log.info(
+                "a share has advanced", extra={"share": str(share), "stage": stage.name.lower()}
+            )
+            await self._local.publish(
+                region_config.with_share(replace(share, stage=stage)).to_fact()
+            )

@@ -1,0 +1,31 @@
+"""What the parts that carry keys between regions work with, as one value."""
+
+from dataclasses import dataclass
+
+from dynamo.node.calls import Send
+from dynamo.node.extensions.chunks.copier import ChunkCopier
+from dynamo.node.extensions.regions.link import RegionLink
+from dynamo.node.extensions.regions.local_region import LocalRegion
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.stores.stores import Stores
+
+
+@dataclass(frozen=True, slots=True)
+class Site:
+    """This end of the link between regions: the data here, and the ways to move it.
+
+    Attributes:
+        view: the cluster of this region.
+        stores: this node's data.
+        send: sends a request to a node of this region.
+        chunks: copies chunks within this region.
+        local: this region's config, and requests to all its nodes.
+        link: calls other regions.
+    """
+
+    view: ClusterView
+    stores: Stores
+    send: Send
+    chunks: ChunkCopier
+    local: LocalRegion
+    link: RegionLink

@@ -1,0 +1,206 @@
+"""Replaces the values of a key by a tombstone, with the replicas that can be reached.
+
+A value is never dropped without a change of the clock, so equal clocks still mean equal states. The
+tombstone is an ordinary delete with a dot of its own, which every release can merge, repair and
+collect.
+
+1. The other primaries that answer report their clocks, and what this node lacks is fetched. The key
+   is judged by the merge, so the key stays if any of them has extended its TTL. A slow primary is
+   left out only if the rest are a majority.
+2. The tombstone covers exactly that merge, and hides what its values hid (`core/deaths.py`). A
+   write that it has not seen survives it, except to a data type in a bucket with eviction.
+3. It goes into the own copy and hints, which shrink, so a full disk takes it. Then the other
+   primaries are sent it, without a quorum and without hints: repair brings it to the rest.
+
+An absent replica may have extended the TTL of these values. It loses them anyway, as by a delete.
+What is fetched is never stored or sent, so no old value gets past the proof for tombstones.
+"""
+
+import asyncio
+import math
+from collections.abc import Callable, Mapping, Sequence, Set
+from contextlib import suppress
+from functools import partial
+from typing import Final, TypeVar
+
+from dynamo.core.buckets.eviction import Eviction
+from dynamo.core.chunks.heads import whole_bytes
+from dynamo.core.codec import decode_siblings, encode_siblings
+from dynamo.core.conflicts import is_live
+from dynamo.core.deaths import death_ms, is_dead, tombstone_for
+from dynamo.core.features import Feature
+from dynamo.core.ids import ACTOR_BYTES, Actor, NodeId, decode_key
+from dynamo.core.needs import first_unmet, majorities
+from dynamo.core.siblings import EMPTY, Siblings
+from dynamo.errors import DynamoError, PeerError
+from dynamo.node.calls import Send, call, call_all, held_clock
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.space.victims import SMALL_BYTES, Victim, Victims
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.stores.stores import Stores
+from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet, ReplicaPut
+
+ASK_S_MAX: Final = 0.5
+SILENT_S: Final = 5.0
+"""How long eviction avoids a peer that has timed out, since writes may wait for the space."""
+
+_T = TypeVar("_T")
+
+
+class _Commits:
+    """A group of commits that are started one by one and awaited together."""
+
+    def __init__(self) -> None:
+        self._ended: list[asyncio.Future[bool]] = []
+
+    def begin(self, commit: Callable[[Callable[[DynamoError | None], None]], _T]) -> _T:
+        ended: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        result = commit(lambda error: None if ended.done() else ended.set_result(error is None))
+        self._ended.append(ended)
+        return result
+
+    async def any_stored(self) -> bool:
+        return any(await asyncio.gather(*self._ended))
+
+
+class Evictor:
+    """Replaces expired and evicted values by tombstones."""
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        time: ClusterTime,
+        stores: Stores,
+        send: Send,
+        victims: Victims,
+    ) -> None:
+        self._view = view
+        self._stores = stores
+        self._ctx = ctx
+        self._time = time
+        self._send = send
+        self._victims = victims
+        self._timeout_s = ctx.config.replica_timeout_s
+        self._silent_until_s: dict[NodeId, float] = {}
+
+    async def replace(self, victims: Sequence[Victim], *, evicts_small: bool) -> bool:
+        """Replace by tombstones the keys that may still be evicted.
+
+        Returns whether any was stored.
+        """
+        # Take the time before the other replicas are asked about extended TTLs.
+        by_ms, commits = self._victims.expired_by_ms(), _Commits()
+        clocks = await asyncio.gather(*(self._clocks_of(victim.key) for victim in victims))
+        for victim, theirs in zip(victims, clocks, strict=True):
+            if theirs is None:
+                continue
+            with suppress(DynamoError):  # a disk or peer failed; the next pass retries the key
+                merged = await self._merged(victim.key, theirs)
+                state = encode_siblings(merged)
+                if self._may_evict(victim, state, by_ms, evicts_small=evicts_small):
+                    self._store(victim.key, merged, state, commits)
+        return await commits.any_stored()
+
+    def _others(self, key: bytes) -> list[NodeId]:
+        view = self._view
+        return [node for node in view.primaries(key) if node != view.me and node in view.reachable]
+
+    async def _clocks_of(self, key: bytes) -> dict[NodeId, bytes] | None:
+        """The other primaries' clocks of a key; None if too few of the reachable ones answer."""
+        now_s, others = self._ctx.clock_s(), self._others(key)
+        quick = [node for node in others if self._silent_until_s.get(node, 0) <= now_s]
+        clocks = await self._ask(quick, key, min(self._timeout_s, ASK_S_MAX))
+        if not self._are_enough(key, clocks.keys()):
+            slow = [node for node in self._others(key) if node not in clocks]
+            clocks |= await self._ask(slow, key, self._timeout_s)
+        return clocks if self._are_enough(key, clocks.keys()) else None
+
+    def _are_enough(self, key: bytes, told: Set[NodeId]) -> bool:
+        """Whether these nodes and this one are a majority of the primaries, or all in reach."""
+        view = self._view
+        properties = view.properties.of(decode_key(key)[:2])
+        if properties is None or told >= {*self._others(key)}:
+            return True
+        preference = view.preference_list(key, properties.n_val)
+        return first_unmet(majorities(preference.replica_sets), {view.me, *told}) is None
+
+    async def _ask(self, nodes: list[NodeId], key: bytes, timeout_s: float) -> dict[NodeId, bytes]:
+        ctx, request = self._ctx, ReplicaGet(key, "", True)
+        replies = await call_all(self._send, dict.fromkeys(nodes, request), timeout_s)
+        for node, reply in replies.items():
+            if isinstance(reply, PeerError):
+                self._silent_until_s[node] = ctx.clock_s() + SILENT_S
+        return {node: reply.data for node, reply in replies.items() if isinstance(reply, CopyHeld)}
+
+    async def _merged(self, key: bytes, clocks: Mapping[NodeId, bytes]) -> Siblings:
+        """The merge of what this node and the nodes in `clocks` hold of a key."""
+        fetcher, theirs = self._stores.objects.fetcher, EMPTY
+        if fetcher.would_wait(key):
+            await fetcher.fetched([key], self._ctx.clock_s() + self._timeout_s)
+        merged = self._stores.known(key)
+        for node, clock in clocks.items():
+            if not merged.clock().covers(held_clock(clock)):
+                request = ReplicaGet(key, "", False)
+                held = await call(self._send, node, request, self._timeout_s)
+                theirs = theirs.merge(decode_siblings(held.data))
+                merged = self._stores.known(key).merge(theirs)
+        return merged
+
+    def _may_evict(self, victim: Victim, state: bytes, by_ms: int, *, evicts_small: bool) -> bool:
+        at_ms = death_ms(state)
+        by_ms -= self._view.regions.behind_ms(victim.key)
+        if at_ms is not None and at_ms <= max(by_ms, 0):
+            return True
+        return (
+            (at_ms or math.inf) <= victim.until_ms
+            and self._victims.policy_of(victim.key) is not Eviction.NONE
+            and (evicts_small or whole_bytes(state) > SMALL_BYTES)
+        )
+
+    def _store(self, key: bytes, merged: Siblings, state: bytes, commits: _Commits) -> None:
+        """Begin to store the tombstone for `merged`, unless the local copy has a newer write.
+
+        `state` is the encoding of `merged`.
+        """
+        objects, hints = self._stores.objects, self._stores.hints
+        own = decode_siblings(objects.newest(key) or b"")
+        if not merged.clock().covers(own.clock()):
+            return
+        if is_live(merged):
+            counters, is_evicted = self._ctx.counters, not is_dead(state, self._time.now_ms())
+            state = self._write(key, merged, commits, has_copy=not own.is_empty)
+            counters.evicted_keys += is_evicted
+            counters.expired_keys_replaced += not is_evicted
+            for node in self._others(key):
+                self._send(node, ReplicaPut(key, state, ""), self._timeout_s, _ignore)
+        elif is_live(own):  # another node has written the tombstone
+            commits.begin(partial(objects.merge, key, state))
+        for target in sorted(hints.targets()):
+            if is_live(decode_siblings(hints.get(target, key) or b"")):
+                commits.begin(partial(hints.merge, target, key, state, self._ctx.wall_ms()))
+
+    def _write(self, key: bytes, merged: Siblings, commits: _Commits, *, has_copy: bool) -> bytes:
+        """Write the tombstone as a new version that replaces `merged`.
+
+        Returns the encoded state.
+        """
+        # A cache may lose a concurrent write, but must not show a stale one.
+        is_cache = self._victims.policy_of(key) is not Eviction.NONE
+        tombstone = tombstone_for(
+            merged, wins=is_cache and self._view.level >= Feature.WINNING_DELETES.level
+        )
+
+        def update(own: Siblings, actor: Actor, floor: int) -> Siblings:
+            return own.write(actor, tombstone, merged.seen(), floor)
+
+        if has_copy:
+            return commits.begin(partial(self._stores.objects.write_batch, [(key, update)]))[0]
+        # Without a local copy, use a new actor: the hint may lack earlier dots of this node's usual
+        # actor (`core/actors.py`).
+        return encode_siblings(update(EMPTY, Actor(self._ctx.rng.randbytes(ACTOR_BYTES)), 0))
+
+
+def _ignore(_node: NodeId, _reply: object) -> None:
+    """Ignore the reply. Repair brings the tombstone to a primary that has missed it."""

@@ -1,0 +1,172 @@
+"""Frees space on a nearly full store (`storage/free_space.py`), least valuable data first:
+
+1. Hints whose writes all other primaries have (`node/repair/hint_expiry.py`).
+2. The values of expired keys, in copies and hints. Their tombstones wait for the collector.
+3. Live keys of buckets with the property `eviction`.
+
+None of this needs free space or an absent node. It is not paced, because writes may wait for it.
+
+The tombstone of a small key is about as large as the key, which is gone only once it is collected.
+So small keys are evicted only if collecting the existing tombstones would not free enough.
+"""
+
+import asyncio
+import logging
+import math
+from collections import deque
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from dynamo.core.chunks.heads import whole_bytes
+from dynamo.errors import DynamoError
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.space.evictor import Evictor
+from dynamo.node.extensions.space.victims import SMALL_BYTES, Victim, Victims
+from dynamo.node.part import Job, Part
+from dynamo.node.repair.hint_expiry import FULLNESS_MAX, HintExpiry
+from dynamo.node.stores.stores import Stores
+from dynamo.node.tasks import woken
+
+log = logging.getLogger(__name__)
+
+CHECK_S: Final = 1.0
+
+PAUSE_FACTOR: Final = 10
+PAUSE_S_MAX: Final = 60.0
+"""A list of keys to evict is reused for `PAUSE_FACTOR` times as long as it took to build.
+
+The pause after a list that has freed nothing is equally long. `PAUSE_S_MAX` limits both.
+"""
+
+MARGIN: Final = 1 / 8
+"""Extra space to free, as a fraction of the wanted space, so that one pass serves many writes."""
+
+FREED_S_MAX: Final = 5.0
+"""The wait for the chunks of large collections to be freed, before more keys are evicted."""
+
+KEYS_AT_ONCE: Final = 64
+BYTES_AT_ONCE: Final = 4 * 2**20
+
+CHOICES_MAX: Final = 3
+"""How many lists of keys to evict may free nothing in a row, as when TTLs were just extended."""
+
+
+class SpaceReclaimer(Part):
+    """Frees the space of one node."""
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        stores: Stores,
+        is_serving: Callable[[], bool],
+        hint_expiry: HintExpiry,
+        victims: Victims,
+        evictor: Evictor,
+    ) -> None:
+        self._stores = stores
+        self._space = stores.objects.space
+        self._clock_s = ctx.clock_s
+        self._hint_expiry = hint_expiry
+        self._victims = victims
+        self._evictor = evictor
+        self._is_serving = is_serving
+        self._victim_queue: deque[Victim] = deque()
+        self._chosen_until_s = -math.inf
+        self._pause_s = CHECK_S
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"free space": self.step}
+
+    async def step(self) -> None:
+        """Free disk space if it is short.
+
+        Then sleep until a write needs space or the pause ends.
+        """
+        space, pause_s = self._space, CHECK_S
+        space.refresh()
+        if space.is_short or self._has_many_hints:
+            try:
+                is_freed = self._is_serving() and await self._free()
+            except DynamoError as error:  # probably the disk
+                log.warning("space could not be freed", extra={"reason": str(error)})
+                is_freed = False
+            if not is_freed:
+                space.give_up()
+                pause_s = self._pause_s
+        space.demand.clear()
+        await woken(space.demand, pause_s)
+
+    @property
+    def _has_many_hints(self) -> bool:
+        return self._stores.hints.quota.fullness > FULLNESS_MAX
+
+    def _is_needed(self) -> bool:
+        return self._space.missing_bytes(MARGIN) > 0
+
+    async def _free(self) -> bool:
+        """Free space until there is enough. Returns False if nothing more can be evicted."""
+        if self._clock_s() >= self._chosen_until_s:
+            self._victim_queue.clear()
+        choices = 0
+        while self._is_needed() or self._has_many_hints:
+            if not self._victim_queue and choices < CHOICES_MAX:
+                choices += 1
+                await self._choose()
+            if not self._victim_queue:
+                self._space.refresh()
+                return not (self._space.is_short or self._has_many_hints)
+            if await self._replace_chosen():
+                choices = 0
+        self._space.refresh()
+        return True
+
+    async def _choose(self) -> None:
+        def is_needed() -> bool:
+            self._space.refresh()
+            return self._is_needed()
+
+        began_s = self._clock_s()
+        await self._hint_expiry.drop_while(is_needed)
+        if self._is_needed() or self._has_many_hints:
+            only_hints, evicts_small = not self._is_needed(), self._evicts_small()
+            chosen = await self._victims.choose(only_hints=only_hints, evicts_small=evicts_small)
+            self._victim_queue.extend(chosen)
+        took_s = self._clock_s() - began_s
+        self._pause_s = min(max(PAUSE_FACTOR * took_s, CHECK_S), PAUSE_S_MAX)
+        self._chosen_until_s = self._clock_s() + self._pause_s
+
+    def _evicts_small(self) -> bool:
+        return self._space.missing_bytes(MARGIN) > self._stores.deleted.held * SMALL_BYTES
+
+    async def _replace_chosen(self) -> bool:
+        """Evict the chosen keys while space is needed. Returns whether any space was freed."""
+        is_freed = False
+        while self._victim_queue and (self._is_needed() or self._has_many_hints):
+            batch = self._next_batch()
+            is_stored = await self._evictor.replace(batch, evicts_small=self._evicts_small())
+            # Keys that another replica has just evicted count as progress too: all replicas choose
+            # the same keys, and one may always be a moment ahead.
+            if is_stored or await self._victims.is_any_gone(batch):
+                is_freed = True
+                await self._stores.objects.chunks.freed([one.key for one in batch], FREED_S_MAX)
+                self._space.refresh()
+            await asyncio.sleep(0)
+        return is_freed
+
+    def _next_batch(self) -> list[Victim]:
+        """The next victims, about as many as are needed.
+
+        Live keys are evicted only for disk space, and never because hints exceed their quota.
+        """
+        missing_bytes, by_ms = self._space.missing_bytes(MARGIN), self._victims.expired_by_ms()
+        left_bytes = min(missing_bytes or BYTES_AT_ONCE, BYTES_AT_ONCE)
+        batch: list[Victim] = []
+        while self._victim_queue and len(batch) < KEYS_AT_ONCE and left_bytes > 0:
+            victim = self._victim_queue.popleft()
+            if missing_bytes or victim.until_ms <= by_ms:
+                batch.append(victim)
+                size_bytes = victim.size_bytes or whole_bytes(
+                    self._stores.objects.get(victim.key) or b""
+                )
+                left_bytes -= max(size_bytes, SMALL_BYTES)
+        return batch

@@ -1,0 +1,198 @@
+"""Chooses the keys to evict when disk space is short, without reading their stored objects.
+
+    expired    of any bucket, the largest first; last those that another region may have extended
+    evicted    of buckets that ask for it: the nearest expiries, or keys at random
+
+One pass over the lists chooses an eighth of the keys that may be evicted, so the work per key does
+not depend on the size of the store. Buckets of both policies lose the same fraction of their keys.
+"""
+
+import asyncio
+import math
+from collections.abc import AsyncIterator, Iterable
+from typing import Final, NamedTuple
+
+from dynamo.core.buckets.eviction import Eviction
+from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.datatypes.updates import SETTLED_MS
+from dynamo.core.deaths import death_ms
+from dynamo.core.ids import decode_key, prefixes_of
+from dynamo.errors import CodecError, Corrupted
+from dynamo.node.calls import committed
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.stores.stores import Stores
+from dynamo.storage.records import CUT_BYTES, after_prefix, partition_prefix
+
+SMALL_BYTES: Final = 192
+"""A state up to this size is hardly larger than its tombstone."""
+
+CHOSEN_ONE_IN: Final = 8
+CHOSEN_MAX: Final = 50_000
+
+_PAGE: Final = 256
+
+
+class Victim(NamedTuple):
+    """A key whose values may be replaced by a tombstone.
+
+    Attributes:
+        key: encoded.
+        until_ms: the key is spared if it turns out to expire later; infinite if it is never spared.
+        size_bytes: the size of its state; 0 if unknown.
+    """
+
+    key: bytes
+    until_ms: float
+    size_bytes: int
+
+
+class _LowestRanked:
+    """Keeps the lowest-ranked of the victims that it is offered, in bounded memory."""
+
+    def __init__(self) -> None:
+        self.offered = 0
+        self._kept: list[tuple[float, Victim]] = []
+
+    def offer(self, rank: float, victim: Victim) -> None:
+        self.offered += 1
+        self._kept.append((rank, victim))
+        if len(self._kept) == 2 * CHOSEN_MAX:
+            self._kept = sorted(self._kept)[:CHOSEN_MAX]
+
+    def lowest(self, one_in: int) -> list[tuple[float, Victim]]:
+        """The lowest 1/`one_in` of the victims, each with its quantile from 0 to 1."""
+        lowest = sorted(self._kept)[: min(self.offered // one_in + 1, CHOSEN_MAX)]
+        return [(at / self.offered, victim) for at, (_, victim) in enumerate(lowest)]
+
+
+class Victims:
+    """Chooses the keys (*victims*) whose values are dropped to free space, in copies and hints."""
+
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, time: ClusterTime, stores: Stores
+    ) -> None:
+        self._view = view
+        self._stores = stores
+        self._passed_ms = time.passed_ms
+        self._rng = ctx.rng
+
+    def expired_by_ms(self) -> int:
+        """Expiries up to this instant are final: no TTL extension can still be acknowledged."""
+        return self._passed_ms() - SETTLED_MS
+
+    def policy_of(self, key: bytes) -> Eviction:
+        """The eviction policy of an encoded key's bucket."""
+        properties = self._view.properties.of(decode_key(key)[:2])
+        return Eviction.NONE if properties is None else properties.eviction
+
+    async def choose(self, *, only_hints: bool, evicts_small: bool) -> list[Victim]:
+        """The next keys to evict, in order: expired ones first, then by their bucket's policy.
+
+        Args:
+            only_hints: the space for hints is short, and not the disk. Nothing is evicted then.
+            evicts_small: also keys whose space is freed only when their tombstones are collected.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        expired, nearest, drawn = _LowestRanked(), _LowestRanked(), _LowestRanked()
+        by_ms, regions = self.expired_by_ms(), self._view.regions
+        evicted_bytes_min = math.inf if only_hints else 0 if evicts_small else SMALL_BYTES + 1
+        async for key, at_ms, size_bytes in self._listed(only_hints=only_hints):
+            if at_ms <= by_ms:
+                if size_bytes > SMALL_BYTES:
+                    is_settled = at_ms <= regions.settled_ms(key, by_ms)
+                    rank = -size_bytes if is_settled else 1 / size_bytes
+                    expired.offer(rank, Victim(key, by_ms, size_bytes))
+            elif size_bytes >= evicted_bytes_min:
+                policy = self.policy_of(key)
+                if policy is Eviction.VOLATILE_TTL and at_ms < math.inf:
+                    nearest.offer(at_ms, Victim(key, at_ms, size_bytes))
+                elif policy is Eviction.ALLKEYS_RANDOM and not self._has_copy(key):
+                    drawn.offer(self._rng.random(), Victim(key, math.inf, size_bytes))
+        if not only_hints:
+            async for key in self._random_eviction_keys():
+                size_bytes = self._stores.objects.large.size_bytes(key)
+                drawn.offer(self._rng.random(), Victim(key, math.inf, size_bytes))
+        evicted = sorted(nearest.lowest(CHOSEN_ONE_IN) + drawn.lowest(CHOSEN_ONE_IN))
+        return self._own_first(expired.lowest(1)) + self._own_first(evicted)
+
+    async def is_any_gone(self, victims: Iterable[Victim]) -> bool:
+        """Whether only a tombstone is left of some victim, so that it will not be chosen again.
+
+        Raises:
+            Overloaded, StorageError: the queued writes cannot be awaited, or the disk failed.
+        """
+        stores = self._stores
+        await committed(stores.trees.barrier)
+        return any(
+            stores.deleted.has(storage_key := stores.objects.storage_key(victim.key))
+            and not stores.deleted.expiring.has(storage_key)
+            and not stores.hints.has_hint(victim.key)
+            for victim in victims
+        )
+
+    def _own_first(self, ranked: list[tuple[float, Victim]]) -> list[Victim]:
+        """Move forward the keys of which this node is the first reachable primary.
+
+        Replicas often run out of space together, and so each begins with different keys.
+        """
+        view = self._view
+
+        def is_of_another(victim: Victim) -> bool:
+            present = (node for node in view.primaries(victim.key) if node in view.reachable)
+            return next(present, view.me) != view.me
+
+        return sorted({one.key: one for _, one in ranked}.values(), key=is_of_another)
+
+    def _has_copy(self, key: bytes) -> bool:
+        return self._stores.trees.remembers(key)
+
+    async def _listed(self, *, only_hints: bool) -> AsyncIterator[tuple[bytes, float, int]]:
+        """Key, expiry and size of hints with values, and of copies that expire."""
+        hints, expiring = self._stores.hints, self._stores.deleted.expiring
+        for row in hints.oldest():
+            state = hints.get(row.target, row.key) if row.size_bytes > SMALL_BYTES else None
+            if state is not None and (at_ms := death_ms(state)) != 0:
+                yield row.key, at_ms or math.inf, len(state)
+            if state is not None or not row.sequence % _PAGE:
+                await asyncio.sleep(0)
+        for partition in () if only_hints else expiring.partitions():
+            after, more = b"", True
+            while more:
+                entries, after = expiring.page(partition, after, _PAGE)
+                more = after != b""
+                for entry in entries:
+                    yield entry
+                await asyncio.sleep(0)
+
+    async def _random_eviction_keys(self) -> AsyncIterator[bytes]:
+        """The keys of buckets with `ALLKEYS_RANDOM` that are not deleted."""
+        registry, objects = self._view.properties, self._stores.objects
+        in_use = (*registry.in_use().values(), registry.of((REDIS_TYPE, b"")))
+        if not any(one and one.eviction is Eviction.ALLKEYS_RANDOM for one in in_use):
+            return
+        for partition in range(self._view.ring.partitions):
+            after = b""
+            while storage_keys := objects.storage_keys(partition, after, _PAGE):
+                for storage_key in storage_keys:
+                    after = storage_key
+                    if (key := self._key_at(storage_key)) is None:
+                        continue
+                    if self.policy_of(key) is not Eviction.ALLKEYS_RANDOM:
+                        bucket = partition_prefix(partition) + prefixes_of(key)[0]
+                        if len(bucket) < CUT_BYTES:
+                            after = after_prefix(bucket) or storage_key
+                    elif not self._stores.deleted.has(storage_key):
+                        yield key
+                await asyncio.sleep(0)
+
+    def _key_at(self, storage_key: bytes) -> bytes | None:
+        """The encoded key at a storage key; None if the record is gone or damaged."""
+        try:
+            key = self._stores.objects.key_of(storage_key)
+            return key if key and decode_key(key) else None
+        except (CodecError, Corrupted):
+            return None

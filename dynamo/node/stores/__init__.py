@@ -1,0 +1,1 @@
+"""The data of a node, and what it notes about their changes."""

@@ -1,0 +1,174 @@
+"""Opens the stores on a node's disk: copies, hints, hash trees, deleted keys.
+
+They share one engine. Each write commits related changes in one batch: a copy, its leaf in the
+trees, and its entry in the list of deleted keys (`storage/objects.py`).
+"""
+
+from collections.abc import Sequence
+
+from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.codec import decode_siblings
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId
+from dynamo.core.metrics import Count, Gauge, Metric
+from dynamo.core.siblings import EMPTY, Siblings
+from dynamo.errors import StorageError
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.refill import Refill
+from dynamo.node.part import Part
+from dynamo.node.stores.inflow import Inflow
+from dynamo.node.stores.watch import RemovalTracker
+from dynamo.storage.engine import Engine
+from dynamo.storage.hints.hints import HintStore
+from dynamo.storage.objects import ObjectStore
+from dynamo.storage.promises import PromiseStore
+from dynamo.storage.terms import TermIndex
+from dynamo.storage.tombstones import TombstoneStore
+from dynamo.storage.trees import MerkleTrees
+
+_DEFAULT_BUCKET = Bucket(DEFAULT_BUCKET_TYPE, b"")
+_REDIS_KEY_PREFIX = b"%c%b" % (len(REDIS_TYPE), REDIS_TYPE)
+
+
+class Stores(Part):
+    """The stores of one node.
+
+    Attributes:
+        engine: the disk.
+        objects: its copies of keys.
+        hints: the hints that it keeps for others.
+        trees: the hash trees over its copies.
+        terms: the secondary indexes of its copies.
+        deleted: the list of its copies that are tombstones.
+        promises: what it has promised to the coordinators of ordered updates.
+        watch: records when values were removed.
+        refill: whether the data is complete again after the disk was lost.
+        inflow: whether missing data is arriving in bulk.
+    """
+
+    def __init__(self, ctx: NodeContext, view: ClusterView, engine: Engine) -> None:
+        """Open the stores.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        self._view = view
+        self.engine = engine
+        partition_of = view.ring.partition_of  # the same in every ring of a cluster
+        self.watch = RemovalTracker(
+            ctx.clock_s,
+            partition_of,
+            partitions=view.ring.partitions,
+            process=ctx.rng.getrandbits(63),
+        )
+        self.deleted = TombstoneStore(engine, partition_of, ctx.wall_ms, on_gone=self.watch.removed)
+        self.trees = MerkleTrees(engine, view.ring.partitions, partition_of, self._n_of)
+        self.terms = TermIndex(engine)
+        self.promises = PromiseStore(engine, view.ring.partitions, _REDIS_KEY_PREFIX)
+        companions = self.deleted, self.trees, self.terms, self.promises
+        self.objects = ObjectStore(engine, partition_of, ctx.rng, companions)
+        self.objects.is_flushed = view.generations.is_flushed
+        self.hints = HintStore(
+            engine,
+            partition_of,
+            bytes_max=ctx.config.hints_bytes_max,
+            siblings_max=ctx.config.siblings_max,
+            siblings_bytes_max=ctx.config.siblings_bytes_max,
+            queued_bytes_max=ctx.config.queued_bytes_max // 2,  # the other half is not for hints
+            on_change=self.watch.hint_changed,
+        )
+        self.inflow = Inflow(ctx.clock_s)
+        self.refill = Refill(
+            engine, view, has_anti_entropy=ctx.config.anti_entropy, on_begin=self.inflow.note
+        )
+
+    def metrics(self) -> Sequence[Metric]:
+        hints, objects, engine = self.hints, self.objects, self.engine
+        quota = hints.quota
+        return [
+            Count("hints_stored", "hints stored", lambda: hints.counts.stored),
+            Count(
+                "hints_delivered",
+                "hints whose target confirmed the write",
+                lambda: hints.counts.delivered,
+            ),
+            Count(
+                "hints_superseded",
+                "hints merged with a later one for the same key",
+                lambda: hints.counts.superseded,
+            ),
+            Count(
+                "hints_expired",
+                "undelivered hints dropped: not needed any more, or damaged",
+                lambda: hints.counts.expired,
+            ),
+            Gauge("hints_held", "hints kept now", lambda: hints.hints_held),
+            Gauge("hints_bytes", "size of the hints kept now", lambda: hints.bytes_held),
+            Gauge("hints_bytes_max", "maximum size of all hints", lambda: quota.bytes_max),
+            Count("hints_refused", "hints refused for lack of free space", lambda: quota.refused),
+            Gauge("tombstones_held", "deleted keys not collected yet", lambda: self.deleted.held),
+            Gauge(
+                "refill_nodes_left",
+                "nodes left to compare with after the disk was lost",
+                lambda: self.refill.nodes_left,
+            ),
+            Gauge("store_bytes", "size of the data in the store", lambda: engine.size.held_bytes),
+            Gauge(
+                "store_free_bytes",
+                "how much more data fits, within the disk and map_bytes_max",
+                lambda: max(engine.size.room_bytes, 0),
+            ),
+            Gauge(
+                "store_unused_bytes",
+                "space in the store's file that `dynamo compact` would give back",
+                lambda: engine.size.unused_bytes,
+            ),
+            Count("corrupted_records", "records that failed checks", lambda: objects.corrupted),
+            Count("records_mended", "damaged records that were replaced", lambda: objects.repaired),
+            Count("commits", "flushes to the disk", lambda: engine.commit_counts.groups),
+            Count(
+                "commit_writes",
+                "single writes and batches of writes stored on disk",
+                lambda: engine.commit_counts.batches,
+            ),
+            Count(
+                "commit_bytes",
+                "bytes of keys and values stored on disk",
+                lambda: engine.commit_counts.bytes_written,
+            ),
+            Gauge(
+                "commit_queued_bytes",
+                "bytes of writes that wait for the disk",
+                lambda: engine.queued_bytes,
+            ),
+        ]
+
+    def of(self, key: bytes) -> tuple[bytes | None, dict[NodeId, bytes]]:
+        """This node's own copy of an encoded key, and its hints for that key by target node.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        hints = {
+            target: state
+            for target in sorted(self.hints.targets())
+            if (state := self.hints.get(target, key)) is not None
+        }
+        return self.objects.get(key), hints
+
+    def known(self, key: bytes) -> Siblings:
+        """The merge of this node's copy of a key and its hints for it; empty on a disk error."""
+        try:
+            copy, hints = self.of(key)
+        except StorageError:
+            return EMPTY
+        known = decode_siblings(copy or b"")
+        for state in hints.values():
+            known = known.merge(decode_siblings(state))
+        return known
+
+    def _n_of(self, bucket: Bucket) -> int:
+        """The number of replicas of a bucket's keys."""
+        registry = self._view.properties
+        properties = registry.known(bucket) or registry.of(_DEFAULT_BUCKET)
+        return properties.n_val if properties is not None else 1
