@@ -34,7 +34,7 @@ from dynamo.storage.disk.migration import move_hints
 
 log = logging.getLogger(__name__)
 
-FORMAT_OF_LEVEL: Final = {1: 6, 2: 7, 3: 8, 4: 9}
+FORMAT_OF_LEVEL: Final = {1: 6, 2: 7, 3: 8, 4: 9, 5: 10}
 """A directory keeps the format of level 1 until an upgrade (`docs/reference/formats.md`)."""
 
 FORMAT_VERSION: Final = FORMAT_OF_LEVEL[1]
