@@ -16,6 +16,7 @@ from dynamo.core.cluster.ring import Slot
 from dynamo.core.cluster.routing_table import RoutingTable
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key, NodeId, encode_key
 from dynamo.core.reports.divergence import Comparison, comparison_of
+from dynamo.core.reports.gossip import Belief, Gossip
 from dynamo.core.reports.holdings import Held, Hints, held_of
 from dynamo.core.reports.key_copies import KeyCopies
 from dynamo.core.reports.members import Holder, Member, MemberList, Place, RingTable, ring_table_of
@@ -124,6 +125,21 @@ class Admin:
         name = self._node.cluster.name
         return MemberList(node=view.me, cluster=name, level=view.level, members=members)
 
+    def gossip(self) -> Gossip:
+        """This node's opinion of each member, and the last changes that it has learned."""
+        view, journal = self._view, self._node.reports.journal
+        since_ms = journal.opinion_since_ms
+        return Gossip(
+            node=view.me,
+            now_ms=self._node.wall_ms(),
+            digest=view.facts.hash.hex(),
+            members=[
+                Belief(node=node, opinion=self._liveness_of(node), since_ms=since_ms.get(node))
+                for node in sorted({view.me, *view.peers()})
+            ],
+            changes=[*journal.changes],
+        )
+
     def _liveness_of(self, node: NodeId) -> str:
         return str(self._node.links.heartbeats.opinion(node))
 
@@ -192,7 +208,9 @@ class Admin:
     def local_copy(self, key: Key) -> Held:
         """This node's own copy of a key, and its hints for it."""
         return held_of(
-            *self._node.stores.of(self._view.generations.encode(key)), self._node.cluster_ms()
+            *self._node.stores.of(self._view.generations.encode(key)),
+            self._node.cluster_ms(),
+            self._node.reports.origins(),
         )
 
     async def copies(self, key: Key) -> KeyCopies:

@@ -179,6 +179,10 @@ class Client:
         """The members of the cluster."""
         return await self._get_report("/admin/members")
 
+    async def gossip(self) -> JsonObject:
+        """A node's opinion of each member, and the last changes that it has learned."""
+        return await self._get_report("/admin/gossip")
+
     async def hints(self) -> JsonObject:
         """The hints that a node holds for other nodes."""
         return await self._get_report("/admin/hints")

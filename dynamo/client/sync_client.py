@@ -231,6 +231,7 @@ class SyncClient(_Wrapper[Client]):
     ping = _blocking_method(Client.ping)
     stats = _blocking_method(Client.stats)
     members = _blocking_method(Client.members)
+    gossip = _blocking_method(Client.gossip)
     hints = _blocking_method(Client.hints)
     each = _blocking_method(Client.each)
     wait_for_hints = _blocking_method(Client.wait_for_hints)

@@ -12,8 +12,23 @@ nothing to reuse, while a counter of starts on that disk would go back with it.
 An actor costs 20 bytes in the clock of each key that it writes, so there is a new one per loss, not
 per write.
 
-In a region, an actor ends in a checksum of its other bytes and the region's id. So a coordinator
-can tell the dots of other regions from those of its own (`node/requests/updates/updater.py`).
+An actor has these eight bytes:
+
+    4  random
+    2  a checksum of those four and of its cluster, node and region
+    2  random; in a region, a checksum of the first six and the region's id
+
+By the last checksum a coordinator tells the dots of other regions from those of its own
+(`node/requests/updates/updater.py`). By the first, whoever knows the members can name an actor's
+node (`core/reports/dots.py`). Only reports do that: with M members, M in 65,536 actors match a
+member by chance (twice as many in a region), and get no name or, if they have none, a wrong one.
+
+The checksum is short because it takes the place of random bits. Two actors of one node are equal
+with a chance of 2^-48, or 2^-32 if they end in a region's checksum: once in a million nodes that
+take 100 actors each. Actors for a single key are far more numerous, and always have 48 random bits.
+
+A touch adds a counter to its node's actor (`core/touches.py`), so its actor has a name until that
+sum carries into the checksum. The actors of imports and restores belong to no node.
 """
 
 from collections.abc import Callable
@@ -24,6 +39,14 @@ from dynamo.core.ids import ACTOR_BYTES, Actor
 from dynamo.core.siblings import Context
 
 _CHECKSUM_BYTES: Final = 2
+_START_BYTES: Final = 4
+
+
+def actor_of_node(drawn: bytes, owner: str, region: str) -> Actor:
+    """Make an actor from random bytes, with the checksum of `owner`, which is "cluster/node"."""
+    start = drawn[:_START_BYTES]
+    checksum = blake2s(start + f"{owner}/{region}".encode(), digest_size=_CHECKSUM_BYTES).digest()
+    return Actor(start + checksum + drawn[-_CHECKSUM_BYTES:])
 
 
 def actor_of_region(drawn: bytes, region: str) -> Actor:
@@ -39,12 +62,14 @@ class Minter:
         actor: the current actor.
     """
 
-    def __init__(self, draw: Callable[[], bytes]) -> None:
+    def __init__(self, draw: Callable[[], bytes], owner: str = "") -> None:
         """Draw the first actor.
 
         Args:
             draw: returns `ACTOR_BYTES` random bytes.
+            owner: "cluster/node".
         """
+        self._owner = owner
         self._draw_actor = draw
         self.actor = Actor(b"")
         self._minted_count = 0
@@ -78,7 +103,12 @@ class Minter:
 
     def renew(self) -> None:
         """Draw a new actor. Needed when a state with dots of the current one may be lost."""
+        drawn = self.draw()
+        self.actor = actor_of_region(drawn, self._region) if self._region else drawn
+        self._minted_count = 0
+
+    def draw(self) -> Actor:
+        """Another actor of this node, as for a key that it has no copy of."""
         drawn = self._draw_actor()
         assert len(drawn) == ACTOR_BYTES, drawn
-        self.actor = actor_of_region(drawn, self._region) if self._region else Actor(drawn)
-        self._minted_count = 0
+        return actor_of_node(drawn, self._owner, self._region)

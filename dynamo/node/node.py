@@ -126,6 +126,7 @@ class Node(Assembly):
                 self.view.generations.stored(fact)
             except (CodecError, Overloaded) as error:  # gossip brings it again if it is valid
                 log.error("a stored fact is not valid", extra={"reason": str(error)})
+        self.reports.journal.changes.clear()  # stored facts were learned before this start
         self.view.on_change.append(self._on_fact)
         self.view.on_return.append(self._versions.on_return)
         await check_old_address(

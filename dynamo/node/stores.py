@@ -66,7 +66,8 @@ class Stores(Part):
         self.terms = TermIndex(ctx.engine)
         self.promises = PromiseStore(ctx.engine, ctx.view.ring.partitions, _REDIS_KEY_PREFIX)
         companions = self.deleted, self.trees, self.terms, self.promises
-        self.objects = ObjectStore(ctx.engine, partition_of, ctx.rng, companions)
+        owner = f"{ctx.cluster.name}/{ctx.view.me}"
+        self.objects = ObjectStore(ctx.engine, partition_of, ctx.rng, companions, owner)
         self.objects.is_flushed = ctx.view.generations.is_flushed
         self.hints = HintStore(
             ctx.engine,

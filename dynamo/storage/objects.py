@@ -87,6 +87,7 @@ class ObjectStore(ObjectReader):
         partition_of: Callable[[bytes], int],
         rng: random.Random,
         companions: Sequence[Companion] = (),
+        owner: str = "",
     ) -> None:
         """Serve the objects of an engine, as a new actor.
 
@@ -95,9 +96,10 @@ class ObjectStore(ObjectReader):
             partition_of: the partition of an encoded key.
             rng: draws actors. Two processes must never get the same numbers from theirs.
             companions: the tables that are updated together with the objects.
+            owner: "cluster/node", by which reports name the actors.
         """
         super().__init__(engine, partition_of, self._mark_suspect)
-        self.minter = Minter(lambda: rng.randbytes(ACTOR_BYTES))
+        self.minter = Minter(lambda: rng.randbytes(ACTOR_BYTES), owner)
         self.space = FreeSpace(engine)
         self.chunks = ChunkStore(engine, self._storage_key)
         self._companions = [self.chunks, *companions, self.large]

@@ -9,6 +9,7 @@ from msgspec import Struct
 from dynamo.core.codec import decode_siblings, encode_context
 from dynamo.core.expiry import values_of
 from dynamo.core.ids import NodeId
+from dynamo.core.reports.dots import ActorNames, NamedDot, Origins
 from dynamo.core.reports.fields import Amount, Digest, Whole
 
 
@@ -56,12 +57,14 @@ class HeldValue(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"
 
     Attributes:
         dot: the write that made it: actor and counter.
+        named_dot: the same, by the name of its node.
         deleted: whether this is a tombstone.
         modified_at_ms: when the value was written, by its coordinator's wall clock.
         expires_in_ms: the time left; 0 if it has expired, null if it never does.
     """
 
     dot: str
+    named_dot: NamedDot | None = None
     deleted: bool
     content_type: str
     body: bytes
@@ -73,6 +76,7 @@ class _Copy(Struct, frozen=True, kw_only=True):
     held: bool = False
     digest: Digest | None = None
     context: bytes | None = None
+    clock: Sequence[NamedDot] = ()
     values: Sequence[HeldValue] = ()
 
 
@@ -88,28 +92,36 @@ class Held(_Copy, frozen=True, kw_only=True):
     Attributes:
         held: whether it has a copy.
         digest: a hash of the copy; equal digests mean equal copies.
+        clock: the vector clock of the copy, which all its values share.
     """
 
     hints: Sequence[HeldHint]
 
 
-def held_of(own: bytes | None, hints: Mapping[NodeId, bytes], now_ms: int) -> Held:
+def held_of(
+    own: bytes | None, hints: Mapping[NodeId, bytes], now_ms: int, origins: Origins
+) -> Held:
     """Report a node's own copy of a key and its hints for the key, at the cluster time `now_ms`."""
+    states = map(decode_siblings, [own or b"", *hints.values()])
+    names = ActorNames({actor for state in states for actor in state.entries}, origins)
     kept = [
-        HeldHint(target=target, **_copy_fields(state, now_ms)) for target, state in hints.items()
+        HeldHint(target=target, **_copy_fields(state, now_ms, names))
+        for target, state in hints.items()
     ]
-    return Held(hints=kept) if own is None else Held(hints=kept, **_copy_fields(own, now_ms))
+    return Held(hints=kept, **({} if own is None else _copy_fields(own, now_ms, names)))
 
 
-def _copy_fields(encoded: bytes, now_ms: int) -> dict[str, Any]:
+def _copy_fields(encoded: bytes, now_ms: int, names: ActorNames) -> dict[str, Any]:
     state = decode_siblings(encoded)
     return {
         "held": True,
         "digest": hashlib.blake2b(encoded, digest_size=16).hexdigest(),
         "context": encode_context(state.context()),
+        "clock": names.clock(state.seen()),
         "values": [
             HeldValue(
                 dot=f"{dot.actor.hex()}:{dot.counter}",
+                named_dot=names.dot(dot),
                 deleted=value.deleted,
                 content_type=value.content_type,
                 body=value.body,

@@ -10,6 +10,7 @@ from functools import reduce
 from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
+from msgspec.structs import replace
 
 from dynamo.core.chunks.forest import ChunkSource, Forest
 from dynamo.core.cluster.ring import Route
@@ -24,6 +25,7 @@ from dynamo.core.expiry import values_of
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot, NodeId
 from dynamo.core.quorum import Conflicts
 from dynamo.core.receipts import version_tag
+from dynamo.core.reports.dots import ActorNames, NamedDot, Origins
 from dynamo.core.reports.fields import Whole
 from dynamo.core.siblings import EMPTY, Encoded, Siblings
 from dynamo.core.stamps import winning_stamps
@@ -51,6 +53,7 @@ class Sibling(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"})
         stamp: orders the writes of a strict Redis database, in hex. Only a key's highest stamp
             counts.
         members: the member count of a large collection, if the body shows only its first members.
+        named_dot: the write that made it.
     """
 
     deleted: bool
@@ -67,6 +70,7 @@ class Sibling(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"})
     datatype: str = ""
     stamp: Annotated[str, Meta(pattern="^([0-9a-f]{2})*$")] = ""
     members: Whole | None = None
+    named_dot: NamedDot | None = None
 
 
 class _ClockEntry(Struct, frozen=True, array_like=True):
@@ -115,6 +119,8 @@ class Copy(Struct, frozen=True, kw_only=True):
         version: a hash of the copy's clock, as in receipts; equal versions mean equal copies.
         values: the number of siblings, without tombstones.
         modified_at_ms: when the newest value or tombstone was written.
+        clock: the vector clock of the copy.
+        dots: the dots of its values and tombstones.
     """
 
     node: NodeId
@@ -125,6 +131,8 @@ class Copy(Struct, frozen=True, kw_only=True):
     version: str = ""
     values: int = 0
     modified_at_ms: int | None = None
+    clock: Sequence[NamedDot] = ()
+    dots: Sequence[NamedDot] = ()
 
 
 class KeyCopies(Struct, frozen=True, kw_only=True):
@@ -137,6 +145,7 @@ class KeyCopies(Struct, frozen=True, kw_only=True):
         allow_mult: whether reads return all siblings, or only the first.
         context: the `X-Riak-Vclock` with which a write replaces all siblings; null if no copy was
             found.
+        clock: the vector clock of the merge, which all siblings share.
     """
 
     hash: str
@@ -145,6 +154,7 @@ class KeyCopies(Struct, frozen=True, kw_only=True):
     siblings: Sequence[Sibling]
     allow_mult: bool
     context: bytes | None
+    clock: Sequence[NamedDot] = ()
 
 
 def excerpt_of(
@@ -220,6 +230,7 @@ def copies_of(
     held: Mapping[NodeId, Sequence[Excerpt] | None],
     route: Route,
     conflicts: Conflicts,
+    origins: Origins,
     *,
     key_hash: int,
     partition: int,
@@ -227,6 +238,7 @@ def copies_of(
     """Merge what the nodes hold (None: no answer), and compare each copy with the merge."""
     excerpts = {(node, one.hint_for): one for node, some in held.items() for one in some or ()}
     merged = reduce(Siblings.merge, (one.state() for one in excerpts.values()), EMPTY)
+    names = ActorNames(merged.entries, origins)
     # Put up-to-date copies last, so that their values win below: they have all TTL changes.
     ordered = sorted(excerpts.values(), key=lambda one: one.state().clock().covers(merged.clock()))
     known = {dot: value for one in ordered for dot, value in one.siblings().items()}
@@ -256,6 +268,8 @@ def copies_of(
             version=excerpt.version,
             values=sum(not value.deleted for value in values),
             modified_at_ms=max((value.modified_at_ms for value in values), default=None),
+            clock=names.clock(excerpt.state().seen()),
+            dots=[*map(names.dot, excerpt.siblings())],
         )
 
     copies = [copy(node, target) for node, target in dict.fromkeys([*asked_slots, *excerpts])]
@@ -263,7 +277,8 @@ def copies_of(
         hash=f"{key_hash:016x}",
         partition=partition,
         copies=sorted(copies, key=lambda one: rank.get(one.stands_in_for or one.node, len(rank))),
-        siblings=[known[dot] for _, dot in dots],
+        siblings=[replace(known[dot], named_dot=names.dot(dot)) for _, dot in dots],
+        clock=names.clock(merged.seen()),
         allow_mult=conflicts is Conflicts.SIBLINGS,
         context=None if merged.is_empty else encode_context(merged.context()),
     )

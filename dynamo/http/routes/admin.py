@@ -75,6 +75,7 @@ def _report_routes() -> Iterator[HttpRoute]:
         )
 
     yield own("members", "Members", "Read the members of the cluster.", Admin.members)
+    yield own("gossip", "Gossip", "Read what the asked node has heard, and when.", Admin.gossip)
     yield own("ring", "RingTable", "Read the owner of each partition.", Admin.ring)
     yield own("placement", "Placement", "Read who serves which keys.", Admin.placement)
     yield own("hints", "Hints", "Read the hints of the asked node.", lambda of: of.hints())

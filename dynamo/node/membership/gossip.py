@@ -52,6 +52,7 @@ class Gossip(Part):
 
     Attributes:
         heard: the nodes with which a full exchange has succeeded since this process started.
+        on_learned: called with a new fact, and the peer that sent it.
     """
 
     def __init__(self, ctx: NodeContext, *, candidates: Callable[[], Iterable[NodeId]]) -> None:
@@ -63,6 +64,7 @@ class Gossip(Part):
         self._has_new_facts = asyncio.Event()
         self._complaints = PeerWarnings()
         self.heard: set[NodeId] = set()
+        self.on_learned: list[Callable[[Fact, NodeId], None]] = []
         ctx.view.on_change.append(lambda _fact: self._has_new_facts.set())
 
     def jobs(self) -> Mapping[str, Job]:
@@ -169,8 +171,9 @@ class Gossip(Part):
                 fact = decode_fact(encoded)
                 names.append(fact.name)
                 self._check_incarnation(fact, peer)
-                if not self._view.is_removed(peer):
-                    self._view.learn(fact)
+                if not self._view.is_removed(peer) and self._view.learn(fact):
+                    for learned in self.on_learned:
+                        learned(fact, peer)
             except CodecError as error:
                 self._log_refusal(peer, error)
             except Overloaded as error:

@@ -1,24 +1,30 @@
-"""Notes when nodes go away and return, and when moves begin and end."""
+"""Notes when nodes go away and return, when moves begin and end, and what gossip brings."""
 
 from collections import deque
 from collections.abc import Callable
 from typing import Final
 
 from dynamo.core.cluster.detector import Opinion
+from dynamo.core.cluster.facts import Fact
 from dynamo.core.ids import NodeId
+from dynamo.core.regions.facts import ROLLBACK_COUNTERS
+from dynamo.core.reports.gossip import LearnedChange, change_id, change_text
 from dynamo.core.reports.history import Event
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.heartbeats import Heartbeats
 
 EVENTS_MAX: Final = 100
+CHANGES_MAX: Final = 50
 
 
 class Journal:
-    """The node failures and partition moves that this node has noticed since its start.
+    """The node failures, moves and new facts that this node has noticed since its start.
 
     Attributes:
         events: the most recent events, oldest first.
         away_since_ms: since when each unreachable node has been unreachable.
+        opinion_since_ms: when the opinion of each node last changed.
+        changes: the most recent new facts, oldest first.
     """
 
     def __init__(
@@ -26,14 +32,30 @@ class Journal:
     ) -> None:
         self.events = deque[Event](maxlen=EVENTS_MAX)
         self.away_since_ms: dict[NodeId, int] = {}
+        self.opinion_since_ms: dict[NodeId, int] = {}
+        self.changes = deque[LearnedChange](maxlen=CHANGES_MAX)
         self._view = view
         self._wall_ms = wall_ms
         self._seen_nodes: set[NodeId] = set()
         self._is_moving = False
         heartbeats.on_opinion.append(self._on_opinion)
         view.on_placement.append(self._on_placement)
+        view.on_change.append(self._on_fact)
+
+    def _on_fact(self, fact: Fact) -> None:
+        if fact.name != ROLLBACK_COUNTERS:  # these change all the time
+            text, now_ms = change_text(fact), self._wall_ms()
+            self.changes.append(LearnedChange(id=change_id(fact), text=text, learned_at_ms=now_ms))
+
+    def on_gossip(self, fact: Fact, peer: NodeId) -> None:
+        """Note which peer has sent a fact that was just learned."""
+        sent = change_id(fact)
+        for change in self.changes:
+            if change.id == sent:
+                change.learned_from = peer
 
     def _on_opinion(self, node: NodeId, opinion: Opinion) -> None:
+        self.opinion_since_ms[node] = self._wall_ms()
         if opinion is Opinion.UP:
             if self.away_since_ms.pop(node, None) is not None and node in self._seen_nodes:
                 self._record_event(f"{node} back")

@@ -12,6 +12,7 @@ from dynamo.core.cluster.replica_counts import ReplicaCount
 from dynamo.core.cluster.ring import hash_of
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId, type_prefix
 from dynamo.core.moves.report import MoveStatus
+from dynamo.core.reports.dots import Origins
 from dynamo.core.reports.history import History, NodeStep, history_of
 from dynamo.core.reports.key_copies import Excerpt, KeyCopies, copies_of
 from dynamo.core.reports.keyspace import KeyCount, KeySample, extrapolate_count
@@ -56,6 +57,7 @@ class Reports(Part):
         report_requests: asks all members.
         recorder: the recent past of this node's metrics.
         moves: how far the current move is.
+        journal: what this node has noticed since its start.
     """
 
     def __init__(
@@ -76,7 +78,8 @@ class Reports(Part):
         self._wall_ms = ctx.wall_ms
         self._cluster_name = ctx.cluster.name
         self._programs = programs
-        self._journal = Journal(ctx.view, heartbeats, ctx.wall_ms)
+        self.journal = Journal(ctx.view, heartbeats, ctx.wall_ms)
+        own.links.gossip.on_learned.append(self.journal.on_gossip)
         traffic = TrafficLog(ctx.clock_s)
         coordinator.on_sample.append(traffic.on_sample)
         coordinator.on_notable.append(traffic.on_notable)
@@ -152,7 +155,7 @@ class Reports(Part):
                 machine="" if seat is None else seat.machine,
                 http=str(record.http),
                 partitions=sum(count for nodes, count in sets.items() if node in nodes),
-                away_since_ms=self._journal.away_since_ms.get(node),
+                away_since_ms=self.journal.away_since_ms.get(node),
                 answer_ms=self.report_requests.answer_ms(node),
                 duplicate=duplicates.get(node),
                 version=program.version if (program := programs.get(node)) else None,
@@ -189,7 +192,7 @@ class Reports(Part):
         """The cluster's request rates, latencies and events of the last half hour."""
         now_ms = self._wall_ms()
         steps = await self.report_requests.ask("history", list[NodeStep])
-        return history_of(steps, self._journal.events, now_ms)
+        return history_of(steps, self.journal.events, now_ms)
 
     async def traffic(self) -> Traffic:
         """Hot keys, and slow and failed requests."""
@@ -213,6 +216,12 @@ class Reports(Part):
             await self.report_requests.ask("copies", list[Excerpt], key),
             self._view.route(key, properties.n_val, sloppy=properties.read_quorum().sloppy),
             properties.conflicts,
+            self.origins(),
             key_hash=hash_of(key),
             partition=self._view.ring.partition_of(key),
         )
+
+    def origins(self) -> Origins:
+        """The members and regions by which actors are named."""
+        members = [record.node_id for record in self._view.membership.all()]
+        return Origins(self._cluster_name, members, self._view.regions.region_config)

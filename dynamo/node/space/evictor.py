@@ -29,7 +29,7 @@ from dynamo.core.codec import decode_siblings, encode_siblings
 from dynamo.core.conflicts import is_live
 from dynamo.core.deaths import death_ms, is_dead, tombstone_for
 from dynamo.core.features import Feature
-from dynamo.core.ids import ACTOR_BYTES, Actor, NodeId, decode_key
+from dynamo.core.ids import Actor, NodeId, decode_key
 from dynamo.core.needs import first_unmet, majorities
 from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.errors import DynamoError, PeerError
@@ -186,7 +186,7 @@ class Evictor:
             return commits.begin(partial(self._stores.objects.write_batch, [(key, update)]))[0]
         # Without a local copy, use a new actor: the hint may lack earlier dots of this node's usual
         # actor (`core/actors.py`).
-        return encode_siblings(update(EMPTY, Actor(self._ctx.rng.randbytes(ACTOR_BYTES)), 0))
+        return encode_siblings(update(EMPTY, self._stores.objects.minter.draw(), 0))
 
 
 def _ignore(_node: NodeId, _reply: object) -> None:

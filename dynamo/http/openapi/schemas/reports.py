@@ -16,6 +16,7 @@ from dynamo.core.regions.channels import ChannelSharing
 from dynamo.core.regions.region_config import Card
 from dynamo.core.reports.bucket_types import TypeActivated, TypeList, TypeStatus
 from dynamo.core.reports.divergence import Comparison, Divergence
+from dynamo.core.reports.gossip import Gossip
 from dynamo.core.reports.history import History
 from dynamo.core.reports.holdings import Held, Hints, HintsWaited
 from dynamo.core.reports.key_copies import KeyCopies
@@ -40,7 +41,7 @@ _REQUESTS: Final = (
     Awaited,
 )
 _REPORTS: Final = (
-    *(MemberList, RingTable, RoutingTable, Place, Partitions, Rights),
+    *(MemberList, RingTable, RoutingTable, Place, Partitions, Rights, Gossip),
     *(Held, Hints, HintsWaited, Tombstones, KeyCopies, Divergence, Comparison),
     *(TypeList, TypeStatus, TypeActivated, UserInfo, UserList, UserChanged),
     *(Health, History, Traffic, MoveStatus, Preview, UpgradeStatus, Regions),

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from dynamo.core.codec import decode_siblings, encode_siblings
-from dynamo.core.ids import ACTOR_BYTES, Actor
+from dynamo.core.ids import Actor
 from dynamo.core.siblings import Siblings
 
 BYTES_MAX = 16 * 2**20
@@ -46,8 +46,8 @@ class DetachedActors:
     Keys are encoded. When memory runs out, the oldest entries are dropped.
     """
 
-    def __init__(self, random_bytes: Callable[[int], bytes], *, bytes_max: int = BYTES_MAX) -> None:
-        self._random_bytes = random_bytes
+    def __init__(self, draw_actor: Callable[[], Actor], *, bytes_max: int = BYTES_MAX) -> None:
+        self._draw_actor = draw_actor
         self._bytes_max = bytes_max
         self._bytes = 0
         self._writes: OrderedDict[bytes, _DetachedWrites] = OrderedDict()
@@ -73,7 +73,7 @@ class DetachedActors:
         if before is None or not (replaces_all or before.has_values):
             # Use a new actor. The old actor's values were not kept in memory, and its next dot
             # would mark them as replaced.
-            before = _DetachedWrites(Actor(self._random_bytes(ACTOR_BYTES)), b"", True)
+            before = _DetachedWrites(self._draw_actor(), b"", True)
         state, actor = decode_siblings(before.state), before.actor
         after = update(state, actor)
         is_sent_again = after.entries.get(actor) == state.entries.get(actor)

@@ -83,7 +83,7 @@ class VersionGenerator:
         """
         self._objects = ctx.stores.objects
         self._on_detached = on_detached
-        self._detached_actors = DetachedActors(ctx.rng.randbytes)
+        self._detached_actors = DetachedActors(self._objects.minter.draw)
         self._clock_s = ctx.clock_s
         self._cluster_ms = ctx.time.sure_ms
         self._known = ctx.stores.known

@@ -73,7 +73,14 @@ async def test_a_node_says_what_it_holds_itself(node, talk):
     shown = await talk.get(f"{path}?r=1")
     told = await read(talk, "/admin/local/two/b/k")
     other = await read(talk, "/admin/local/b/k")
-    assert other == {"held": False, "digest": None, "context": None, "values": [], "hints": []}
+    assert other == {
+        "held": False,
+        "digest": None,
+        "context": None,
+        "clock": [],
+        "values": [],
+        "hints": [],
+    }
     assert told["held"] is True
     assert told["context"] == shown.headers["x-riak-vclock"]
     assert context_of({"X-Riak-Vclock": told["context"]})

@@ -13,7 +13,7 @@ class _Detached:
     def __init__(self, bytes_max: int = 10_000) -> None:
         numbers = itertools.count(1)
         self._detached = DetachedActors(
-            lambda size: next(numbers).to_bytes(size, "big"), bytes_max=bytes_max
+            lambda: next(numbers).to_bytes(8, "big"), bytes_max=bytes_max
         )
 
     def forget_all(self) -> None:

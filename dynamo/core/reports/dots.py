@@ -1,0 +1,86 @@
+"""Dots and vector clocks by the names of nodes (`core/actors.py`)."""
+
+from collections import Counter
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from msgspec import Struct
+
+from dynamo.core.actors import actor_of_node, actor_of_region
+from dynamo.core.ids import Actor, Dot, NodeId
+from dynamo.core.regions.region_config import RegionConfig
+from dynamo.core.reports.fields import Digest
+from dynamo.core.siblings import Context
+
+_TRIALS_MAX: Final = 20_000
+"""Pairs of actor and member that are tried for one clock, which takes about 50 ms."""
+
+
+class NamedDot(Struct, frozen=True, kw_only=True):
+    """One write, or one entry of a vector clock: an actor and its counter.
+
+    Attributes:
+        name: the actor's name, unique in its clock: `n1`; `n1#6ac1` if n1 has several actors in it;
+            `west#6ac1` for an actor of the region west; `#6ac1` if its origin is unknown.
+        node: the member that the actor belongs to, if that is known.
+        actor: in hex. A node takes a new one at each start, and for a key that it has no copy of.
+        counter: rises with each write of the actor, and may skip numbers.
+    """
+
+    name: str
+    node: NodeId | None
+    actor: Digest
+    counter: int
+
+    def __str__(self) -> str:
+        return f"{self.name}:{self.counter}"
+
+
+@dataclass(frozen=True, slots=True)
+class Origins:
+    """Where actors can come from: a cluster's members, also removed ones, and other regions."""
+
+    cluster: str
+    members: Sequence[NodeId]
+    regions: RegionConfig
+
+    def node_of(self, actor: Actor) -> NodeId | None:
+        """The member whose checksum an actor has, if there is exactly one."""
+        found = [
+            node
+            for region in {"", self.regions.me}  # "" for the time before it was a region
+            for node in self.members
+            if actor_of_node(actor, f"{self.cluster}/{node}", region) == actor
+        ]
+        return found[0] if len(found) == 1 else None
+
+    def region_of(self, actor: Actor) -> str:
+        """The name of the other region whose checksum an actor has, or ""."""
+        for identity, region in self.regions.regions.items():
+            if actor_of_region(actor, identity) == actor:
+                return region.card.name
+        return ""
+
+
+class ActorNames:
+    """Names the actors of one key, each differently."""
+
+    def __init__(self, actors: Collection[Actor], origins: Origins) -> None:
+        tried = sorted(actors)[: _TRIALS_MAX // max(len(origins.members), 1)]
+        self._nodes = {actor: origins.node_of(actor) for actor in tried}
+        self._origins = origins
+        self._actors_by_node = Counter(self._nodes.values())
+        self._actors_by_start = Counter(actor[:2] for actor in actors)
+
+    def dot(self, dot: Dot) -> NamedDot:
+        """A dot of one of the actors."""
+        actor, node = dot.actor, self._nodes.get(dot.actor)
+        name = node or self._origins.region_of(actor)
+        if node is None or self._actors_by_node[node] > 1:
+            name += "#" + (actor[:2] if self._actors_by_start[actor[:2]] == 1 else actor).hex()
+        return NamedDot(name=name, node=node, actor=actor.hex(), counter=dot.counter)
+
+    def clock(self, seen: Context) -> list[NamedDot]:
+        """A vector clock, sorted by name."""
+        return sorted((self.dot(Dot(*entry)) for entry in seen.items()), key=lambda dot: dot.name)

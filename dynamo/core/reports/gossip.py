@@ -1,0 +1,97 @@
+"""What one node believes about the others, and which changes it has learned lately."""
+
+from collections.abc import Sequence
+from hashlib import blake2b
+from typing import Final
+
+from msgspec import Struct
+
+from dynamo.core.buckets.bucket_changes import bucket_of
+from dynamo.core.buckets.bucket_types import decode_type
+from dynamo.core.cluster import facts
+from dynamo.core.cluster.levels import decode_level
+from dynamo.core.cluster.membership import MemberState, decode_member
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE, NodeId
+from dynamo.core.reports.fields import Digest, OpinionName, Whole
+
+_STATES: Final = {
+    MemberState.JOINING: "is joining",
+    MemberState.MEMBER: "is a member",
+    MemberState.LEAVING: "is leaving",
+    MemberState.REMOVED: "was removed",
+}
+
+_KINDS: Final = {
+    facts.BACKUP: "a backup was restored",
+    facts.GENERATION: "a bucket was flushed",
+    facts.PLACEMENT: "the ring changed",
+    facts.REGIONS: "the state of the regions changed",
+    facts.USER: "a user changed",  # observers may not list the users
+}
+
+
+class Belief(Struct, frozen=True, kw_only=True):
+    """The asked node's opinion of a member. It comes from heartbeats, and is not gossiped.
+
+    Attributes:
+        since_ms: since when it has had this opinion; null for itself, and before its first check.
+    """
+
+    node: NodeId
+    opinion: OpinionName
+    since_ms: Whole | None = None
+
+
+class LearnedChange(Struct, kw_only=True):
+    """A change that gossip spreads.
+
+    Attributes:
+        id: the same on all nodes. A node skips a change if it learns a later one of the same
+            subject first.
+        learned_at_ms: when the asked node learned it, by its wall clock.
+        learned_from: the peer that gossiped it; null if it was made here or came with a request.
+    """
+
+    id: Digest
+    text: str
+    learned_at_ms: Whole
+    learned_from: NodeId | None = None
+
+
+class Gossip(Struct, frozen=True, kw_only=True):
+    """The opinions of the asked node, and the last changes that it has learned since its start.
+
+    Attributes:
+        now_ms: its wall clock.
+        digest: a hash of all that it knows by gossip; equal on nodes that know the same.
+        members: all that are not removed, itself included.
+        changes: the oldest first.
+    """
+
+    node: NodeId
+    now_ms: Whole
+    digest: Digest
+    members: Sequence[Belief]
+    changes: Sequence[LearnedChange]
+
+
+def change_id(fact: facts.Fact) -> str:
+    """A hash of a fact."""
+    return blake2b(facts.encode_fact(fact), digest_size=8).hexdigest()
+
+
+def change_text(fact: facts.Fact) -> str:
+    """What a valid fact says, in plain words."""
+    match kind := fact.name[:1]:
+        case facts.MEMBER:
+            record = decode_member(fact)
+            return f"{record.node_id} {_STATES[record.state]} (incarnation {record.incarnation})"
+        case facts.LEVEL:
+            return f"the cluster is at level {decode_level(fact)}"
+        case facts.TYPE:
+            state = "activated or updated" if decode_type(fact).active else "created"
+            return f"bucket type {fact.name[1:].decode(errors='replace')} was {state}"
+        case facts.PROPERTIES:
+            name = b"/".join(bucket_of(fact.name)).removeprefix(DEFAULT_BUCKET_TYPE + b"/")
+            return f"the properties of bucket {name.decode(errors='replace')} changed"
+    return _KINDS.get(kind, "a change that only a newer release understands")
