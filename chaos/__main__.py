@@ -3,8 +3,11 @@
 import sys
 from collections.abc import Sequence
 
+import click
+
 from chaos.host.packages import missing
 from dynamo.process.installation import command_for_extra
+from dynamo.terminal.text import unguarded_stream
 
 _HELP = """\
 Usage: {name} COMMAND [ARGS]...
@@ -36,6 +39,15 @@ def run(arguments: Sequence[str], *, prog_name: str) -> None:
     from chaos.cli import main
 
     main(arguments, prog_name=prog_name)
+
+
+@click.command(add_help_option=False, context_settings={"ignore_unknown_options": True})
+@click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
+def chaos(arguments: tuple[str, ...]) -> None:
+    """Break a test cluster on this machine, and check its promises."""
+    # The lab needs unfiltered streams for its colours, and sanitises quoted text itself.
+    sys.stdout, sys.stderr = unguarded_stream(sys.stdout), unguarded_stream(sys.stderr)
+    run(arguments, prog_name="dynamo chaos")
 
 
 if __name__ == "__main__":

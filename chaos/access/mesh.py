@@ -76,8 +76,11 @@ class Mesh:
         clock_s: Callable[[], float],
         bypassed: Collection[Link] = (),
         routes: Mapping[Link, Route] | None = None,
+        avoid: Collection[int] = (),
     ) -> None:
         """Nothing starts yet. `nodes` includes those that join later; `clock_s` dates faults.
+
+        No proxy takes a port of `nodes`, or one of `avoid`.
 
         Raises:
             SettingError: a name is invalid or used twice, or a bypassed link does not exist.
@@ -89,6 +92,7 @@ class Mesh:
         if not self.bypassed <= self.links:
             raise SettingError(f"no such links: {_listed(self.bypassed - self.links)}")
         self._api = api
+        self._taken = {*avoid, *(port for one in nodes for port in (one.rpc_port, one.http_port))}
         self._routes = routes or {}
         self._clock_s = clock_s
         self._clients = frozenset(clients)
@@ -116,9 +120,8 @@ class Mesh:
                 raise
 
     async def _create(self) -> None:
-        taken = {port for node in self._ports.values() for port in (node.rpc_port, node.http_port)}
         for attempt in range(_PORT_TRIES):
-            ports = free_ports(len(self.links), avoid=taken)
+            ports = free_ports(len(self.links), avoid=self._taken)
             specs = {
                 link: self._spec(link, port)
                 for link, port in zip(sorted(self.links), ports, strict=True)

@@ -8,7 +8,6 @@ MODULES: Final = {
     "matplotlib": "matplotlib",
     "numpy": "numpy",
     "redis": "redis",
-    "toxiproxy-python": "toxiproxy",
 }
 """Package, and what is imported of it."""
 

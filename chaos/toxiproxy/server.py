@@ -24,12 +24,12 @@ _STOP_S_MAX: Final = 5.0
 _LOOK_S: Final = 0.01
 _LOOK_CALL_S_MAX: Final = 1.0
 
-# The shell execs the server. A subshell kills it when our pipe closes, so it ends even if we are
-# killed. If the server exits first, the pipe is closed at once, before its process id is reused.
+# For a new session. The shell execs the program. A subshell kills their process group when standard
+# input ends or has a line, so the program and its children end even if we are killed.
 TIED: Final = (
-    "sh",
+    "/bin/sh",
     "-c",
-    'exec 3<&0; (read _ <&3; kill -9 $$ 2>&-) & exec "$@" 3<&- </dev/null',
+    'exec 3<&0; (read _ <&3; kill -9 -$$) >&- 2>&- & exec "$@" 3<&- </dev/null',
     "sh",
 )
 

@@ -8,7 +8,7 @@ any more.
 
 import asyncio
 import signal
-from collections.abc import Awaitable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -30,6 +30,7 @@ from dynamo.local.node_process import NodeProcess, ProcessState
 from dynamo.local.settling import removed_in
 from dynamo.process import advice
 from dynamo.process.private_files import is_exposed
+from dynamo.process.signals import on_stop_signals, run_unless_stopped
 from dynamo.storage.disk.directory import ENGINE
 
 REFRESH_S = 1.0
@@ -112,15 +113,6 @@ async def run_up(cluster: LocalCluster, console: Console) -> int:
     return status
 
 
-def on_stop_signals() -> asyncio.Event:
-    """An event that is set by the signals that stop `dynamo up`."""
-    stopping = asyncio.Event()
-    loop = asyncio.get_running_loop()
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGHUP):
-        loop.add_signal_handler(number, stopping.set)
-    return stopping
-
-
 async def _left_running(cluster: LocalCluster) -> list[str]:
     """Messages about nodes that a user started again, which `dynamo up` does not stop."""
     died = [node for node in cluster.nodes.values() if node.state is ProcessState.DIED]
@@ -134,22 +126,6 @@ async def _left_running(cluster: LocalCluster) -> list[str]:
 
 def _pid_suffix(pid: int) -> str:
     return f" as process {pid}" if pid else ""
-
-
-async def run_unless_stopped(stopping: asyncio.Event, work: Awaitable[None]) -> bool:
-    """Run `work`, but cancel it when `stopping` is set. Returns whether it was finished."""
-    task = asyncio.ensure_future(work)
-    waiting = asyncio.ensure_future(stopping.wait())
-    try:
-        await asyncio.wait((task, waiting), return_when=asyncio.FIRST_COMPLETED)
-        if task.done():
-            await task
-            return True
-        return False
-    finally:
-        task.cancel()
-        waiting.cancel()
-        await asyncio.wait((task, waiting))
 
 
 def _print_advice(cluster: LocalCluster, console: Console) -> None:

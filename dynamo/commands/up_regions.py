@@ -11,10 +11,11 @@ import click
 from rich.console import Console
 
 from dynamo.commands.region_options import region_names
-from dynamo.commands.up import REFRESH_S, on_stop_signals, run_unless_stopped
+from dynamo.commands.up import REFRESH_S
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import ProcessState
 from dynamo.local.regions import NODES_DEFAULT, NODES_MAX, DelayProxy, first_of, local_regions
+from dynamo.process.signals import on_stop_signals, run_unless_stopped
 
 
 def up_regions(

@@ -1,10 +1,12 @@
 """Signal handling for a node and its supervisor, including a signal on the parent's death."""
 
+import asyncio
 import ctypes
 import faulthandler
 import logging
 import signal
 import sys
+from collections.abc import Awaitable
 from contextlib import suppress
 
 log = logging.getLogger(__name__)
@@ -39,3 +41,28 @@ def signal_when_parent_dies(number: signal.Signals) -> None:
     if sys.platform == "linux":
         with suppress(OSError, AttributeError):  # not every C library has it
             ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, number)
+
+
+def on_stop_signals() -> asyncio.Event:
+    """An event that is set by the signals that stop a local cluster."""
+    stopping = asyncio.Event()
+    loop = asyncio.get_running_loop()
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGHUP):
+        loop.add_signal_handler(number, stopping.set)
+    return stopping
+
+
+async def run_unless_stopped(stopping: asyncio.Event, work: Awaitable[None]) -> bool:
+    """Run `work`, but cancel it when `stopping` is set. Returns whether it was finished."""
+    task = asyncio.ensure_future(work)
+    waiting = asyncio.ensure_future(stopping.wait())
+    try:
+        await asyncio.wait((task, waiting), return_when=asyncio.FIRST_COMPLETED)
+        if task.done():
+            await task
+            return True
+        return False
+    finally:
+        task.cancel()
+        waiting.cancel()
+        await asyncio.wait((task, waiting))

@@ -350,7 +350,7 @@ async def test_an_old_toolchain_is_passed_over(
     go.write_text("#!/bin/sh\necho go1.19.8\n")
     go.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
-    installed, *_ = getting.default_routes()
+    _, installed, _ = getting.default_routes()
     with pytest.raises(RouteFailed, match=r"go1\.19\.8 is older than 1\.23"):
         await installed.get(tmp_path)
 
@@ -363,7 +363,7 @@ async def test_a_build_that_never_ends_is_given_up(
     go.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr(getting, "BUILD_S_MAX", 0.1)
-    installed, *_ = getting.default_routes()
+    _, installed, _ = getting.default_routes()
     async with asyncio.timeout(5):
         with pytest.raises(RouteFailed, match=r"go install took longer than 0.1 s"):
             await installed.get(tmp_path)
@@ -379,7 +379,7 @@ async def test_a_download_that_is_not_what_was_pinned_is_refused(
     monkeypatch.setattr(getting, "_downloaded", something)
     monkeypatch.setattr("platform.system", lambda: "Linux")
     monkeypatch.setattr("platform.machine", lambda: "x86_64")
-    *_, release = getting.default_routes()
+    release, *_ = getting.default_routes()
     with pytest.raises(RouteFailed, match="hashes to"):
         await release.get(tmp_path)
     assert os.listdir(tmp_path) == []

@@ -30,7 +30,7 @@ from tests.unit.chaos.experiments.recordings import named
 @pytest.mark.parametrize("command", ["doctor", "--help"])
 def test_without_its_packages_the_lab_says_which_are_missing(command: str) -> None:
     without = (
-        "import runpy, sys; sys.modules.update(numpy=None, toxiproxy=None);"
+        "import runpy, sys; sys.modules.update(numpy=None, redis=None);"
         "runpy.run_module('chaos', run_name='__main__')"
     )
     ended = subprocess.run(
@@ -39,7 +39,7 @@ def test_without_its_packages_the_lab_says_which_are_missing(command: str) -> No
     is_help = command == "--help"
     assert (ended.returncode, ended.stderr.count("\n")) == ((0, 0) if is_help else (2, 1))
     said = ended.stdout if is_help else ended.stderr
-    assert "numpy, toxiproxy-python" in said
+    assert "numpy, redis" in said
     assert "[chaos]" in said
 
 

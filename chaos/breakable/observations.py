@@ -1,0 +1,96 @@
+"""Asks the nodes who is up, which hints wait, and which keys are in conflict."""
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import suppress
+from typing import Final, cast
+
+from chaos.breakable.situation import Situation
+from dynamo.client.client import Client
+from dynamo.client.reports import members_of, parse_report
+from dynamo.core.cluster.routing_table import decode_table
+from dynamo.core.reports.bucket_types import TypeList, TypeStatus
+from dynamo.core.reports.holdings import Hints
+from dynamo.core.reports.members import RingTable
+from dynamo.core.reports.wording import pluralize
+from dynamo.errors import DynamoError
+from dynamo.local.node_process import NodeProcess
+
+ASK_S_MAX: Final = 5.0
+
+LOAD_PREFIX: Final = "demo-"
+"""Buckets that begin with this hold generated load, whose conflicts are not reported."""
+
+_SEARCH_S_MAX: Final = 5.0
+_NAMED_MAX: Final = 5
+
+
+async def why_unnoticed(nodes: Iterable[NodeProcess], situation: Situation) -> str:
+    """An opinion of these nodes that does not fit the situation yet; "" if all do."""
+    for node in nodes:
+        async with node.client(ASK_S_MAX) as client:
+            up = {one.node for one in (await members_of(client)).members if one.opinion == "up"}
+        for other in situation.nodes:
+            if situation.expects_up(node.name, other) not in (None, other in up):
+                return f"{node.name} believes that {other} is {'up' if other in up else 'down'}"
+    return ""
+
+
+async def hints_held(nodes: Iterable[NodeProcess]) -> Counter[tuple[str, str]]:
+    """The number of hints, by the node that holds them and the node that they are for."""
+    held = Counter[tuple[str, str]]()
+    for node in nodes:
+        async with node.client(ASK_S_MAX) as client:
+            for kept in parse_report(await client.hints(), Hints).hints:
+                held[node.name, kept.target] += kept.hints
+    return +held
+
+
+async def hints_delivered(nodes: Iterable[NodeProcess]) -> int:
+    """How many hints these processes have delivered since they started."""
+    total = 0
+    for node in nodes:
+        async with node.client(ASK_S_MAX) as client:
+            total += cast("int", (await client.stats())["hints_delivered_total"])
+    return total
+
+
+async def primaries(node: NodeProcess) -> list[Sequence[str]]:
+    """The primaries of each partition, for buckets with the default number of replicas."""
+    async with node.client(ASK_S_MAX) as client:
+        n_val = parse_report(await client.ring(), RingTable).n_val
+        return [replicas[:n_val] for replicas in decode_table(await client.placement()).replicas]
+
+
+async def conflicts(node: NodeProcess) -> str:
+    """A sentence on the keys that have siblings. It says so if not all keys could be read."""
+    named, count, is_complete = list[str](), 0, False
+    with suppress(TimeoutError, DynamoError):
+        async with asyncio.timeout(_SEARCH_S_MAX), node.client(ASK_S_MAX) as client:
+            async for key in _keys_in_conflict(client):
+                named, count = sorted([*named, key])[:_NAMED_MAX], count + 1
+        is_complete = True
+    said = f"{pluralize(count, 'key is', 'keys are') if count else 'No key is'} in conflict"
+    if not is_complete:
+        said += f" among those that could be read within {_SEARCH_S_MAX:g} s"
+    more = " and others" if count > len(named) else ""
+    return f"{said}: {', '.join(named)}{more}." if count else f"{said}."
+
+
+async def _keys_in_conflict(client: Client) -> AsyncIterator[str]:
+    for listed in parse_report(await client.bucket_types(), TypeList).types:
+        status = parse_report(await client.bucket_type(listed.name), TypeStatus)
+        if not status.active or status.props.get("datatype"):
+            continue
+        prefix = "" if listed.name == "default" else f"{listed.name}/"
+        async for name in client.list_buckets(bucket_type=listed.name):
+            if name.startswith(LOAD_PREFIX):
+                continue
+            bucket = client.bucket(name, bucket_type=listed.name)
+            keys = [key async for key in bucket.list_keys(sloppy_quorum=False)]
+            async for key, found in bucket.get_each(keys):
+                if isinstance(found, DynamoError):
+                    raise found
+                if len(found.siblings) > 1:
+                    yield repr(f"{prefix}{name}/{key}"[:80])[1:-1]

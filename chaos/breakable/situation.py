@@ -1,0 +1,157 @@
+"""What is broken in a cluster, and what that means for its clients. Pure."""
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Final, TypeVar
+
+from msgspec import Struct
+
+from chaos.errors import SettingError
+from chaos.model.modes import Mode
+from chaos.model.recording import Placement
+from chaos.predictions.availability import READ, is_answered
+
+_HARMLESS_DELAY_MS: Final = 400
+"""On a slower link, heartbeats may be late enough for the nodes to suspect each other at times."""
+
+_Key = TypeVar("_Key")
+_Value = TypeVar("_Value")
+
+
+class ShownNode(Struct, frozen=True):
+    """A node's HTTP address, and its `ProcessState`."""
+
+    url: str
+    state: str
+
+
+class Situation(Struct, frozen=True, kw_only=True):
+    """The nodes of a cluster and the faults between them.
+
+    Attributes:
+        cuts: (source, target), where nothing that the source sends reaches the target.
+        delays: (source, target, milliseconds).
+        no_toxiproxy: why links cannot be broken; empty if they can.
+    """
+
+    nodes: Mapping[str, ShownNode]
+    cuts: Sequence[tuple[str, str]] = ()
+    delays: Sequence[tuple[str, str, int]] = ()
+    no_toxiproxy: str = ""
+
+    @property
+    def sides(self) -> list[list[str]]:
+        """The serving nodes, in groups between which no request is answered."""
+        sides, left = [], self.serving
+        while left:
+            side = left[:1]
+            for node in side:
+                side += [other for other in left if other not in side and self.reaches(node, other)]
+            sides.append([node for node in left if node in side])
+            left = [node for node in left if node not in side]
+        return sides
+
+    @property
+    def serving(self) -> list[str]:
+        """The nodes that are neither paused nor down."""
+        return [name for name, node in self.nodes.items() if node.state == "serving"]
+
+    def reaches(self, source: str, target: str) -> bool:
+        """Whether requests are answered. That takes both directions, also after a one-way cut."""
+        return (
+            {source, target} <= set(self.serving)
+            and (source, target) not in self.cuts
+            and (target, source) not in self.cuts
+        )
+
+    def expects_up(self, source: str, target: str) -> bool | None:
+        """Whether `source` comes to believe `target` up; None if their link is too slow to say."""
+        if not self.reaches(source, target):
+            return False
+        slow = [(a, b) for a, b, delay_ms in self.delays if delay_ms > _HARMLESS_DELAY_MS]
+        return None if (source, target) in slow else True
+
+    def faults(self) -> list[str]:
+        """Each fault in a few words."""
+        states = _grouped((node.state, name) for name, node in self.nodes.items())
+        both = [(a, b) for a, b in self.cuts if (b, a) in self.cuts]
+        delays = _grouped((f"{delay_ms} ms", (a, b)) for a, b, delay_ms in self.delays)
+        return [
+            *(
+                f"{','.join(names)} {state}"
+                for state, names in states.items()
+                if state != "serving"
+            ),
+            *(f"{a} cut off from {b}" for a, b in _bundled(both)),
+            *(f"{a} cannot send to {b}" for a, b in _bundled(set(self.cuts) - set(both))),
+            *(
+                f"{ms} between {a} and {b}"
+                for ms, ways in delays.items()
+                for a, b in _bundled(ways)
+            ),
+        ]
+
+    def meaning(self, primaries: Sequence[Sequence[str]]) -> str:
+        """Which nodes reach a majority quorum, given the primaries of each partition."""
+        sloppy = [node for node in self.serving if self._percent(node, primaries, sloppy=True)]
+        if not sloppy:
+            return "No node reaches a quorum."
+        strict = _grouped((self._percent(node, primaries, sloppy=False), node) for node in sloppy)
+        if list(strict) == [100]:
+            said = f"Sloppy and strict quorums work for all keys at {','.join(sloppy)}"
+        else:
+            shares = (f"{percent} % at {','.join(nodes)}" for percent, nodes in strict.items())
+            said = f"Sloppy quorums work for all keys, strict ones for {' and '.join(shares)}"
+        alone = [node for node in self.serving if node not in sloppy]
+        return f"{said}; no quorum works at {','.join(alone)}." if alone else f"{said}."
+
+    def _percent(self, node: str, primaries: Sequence[Sequence[str]], *, sloppy: bool) -> int:
+        def has_quorum(replicas: Sequence[str]) -> bool:
+            majority = len(replicas) // 2 + 1
+            placement = Placement(
+                bucket="",
+                key="",
+                primaries=tuple(replicas),
+                stand_ins=tuple(other for other in self.nodes if other not in replicas),
+            )
+            mode = Mode(r=majority, w=majority, sloppy=sloppy)
+            return is_answered(placement, mode, READ, node, self.reaches)
+
+        return round(100 * sum(map(has_quorum, primaries)) / len(primaries))
+
+
+def parse_groups(groups: Iterable[str], known: Collection[str]) -> list[list[str]]:
+    """The nodes in texts such as "n1,n2".
+
+    Raises:
+        SettingError: a node is unknown, or named twice.
+    """
+    parsed = [[name.strip() for name in group.split(",")] for group in groups]
+    seen = set()
+    for name in (name for group in parsed for name in group):
+        if not name:
+            raise SettingError("a name is empty; write a group of nodes without spaces, as n1,n2")
+        if name not in known:
+            raise SettingError(f"there is no node {name!r:.40}; the nodes are {','.join(known)}")
+        if name in seen:
+            raise SettingError(f"{name} is named twice; name each node once")
+        seen.add(name)
+    return parsed
+
+
+def _grouped(pairs: Iterable[tuple[_Key, _Value]]) -> dict[_Key, list[_Value]]:
+    groups: dict[_Key, list[_Value]] = {}
+    for key, value in pairs:
+        groups.setdefault(key, []).append(value)
+    return groups
+
+
+def _bundled(ways: Collection[tuple[str, str]]) -> list[tuple[str, str]]:
+    """Join the sources that have the same targets. Two opposite ways count once."""
+    left, bundles = sorted(ways, key=lambda way: [(len(name), name) for name in way]), []
+    while left:
+        by_source = _grouped(left)
+        targets = by_source[left[0][0]]
+        sources = [source for source in by_source if by_source[source] == targets]
+        bundles.append((",".join(sources), ",".join(targets)))
+        left = [(a, b) for a, b in left if a not in sources and not (a in targets and b in sources)]
+    return bundles

@@ -1,0 +1,84 @@
+"""Starts a local cluster whose nodes reach each other through Toxiproxy."""
+
+import time
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, closing
+from dataclasses import replace
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from chaos.access.mesh import Mesh, NodePorts
+from chaos.errors import MeshError, ServerMissing, SettingError
+from chaos.toxiproxy.getting import Say, toxiproxy
+from dynamo.config import ClusterConfig, NodeConfig
+from dynamo.core.ids import NodeId
+from dynamo.local.cluster import REDIS_PORT_OFFSET, RPC_PORT_OFFSET, LocalCluster
+from dynamo.local.cluster_directory import ADMIN_LOGIN, DATA, ClusterDirectory, number_of
+from dynamo.settings import Settings
+
+NODES_MAX: Final = 20
+"""The number of proxies grows with the square of the nodes."""
+
+ADDED_MAX: Final = 7
+"""The nodes that can join in one run. A node learns the proxies to all of them when it starts."""
+
+_SETTINGS: Final = Settings(
+    cluster=ClusterConfig(partitions=64, bucket_defaults={"allow_mult": True}),
+    node=NodeConfig(node_id=NodeId("n1"), data_dir=Path(DATA), handoff_interval_s=0.5),
+)
+"""For a new directory: a ring that can be drawn, buckets that keep siblings, and prompt handoff."""
+
+
+class Wired(NamedTuple):
+    """Running nodes and their network. Without a mesh, `no_toxiproxy` says why."""
+
+    local: LocalCluster
+    mesh: Mesh | None
+    no_toxiproxy: str
+
+
+@asynccontextmanager
+async def wired(
+    data_dir: Path, *, nodes: int | None, base_port: int, fresh: bool, say: Say
+) -> AsyncIterator[Wired]:
+    """Run the nodes until the block ends. If there is no Toxiproxy, they connect directly.
+
+    Raises:
+        SettingError, ConfigError, StartupError: the nodes cannot start.
+    """
+    if nodes and nodes > NODES_MAX:
+        raise SettingError(f"at most {NODES_MAX} nodes can be split; `dynamo up` runs more")
+    with closing(ClusterDirectory(data_dir, nodes=nodes, fresh=fresh)) as directory:
+        if (directory.path / ADMIN_LOGIN).exists():
+            raise SettingError(f"the cluster in {data_dir} needs logins; use another --data-dir")
+        names = directory.node_ids + directory.unused_ids(ADDED_MAX)
+        shared = None if directory.shared_path.exists() else _SETTINGS
+    http_ports = {name: base_port + number_of(name) - 1 for name in names}
+    ports = [NodePorts(name, port + RPC_PORT_OFFSET, port) for name, port in http_ports.items()]
+    redis_ports = [port + REDIS_PORT_OFFSET for port in http_ports.values()]
+    mesh: Mesh | None = None
+
+    def through_mesh(config: NodeConfig) -> NodeConfig:
+        if mesh is None:
+            return config
+        return replace(config, peer_addresses=mesh.peer_addresses(config.node_id))
+
+    async with AsyncExitStack() as stack:
+        no_toxiproxy = ""
+        try:
+            api, _ = await stack.enter_async_context(toxiproxy(directory.path, say))
+            mesh = await stack.enter_async_context(
+                Mesh(api, ports, clock_s=time.monotonic, avoid=redis_ports)
+            )
+        except (ServerMissing, MeshError) as error:
+            no_toxiproxy = str(error)
+        say(f"starting nodes in {data_dir}")
+        async with LocalCluster(
+            data_dir,
+            nodes=nodes,
+            base_port=base_port,
+            shared=shared,
+            adjust=through_mesh,
+            serves_redis=True,
+        ) as local:
+            yield Wired(local, mesh, no_toxiproxy)

@@ -1,0 +1,62 @@
+"""How commands find the demo that was started in their working directory.
+
+The demo writes its URL into its data directory, and locks that file while it runs. A data directory
+elsewhere gets a link in the working directory, through which `--node n3` finds it too.
+"""
+
+import fcntl
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from chaos.errors import SettingError
+
+_FILE: Final = "demo.url"
+
+
+@contextmanager
+def published(url: str, data_dir: Path) -> Iterator[None]:
+    """Let `find` return this URL until the block ends."""
+    with ExitStack() as stack:
+        try:
+            file = stack.enter_context((data_dir / _FILE).open("wb", buffering=0))
+            file.write(url.encode())
+        except OSError as error:
+            raise SettingError(f"cannot write {data_dir / _FILE}: {error.strerror}") from error
+        fcntl.flock(file, fcntl.LOCK_EX)
+        if Path.cwd() not in (data_dir.resolve(), data_dir.resolve().parent):
+            link = Path(f".dynamo-demo-{os.getpid()}")
+            with suppress(OSError):  # the verbs then ask for --data-dir
+                link.symlink_to(data_dir.resolve())
+                stack.callback(link.unlink, missing_ok=True)
+        yield
+
+
+def find(data_dir: Path | None) -> str:
+    """The URL of the demo in `data_dir`, or of the only one that runs from the working directory.
+
+    Raises:
+        SettingError: none runs, or several do.
+    """
+    files = [data_dir / _FILE] if data_dir else [Path(_FILE), *Path().glob(f"*/{_FILE}")]
+    found = {url: file.resolve().parent for file in files if (url := _url_in(file))}
+    if not found:
+        raise SettingError(
+            f"no demo runs in {data_dir or 'this directory'}; start `dynamo demo` in another"
+            " terminal and wait until it serves, or name the --data-dir of one that runs"
+        )
+    if len(found) > 1:
+        choices = " or ".join(f"--data-dir {path}" for path in sorted(found.values()))
+        raise SettingError(f"several demos run here; choose one with {choices}")
+    return next(iter(found))
+
+
+def _url_in(path: Path) -> str:
+    with suppress(OSError), path.open() as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return file.read()
+    return ""

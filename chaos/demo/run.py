@@ -1,0 +1,67 @@
+"""Runs the demo in a terminal: starts it, prints what to try, and stops it at a signal."""
+
+import asyncio
+import os
+import shlex
+import shutil
+import sys
+from collections.abc import Iterator
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+
+from chaos.demo.address import published
+from chaos.demo.server import Demo
+from chaos.toxiproxy.getting import Say
+from dynamo.process.signals import on_stop_signals, run_unless_stopped
+
+
+async def run_until_signal(starting: AbstractAsyncContextManager[Demo], say: Say) -> None:
+    """Run a demo until Ctrl-C or another signal that stops a local cluster."""
+
+    async def serve() -> None:
+        async with starting as demo:
+            with published(demo.url, demo.cluster.data_dir):
+                say("\n".join(_first_steps(demo)))
+                await asyncio.Future()
+
+    await run_unless_stopped(on_stop_signals(), serve())
+    say("all stopped; the next start continues with the data, unless it has --fresh")
+
+
+def _first_steps(demo: Demo) -> Iterator[str]:
+    for name, node in demo.cluster.nodes.items():
+        port = node.config.redis_port
+        yield f"{name}: HTTP on {node.url}" + (f", Redis on port {port}" if port else "")
+    yield f"\nWatch the cluster, and take the tour, at {demo.url}"
+    names = list(demo.cluster.nodes)
+    left, right = names[: len(names) // 2], names[len(names) // 2 :]
+    if missing := demo.cluster.show().no_toxiproxy:
+        yield f"\nThe verbs split, cut and delay are missing. {missing}"
+    if not left:
+        steps = ["demo add", "gossip"]
+    elif missing:
+        put = f"put carts ann milk -w 1 --node {left[0]}"
+        steps = [f"demo kill {','.join(right)}", put, "hints", "demo start"]
+    else:
+        steps = [
+            f"demo split {','.join(left)} {','.join(right)}",
+            *(
+                f"put carts ann {item} --node {side[0]}{' -w 1' if len(side) == 1 else ''}"
+                for item, side in (("milk", left), ("tea", right))
+            ),
+            f"get carts ann --node {left[0]} --strict",
+            "demo heal",
+            "get carts ann --clocks",
+        ]
+    yield "\nTry this in a second terminal, in the same directory:"
+    yield from (f"  {step}" for step in _activation())
+    yield from (f"  dynamo {step}" for step in steps)
+    yield "\n`dynamo demo --help` has all verbs. Ctrl-C stops the demo."
+
+
+def _activation() -> list[str]:
+    """The command that puts `dynamo` on PATH, if it is in a virtual environment that is not."""
+    script = Path(sys.prefix, "bin", "activate")
+    if shutil.which("dynamo") == str(script.with_name("dynamo")) or not script.exists():
+        return []
+    return [f". {shlex.quote(os.path.relpath(script))}"]

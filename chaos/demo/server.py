@@ -1,0 +1,115 @@
+"""The demo's own HTTP server, which takes the verbs and serves the page.
+
+It belongs to the process that supervises the nodes, so no node has a route that breaks anything.
+"""
+
+import socket
+from collections.abc import AsyncIterator, Awaitable
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Final, Literal, NamedTuple
+
+import msgspec
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from chaos.breakable.cluster import BreakableCluster
+from chaos.errors import LabError, SettingError
+from chaos.host.ports import HOST, is_free
+from chaos.toxiproxy.getting import Say
+from dynamo.errors import DynamoError
+from dynamo.net.browser_guard import refusal_reason
+
+_HOSTS: Final = frozenset({"localhost"})
+_BODY_BYTES_MAX: Final = 64 * 1024
+_STOP_S_MAX: Final = 0.2  # then the verbs that are under way are cancelled
+
+
+class Demo(NamedTuple):
+    """A running demo, and the address of its page."""
+
+    cluster: BreakableCluster
+    url: str
+
+
+class _Verb(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    verb: Literal["split", "cut", "delay", "heal", "kill", "pause", "start", "add", "leave", "show"]
+    sides: tuple[str, ...] = ()
+    source: str = ""
+    target: str = ""
+    nodes: str = ""
+    one_way: bool = False
+    delay_ms: int = -1
+
+    def run(self, cluster: BreakableCluster) -> Awaitable[str]:
+        match self.verb:
+            case "split":
+                return cluster.split(*self.sides)
+            case "cut":
+                return cluster.cut(self.source, self.target, one_way=self.one_way)
+            case "delay":
+                return cluster.delay(self.source, self.target, delay_ms=self.delay_ms)
+            case "heal":
+                return cluster.heal(self.source, self.target)
+            case "kill":
+                return cluster.kill(self.nodes)
+            case "pause":
+                return cluster.pause(self.nodes)
+            case "start":
+                return cluster.start(self.nodes)
+            case "add":
+                return cluster.add()
+            case "leave":
+                return cluster.leave(self.nodes)
+            case "show":
+                return _shown(cluster)
+
+
+async def _shown(cluster: BreakableCluster) -> str:
+    rows = (f"{name:<4}{node.url}  {node.state}" for name, node in cluster.nodes.items())
+    return "\n".join([*rows, await cluster.describe()])
+
+
+@asynccontextmanager
+async def running_demo(
+    data_dir: Path,
+    *,
+    nodes: int | None = None,
+    base_port: int | None = None,
+    fresh: bool = False,
+    say: Say = lambda line: None,
+) -> AsyncIterator[Demo]:
+    """Run a `BreakableCluster`, and its server on the port below that of n1, or else a free one."""
+    cluster = BreakableCluster(data_dir, nodes=nodes, base_port=base_port, fresh=fresh, say=say)
+    async with cluster:
+        runner = web.AppRunner(_application(cluster), access_log=None, shutdown_timeout=_STOP_S_MAX)
+        await runner.setup()
+        try:
+            port = cluster.base_port - 1
+            listener = socket.create_server((HOST, port if base_port and is_free(port) else 0))
+            await web.SockSite(runner, listener).start()
+            yield Demo(cluster, f"http://{HOST}:{listener.getsockname()[1]}")
+        finally:
+            await runner.cleanup()
+
+
+def _application(cluster: BreakableCluster) -> web.Application:
+    async def run_verb(request: web.Request) -> web.Response:
+        verb = msgspec.json.decode(await request.read(), type=_Verb)
+        return web.json_response({"said": await verb.run(cluster)})
+
+    app = web.Application(middlewares=[_guarded], client_max_size=_BODY_BYTES_MAX)
+    app.router.add_post("/verbs", run_verb)
+    return app
+
+
+@web.middleware
+async def _guarded(request: web.Request, handler: Handler) -> web.StreamResponse:
+    if reason := refusal_reason(request.headers, _HOSTS):
+        return web.json_response({"error": reason}, status=403)
+    try:
+        return await handler(request)
+    except (SettingError, msgspec.DecodeError, UnicodeError) as error:
+        return web.json_response({"error": str(error)}, status=400)
+    except (LabError, DynamoError) as error:
+        return web.json_response({"error": str(error)}, status=503)

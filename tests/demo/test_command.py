@@ -1,0 +1,62 @@
+"""`dynamo demo` as a process, with its verbs typed in the same directory."""
+
+import signal
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from tests.cluster.harness import START_S_MAX, dynamo, eventually, free_base_port
+
+pytestmark = [pytest.mark.chaos, pytest.mark.linux]
+
+
+@pytest.fixture(autouse=True)
+def in_own_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def demo(*options):
+    return dynamo("demo", "--nodes", 3, "--base-port", free_base_port(4) + 1, *options)
+
+
+async def typed(line, status=0):
+    async with dynamo(*line.split()) as command:
+        ended, errors = await command.ends(), await command.errors()
+    assert ended == status, errors
+    return command.said + errors
+
+
+def processes_of(directory):
+    found = []
+    for path in Path("/proc").glob("[0-9]*/cmdline"):
+        with suppress(OSError):
+            found += [line for line in [path.read_bytes()] if bytes(directory) in line]
+    return found
+
+
+async def until_none_is_left(directory):
+    await eventually(lambda: not processes_of(directory), within_s=START_S_MAX, what="all exit")
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
+async def test_no_process_outlives_the_demo(tmp_path_factory, number):
+    elsewhere = tmp_path_factory.mktemp("elsewhere")
+    async with demo("--data-dir", elsewhere) as running:
+        await running.says("Ctrl-C", within_s=240)
+        await typed("demo pause n2")
+        await typed("demo cut n1 n3")
+        await typed("put carts ann milk -w 1 --node n3")
+        assert len(processes_of(elsewhere)) > 4
+        assert await running.ends(number) == (0 if number is signal.SIGINT else -number)
+    await until_none_is_left(elsewhere)
+    assert "no demo runs" in await typed("demo heal", status=1)
+
+
+async def test_without_toxiproxy_it_serves_and_says_which_verbs_are_missing(monkeypatch):
+    monkeypatch.setenv("TOXIPROXY_BIN", "nowhere")
+    async with demo() as running:
+        await running.says(r"(?s)split, cut and delay are missing.*TOXIPROXY_BIN.*Ctrl-C")
+        assert "TOXIPROXY_BIN" in await typed("demo split n1", status=1)
+        await typed("demo kill n2")
+        assert "cut off" not in await typed("demo show")

@@ -1,0 +1,128 @@
+"""The verbs of the demo, sent to its server as the shell and the page send them."""
+
+import asyncio
+import itertools
+import random
+import re
+import time
+from contextlib import suppress
+
+import aiohttp
+import pytest
+
+from chaos.demo.server import running_demo
+from dynamo import TEXT, DynamoError, QuorumError
+from tests.search import sized
+
+pytestmark = pytest.mark.chaos
+
+
+@pytest.fixture
+async def demo(tmp_path):
+    async with running_demo(tmp_path / "data") as running:
+        assert running.cluster.show().no_toxiproxy == ""
+        yield running
+
+
+async def send(demo, **request):
+    async with aiohttp.request("POST", f"{demo.url}/verbs", **request) as response:
+        return response.status, await response.json()
+
+
+async def believed_up(cluster, node):
+    async with cluster.client(node) as client:
+        members = (await client.members())["members"]
+    return ",".join(member["node"] for member in members if member["opinion"] == "up")
+
+
+async def test_each_verb_has_its_effect_when_it_returns(demo):
+    cluster = demo.cluster
+    await cluster.cut("n1", "n3", one_way=True)
+    assert await believed_up(cluster, "n3") == "n2,n3,n4,n5"
+    await cluster.split("n1")
+    async with cluster.client("n1") as client:
+        with pytest.raises(QuorumError):
+            await client.bucket("b").put("k", b"alone")
+        await cluster.heal("n1", "n2")
+        assert await believed_up(cluster, "n1") == "n1,n2"
+        await cluster.heal()
+
+        await cluster.delay("n1", delay_ms=150)
+        began_s = time.monotonic()
+        await client.bucket("b").get("k")
+        assert time.monotonic() - began_s >= 0.3
+        await cluster.heal()
+
+        await cluster.kill("n4")
+        await cluster.pause("n5")
+        assert await believed_up(cluster, "n1") == "n1,n2,n3"
+        await client.bucket("carts").put("ann", b"milk", w=3)  # its primaries are n2, n4 and n5
+    assert "2 hints still wait" in await cluster.heal()
+    assert "2 hints were delivered. No key is in conflict." in await cluster.start()
+
+    await cluster.add()
+    await cluster.leave("n1")
+    assert list(cluster.nodes) == ["n2", "n3", "n4", "n5", "n6"]
+    await cluster.split("n2,n6")
+    assert await believed_up(cluster, "n6") == "n2,n6"
+
+
+async def test_other_sites_and_malformed_verbs_change_nothing(demo):
+    kill = {"verb": "kill", "nodes": "n1"}
+    for header in ("Origin", "Referer", "Host", "Sec-Fetch-Site"):
+        value = "shop.example" if header == "Host" else "http://shop.example"
+        assert (await send(demo, json=kill, headers={header: value}))[0] == 403
+    for body in (b"", b"[]", b'{"verb": "kill", "nodes": "\xff"}', b'{"verb": "kill", "node": 1}'):
+        assert (await send(demo, data=body))[0] == 400
+    assert demo.cluster.show().faults() == []
+
+
+def drawn_verb(rng, names):
+    def group():
+        if rng.random() < 0.1:
+            return rng.choice(["", "n0", "n1,", "n2,n2", "N1", "<b>", ",".join(names)])
+        return ",".join(rng.sample(names, rng.choice([1, 1, 2])))
+
+    link = {"source": group(), "target": group()}
+    return rng.choice(
+        [
+            {"verb": "split", "sides": [group() for _ in range(rng.randint(1, 2))]},
+            {"verb": "cut", **link, "one_way": rng.random() < 0.5},
+            {"verb": "delay", **link, "delay_ms": rng.choice([-1, 0, 50, 400, 1000, 5000, 10**9])},
+            {"verb": "heal", **link},
+            *({"verb": verb, "nodes": group()} for verb in ("kill", "pause", "start", "leave")),
+            *({"verb": verb} for verb in ("heal", "heal", "start", "start", "add", "show")),
+        ]
+    )
+
+
+@pytest.mark.timeout(1200)
+async def test_random_verbs_lose_no_acknowledged_write(demo, request):
+    cluster, acknowledged = demo.cluster, set()
+    rng = random.Random(request.config.getoption("seed") or 1)
+
+    async def write():
+        for number in itertools.count():
+            key, names = f"k{number // 3}", list(cluster.nodes)
+            with suppress(DynamoError):
+                async with cluster.client(names[number % len(names)]) as client:
+                    await client.bucket("b", codec=TEXT).put(key, str(number), timeout_s=0.5)
+                acknowledged.add((key, str(number)))
+            await asyncio.sleep(0.05)
+
+    async with asyncio.TaskGroup() as tasks:
+        writing, verb = tasks.create_task(write()), {"verb": "show"}
+        for _ in range(sized(25, thorough=200)):
+            verb = verb if rng.random() < 0.1 else drawn_verb(rng, list(cluster.nodes))
+            status, answer = await send(demo, json=verb)
+            assert status in (200, 400), (verb, answer, cluster.history)
+        writing.cancel()
+    await cluster.heal()
+    await cluster.start()
+
+    assert len(acknowledged) > 10
+    async with cluster.client() as client:
+        read = client.bucket("b", codec=TEXT).get_each({key for key, _ in acknowledged})
+        assert acknowledged <= {(key, value) async for key, one in read for value in one.values}
+    for log in cluster.data_dir.glob("n*/log"):
+        assert not re.findall("Traceback.*", log.read_text(), re.S)

@@ -1,0 +1,53 @@
+"""What the verbs say about a broken cluster."""
+
+import re
+from itertools import combinations, permutations, product
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from chaos.breakable.situation import ShownNode, Situation, parse_groups
+from chaos.errors import SettingError
+from chaos.model import links
+
+NODES = ["n1", "n2", "n3", "n4", "n5"]
+PRIMARIES = list(combinations(NODES, 3))
+
+
+def situation(ways=(), **states):
+    nodes = {name: ShownNode("", states.get(name, "serving")) for name in NODES}
+    return Situation(nodes=nodes, cuts=[way[:2] for way in ways])
+
+
+def test_each_key_has_its_strict_quorum_on_one_side_of_a_split():
+    split = situation(links.split([NODES[:2], NODES[2:]]))
+    assert split.sides == [NODES[:2], NODES[2:]]
+    assert "30 % at n1,n2 and 70 % at n3,n4,n5" in split.meaning(PRIMARIES)
+
+
+def test_a_lone_node_is_not_said_to_have_a_quorum():
+    assert "no quorum works at n1" in situation(links.isolate("n1", NODES)).meaning(PRIMARIES)
+
+
+def test_a_bridge_joins_two_sides_only_while_it_serves():
+    ways = links.bridge(NODES[:2], "n3", NODES[3:])
+    assert situation(ways).sides == [NODES]
+    assert situation(ways, n3="paused").sides == [NODES[:2], NODES[3:]]
+
+
+@given(st.sets(st.sampled_from(list(permutations(NODES, 2)))))
+def test_the_faults_name_exactly_the_ways_that_are_cut(ways):
+    named = set()
+    for fault in situation(ways).faults():
+        sources, targets = (group.split(",") for group in re.findall(r"n\d\S*", fault))
+        named.update(product(sources, targets))
+        if "cut off" in fault:
+            named.update(product(targets, sources))
+    assert named == ways
+
+
+@pytest.mark.parametrize("groups", [["n1,"], [""], ["n9"], ["n1,n1"], ["n1,n2", "n2"], ["n1 n2"]])
+def test_a_wrong_group_is_refused(groups):
+    with pytest.raises(SettingError):
+        parse_groups(groups, NODES)
