@@ -53,6 +53,7 @@ class Gossip(Part):
 
     Attributes:
         heard: the nodes with which a full exchange has succeeded since this process started.
+        on_learned: called with a new fact, and the peer that sent it.
     """
 
     def __init__(
@@ -71,6 +72,7 @@ class Gossip(Part):
         self._has_new_facts = asyncio.Event()
         self._complaints = PeerWarnings()
         self.heard: set[NodeId] = set()
+        self.on_learned: list[Callable[[Fact, NodeId], None]] = []
         view.on_change.append(lambda _fact: self._has_new_facts.set())
 
     def jobs(self) -> Mapping[str, Job]:
@@ -177,8 +179,9 @@ class Gossip(Part):
                 fact = decode_fact(encoded)
                 names.append(fact.name)
                 self._check_incarnation(fact, peer)
-                if not self._view.is_removed(peer):
-                    self._view.learn(fact)
+                if not self._view.is_removed(peer) and self._view.learn(fact):
+                    for learned in self.on_learned:
+                        learned(fact, peer)
             except CodecError as error:
                 self._log_refusal(peer, error)
             except Overloaded as error:

@@ -66,7 +66,8 @@ class Stores(Part):
         self.terms = TermIndex(engine)
         self.promises = PromiseStore(engine, view.ring.partitions, _REDIS_KEY_PREFIX)
         companions = self.deleted, self.trees, self.terms, self.promises
-        self.objects = ObjectStore(engine, partition_of, ctx.rng, companions)
+        owner = f"{ctx.cluster.name}/{view.me}"
+        self.objects = ObjectStore(engine, partition_of, ctx.rng, companions, owner)
         self.objects.is_flushed = view.generations.is_flushed
         self.hints = HintStore(
             engine,

@@ -91,7 +91,7 @@ class VersionGenerator:
         """
         self._objects = stores.objects
         self.on_detached: list[Callable[[bytes], None]] = []
-        self._detached_actors = DetachedActors(ctx.rng.randbytes)
+        self._detached_actors = DetachedActors(self._objects.minter.draw)
         self._clock_s = ctx.clock_s
         self._cluster_ms = time.sure_ms
         self._known = stores.known
