@@ -1,7 +1,7 @@
 """Builds background work, requests and reports on `foundation.py`, and connects all parts.
 
 Parts are built from the bottom up, so each constructor gets finished ones. A lower part reaches a
-higher one only through a table of handlers or a list of listeners, which the higher one joins.
+higher one through a table of handlers or a list of listeners, which the higher one joins.
 """
 
 from abc import ABC, abstractmethod
