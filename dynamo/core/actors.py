@@ -13,7 +13,7 @@ An actor costs 20 bytes in the clock of each key that it writes, so there is a n
 per write.
 
 In a region, an actor ends in a checksum of its other bytes and the region's id. So a coordinator
-can tell the dots of other regions from those of its own (`node/extensions/updates/updater.py`).
+can tell the dots of other regions from those of its own (`node/extensions/updates/update.py`).
 """
 
 from collections.abc import Callable

@@ -19,6 +19,7 @@ from dynamo.core.values import Value
 from dynamo.errors import DynamoError
 from dynamo.node.extensions.updates import updater
 from dynamo.node.requests.fallbacks import FallbackReason
+from dynamo.node.requests.key_request import WriteRequest
 from tests.planted.replacing import replaced
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.copies import primaries
@@ -66,8 +67,12 @@ async def answer(job):
         await job
     except DynamoError as error:
         return type(error), error.definite
-    shows_state = job.change is None or job.return_state
-    return shows_state and encode_siblings(job.state), job.results, job.clock
+    shows_state = not isinstance(job, WriteRequest) or job.return_state
+    return (
+        shows_state and encode_siblings(job.state),
+        getattr(job, "results", []),
+        getattr(job, "clock", b""),
+    )
 
 
 def history(seed, *, declines):
@@ -77,7 +82,9 @@ def history(seed, *, declines):
     async def wave(node, contexts):
         jobs = [drawn_job(rng, node.coordinator, key, contexts.get(key)) for key in KEYS]
         told.extend(await asyncio.gather(*map(answer, jobs)))
-        contexts.update({job.key: job.state.context() for job in jobs if job.change is None})
+        contexts.update(
+            {job.key: job.state.context() for job in jobs if not isinstance(job, WriteRequest)}
+        )
 
     async def scenario(world):
         await world.start_all()

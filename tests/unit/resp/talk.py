@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from dynamo.api.api import Api
 from dynamo.http.server.clients import ClientConnections
 from dynamo.node.node import Node
+from dynamo.node.requests.key_request import WriteRequest
 from dynamo.resp.server import RespServer
 from tests.unit.http.nodes import HeldJobs, running
 
@@ -86,7 +87,7 @@ class Door:
 
 class HeldUpdates(HeldJobs):
     def __init__(self, at):
-        super().__init__(at.node, lambda job: job.change is not None)
+        super().__init__(at.node, lambda job: isinstance(job, WriteRequest))
 
 
 @asynccontextmanager
