@@ -19,7 +19,7 @@ An actor has these eight bytes:
     2  random; in a region, a checksum of the first six and the region's id
 
 By the last checksum a coordinator tells the dots of other regions from those of its own
-(`node/extensions/updates/updater.py`). By the first, whoever knows the members can name an actor's
+(`node/extensions/updates/update.py`). By the first, whoever knows the members can name an actor's
 node (`core/reports/dots.py`). Only reports do that: with M members, M in 65,536 actors match a
 member by chance (twice as many in a region), and get no name or, if they have none, a wrong one.
 
