@@ -1,6 +1,6 @@
 """The Redis commands on each key are linearizable (`model/commands.py`).
 
-The search is Wing and Gong's, as in `linearizability.py`, whose shortcuts do not hold for commands
+This is a model for `order_search.py`. The shortcuts of a register do not hold for commands
 that read and write at once. It has another instead. A command with an unknown outcome may take
 effect at any later time, so it is placed only right before a reply that needs it. The number in
 that reply says which are needed, so they add no branch to the search. And since most numbers can be
@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from chaos.checkers.linearizability import STEPS_MAX, Unknown
+from chaos.checkers.order_search import Move, OrderSearch
 from chaos.checkers.support.messages import Breach, at, counted, ruled
 from chaos.checkers.support.objects import Place, by_object
 from chaos.model.commands import INCREMENTS, STRIDE, VERBS, Verb
@@ -44,14 +45,6 @@ class Unexplained(NamedTuple):
             f" {' '.join(one.shown or ('nothing',))}, but the commands before it leave"
             f" {self.held or 'nothing'}"
         )
-
-
-class _Position(NamedTuple):
-    """Of the search. The first two have a bit for each command that is placed."""
-
-    answered: int
-    unknown: int
-    held: int
 
 
 def check(trial: Trial, modes: Sequence[str] = ()) -> RuleOutcome:
@@ -100,43 +93,46 @@ def search(history: Sequence[Operation]) -> Unexplained | Unknown | None:
 def _search(
     history: Sequence[Operation], steps_max: int, *, looks_ahead: bool
 ) -> Unexplained | Unknown | None:
-    history = sorted(history, key=attrgetter("invoked_s"))
-    answered = [one for one in history if one.is_answered]
-    unknown = [one for one in history if one.outcome is Outcome.INFO and one.is_write]
-    left = [_Position(0, 0, _NOTHING)]
-    tried, furthest, steps = set(left), None, 0
-    is_deleted = any(one.note == Verb.GETDEL for one in history)
-    finders = _finders(answered, is_deleted=is_deleted) if looks_ahead else {}
-    while left:
-        if steps > steps_max:
-            return Unknown(steps=steps_max)
-        here = left.pop()
-        if not (options := dict(_may_be_next(answered, here.answered))):
-            return None
+    model = _CommandSearch(history, looks_ahead=looks_ahead)
+    if (found := model.run(steps_max)) is None:
+        return Unknown(steps=steps_max)
+    return None if found.complete else model.furthest
+
+
+class _CommandSearch(OrderSearch[Operation, int]):
+    """The state is the key's number. `furthest` is the latest reply that an order has reached."""
+
+    def __init__(self, history: Sequence[Operation], *, looks_ahead: bool) -> None:
+        history = sorted(history, key=attrgetter("invoked_s"))
+        answered = [one for one in history if one.is_answered]
+        unknown = [one for one in history if one.outcome is Outcome.INFO and one.is_write]
+        super().__init__(answered + unknown, _NOTHING, _span)
+        is_deleted = any(one.note == Verb.GETDEL for one in history)
+        self._finders = _finders(answered, is_deleted=is_deleted) if looks_ahead else {}
+        self._answered_count = len(answered)
+        self.furthest: Unexplained | None = None
+
+    def moves(self, state: int, ready: list[int]) -> Iterator[Move[int]]:
+        options = {call: self.calls[call] for call in ready if call < self._answered_count}
+        unknown = {call: self.calls[call] for call in ready if call >= self._answered_count}
         due = min(options.values(), key=attrgetter("returned_s"))
-        if furthest is None or due.returned_s > furthest.operation.returned_s:
-            furthest = Unexplained(due, here.held)
-        begun = {
-            1 << number: one
-            for number, one in enumerate(unknown)
-            if one.invoked_s <= due.returned_s and not here.unknown >> number & 1
-        }
-        steps += len(options)
+        if self.furthest is None or due.returned_s > self.furthest.operation.returned_s:
+            self.furthest = Unexplained(due, state)
+        self.steps += len(options) - 1
         # The lowest numbers that are still to be found, of those that follow from this assignment.
-        waiting = [it for it in finders.get(here.held // STRIDE, ()) if not it[1] & here.answered][
-            :2
-        ]
-        for bit, one in reversed(_reads_first(options, here.held).items()):
-            found, leaves = _effect(one, here.held)
-            wanted = next((number for number, finder in waiting if finder != bit), None)
-            if wanted is not None and not here.held <= found <= leaves <= wanted:
+        finders = self._finders.get(state // STRIDE, ())
+        waiting = [*islice((it for it in finders if not it[1] & self.placed), 2)]
+        for call, one in _reads_first(options, state).items():
+            found, leaves = _effect(one, state)
+            wanted = next((number for number, bit in waiting if bit != 1 << call), None)
+            if wanted is not None and not state <= found <= leaves <= wanted:
                 continue
-            if (needed := _bridge(here.held, found, begun)) is not None:
-                there = _Position(here.answered | bit, here.unknown | needed, leaves)
-                if there not in tried:
-                    tried.add(there)
-                    left.append(there)
-    return furthest
+            if (needed := _bridge(state, found, unknown)) is not None:
+                yield [*needed, call], leaves
+
+
+def _span(one: Operation) -> tuple[float, float]:
+    return one.invoked_s, one.returned_s if one.is_answered else math.inf
 
 
 def _finders(
@@ -155,19 +151,8 @@ def _finders(
 
 def _reads_first(options: dict[int, Operation], held: int) -> dict[int, Operation]:
     """A command that finds this number and leaves it can stand in the way of no other."""
-    reads = (bit for bit, one in options.items() if _effect(one, held) == (held, held))
-    return {bit: options[bit] for bit in islice(reads, 1)} or options
-
-
-def _may_be_next(answered: Sequence[Operation], placed: int) -> Iterator[tuple[int, Operation]]:
-    """Of those that are not placed, all that began before one of them returned, with their bits."""
-    until_s, first = math.inf, (~placed & (placed + 1)).bit_length() - 1
-    for number, one in enumerate(islice(answered, first, None), first):
-        if one.invoked_s > until_s:
-            return
-        if not placed >> number & 1:
-            until_s = min(until_s, one.returned_s)
-            yield 1 << number, one
+    reads = (call for call, one in options.items() if _effect(one, held) == (held, held))
+    return {call: options[call] for call in islice(reads, 1)} or options
 
 
 def _effect(one: Operation, held: int) -> tuple[int, int]:
@@ -185,20 +170,20 @@ def _assigned(one: Operation) -> int:
     return _NOTHING if one.note == Verb.GETDEL else int(one.written or "")
 
 
-def _bridge(held: int, wanted: int, unknown: dict[int, Operation]) -> int | None:
-    """The bits of the fewest commands that turn `held` into `wanted`; None if there are none."""
+def _bridge(held: int, wanted: int, unknown: dict[int, Operation]) -> list[int] | None:
+    """The fewest commands that turn `held` into `wanted`; None if there are none."""
     if held == wanted:
-        return 0
-    increments = [bit for bit, one in unknown.items() if one.note in INCREMENTS]
-    writers = {_assigned(one): bit for bit, one in unknown.items() if one.note not in INCREMENTS}
-    base, bits = wanted - wanted % STRIDE, 0
+        return []
+    increments = [call for call, one in unknown.items() if one.note in INCREMENTS]
+    writers = {_assigned(one): call for call, one in unknown.items() if one.note not in INCREMENTS}
+    base, calls = wanted - wanted % STRIDE, []
     if not base <= held < wanted:
         if base not in writers:
             return None
-        bits = writers[base]
-        if held != _NOTHING and unknown[bits].note == Verb.SET_NX:
+        calls = [writers[base]]
+        if held != _NOTHING and unknown[writers[base]].note == Verb.SET_NX:
             if _NOTHING not in writers:
                 return None
-            bits |= writers[_NOTHING]
+            calls.insert(0, writers[_NOTHING])
         held = base
-    return bits | sum(increments[: wanted - held]) if wanted - held <= len(increments) else None
+    return calls + increments[: wanted - held] if wanted - held <= len(increments) else None

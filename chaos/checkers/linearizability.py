@@ -1,9 +1,6 @@
 """Linearizability of a register: is there one order of the operations that explains what was seen?
 
-An operation takes effect at one instant between its invocation and its return (Herlihy and Wing,
-"Linearizability", 1990). The order is searched for as Wing and Gong do ("Testing and Verifying
-Concurrent Objects", 1993), with Lowe's memory of what was tried before ("Testing for
-Linearizability", 2017), and three shortcuts that a register allows:
+The search is that of `order_search.py`, with three shortcuts that a register allows:
 
 * a read of the value that is there now is taken at once, for it changes nothing;
 * a value that somebody has yet to read, and that nobody writes again, is not replaced;
