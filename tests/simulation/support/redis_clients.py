@@ -24,7 +24,15 @@ from dynamo.resp.session import RedisSession
 from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.process import ProcessDied
-from tests.simulation.support.reference import EVERYTHING, Change, Read, Reference, kept_alive
+from tests.simulation.support.reference import (
+    EVERYTHING,
+    Change,
+    Extension,
+    Read,
+    Reference,
+    kept_alive,
+)
+from tests.simulation.support.service import HEALTHY
 
 STYLES = {
     "counter": "incr incr incr set setex setex getset getex expire expire persist del",
@@ -159,7 +167,7 @@ def _reply(lines):
 
 
 def _change(key, update, asked, api):
-    return api.datatypes.change(key, update, asked, 0.5)
+    return api.datatypes.change(key, update, asked, 0.5, return_content=True)
 
 
 def digits(number):
@@ -506,22 +514,28 @@ class RedisClients:
             home = home if home in owners else rng.choice(owners)
             at = home if rng.random() < 0.8 else rng.choice(owners)
             is_last = n == CHANGES_MAX - 1
-            change = Change(f"{key} + 4**{n} at {at}", frozenset({f"{n}"}), began_s=world.true_s())
+            change = Extension(
+                f"{key} + 4**{n} at {at}", frozenset({f"{n}"}), began_s=world.true_s()
+            )
             change.ttl_s = math.inf if is_last else ttl_s
             changes.append(change)
             # A node that has heard no other clock goes by its own.
             w = 1 + commands.has_wrong_clock
             asked = RequestOptions(w=w, dw=1, pw=1, ttl_s=0 if is_last else ttl_s)
             update = Update((AddInteger(Kind.COUNTER, 4**n),))
+            change.process, began_s = world.machines[at].process, world.loop.time()
             try:
-                await asyncio.wait_for(world.ask(at, partial(_change, key, update, asked)), 0.6)
+                asking = world.ask(at, partial(_change, key, update, asked))
+                content = (await asyncio.wait_for(asking, 0.6)).content
+                change.shown = frozenset(digits(content.value if content else 0))
+                change.is_healthy = world.service.state(at, began_s, 0) == HEALTHY
                 change.outcome, change.ended_s = Outcome.ACKNOWLEDGED, world.true_s()
             except DynamoError as error:
                 change.outcome = Outcome.FAILED if error.definite else Outcome.UNKNOWN
                 home = None
             except (ProcessDied, TimeoutError):
                 return  # it may still give the key a TTL, after the last update has taken that away
-            world.trace.note(str(change))
+            world.trace.note(f"{change} shows {sorted(change.shown)}")
             await asyncio.sleep(rng.uniform(0.1, 0.6) if change.is_acknowledged else 0.05)
 
     # -- in the end --------------------------------------------------------------------------------

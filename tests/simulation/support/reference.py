@@ -61,6 +61,31 @@ class Change:
         return f"{self.text} ({self.began_s:.3f} to {self.ended_s:.3f} s, {self.outcome.value})"
 
 
+@dataclass(slots=True, eq=False)
+class Extension(Change):
+    """An increment that names a TTL. Its item is higher than those before it.
+
+    Attributes:
+        shown: the items of its reply.
+        process: of the primary that was asked.
+        is_healthy: whether nothing had failed for a while.
+    """
+
+    shown: frozenset = frozenset()
+    process: object = None
+    is_healthy: bool = False
+
+    def extends(self, earlier):
+        """Whether it must have seen an earlier one, or has found the same incarnation."""
+        if self.process is earlier.process or self.is_healthy or earlier.adds <= self.shown:
+            return True
+        return self._oldest == earlier._oldest
+
+    @property
+    def _oldest(self):
+        return min(self.shown | self.adds, key=lambda item: (len(item), item))
+
+
 @dataclass(slots=True)
 class Read:
     """One answer that shows a key.
@@ -232,16 +257,12 @@ class Reference:
 def kept_alive(changes, error_s):
     """Of updates that follow each other and all name a TTL, the items that must not expire.
 
-    Any quorum will do if it has a primary. Each acknowledged update must be followed by another
-    before its TTL is over, and the last must take the expiry away.
+    Any quorum will do if it has a primary. An update extends only what it has seen. So an item
+    stays if its update takes the expiry away, or if one that stays has extended it in time.
     """
-    acknowledged = [change for change in changes if change.is_acknowledged]
-    items, next_s = set(), -math.inf
-    for change in reversed(acknowledged):
-        if change.began_s + change.ttl_s - error_s <= next_s:
-            break
-        if next_s == -math.inf and change.ttl_s < math.inf:
-            break
-        items |= change.adds
-        next_s = change.ended_s
-    return items
+    kept = []
+    for change in reversed([change for change in changes if change.is_acknowledged]):
+        due_s = change.began_s + change.ttl_s - error_s
+        if due_s == math.inf or any(one.ended_s < due_s and one.extends(change) for one in kept):
+            kept.append(change)
+    return {item for change in kept for item in change.adds}
