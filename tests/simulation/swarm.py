@@ -29,11 +29,13 @@ from dataclasses import dataclass, field, replace
 from tests.search import GARBAGE_OBJECTS_MIN
 from tests.simulation.features.table import FEATURES
 from tests.simulation.ordering import trial as of_ordering
+from tests.simulation.ordering.plans import draw as draw_ordering
 from tests.simulation.outages import trial as of_outages
+from tests.simulation.outages.plans import draw as draw_outages
 from tests.simulation.regions import trial as of_regions
 from tests.simulation.support import trial as of_cluster
 from tests.simulation.support.chunks import chunks_of_seed
-from tests.simulation.support.plans import draw_for
+from tests.simulation.support.plans import draw, draw_for
 from tests.simulation.support.trial import Result
 
 ORDER = "order"
@@ -42,24 +44,37 @@ ORDER = "order"
 def run(
     seed: int, *, regions: bool = False, only: str | None = None, keep_all: bool = False
 ) -> Result:
-    """Everything of one seed, in the kind of world that it stands for."""
-    with chunks_of_seed(seed):
-        return _run(seed, regions=regions, only=only, keep_all=keep_all)
+    """Turn a seed into a world, run it and judge it. All tests and commands come through here.
+
+    Raises:
+        Exception: something failed that is no rule; its notes hold the trace and the replay.
+    """
+    replay = f"python -m tests.simulation.swarm --seed {seed}"
+    replay += " --regions" * regions + f" --only {only}" * bool(only)
+    try:
+        with chunks_of_seed(seed):
+            result = _run(seed, regions=regions, only=only, keep_all=keep_all)
+    except Exception as error:
+        error.add_note(f"replay: {replay}")
+        raise
+    return replace(result, replay=replay)
+
+
+def has_outages(seed: int, *, regions: bool = False) -> bool:
+    """Whether a seed stands for a world of long outages."""
+    return seed % 2 == 1 if regions else seed % 4 == 3
 
 
 def _run(seed: int, *, regions: bool, only: str | None, keep_all: bool) -> Result:
     if only == ORDER:
-        return of_ordering.run(seed, keep_all=keep_all)
+        return of_ordering.follow(seed, draw_ordering(seed), keep_all=keep_all)
     if only:
-        result = of_cluster.follow(seed, draw_for(seed, FEATURES[only]), keep_all=keep_all)
-        return replace(result, replay=_replay_of(seed, regions=False, only=only))
-    if seed % 2 == 1 if regions else seed % 4 == 3:
-        return of_outages.run(seed, regions=regions, keep_all=keep_all)
-    return (of_regions if regions else of_cluster).run(seed, keep_all=keep_all)
-
-
-def _replay_of(seed: int, *, regions: bool, only: str | None) -> str:
-    return of_outages.replay_of(seed, regions=regions) + f" --only {only}" * bool(only)
+        return of_cluster.follow(seed, draw_for(seed, FEATURES[only]), keep_all=keep_all)
+    if has_outages(seed, regions=regions):
+        return of_outages.follow(seed, draw_outages(seed, regions=regions), keep_all=keep_all)
+    if regions:
+        return of_regions.follow(seed, keep_all=keep_all)
+    return of_cluster.follow(seed, draw(seed), keep_all=keep_all)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -76,6 +91,7 @@ class Campaign:
         troubles: that happened in them.
         seen: what happened in all of them together.
         failures: what went wrong, each with the command that replays it.
+        seeds_by_rule: those that have broken each rule, or raised each type of error.
     """
 
     first_seed: int
@@ -87,21 +103,25 @@ class Campaign:
     troubles: int = 0
     seen: Counter[str] = field(default_factory=Counter)
     failures: list[str] = field(default_factory=list)
+    seeds_by_rule: dict[str, list[int]] = field(default_factory=dict)
 
     def run(self, cpu_s: float, *, trace: bool, seeds_max: float = math.inf) -> None:
-        """Run so many seeds, until that much CPU time is spent or ten of them have failed."""
+        """Run so many seeds, or until that much CPU time is spent."""
         begun_s = time.process_time()
-        while self.cpu_s < cpu_s and self.seeds < seeds_max and len(self.failures) < 10:
+        while self.cpu_s < cpu_s and self.seeds < seeds_max:
             seed = self.first_seed + self.seeds
             self.seeds += 1
             try:
                 result = run(seed, regions=self.regions, only=self.only)
             except Exception as error:
-                notes = getattr(error, "__notes__", [])[0 if trace else -1 :]
-                replay = f"replay: {_replay_of(seed, regions=self.regions, only=self.only)}"
-                self.failures.append("\n".join([f"{error!r}", *notes, replay]))
+                notes = error.__notes__[0 if trace else -2 :]
+                self.failures.append("\n".join([f"{error!r}", *notes]))
+                rules = {type(error).__name__}
             else:
                 self._add(result, trace=trace)
+                rules = {violation.rule for violation in result.violations}
+            for rule in rules:
+                self.seeds_by_rule.setdefault(rule, []).append(seed)
             self.cpu_s = time.process_time() - begun_s
 
     def _add(self, result: Result, *, trace: bool) -> None:
@@ -119,6 +139,9 @@ class Campaign:
             f" per CPU minute {self.virtual_s / 3600 / minutes:.2f} virtual hours,"
             f" {self.troubles / minutes:.0f} faults, {self.seeds / minutes:.0f} seeds;"
             f" {len(self.failures)} failures"
+        ) + "".join(
+            f"\n{len(seeds):10}  {rule}: {' '.join(map(str, seeds))}"
+            for rule, seeds in sorted(self.seeds_by_rule.items())
         )
 
 

@@ -8,6 +8,7 @@ import pytest
 from dynamo.api.databases import DATABASES
 from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
+from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, AddInteger, Update
 from dynamo.core.dumps.contents import DumpCursor, PageWanted, Selection
@@ -32,10 +33,13 @@ KEY = Key(*DATABASES[0], b"k")
 SLIDING = Key(b"sliding", b"b", b"k")
 HOUR_MS = 3_600_000
 
-at_both_levels = pytest.mark.parametrize("level", [2, 3])
+MERGING = 3
+"""The last level at which a strict database merges concurrent commands."""
+
+at_each_level = pytest.mark.parametrize("level", [2, MERGING, LEVEL_MAX])
 
 
-def story(options=THREE, level=3, **more):
+def story(options=THREE, level=LEVEL_MAX, **more):
     """Runs a story in a started world. It gets the primaries of `KEY` too."""
 
     def run(told):
@@ -106,7 +110,38 @@ def test_a_replica_that_has_missed_an_extension_removes_nothing(operation, count
         assert count(found.content.value) == 5
 
 
-@at_both_levels
+@pytest.mark.parametrize(("split_s", "count"), [(0, 111), (4, 101)])
+def test_what_a_cut_off_node_began_anew_is_extended_only_if_the_split_ends_in_time(split_s, count):
+    @story(HASTY)
+    async def _(world, near, _second, far):
+        async def add(node, number, w=1):
+            update, asked = Update((AddInteger(Kind.COUNTER, number),)), RequestOptions(w=w, dw=w)
+            await world.ask(node, lambda api: api.datatypes.change(SLIDING, update, asked, 5))
+
+        async def extend(for_s):
+            for _ in range(2 * for_s):
+                await asyncio.sleep(0.5)
+                await add(near, 0)
+
+        async def read():
+            asked = RequestOptions(r=3)
+            found = await world.ask(near, lambda api: api.datatypes.read(SLIDING, asked, 5))
+            return found.content.value
+
+        await add(near, 1, w=3)
+        cut_off(world, [far])
+        await extend(4)
+        await add(far, 10)
+        await add(near, 100)
+        await extend(split_s)
+        world.network.heal_all()
+        await extend(2)
+        assert await read() == count
+        await extend(4)
+        assert await read() == count
+
+
+@at_each_level
 def test_an_increment_that_was_paused_undoes_no_persist(level):
     @story(level=level)
     async def _(world, first, second, third):
@@ -120,7 +155,7 @@ def test_an_increment_that_was_paused_undoes_no_persist(level):
         assert await say(world, third, "GET k") in ("1000", "1001")
 
 
-@at_both_levels
+@at_each_level
 def test_one_fast_clock_wipes_no_hash(level):
     @story(level=level)
     async def _(world, first, second, third):
@@ -156,8 +191,9 @@ def test_a_fast_clock_that_nobody_contradicts_only_hides():
         assert found.content.value == [b"new", b"old"]
 
 
-def test_an_extension_that_arrives_late_is_not_acknowledged():
-    @story()
+@pytest.mark.parametrize("level", [MERGING, LEVEL_MAX])
+def test_an_extension_that_arrives_late_is_not_acknowledged(level):
+    @story(level=level)
     async def _(world, first, second, _third):
         await say(world, first, "SET k v PX 200")
         extending = asyncio.create_task(say(world, first, "PERSIST k"))
@@ -165,13 +201,14 @@ def test_an_extension_that_arrives_late_is_not_acknowledged():
         world.freeze(first)
         await asyncio.sleep(1.0)
         world.thaw(first)
-        assert (await extending).startswith("ERR outcome unknown")
+        reply = await extending
+        assert reply.startswith("ERR outcome unknown") if level == MERGING else reply == 0
 
 
 # -- expiry belongs to the key -------------------------------------------------------------------
 
 
-@at_both_levels
+@at_each_level
 def test_an_increment_beside_a_set_leaves_it_its_ttl_and_the_key_is_collected(level):
     @story(HASTY, level)
     async def _(world, first, second, third):
@@ -223,7 +260,7 @@ def test_a_claim_that_lost_replaces_neither_the_winner_nor_its_expiry(claim, rea
         assert not {"OK", "1"} & set(answers)
 
 
-@at_both_levels
+@at_each_level
 def test_of_claims_that_wait_for_longer_than_their_ttl_one_wins(level):
     @story(level=level)
     async def _(world, first, *others):
@@ -235,10 +272,11 @@ def test_of_claims_that_wait_for_longer_than_their_ttl_one_wins(level):
         assert await say(world, first, "PTTL k") > 900
 
 
-def test_a_claim_that_would_store_nothing_does_not_succeed():
-    @story()
+@pytest.mark.parametrize(("level", "reply"), [(MERGING, None), (LEVEL_MAX, "OK")])
+def test_a_claim_that_would_store_nothing_succeeds_only_if_it_is_ordered(level, reply):
+    @story(level=level)
     async def _(world, first, *_):
-        assert await say(world, first, "SET k v NX PXAT 1") is None
+        assert await say(world, first, "SET k v NX PXAT 1") == reply
 
 
 def test_time_stands_still_within_an_exec():
@@ -391,8 +429,9 @@ def test_a_counter_grows_by_46_bytes_for_each_start():
 
 
 @pytest.mark.parametrize(("add", "pop"), [("ZADD k 1 m", "ZPOPMIN k"), ("SADD k m", "SPOP k 1")])
-def test_two_coordinators_do_not_both_pop_a_member(add, pop):
-    @story()
+@pytest.mark.parametrize("level", [MERGING, LEVEL_MAX])
+def test_two_coordinators_do_not_both_pop_a_member(add, pop, level):
+    @story(level=level)
     async def _(world, first, second, third):
         await say(world, first, add)
         await asyncio.sleep(0.1)
@@ -405,7 +444,7 @@ def test_two_coordinators_do_not_both_pop_a_member(add, pop):
         world.thaw(third)
         replies = await pops
         assert sum(reply[:1] == ["m"] for reply in replies) <= 1
-        assert any("outcome unknown" in reply for reply in replies)
+        assert any("outcome unknown" in reply for reply in replies) == (level == MERGING)
 
 
 # -- who coordinates -----------------------------------------------------------------------------

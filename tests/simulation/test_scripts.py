@@ -5,9 +5,10 @@ import asyncio
 import pytest
 
 from dynamo.api.databases import DATABASES
+from dynamo.core.cluster.levels import LEVEL_MAX
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.script_clients import COUNT, EXTEND, RELEASE, SWAP, evaluate
-from tests.simulation.test_promises import cut_off, paused_in_its_read, say, story
+from tests.simulation.test_promises import MERGING, cut_off, paused_in_its_read, say, story
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
@@ -38,8 +39,9 @@ async def race(world, nodes, before, loser, *winners):
     ],
     ids=["swap", "extension", "release"],
 )
-def test_a_script_that_lost_changes_neither_the_winners_value_nor_its_expiry(loser):
-    @story()
+@pytest.mark.parametrize("level", [MERGING, LEVEL_MAX])
+def test_a_script_that_lost_changes_neither_the_winners_value_nor_its_expiry(loser, level):
+    @story(level=level)
     async def _(world, *nodes):
         winner = evaluate(SWAP, "k", "old", "won", "PX", 100_000)
         reply = await race(world, nodes, "SET k old PX 50000", loser, winner)
@@ -49,8 +51,8 @@ def test_a_script_that_lost_changes_neither_the_winners_value_nor_its_expiry(los
             assert (shown, 50 < ttl_s <= 100) == ("won", True)
 
 
-def test_scripts_that_only_count_are_both_acknowledged():
-    @story()
+def test_scripts_that_only_count_are_both_acknowledged_where_commands_merge():
+    @story(level=MERGING)
     async def _(world, *nodes):
         count = evaluate(COUNT, "k", 1, 100_000)
         assert await race(world, nodes, "SET k 0", count, count) == 1

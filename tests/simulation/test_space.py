@@ -7,6 +7,7 @@ import pytest
 
 from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import RequestOptions
+from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.values import Value
 from dynamo.errors import OutOfSpace
@@ -42,7 +43,7 @@ BODY = b"v" * 10_000
 TEXT = BODY.decode()
 
 
-def story(options=THREE, level=4):
+def story(options=THREE, level=LEVEL_MAX):
     def run(told):
         async def scenario(world):
             for machine in world.machines.values():
@@ -113,7 +114,7 @@ async def replaced(world, count=1):
 # -- expired keys --------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("level", [3, 4])
+@pytest.mark.parametrize("level", [3, LEVEL_MAX])
 @pytest.mark.slow
 def test_expired_keys_make_way_while_a_node_is_down(level):
     @story(level=level)

@@ -13,8 +13,8 @@ from tests.simulation.support.nemesis import DISKS, LINKS, LOSSES, MACHINES, TIM
 from tests.simulation.support.plans import draw
 from tests.simulation.support.reshaping import CHANGES, DEATHS, RESIZE
 from tests.simulation.support.service import DEGRADED, HEALTHY
-from tests.simulation.support.trial import Result, run
-from tests.simulation.swarm import Campaign
+from tests.simulation.support.trial import Result
+from tests.simulation.swarm import Campaign, has_outages, run
 
 pytestmark = pytest.mark.simulation
 
@@ -79,6 +79,8 @@ def next_with_a_chance(after: int, wanted: set[str]) -> int:
     """The next seed that draws a wanted trouble, if any is wanted. Some are in one seed of 20."""
     kinds = {name.removeprefix("trouble ") for name in wanted if name.startswith("trouble ")}
     for seed in range(after + 1, after + 1000):
+        if has_outages(seed):
+            continue
         if not kinds or kinds.intersection(draw(seed).troubles.kinds):
             return seed
     pytest.fail(f"never drawn: {sorted(kinds)}")

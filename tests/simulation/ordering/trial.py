@@ -21,7 +21,6 @@ from tests.simulation.ordering.events import ClusterEvents
 from tests.simulation.ordering.keys import JudgedKey, make_reads_linearizable
 from tests.simulation.ordering.messages import FaultyMessages
 from tests.simulation.ordering.pasts import KeyPasts
-from tests.simulation.ordering.plans import draw
 from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.support.copies import tombstones, unsettled
 from tests.simulation.support.scenario import in_world
@@ -33,16 +32,11 @@ ANSWERED_SHARE_MIN = 0.99
 COLLECTED_S_MAX = 25.0
 
 
-def run(seed, *, keep_all=False):
-    """Everything of one seed, as `support.trial.run`."""
-    return follow(seed, draw(seed), keep_all=keep_all)
-
-
 def follow(seed, plan, *, keep_all=False):
-    """The same by another plan than the one it draws."""
+    """Run the world of a plan, as `support.trial.follow`."""
     messages, options = FaultyMessages(), replace(plan.options, keep_all=keep_all)
     with messages.installed():
-        return in_world(seed, options, lambda world: OrderingTrial(world, plan, messages).run(seed))
+        return in_world(seed, options, lambda world: OrderingTrial(world, plan, messages).run())
 
 
 class OrderingTrial:
@@ -58,7 +52,7 @@ class OrderingTrial:
         self._rng, self._numbers = world.rng("ordering"), itertools.count()
         self._all_keys, self._replies, self._counts = [], defaultdict(list), Counter()
 
-    async def run(self, seed):
+    async def run(self):
         world, plan, rng = self.world, self.plan, self._rng
         await self._prepare()
         for number in range(plan.rounds):
@@ -76,7 +70,6 @@ class OrderingTrial:
             key.judge(math.inf if "clock" in plan.events else 0.01 + plan.clocks_ms / 1000)
         counts = [self._counts, self._messages.counts, *(key.counts for key in self._all_keys)]
         return Result(
-            replay=f"python -m tests.simulation.swarm --seed {seed} --only order",
             violations=[one for key in self._all_keys for one in key.violations] + violations,
             digest=world.trace.digest(),
             trace=str(world.trace),

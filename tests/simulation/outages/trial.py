@@ -20,7 +20,6 @@ from tests.simulation.outages.flushes import Flushes
 from tests.simulation.outages.history import History
 from tests.simulation.outages.limiters import Claims, Limiter
 from tests.simulation.outages.outages import Outages
-from tests.simulation.outages.plans import draw
 from tests.simulation.outages.sessions import Renewals, Sessions
 from tests.simulation.regions.globe import Globe, options_of, redis
 from tests.simulation.support.chunks import lasting_wrong_chunks
@@ -46,18 +45,8 @@ LOOSE = {"sloppy_quorum": True, "r": 1, "w": 1, "dw": 1}
 RECOVERED_S_MAX = 120.0
 
 
-def run(seed, *, regions, keep_all=False):
-    """Everything of one seed, as `support.trial.run`."""
-    return follow(seed, draw(seed, regions=regions), keep_all=keep_all)
-
-
-def replay_of(seed, *, regions):
-    """The command that runs a seed of the swarm again."""
-    return f"python -m tests.simulation.swarm{' --regions' * regions} --seed {seed}"
-
-
 def follow(seed, plan, *, keep_all=False):
-    """The same by another plan than the one it draws."""
+    """Run the world of a plan, as `support.trial.follow`."""
     options = replace(options_of(plan.stragglers_s_max, nodes=plan.nodes["eu"]), keep_all=keep_all)
     excused = BAD_DISK_ERRORS if plan.disk_bytes else ()
     return in_world(seed, options, lambda world: _run(world, seed, plan), excused=excused)
@@ -79,7 +68,6 @@ async def _run(world, seed, plan):
     broken = [each for one in services for each in one.broken_rules(has_spikes=False)]
     broken += await lasting_wrong_chunks(*globe.worlds.values())
     return Result(
-        replay=replay_of(seed, regions=plan.has_regions),
         violations=history.violations + broken,
         digest=world.trace.digest(),
         trace=str(world.trace),

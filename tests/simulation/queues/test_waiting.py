@@ -43,7 +43,7 @@ def messages(world):
 
 
 def test_waiters_of_all_nodes_are_served_in_the_order_of_their_arrival_and_one_for_each_push():
-    @story(FOUR, level=4)
+    @story(FOUR)
     async def _(world, *nodes):
         tasks = [await waiting(world, node) for node in [*world.names, *world.names[::-1]]]
         for number, task in enumerate(tasks):
@@ -53,7 +53,7 @@ def test_waiters_of_all_nodes_are_served_in_the_order_of_their_arrival_and_one_f
 
 
 def test_a_waiter_that_takes_from_one_key_passes_on_its_turn_at_the_other():
-    @story(level=4)
+    @story()
     async def _(world, first, second, third):
         for number in range(4):
             both = await waiting(world, first, f"a{number} b{number}")
@@ -66,7 +66,7 @@ def test_a_waiter_that_takes_from_one_key_passes_on_its_turn_at_the_other():
 
 @pytest.mark.parametrize("is_silent", [False, True])
 def test_a_waiter_survives_the_loss_of_the_coordinator(is_silent):
-    @story(FOUR, level=4)
+    @story(FOUR)
     async def _(world, *nodes):
         task = await waiting(world, without_copy(world, nodes))
         world.crash(nodes[0], silent=is_silent)
@@ -77,7 +77,7 @@ def test_a_waiter_survives_the_loss_of_the_coordinator(is_silent):
 
 
 def test_a_waiter_survives_a_restart_of_all_primaries():
-    @story(FOUR, level=4)
+    @story(FOUR)
     async def _(world, *nodes):
         task = await waiting(world, without_copy(world, nodes))
         for node in nodes:
@@ -87,7 +87,7 @@ def test_a_waiter_survives_a_restart_of_all_primaries():
 
 
 def test_a_waiter_follows_its_key_to_other_nodes():
-    @story(replace(THREE, nodes=5), level=4)
+    @story(replace(THREE, nodes=5))
     async def _(world, first, second, third):
         task = await waiting(world, third)
         await changed(world, Changes(leave=(first, second)))
@@ -98,7 +98,7 @@ def test_a_waiter_follows_its_key_to_other_nodes():
 
 
 def test_a_push_that_misses_the_first_primary_wakes_its_waiter():
-    @story(level=4)
+    @story()
     async def _(world, first, second, third):
         task = await waiting(world, third)
         world.network.cut(first, second, Cut.REFUSE)
@@ -108,7 +108,7 @@ def test_a_push_that_misses_the_first_primary_wakes_its_waiter():
 
 
 def test_the_waiter_of_a_paused_node_holds_up_nobody_and_goes_on_afterwards():
-    @story(FOUR, level=4)
+    @story(FOUR)
     async def _(world, *nodes):
         paused = without_copy(world, nodes)
         older, younger = await waiting(world, paused), await waiting(world, nodes[2])
@@ -121,7 +121,7 @@ def test_the_waiter_of_a_paused_node_holds_up_nobody_and_goes_on_afterwards():
 
 
 def test_a_waiter_survives_a_flush():
-    @story(level=4)
+    @story()
     async def _(world, first, second, third):
         task = await waiting(world, third)
         assert await redis(world, first, "SET other 1", "FLUSHDB") == ["OK", "OK"]
@@ -129,7 +129,7 @@ def test_a_waiter_survives_a_flush():
 
 
 def test_idle_waiters_cost_no_messages_of_their_own():
-    @story(level=4)
+    @story()
     async def _(world, first, *_):
         async def in_ten_seconds():
             before = messages(world)

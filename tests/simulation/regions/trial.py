@@ -25,8 +25,6 @@ from tests.simulation.support.reshaping import changed
 from tests.simulation.support.trial import Result
 from tests.simulation.support.world import until
 
-REPLAY = "python -m tests.simulation.swarm --regions --seed {seed}"
-
 BETWEEN = ("cut", "cut_some", "pause")
 """Troubles in which no request may fail or wait."""
 
@@ -271,15 +269,14 @@ async def _calm(globe, troubles):
     return worlds
 
 
-def run(seed, *, keep_all=False):
-    """Everything of one seed, as `support.trial.run`."""
+def follow(seed, *, keep_all=False):
+    """As `support.trial.follow`, but the plan is drawn on the way."""
     rng = random.Random(f"{seed}/regions")
     options = options_of(rng.choice((1.0, 2.0)), link_queue_keys_max=rng.choice((4, 100_000)))
 
     async def story(globe):
         broken, seen, troubles = await _trial(globe, rng)
         return Result(
-            replay=REPLAY.format(seed=seed),
             violations=broken,
             digest=globe.trace.digest(),
             trace=str(globe.trace),

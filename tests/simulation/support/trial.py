@@ -40,7 +40,7 @@ from tests.simulation.support.history import History
 from tests.simulation.support.nemesis import DISKS, LOSSES, Nemesis
 from tests.simulation.support.newest import check_newest
 from tests.simulation.support.operators import Operators
-from tests.simulation.support.plans import QUEUED_BYTES_MAX, Plan, draw
+from tests.simulation.support.plans import QUEUED_BYTES_MAX, Plan
 from tests.simulation.support.redis_clients import SLIDING, RedisClients
 from tests.simulation.support.reshaping import Reshaper, left_behind
 from tests.simulation.support.scenario import in_world
@@ -50,8 +50,6 @@ from tests.simulation.support.sides import BOTH_SIDES, remove_on_both_sides
 from tests.simulation.support.visitors import Visitors
 from tests.simulation.support.workload import CHANGING, Client
 from tests.simulation.support.world import EPOCH_MS, World, until
-
-REPLAY = "python -m pytest tests/simulation/test_swarm.py -k acknowledged --seed {seed}"
 
 QUIET_S_MAX = 120.0
 """How long replicas may take to be equal again when all is well, with nobody reading."""
@@ -79,7 +77,7 @@ class Result:
     """What came of a seed.
 
     Attributes:
-        replay: the command that runs it again.
+        replay: the command that runs it again, if `swarm.run` has drawn its world.
         violations: rules that were broken.
         digest: of the trace.
         trace: as text.
@@ -89,7 +87,7 @@ class Result:
         virtual_s: how long it took, on the virtual clock.
     """
 
-    replay: str
+    replay: str = ""
     violations: list[Violation]
     digest: str
     trace: str
@@ -100,23 +98,14 @@ class Result:
 
     def __str__(self) -> str:
         broken = "\n".join(map(str, self.violations))
-        return f"{broken}\nreplay: {self.replay}"
-
-
-def run(seed: int, *, keep_all: bool = False) -> Result:
-    """Everything of one seed.
-
-    Raises:
-        Exception: something failed that is no rule of the checks; its notes hold the trace.
-    """
-    return follow(seed, draw(seed), keep_all=keep_all)
+        return f"{broken}\nreplay: {self.replay}" if self.replay else broken
 
 
 def follow(seed: int, plan: Plan, *, keep_all: bool = False) -> Result:
-    """Everything of one seed, by another plan than the one it draws.
+    """Run the world of a plan, and judge it. The seed decides all that the plan leaves open.
 
     Raises:
-        Exception: as `run`.
+        Exception: something failed that is no rule of the checks; its notes hold the trace.
     """
     options = replace(plan.options, keep_all=keep_all)
     small_queue = options.settings.queued_bytes_max <= QUEUED_BYTES_MAX
@@ -199,7 +188,6 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
     for violation in violations:
         world.trace.note(str(violation))
     return Result(
-        replay=REPLAY.format(seed=seed),
         violations=violations,
         digest=world.trace.digest(),
         trace=str(world.trace),
