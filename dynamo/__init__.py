@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from dynamo.client.datatypes.keys import Fetched
     from dynamo.client.datatypes.operations import Increment, Members
     from dynamo.client.errors import BulkError, Conflict, Denied, RateLimited
-    from dynamo.client.mistakes import UsageWarning
+    from dynamo.client.mistakes import StandInWarning, UsageWarning
     from dynamo.client.sessions import Session
     from dynamo.client.sync_client import SyncClient
     from dynamo.client.values import Context, Found
@@ -40,6 +40,7 @@ __all__ = [
     "QuorumError",
     "RateLimited",
     "Session",
+    "StandInWarning",
     "SyncClient",
     "UsageWarning",
     "Value",
@@ -63,6 +64,7 @@ _DEFINED_IN = {
     "QuorumError": "dynamo.errors",
     "RateLimited": "dynamo.client.errors",
     "Session": "dynamo.client.sessions",
+    "StandInWarning": "dynamo.client.mistakes",
     "SyncClient": "dynamo.client.sync_client",
     "TEXT": "dynamo.client.codecs",
     "UsageWarning": "dynamo.client.mistakes",

@@ -182,7 +182,13 @@ class QuorumTooLarge(BadRequest):
 
 
 class NotPresent(BadRequest):
-    """A member or field that is to be removed without a context is missing."""
+    """A member or field that is to be removed without a context is missing.
+
+    Attributes:
+        is_from_stand_ins: no primary has answered, so it may exist anyway.
+    """
+
+    is_from_stand_ins = False
 
 
 class ObjectTooLarge(BadRequest):
@@ -292,6 +298,17 @@ class QuorumError(RequestError):
         self.got = got
         self.definite = definite
         self.acks = acks
+
+
+def only_stand_ins() -> QuorumError:
+    """The error of a request that must know whether its key is absent, but reached no primary."""
+    error = QuorumError("PR", needed=1, got=0, definite=True)
+    error.reason = (
+        "only stand-ins answered, and they do not have the key; it may exist anyway, so try again"
+        " when one of its primaries can be reached"
+    )
+    error.add_note(error.reason)
+    return error
 
 
 class OutOfSpace(QuorumError):

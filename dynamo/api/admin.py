@@ -11,7 +11,10 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, cast
 
+from msgspec.structs import replace
+
 from dynamo.api.buckets import Buckets
+from dynamo.api.contexts import Contexts
 from dynamo.core.cluster.ring import Slot
 from dynamo.core.cluster.routing_table import RoutingTable
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key, NodeId, encode_key
@@ -58,6 +61,7 @@ class Admin:
         self._node = node
         self._view = node.view
         self._buckets = buckets
+        self._bound = Contexts(node).bound
         reports, ask = node.reports, node.reports.report_requests.ask
         self.statistics = node.statistics
         self.resident_bytes = resident_bytes
@@ -207,13 +211,16 @@ class Admin:
 
     def local_copy(self, key: Key) -> Held:
         """This node's own copy of a key, and its hints for it."""
-        return held_of(
+        held = held_of(
             *self._node.stores.of(self._view.generations.encode(key)),
             self._node.cluster_ms(),
             self._node.reports.origins(),
         )
+        hints = [replace(hint, context=self._bound(key, hint.context)) for hint in held.hints]
+        return replace(held, context=self._bound(key, held.context), hints=hints)
 
     async def copies(self, key: Key) -> KeyCopies:
         """What each node holds for a key. Unlike a read, this repairs nothing."""
         properties = self._buckets.properties(key.bucket_type, key.bucket)
-        return await self._node.reports.copies(self._view.generations.encode(key), properties)
+        copies = await self._node.reports.copies(self._view.generations.encode(key), properties)
+        return replace(copies, context=self._bound(key, copies.context))

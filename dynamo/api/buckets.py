@@ -11,6 +11,9 @@ from dynamo.node.node import Node
 class Buckets:
     """Requests about buckets. A bucket with an empty name stands for its type.
 
+    Lists and counts add each partition to `unsure` of which no primary has answered. Its keys may
+    be missing.
+
     Attributes:
         types: lists, creates and activates bucket types.
     """
@@ -55,10 +58,10 @@ class Buckets:
         self.properties(*bucket)
         await self._flusher.flush([bucket])
 
-    async def count(self, bucket: Bucket, timeout_s: float) -> int:
+    async def count(self, bucket: Bucket, timeout_s: float, unsure: set[int] | None = None) -> int:
         """The number of keys of a bucket. `timeout_s` is for each page."""
         self._regions.check_serves(encode_bucket(bucket))
-        return await self._counter.count(bucket, self.properties(*bucket), timeout_s)
+        return await self._counter.count(bucket, self.properties(*bucket), timeout_s, unsure)
 
     def keys(
         self,
@@ -66,6 +69,7 @@ class Buckets:
         timeout_s: float,
         asked: RequestOptions = NO_OPTIONS,
         prefix: bytes | None = None,
+        unsure: set[int] | None = None,
     ) -> AsyncIterator[list[bytes]]:
         """The keys of a bucket in pages: all, or those that begin with a prefix.
 
@@ -76,13 +80,15 @@ class Buckets:
         self._regions.check_serves(encode_bucket(bucket))
         quorum = properties.read_quorum(asked)
         return self._key_lister.keys(
-            bucket, quorum, properties.conflicts, timeout_s=timeout_s, prefix=prefix
+            bucket, quorum, properties.conflicts, timeout_s=timeout_s, prefix=prefix, unsure=unsure
         )
 
-    def names(self, bucket_type: bytes, timeout_s: float) -> AsyncIterator[list[bytes]]:
+    def names(
+        self, bucket_type: bytes, timeout_s: float, unsure: set[int] | None = None
+    ) -> AsyncIterator[list[bytes]]:
         """The buckets of a type that have keys, in pages."""
         properties = self.properties(bucket_type, b"")
         quorum = properties.read_quorum()
         return self._key_lister.buckets(
-            bucket_type, quorum, properties.conflicts, timeout_s=timeout_s
+            bucket_type, quorum, properties.conflicts, timeout_s=timeout_s, unsure=unsure
         )

@@ -6,10 +6,11 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from dynamo.api.buckets import Buckets
+from dynamo.api.contexts import Contexts, covered_in
 from dynamo.api.expiry import expires_at_ms
 from dynamo.api.objects import Objects, Trace
 from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
-from dynamo.core.cluster.levels import LEVEL_MAX
+from dynamo.core.codec import bind_context, encode_context
 from dynamo.core.commands.scripts import require_few_scripts
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import object_in
@@ -84,6 +85,11 @@ class Datatypes:
         self._node = node
         self._properties = buckets.properties
         self._objects = objects
+        self._binding = Contexts(node).binding
+
+    def encoded_context(self, key: Key, found: DatatypeView) -> bytes:
+        """The context that a client gets with what was found under a key."""
+        return bind_context(encode_context(found.context), self._binding(key))
 
     async def read(
         self,
@@ -131,7 +137,7 @@ class Datatypes:
         view = self._node.view
         if len(update.operations) > 1:
             require_few_scripts(update.operations)
-        for operation in update.operations if view.level < LEVEL_MAX else ():
+        for operation in update.operations if view.level < Feature.ORDERING.level else ():
             view.require(Feature.DATA_TYPES)
             if feature := ordered_feature(operation):
                 view.require(Feature.ORDERING, feature)
@@ -176,17 +182,20 @@ class Datatypes:
             if session is None
             else session.covering_context(node.view.generations.encode(key), {})
         )
-        applied = await node.coordinator.update(
+        context = None if update.context is None else dict(covered_in(key, update.context))
+        request = node.coordinator.update(
             key,
-            Update(operations, update.context, is_atomic=True),
+            Update(operations, context, is_atomic=True),
             *_update_quorums(properties, asked),
             timeout_s=timeout_s,
             trace=trace,
             session=session,
         )
-        _raise_refusal(applied)
+        request.primaries = 1  # stays if a primary coordinates; a read by this node sets it anew
+        applied, by_stand_ins = await request, not request.primaries
+        _raise_refusal(applied, by_stand_ins)
         if not return_content:
-            return DatatypeView(None, {}, self._left_ms(at_ms))
+            return DatatypeView(None, {}, self._left_ms(at_ms), by_stand_ins)
         looked, seen = applied.results[len(update.operations)], applied.seen()
         content, selected = looked.found, looked.answer_to(EVERY_MEMBER)
         if content is not None and selected is not None:
@@ -194,7 +203,7 @@ class Datatypes:
         if content is not None and not is_touched:
             at_ms = content.expires_at_ms
         if all(seen.get(actor, 0) >= counter for actor, counter in known.items()):
-            return DatatypeView(content, seen, self._left_ms(at_ms), selected=selected)
+            return DatatypeView(content, seen, self._left_ms(at_ms), by_stand_ins, selected)
         try:  # the session has seen writes that the coordinator lacks, so read the key again
             return await self.read(key, asked, timeout_s, session=session)
         except DynamoError as error:
@@ -237,9 +246,11 @@ def _only_overwrites(operation: Operation, level: int) -> bool:
     )
 
 
-def _raise_refusal(applied: AppliedUpdate) -> None:
+def _raise_refusal(applied: AppliedUpdate, by_stand_ins: bool) -> None:
     for result in applied.results:
         if result.refusal is Refusal.NOT_PRESENT:
-            raise NotPresent(f"{result.reason}; with the context of a read, that is no error")
+            error = NotPresent(f"{result.reason}; with the context of a read, that is no error")
+            error.is_from_stand_ins = by_stand_ins
+            raise error
         if result.refusal is not None:
             raise BadRequest(result.reason)

@@ -72,7 +72,11 @@ class LargeReads:
 
 
 async def view_in_steps(
-    state: Siblings, conflicts: Conflicts, cluster_ms: Callable[[], int], by_stand_ins: bool
+    state: Siblings,
+    conflicts: Conflicts,
+    cluster_ms: Callable[[], int],
+    by_stand_ins: bool,
+    key_hash: bytes = b"",
 ) -> ObjectView:
     """Like `view_of`, but yields to the event loop while it copies large bodies.
 
@@ -92,7 +96,7 @@ async def view_in_steps(
         actor: (last, tuple(without_body(Dot(actor, last - age), v) for age, v in enumerate(live)))
         for actor, (last, live) in state.entries.items()
     }
-    view = view_of(Siblings(entries), conflicts, cluster_ms, by_stand_ins=by_stand_ins)
+    view = view_of(Siblings(entries), conflicts, cluster_ms, by_stand_ins, key_hash=key_hash)
     for at, (dot, value) in enumerate(view.values):
         if dot in bodies and not value.deleted:
             view.values[at] = dot, replace(value, body=await _copy_in_steps(bodies[dot]))

@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from msgspec import structs
 
 from dynamo.api.buckets import Buckets
+from dynamo.api.contexts import Contexts, covered_in, is_foreign
 from dynamo.api.expiry import expires_at_ms
 from dynamo.api.keys import KeyRequest, Keys, Work
 from dynamo.api.large_reads import VALUE_BYTES, LargeReads, view_in_steps
@@ -30,10 +31,11 @@ from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery
 from dynamo.core.features import Feature
 from dynamo.core.ids import Bucket, Key, encode_bucket
 from dynamo.core.lifetimes import lifetime_errors
+from dynamo.core.quorum import Conflicts
 from dynamo.core.session_tokens import SessionState
 from dynamo.core.siblings import Context
 from dynamo.core.values import Value, value_bytes
-from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, ObjectTooLarge
+from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, ObjectTooLarge, only_stand_ins
 from dynamo.node.node import Node
 from dynamo.node.requests.batcher import BATCH_KEYS_MAX
 from dynamo.node.requests.coordinator import DeleteResult as DeleteResult
@@ -72,6 +74,17 @@ class PutResult(NamedTuple):
 _STORED: Final = PutResult()
 
 
+class TouchResult(NamedTuple):
+    """The result of a touch, as `DeleteResult` and `PutResult`. True if there was a value."""
+
+    was_there: bool
+    is_from_stand_ins: bool
+    left_ms: int | None
+
+    def __bool__(self) -> bool:
+        return self.was_there
+
+
 class ObjectPut(NamedTuple):
     """One write of a bulk request. Its `ttl_s`, if given, overrides the request's."""
 
@@ -105,6 +118,7 @@ class Objects:
         self._bytes_max = node.config.object_bytes_max
         self._large_reads = LargeReads()
         self._keys = keys
+        self._binding = Contexts(node).binding
 
     def new_trace(self) -> Trace:
         """A record of what the replicas answer, from which a receipt is made."""
@@ -169,7 +183,12 @@ class Objects:
     def _count_read(self, request: KeyRequest[Any], view: ObjectView | None = None) -> ObjectView:
         if view is None:
             view = view_of(
-                request.state, request.conflicts, self._sure_ms, not request.primaries, request.seen
+                request.state,
+                request.conflicts,
+                self._sure_ms,
+                not request.primaries,
+                request.seen,
+                self._binding(request.key),
             )
         if request.size_bytes > VALUE_BYTES and any(
             len(v.body) > VALUE_BYTES for _, v in view.values
@@ -187,9 +206,9 @@ class Objects:
 
     async def _read_uncounted(self, request: KeyRequest[Any]) -> ObjectView:
         seen = request.state, request.conflicts, self._sure_ms, not request.primaries
-        if request.seen is not None:
-            return view_of(*seen, request.seen)
-        return view_of(*seen) if request.size_bytes <= VALUE_BYTES else await view_in_steps(*seen)
+        if request.seen is not None or request.size_bytes <= VALUE_BYTES:
+            return view_of(*seen, request.seen, self._binding(request.key))
+        return await view_in_steps(*seen, self._binding(request.key))
 
     def content_in(self, request: KeyRequest[Any]) -> Content | None:
         """The data type content that a finished `read` found, or None. Counts a hit or a miss."""
@@ -219,6 +238,8 @@ class Objects:
 
         Raises:
             ConditionFailed: it does not hold.
+            QuorumError: only stand-ins say that the key is absent, and the bucket keeps no
+                siblings. So the write could hide a value that the condition was to protect.
         """
         clock_s = asyncio.get_running_loop().time
         deadline_s = clock_s() + timeout_s
@@ -230,6 +251,9 @@ class Objects:
             raise DeadlineExceeded(definite=True)
         if not condition(view):
             raise ConditionFailed(view)
+        keeps_siblings = self._properties(*key[:2]).conflicts is Conflicts.SIBLINGS
+        if view.is_from_stand_ins and not (view.exists or keeps_siblings):
+            raise only_stand_ins()
         return remaining_s
 
     def put(
@@ -263,7 +287,7 @@ class Objects:
         request = self._coordinator.put(
             key,
             value,
-            context,
+            None if context is None else covered_in(key, context),
             quorum,
             properties.conflicts,
             timeout_s=timeout_s,
@@ -278,9 +302,10 @@ class Objects:
     def _put_result(
         self, at_ms: int | None, return_object: bool, request: KeyRequest[Any]
     ) -> PutResult:
-        view = (
-            view_of(request.state, request.conflicts, self._cluster_ms) if return_object else None
-        )
+        view = None
+        if return_object:
+            key_hash = self._binding(request.key)
+            view = view_of(request.state, request.conflicts, self._cluster_ms, key_hash=key_hash)
         return PutResult(view, self._ttl_left_ms(at_ms))
 
     async def touch(
@@ -290,8 +315,8 @@ class Objects:
         timeout_s: float,
         trace: Trace | None = None,
         session: SessionState | None = None,
-    ) -> PutResult | None:
-        """Let an object expire after the TTL of the request or bucket. None if there is no value.
+    ) -> TouchResult:
+        """Let an object expire after the TTL of the request or bucket.
 
         Raises:
             BadRequest: neither has a TTL.
@@ -303,15 +328,15 @@ class Objects:
             raise BadRequest("a touch needs a ttl_s, in the request or as a property of the bucket")
         self._node.view.require(Feature.EXPIRY)
         at_ms = expires_at_ms(self._node, properties, asked)
-        is_touched = await self._coordinator.touch(
+        touched = await self._coordinator.touch(
             key, at_ms, *terms, timeout_s=timeout_s, trace=trace, session=session
         )
-        return PutResult(None, self._ttl_left_ms(at_ms)) if is_touched else None
+        return TouchResult(*touched, self._ttl_left_ms(at_ms))
 
     def _ttl_left_ms(self, at_ms: int | None) -> int | None:
         return None if at_ms is None else max(at_ms - self._cluster_ms(), 0)
 
-    def delete(
+    async def delete(
         self,
         key: Key,
         context: Context | None,
@@ -319,14 +344,16 @@ class Objects:
         timeout_s: float,
         trace: Trace | None = None,
         session: SessionState | None = None,
-    ) -> Work[DeleteResult]:
+    ) -> DeleteResult:
         """Delete the versions that `context` covers; without a context, those that a read finds."""
         properties = self._properties(key.bucket_type, key.bucket)
         terms = *properties.delete_quorums(asked), properties.conflicts
         is_typed = bool(properties.datatype) or key.bucket_type == REDIS_TYPE
-        return self._coordinator.delete(
+        if is_foreign(context, key):  # a tombstone would win in a bucket without siblings
+            return DeleteResult(was_there=False, is_from_stand_ins=False)
+        return await self._coordinator.delete(
             key,
-            context,
+            None if context is None else covered_in(key, context),
             *terms,
             timeout_s=timeout_s,
             trace=trace,

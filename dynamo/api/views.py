@@ -55,12 +55,14 @@ def view_of(
     cluster_ms: Callable[[], int],
     by_stand_ins: bool = False,
     seen: ReadResult | None = None,
+    key_hash: bytes = b"",
 ) -> ObjectView:
     """The client's view of a stored state, after expiry and the bucket's conflict resolution.
 
     A large collection is shown without members, unless `seen` supplies the members that were read.
+    `key_hash` binds the context (`contexts.py`).
     """
-    values, context = visible_values(state, conflicts), encoded_context_of(state)
+    values, context = visible_values(state, conflicts), encoded_context_of(state, key_hash)
     exists = may_expire = is_typed = False
     for _, value in values:
         exists = exists or not value.deleted

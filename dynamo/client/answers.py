@@ -20,10 +20,18 @@ from dynamo.client.errors import (
     Unavailable,
     Unsupported,
 )
-from dynamo.client.headers import DELETED, PRIMARIES, read_context, read_ttl_s, read_value
+from dynamo.client.headers import (
+    DELETED,
+    FOREIGN_CONTEXT,
+    PRIMARIES,
+    WARNING,
+    read_context,
+    read_ttl_s,
+    read_value,
+)
 from dynamo.client.multipart import boundary_of, split_parts
 from dynamo.client.values import Found, Resolver
-from dynamo.errors import DeadlineExceeded, QuorumError, RequestError, out_of_space
+from dynamo.errors import DeadlineExceeded, QuorumError, RequestError, only_stand_ins, out_of_space
 
 Json = None | bool | int | float | str | list["Json"] | dict[str, "Json"]
 JsonObject = dict[str, Json]
@@ -122,14 +130,7 @@ def key_existed(answer: Answer) -> bool:
             raise only_stand_ins()
         return False
     expect_status(answer, 204, read=False)
-    return True
-
-
-def only_stand_ins() -> QuorumError:
-    """The error of a removal that found nothing to remove, but reached no primary."""
-    error = QuorumError("PR", needed=1, got=0, definite=True)
-    error.add_note("only stand-ins answered, and they do not have the key; it may exist anyway")
-    return error
+    return FOREIGN_CONTEXT not in answer.headers.get(WARNING, "")
 
 
 def require_route(answer: Answer, feature: str) -> Answer:

@@ -6,9 +6,10 @@ from dataclasses import dataclass, field, replace
 
 from dynamo.client.answers import Answer, is_served
 from dynamo.client.errors import BadAnswer, Unsupported
-from dynamo.client.headers import RECEIPT, SESSION, TTL, id_header
+from dynamo.client.headers import RECEIPT, SESSION, TTL, WARNING, id_header
 from dynamo.client.listing import NameStream
 from dynamo.client.loading import SingleFlightLoads
+from dynamo.client.mistakes import warn, warn_of_stand_ins
 from dynamo.client.network.connections import Connections
 from dynamo.client.options import KeyOptions, parameters_of
 from dynamo.client.paths import Name, Option, name_bytes
@@ -60,6 +61,8 @@ class ClientParts:
                 yield name
         if not listing.finished:
             raise BadAnswer("a listing ended early", definite=True)
+        if not listing.reached_primaries:
+            warn_of_stand_ins(f"some {what} may be missing from the list")
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +102,8 @@ class BucketRequests:
             session.advance(sent, answer.headers[SESSION])
         if answer.status < 400 and _sets_expiry(options) and TTL not in answer.headers:
             raise Unsupported("the value is stored, but does not expire")
+        if WARNING in answer.headers:
+            warn(answer.headers[WARNING])
         return answer
 
     async def _exchange_traced(self, request: ClientRequest, timeout_s: float | None) -> Answer:

@@ -22,6 +22,7 @@ from dynamo.client.codecs import Codec, T, decode_with, encode_with
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
 from dynamo.client.headers import TTL, VCLOCK, write_headers
 from dynamo.client.indexes import Indexes, entries_beside, with_indexes
+from dynamo.client.mistakes import warn_of_stand_ins
 from dynamo.client.options import (
     DeleteOptions,
     PutOptions,
@@ -35,7 +36,7 @@ from dynamo.client.requests import ClientRequest
 from dynamo.client.values import Context, Found, Resolver
 from dynamo.client.whole_bucket import WholeBucket
 from dynamo.core.values import Value
-from dynamo.errors import DynamoError
+from dynamo.errors import DynamoError, only_stand_ins
 
 _Key = TypeVar("_Key", bound=Name)
 
@@ -90,6 +91,7 @@ class BucketClient(WholeBucket, Generic[T]):
 
         Raises:
             Refused: with status 412, `if_none_match` was given and the key has a value.
+            QuorumError: also with `if_none_match`, as for `update`.
         """
         written = with_indexes(encode_with(value, self._codec, content_type), indexes)
         expect_status(
@@ -118,7 +120,7 @@ class BucketClient(WholeBucket, Generic[T]):
         """Delete everything that `context` covers; without a context, all that the server finds.
 
         Returns:
-            False if there was no value.
+            False if there was no value, or the context is of another key.
 
         Raises:
             QuorumError: too few replicas answered; or no primary did, and the stand-ins have no
@@ -183,6 +185,9 @@ class BucketClient(WholeBucket, Generic[T]):
 
         Returns:
             False if there is no value, or it has expired.
+
+        Raises:
+            QuorumError: as for `delete`.
         """
         full_key = self._requests.key(key)
         request = ClientRequest(
@@ -220,14 +225,22 @@ class BucketClient(WholeBucket, Generic[T]):
 
         Returns:
             The written value; None if nothing was written.
+
+        Raises:
+            QuorumError: also if only stand-ins say that there is no value, and the bucket keeps no
+                siblings. The write would hide a value that the primaries may have.
         """
         check_options(options, UpdateOptions)
         asked_at_s = time.monotonic()  # before the read, so a slow answer cannot extend the TTL
         seen = await self.get(key, **select_options(options, ReadOptions))
+        if await self._could_hide_value(seen, options):
+            raise only_stand_ins()
         before = seen.value
         kept = entries_beside(seen.siblings, before, self._codec)
         changed = change(before)
         if changed is None:
+            if not (seen or seen.reached_primary):
+                warn_of_stand_ins("update() found no value, but there may be one")
             return None
         if self._resolve is not None:
             await self._check_resolver(options.get("timeout_s"))
@@ -261,7 +274,7 @@ class BucketClient(WholeBucket, Generic[T]):
 
         In one client, one caller at a time loads a key. The others wait up to `timeout_s` for its
         result or its error. Other processes load for themselves, so siblings are no conflict here:
-        the newest is returned.
+        the newest is returned. Where `update` would be refused, the loaded value is not stored.
         """
         check_options(options, UpdateOptions)
 
@@ -275,6 +288,9 @@ class BucketClient(WholeBucket, Generic[T]):
             value = encode_with(
                 await loaded if inspect.isawaitable(loaded) else loaded, self._codec
             )
+            if await self._could_hide_value(seen, options):
+                warn_of_stand_ins("the loaded value is not stored, since the key may have one")
+                return value
             await self.put(key, value, context=seen.context, **select_options(options, PutOptions))
             return value
 
@@ -302,6 +318,11 @@ class BucketClient(WholeBucket, Generic[T]):
     def hll(self, key: Name) -> HllKey:
         """The HyperLogLog of this key. The bucket's type must have the datatype `hll`."""
         return HllKey(self._requests, key)
+
+    async def _could_hide_value(self, seen: Found[T], options: UpdateOptions) -> bool:
+        """Whether a write could hide a value that this read has taken for absent."""
+        is_unsure = not (seen.exists or seen.reached_primary)
+        return is_unsure and not await self._keeps_siblings(options.get("timeout_s"))
 
     async def _write(
         self,

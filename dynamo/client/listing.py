@@ -15,10 +15,12 @@ class NameStream:
 
     Attributes:
         finished: the listing is complete; it ends with an empty list.
+        reached_primaries: False if only stand-ins answered for some keys.
     """
 
     def __init__(self, field: str) -> None:
         self.finished = False
+        self.reached_primaries = True
         self._field = field
         self._text = ""
         self._decode = codecs.getincrementaldecoder("utf-8")().decode
@@ -54,6 +56,8 @@ class NameStream:
     def _names(self, parsed: object) -> list[str]:
         if isinstance(parsed, dict) and "error" in parsed:
             raise Unavailable(200, f"listing ended: {parsed['error']}", acks=None, definite=True)
+        if isinstance(parsed, dict) and parsed.get("primaries") == 0:
+            self.reached_primaries = False
         names = parsed.get(self._field) if isinstance(parsed, dict) else None
         if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
             raise BadAnswer(f"not a listing of {self._field}: {parsed!r:.80}", definite=True)

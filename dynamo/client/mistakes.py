@@ -21,6 +21,10 @@ class UsageWarning(UserWarning):
     """The request is valid, but probably does not do what its author meant."""
 
 
+class StandInWarning(UserWarning):
+    """Only stand-ins answered, and the result has no `reached_primary` that could say so."""
+
+
 def suspected_name(name: str, known: Iterable[str]) -> str | None:
     """The known name of which `name` is probably a typo, or None. A missing `_s` is a typo."""
     meant = {spelling: each for each in known for spelling in (each, each.removesuffix("_s"))}
@@ -48,13 +52,20 @@ def warn_of_misspelt(names: Iterable[str]) -> None:
             )
 
 
+def why_no_siblings(properties: Mapping[str, object]) -> str | None:
+    """The property by which a bucket keeps only one of concurrent values; None if it keeps all."""
+    for name in ("last_write_wins", "write_once"):
+        if properties.get(name):
+            return f"{name}=true"
+    return None if properties.get("allow_mult") else "allow_mult=false"
+
+
 def warn_of_idle_resolver(bucket: str, properties: Mapping[str, object]) -> None:
     """Warn if a bucket with these properties never shows its resolver any siblings."""
-    drops = [name for name in ("last_write_wins", "write_once") if properties.get(name)]
-    if drops or not properties.get("allow_mult"):
+    if reason := why_no_siblings(properties):
         warn(
             f"the resolver of the bucket {bucket!r} is never called: the bucket has"
-            f" {drops[0] + '=true' if drops else 'allow_mult=false'}, so of concurrent updates one"
+            f" {reason}, so of concurrent updates one"
             " is kept and the others are lost. Use a bucket with allow_mult=true and without"
             " last_write_wins, as those of a new bucket type are"
         )
@@ -68,9 +79,17 @@ def warn_of_dropped_expiry(bucket: str) -> None:
     )
 
 
-def warn(text: str) -> None:
-    """Issue a `UsageWarning` for the line of the application that called the client."""
+def warn_of_stand_ins(consequence: str) -> None:
+    """Warn of what follows from an answer without any primary."""
+    warn(
+        f"{consequence}: no primary was reached, and stand-ins hold only recent writes",
+        StandInWarning,
+    )
+
+
+def warn(text: str, category: type[Warning] = UsageWarning) -> None:
+    """Issue a warning for the line of the application that called the client."""
     frame, level = inspect.currentframe(), 1
     while frame is not None and frame.f_globals.get("__name__", "").startswith("dynamo.client."):
         frame, level = frame.f_back, level + 1
-    warnings.warn(text, UsageWarning, stacklevel=level)
+    warnings.warn(text, category, stacklevel=level)

@@ -10,9 +10,15 @@ from dynamo.client.answers import (
     json_object,
 )
 from dynamo.client.bucket_requests import LISTING_S, BucketRequests
-from dynamo.client.errors import BadAnswer
+from dynamo.client.errors import BadAnswer, Denied
 from dynamo.client.indexes import Page, Query, Term
-from dynamo.client.mistakes import warn_of_dropped_expiry, warn_of_idle_resolver, warn_of_misspelt
+from dynamo.client.mistakes import (
+    warn_of_dropped_expiry,
+    warn_of_idle_resolver,
+    warn_of_misspelt,
+    warn_of_stand_ins,
+    why_no_siblings,
+)
 from dynamo.client.paths import Name, admin_path, bucket_path, name_bytes
 from dynamo.client.requests import ClientRequest
 from dynamo.errors import DynamoError
@@ -46,11 +52,13 @@ class WholeBucket:
                 yield key
 
     async def count_keys(self, *, timeout_s: float = LISTING_S) -> int:
-        """The exact number of keys. The nodes read the whole bucket for it."""
+        """The number of keys. The nodes read the whole bucket for it."""
         request = ClientRequest(method="GET", path=f"{self._path}/count")
-        count = json_object(await self._client_parts.exchange(request, timeout_s)).get("count")
-        if not isinstance(count, int):
+        said = json_object(await self._client_parts.exchange(request, timeout_s))
+        if not isinstance(count := said.get("count"), int):
             raise BadAnswer("a count of keys without 'count'", definite=True)
+        if said.get("primaries") == 0:
+            warn_of_stand_ins("some keys may be missing from the count")
         return count
 
     async def flush(self, *, timeout_s: float | None = None) -> None:
@@ -125,6 +133,13 @@ class WholeBucket:
         return json_object(
             await self._client_parts.exchange(ClientRequest(method="GET", path=path))
         )
+
+    async def _keeps_siblings(self, timeout_s: float | None) -> bool:
+        """Whether a write surely hides no value that its context does not cover."""
+        try:
+            return why_no_siblings(await self.properties(timeout_s=timeout_s)) is None
+        except Denied:
+            return False
 
     async def _check_resolver(self, timeout_s: float | None) -> None:
         """Warn, once for a client and bucket, if a resolver will never see siblings."""

@@ -173,7 +173,7 @@ def reset(urls: list[str], bucket_type: str, name: str) -> None:
 @options.timeout(LISTING_S)
 @_name
 def count(urls: list[str], bucket_type: str, timeout_s: float, name: str) -> None:
-    """Print the exact number of keys in a bucket. The nodes read all of it."""
+    """Print the number of keys in a bucket. The nodes read all of it."""
     with SyncClient(urls, **credentials()) as client:
         click.echo(client.bucket(name, bucket_type=bucket_type).count_keys(timeout_s=timeout_s))
 

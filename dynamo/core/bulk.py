@@ -125,6 +125,7 @@ class BulkResult(Struct, omit_defaults=True, gc=False):
     definite: bool | None = None
     acks: int | None = None
     retry_after_s: float | None = None
+    warning: str | None = None
 
 
 class Results(Struct):

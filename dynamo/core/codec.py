@@ -7,6 +7,7 @@ clock can be read without the values (Dynamo §4.4, §4.7):
     clock      per actor, sorted: actor (8 bytes) | counter (u64) | live values (u32)
     context    version (1 byte) | per actor, sorted: actor (8 bytes) | counter (u64) | CRC-32
                version 1 names all actors, version 2 only those of live values (`Heads`)
+               version 3 (level 5) is followed by a hash of the key (8 bytes), and version 1 or 2
     value      u32 length of the head | head (msgpack) | state of a data type | body
     head       content type, encoding, metadata, links, indexes, time, deleted; a value that expires
                or has a state (level 2) has its instant and the state's length before `deleted`
@@ -52,6 +53,8 @@ CONTEXT_ACTORS_MAX = 4096
 Real contexts have fewer, because a large one lists only the actors of live values.
 """
 
+KEY_HASH_BYTES: Final = 8
+
 STATE_ENTRIES_MAX = 2**21
 """The most actors and values of a state together: twice the highest `siblings_max`."""
 
@@ -73,6 +76,7 @@ _MAY_CANCEL_SIBLINGS: Final = (_STATE_OF_LEVEL_4, STAMPED)
 _TIME_MS_MAX = 2**53  # 285,000 years
 _COUNTER_MAX = 2**63  # in states from peers: half of the 64-bit range stays free for new dots
 _WHOLE, _HEADS = b"\x01", b"\x02"  # a context's version byte: all actors, or only live ones
+_BOUND = b"\x03"
 _CHECKSUM_BYTES = 4
 _METADATA_ITEMS_MAX = 16 * VALUE_ENTRIES_MAX  # a link is 4 items, a pair 3
 
@@ -434,6 +438,16 @@ def _entries_in_head(head: bytes) -> list[tuple[bytes, bytes]]:
 # -- contexts ------------------------------------------------------------------------------------
 
 
+class BoundContext(dict[Actor, int]):
+    """A client's context that holds only for the key with this hash (`api/contexts.py`)."""
+
+    __slots__ = ("key_hash", "unbound")
+
+    def __init__(self, unbound: Context, key_hash: bytes) -> None:
+        super().__init__(unbound)
+        self.unbound, self.key_hash = unbound, key_hash
+
+
 def encode_context(context: Context) -> bytes:
     """A context as opaque bytes for a client, which returns them unchanged."""
     version = _HEADS if isinstance(context, Heads) else _WHOLE
@@ -441,17 +455,25 @@ def encode_context(context: Context) -> bytes:
     return payload + zlib.crc32(payload).to_bytes(_CHECKSUM_BYTES)
 
 
-def encoded_context_of(state: Siblings) -> bytes:
-    """`encode_context` of the context of a state."""
-    if len(state.entries) != 1:
-        return encode_context(state.context())
-    [(actor, (counter, _))] = state.entries.items()
-    payload = _WHOLE + _CONTEXT_ENTRY.pack(actor, counter)
+def bind_context(encoded: bytes, key_hash: bytes) -> bytes:
+    """Bind a result of `encode_context` to the key with this hash, unless that is empty."""
+    if not key_hash:
+        return encoded
+    payload = _BOUND + key_hash + encoded[:-_CHECKSUM_BYTES]
     return payload + zlib.crc32(payload).to_bytes(_CHECKSUM_BYTES)
 
 
-def decode_context(data: bytes) -> Context:
-    """The inverse of `encode_context`, for bytes from a client.
+def encoded_context_of(state: Siblings, key_hash: bytes = b"") -> bytes:
+    """`encode_context` and `bind_context` of the context of a state."""
+    if len(state.entries) != 1:
+        return bind_context(encode_context(state.context()), key_hash)
+    [(actor, (counter, _))] = state.entries.items()
+    payload = (key_hash and _BOUND + key_hash) + _WHOLE + _CONTEXT_ENTRY.pack(actor, counter)
+    return payload + zlib.crc32(payload).to_bytes(_CHECKSUM_BYTES)
+
+
+def decode_context(data: bytes) -> dict[Actor, int]:
+    """The inverse of `encode_context` and `bind_context`, for bytes from a client.
 
     The checksum detects accidents (truncated, from another store, differently encoded). It does not
     stop a client from making up a context.
@@ -462,6 +484,9 @@ def decode_context(data: bytes) -> Context:
     payload = data[:-_CHECKSUM_BYTES]
     if not payload or zlib.crc32(payload) != int.from_bytes(data[-_CHECKSUM_BYTES:]):
         raise CodecError(f"not a context of this store ({len(data)} bytes)")
+    key_hash = b""
+    if payload[:1] == _BOUND and len(payload) > (start := 1 + KEY_HASH_BYTES):
+        key_hash, payload = payload[1:start], payload[start:]
     version = payload[:1]
     if version not in (_WHOLE, _HEADS):
         raise CodecError(f"a context of unknown version {payload[0]}")
@@ -477,7 +502,9 @@ def decode_context(data: bytes) -> Context:
             raise CodecError(f"a context claims counter {counter}, at most {CONTEXT_COUNTER_MAX}")
         context[Actor(actor)] = counter
         before = actor
-    return Heads(context) if version == _HEADS else context
+    if version == _HEADS:
+        context = Heads(context)
+    return BoundContext(context, key_hash) if key_hash else context
 
 
 # -- values --------------------------------------------------------------------------------------

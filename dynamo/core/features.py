@@ -33,6 +33,8 @@ class Feature(enum.Enum):
     REGIONAL_TOKENS = 4, "a session token that names its region"
     WINNING_DELETES = 4, "`--deletes win`"
 
+    BOUND_CONTEXTS = 5, "a context that is bound to its key"
+
     def __init__(self, level: int, title: str) -> None:
         self.level = level
         self.title = title

@@ -215,7 +215,7 @@ def _parse_context(said: object) -> dict[Actor, int] | None:
     if said is None or said == "":
         return None
     try:
-        return dict(decode_context(binascii.a2b_base64(_string_bytes(said), strict_mode=True)))
+        return decode_context(binascii.a2b_base64(_string_bytes(said), strict_mode=True))
     except (ValueError, CodecError) as error:
         raise BadRequest('"context" is not a context that was read here') from error
 

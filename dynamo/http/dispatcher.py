@@ -235,14 +235,16 @@ class Dispatcher:
             self._date_lines = f"Date: {http_date(now_s * 1000)}\r\nServer: dynamo\r\n"
         if request is None:
             return self._date_lines
-        known = request.derived[known_epoch]
+        lines, known = self._date_lines, request.derived[known_epoch]
+        if request.warnings:
+            lines += f"X-Dynamo-Warning: {'; '.join(request.warnings)}\r\n"
         if (
             known is not None
             and known < self.epoch
             and self._router.accepts_parameter(request, EPOCH)
         ):
-            return f"{self._date_lines}{EPOCH}: {self.epoch}\r\n"
-        return self._date_lines
+            lines += f"{EPOCH}: {self.epoch}\r\n"
+        return lines
 
     # -- admission -------------------------------------------------------------------------------
 

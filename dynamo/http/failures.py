@@ -43,7 +43,15 @@ from dynamo.errors import (
     UnknownBucketType,
     UnknownUser,
 )
-from dynamo.http.reply import HTML, PLAIN, RETRY, HttpReply, receipt_line, text
+from dynamo.http.reply import (
+    HTML,
+    PLAIN,
+    RETRY,
+    HttpReply,
+    receipt_line,
+    text,
+    with_stand_in_header,
+)
 
 WRITING: Final = frozenset({"PUT", "POST", "DELETE"})
 
@@ -58,6 +66,10 @@ Reads get no such header.
 
 _CHALLENGE: Final = 'WWW-Authenticate: Basic realm="Riak"\r\n'
 
+_DW_REMEDY: Final = (
+    "the higher of w and dw applies: to write with fewer nodes, lower both, as in w=1&dw=1\n"
+)
+
 _NEEDS_TLS: Final = (
     "Security is enabled and Riak does not accept credentials over HTTP. Try HTTPS instead."
 )
@@ -68,6 +80,8 @@ def reply_to(error: DynamoError, method: str) -> HttpReply:
     said = f"{error}\n"
     if isinstance(error, QuorumError) and error.reason:
         said = f"{error.args[0]}\n{error.reason}\n"
+    if type(error) is QuorumError and error.what == "DW":
+        said += _DW_REMEDY
     if isinstance(error, UnknownBucketType):
         return text(404, str(error))
     if isinstance(error, UnknownUser):
@@ -75,7 +89,7 @@ def reply_to(error: DynamoError, method: str) -> HttpReply:
     if isinstance(error, AccessRefused):
         return with_retry_headers(method, _access_refused(error), error)
     if isinstance(error, NotPresent):
-        return text(412, said)
+        return with_stand_in_header(text(412, said), error.is_from_stand_ins)
     if isinstance(error, ObjectTooLarge):
         return text(413, said)
     if isinstance(error, QuorumTooLarge):

@@ -64,9 +64,9 @@ def receipt_line(receipt: str) -> str:
     return f"X-Dynamo-Replicas: {receipt}\r\n"
 
 
-def with_stand_in_header(reply: HttpReply) -> HttpReply:
-    """`reply` with the header that says that only stand-ins answered the read."""
-    return reply._replace(head=f"{reply.head}X-Dynamo-Primaries: 0\r\n")
+def with_stand_in_header(reply: HttpReply, applies: bool = True) -> HttpReply:
+    """`reply` with the header that says that only stand-ins answered, if that `applies`."""
+    return reply._replace(head=f"{reply.head}X-Dynamo-Primaries: 0\r\n") if applies else reply
 
 
 STATUS_LINES: Final = {

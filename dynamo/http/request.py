@@ -73,6 +73,7 @@ class HttpRequest(msgspec.Struct):
         is_http_1_0: or older; such a client knows no chunks.
         large_head_bytes: the bytes reserved for its head in `LargeHeads`.
         origin: of its connection.
+        warnings: what had no effect, in ASCII. They are sent with any answer.
     """
 
     method: str
@@ -85,3 +86,4 @@ class HttpRequest(msgspec.Struct):
     is_http_1_0: bool = False
     large_head_bytes: int = 0
     origin: ConnectionOrigin = _UNKNOWN
+    warnings: tuple[str, ...] = ()

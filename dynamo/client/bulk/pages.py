@@ -16,6 +16,7 @@ from msgspec.json import Decoder
 from dynamo.client.answers import Answer, expect_status, require_route, server_error
 from dynamo.client.bucket_requests import BucketRequests
 from dynamo.client.errors import BadAnswer, BulkError, RateLimited, Refused, Unreachable
+from dynamo.client.mistakes import warn
 from dynamo.client.options import KeyOptions, parameters_of
 from dynamo.client.paths import Name, bucket_path, name_bytes
 from dynamo.client.requests import ClientRequest, checked_timeout_s
@@ -165,6 +166,8 @@ class BulkCall(Generic[_Given, _Done]):
                 left_s, at_once = self._timeout_s, 2 * (len(asked) - len(left_out))
 
     def _decode_result(self, result: BulkResult) -> _Done | DynamoError:
+        if result.warning is not None:
+            warn(result.warning)
         if result.error is not None:
             return error_of(result, is_read=self._is_read)
         try:

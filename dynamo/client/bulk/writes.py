@@ -3,17 +3,17 @@
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
-from dynamo.client.answers import only_stand_ins
 from dynamo.client.bucket_requests import BucketRequests
 from dynamo.client.bulk.pages import BulkCall, BulkOperation, key_bytes
 from dynamo.client.codecs import Codec, encode_with
+from dynamo.client.headers import FOREIGN_CONTEXT
 from dynamo.client.indexes import Indexes, with_indexes
 from dynamo.client.options import DeleteOptions, PutOptions
 from dynamo.client.paths import Name
 from dynamo.client.values import Context
 from dynamo.core.bulk import BulkResult, DeleteItem, PutItem, fields_of, text_or_binary, to_json
 from dynamo.core.lifetimes import lifetime_errors
-from dynamo.errors import BadRequest
+from dynamo.errors import BadRequest, only_stand_ins
 
 _Delete = Name | tuple[Name, Context | None]
 
@@ -97,7 +97,7 @@ def _encode_delete(given: _Delete) -> tuple[bytes, bytes]:
 def _key_existed(result: BulkResult) -> bool:
     if result.primaries == 0:
         raise only_stand_ins()
-    return result.status == 204
+    return result.status == 204 and FOREIGN_CONTEXT not in (result.warning or "")
 
 
 def _too_large(_: _Delete) -> Awaitable[bool]:

@@ -19,7 +19,6 @@ from dynamo.client.answers import (
     JsonObject,
     expect_status,
     is_not_found,
-    only_stand_ins,
     reached_primary,
     require_route,
 )
@@ -37,6 +36,7 @@ from dynamo.client.datatypes.operations import (
 )
 from dynamo.client.errors import BadAnswer, Refused
 from dynamo.client.headers import read_ttl_s
+from dynamo.client.mistakes import warn_of_stand_ins
 from dynamo.client.options import (
     KeyOptions,
     ReadOptions,
@@ -49,7 +49,7 @@ from dynamo.client.requests import ClientRequest
 from dynamo.client.values import Context
 from dynamo.core.datatypes.content import FIELD_KINDS
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
-from dynamo.errors import BadRequest, DynamoError
+from dynamo.errors import BadRequest, DynamoError, only_stand_ins
 
 _V = TypeVar("_V")
 
@@ -139,7 +139,7 @@ class DataTypeKey(Generic[_V]):
         seen = await self._get([("max_results", 1)], select_options(options, ReadOptions))
         if not seen.exists and not seen.reached_primary:
             raise only_stand_ins()
-        return seen
+        return _warned(seen, "what is removed may remain")
 
     async def _ask(
         self, request: ClientRequest, options: KeyOptions, kind: type[KeyOptions]
@@ -204,7 +204,7 @@ class CounterKey(DataTypeKey[int]):
         After an error that is not `definite`, the increment may have been counted.
         """
         answer = await self._update(counter_operation(by), options, returns=True)
-        return self._parse_fetched(answer, read=False).value
+        return _warned(self._parse_fetched(answer, read=False), "the sum may lack increments").value
 
 
 class CollectionKey(DataTypeKey[_V]):
@@ -212,7 +212,7 @@ class CollectionKey(DataTypeKey[_V]):
 
     async def count(self, **options: Unpack[ReadOptions]) -> int:
         """The number of members or fields."""
-        page = await self.page(max_results=1, **options)
+        page = _warned(await self.page(max_results=1, **options), "the count may be too low")
         return len(cast("Sized", page.value)) if page.count is None else page.count
 
     async def page(
@@ -241,7 +241,8 @@ class SetKey(CollectionKey[frozenset[str]]):
     async def contains(self, member: str, **options: Unpack[ReadOptions]) -> bool:
         """Whether the set has a member. Only that one is read."""
         _require_strings("contains", (member,))
-        return member in (await self._get([("member", member)], options)).value
+        seen = await self._get([("member", member)], options)
+        return member in _warned(seen, "members may be missing").value
 
     async def add(self, *members: str, **options: Unpack[UpdateOptions]) -> None:
         """Add members. Safe to repeat."""
@@ -312,6 +313,13 @@ class MapKey(CollectionKey[dict[str, Any]]):
             seen = await self._read_before_removal(options)
             operation, context = map_operation(changes, may_remove=seen.exists), seen.context
         await self._apply(operation, context, options)
+
+
+def _warned(fetched: Fetched[_V], consequence: str) -> Fetched[_V]:
+    """Warn if only stand-ins answered. For methods that do not return `reached_primary`."""
+    if not fetched.reached_primary:
+        warn_of_stand_ins(consequence)
+    return fetched
 
 
 def _require_strings(method: str, members: tuple[str, ...]) -> tuple[str, ...]:

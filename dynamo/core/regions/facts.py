@@ -123,6 +123,7 @@ class RegionFacts:
     Attributes:
         received_ms: per region, the time before which all its acknowledged writes have arrived
             here.
+        levels: the level at which each region has last answered this process.
         clock_ahead_ms: per region, a lower bound on how far its clock is ahead; negative if behind.
         fenced: the prefixes that take no writes, with the reasons (`fences.py`).
     """
@@ -131,6 +132,7 @@ class RegionFacts:
         self.region_config = RegionConfig()
         self.rollback_counters = RollbackCounters()
         self.received_ms: dict[RegionId, int] = {}
+        self.levels: dict[RegionId, int] = {}
         self.clock_ahead_ms: dict[RegionId, int] = {}
         self.channels = SharedChannels()
         self.fences = Fences()

@@ -33,6 +33,10 @@ _HEADERS: Final[Mapping[str, tuple[str, Json]]] = {
         "Only stand-ins answered the read, so a missing object may exist. Sent only then.",
         {"type": "string", "const": "0"},
     ),
+    "X-Dynamo-Warning": (
+        "What had no effect: an unknown parameter, or a context of another key. With any status.",
+        TEXT,
+    ),
     EPOCH: (
         "The epoch of the node's placement. Sent, with any status, only if a request for an object"
         " named an older one.",
@@ -58,7 +62,7 @@ HEADERS: Final[Mapping[str, Json]] = {
 RECEIPT: Final = "X-Dynamo-Replicas"
 PRIMARIES: Final = "X-Dynamo-Primaries"
 TTL: Final = "X-Dynamo-TTL"
-OF_OBJECT: Final = (RECEIPT, EPOCH, "X-Dynamo-Session")
+OF_OBJECT: Final = (RECEIPT, EPOCH, "X-Dynamo-Session", "X-Dynamo-Warning")
 SIBLINGS: Final = ("X-Riak-Vclock", "ETag", "Last-Modified", "Vary", TTL, PRIMARIES, *OF_OBJECT)
 VERSION: Final = (*SIBLINGS, "Link", "Content-Encoding")
 
@@ -104,9 +108,9 @@ def answer(
     return said
 
 
-def json_response(description: str, schema: str) -> Json:
-    """A JSON response with a `Vary` header."""
-    return answer(description, json_of(schema), ("Vary",))
+def json_response(description: str, schema: str, *headers: str) -> Json:
+    """A JSON response with `Vary` and these headers."""
+    return answer(description, json_of(schema), ("Vary", *headers))
 
 
 def empty_response(description: str) -> Json:

@@ -1,7 +1,8 @@
 """The handlers for buckets: properties, lists of keys, lists of buckets.
 
 A list is sent whole (`=true`) or as a stream (`=stream`) of JSON objects without separators. Its
-status is always 200; if it fails, the last object has the error.
+status is always 200; if it fails, the last object has the error. If only stand-ins answered for
+some keys, it has `"primaries":0`.
 """
 
 import json
@@ -26,6 +27,7 @@ from dynamo.http.reply import (
     HttpReply,
     Stream,
     text,
+    with_stand_in_header,
 )
 from dynamo.http.request import HttpRequest
 
@@ -152,7 +154,8 @@ class BucketHandlers:
             return NOT_ACCEPTABLE
         if not self._buckets.exists(bucket := Bucket(target.bucket_type, target.bucket)):
             return NO_PATH
-        return json_reply({"count": await self._buckets.count(bucket, KEYS_TIMEOUT_MS / 1000)})
+        count = await self._buckets.count(bucket, KEYS_TIMEOUT_MS / 1000, unsure := set[int]())
+        return with_stand_in_header(json_reply({"count": count, **_caveat(unsure)}), bool(unsure))
 
     # -- lists -----------------------------------------------------------------------------------
 
@@ -177,11 +180,12 @@ class BucketHandlers:
             return NO_PATH if lists_nothing else json_reply(first)
         asked = RequestOptions(sloppy_quorum=sloppy_quorum_of(given))
         prefix = given["prefix"].encode("utf-8", "surrogateescape") if "prefix" in given else None
-        pages = self._buckets.keys(bucket, timeout_s, asked, prefix)
+        pages = self._buckets.keys(bucket, timeout_s, asked, prefix, unsure := set[int]())
         if wanted == "true":
-            return await self._buffered_reply("keys", pages, first)
+            return await self._buffered_reply("keys", pages, unsure, first)
         return Stream(
-            JSON + VARY, _stream_pages("keys", pages, first, old=target.style is PathStyle.OLD)
+            JSON + VARY,
+            _stream_pages("keys", pages, unsure, first, old=target.style is PathStyle.OLD),
         )
 
     async def buckets(
@@ -197,13 +201,17 @@ class BucketHandlers:
         wanted = given.get("buckets")
         if wanted not in ("true", "stream"):
             return json_reply({"buckets": []})
-        pages = self._buckets.names(target.bucket_type, timeout_s)
+        pages = self._buckets.names(target.bucket_type, timeout_s, unsure := set[int]())
         if wanted == "true":
-            return await self._buffered_reply("buckets", pages, {})
-        return Stream(JSON + VARY, _stream_pages("buckets", pages, {}, old=False))
+            return await self._buffered_reply("buckets", pages, unsure, {})
+        return Stream(JSON + VARY, _stream_pages("buckets", pages, unsure, {}, old=False))
 
     async def _buffered_reply(
-        self, name: str, pages: AsyncIterator[list[bytes]], first: Mapping[str, object]
+        self,
+        name: str,
+        pages: AsyncIterator[list[bytes]],
+        unsure: set[int],
+        first: Mapping[str, object],
     ) -> HttpReply:
         try:
             listed = await self.buffered_lists.join_pages(
@@ -211,8 +219,13 @@ class BucketHandlers:
             )
         except DynamoError as error:
             return json_reply(listing_failure(error))
-        head = json_bytes({**first, name: []}).removesuffix(b"]}")
-        return HttpReply(200, JSON + VARY, b"%b%b]}" % (head, listed))
+        head = json_bytes({**first, **_caveat(unsure), name: []}).removesuffix(b"]}")
+        reply = HttpReply(200, JSON + VARY, b"%b%b]}" % (head, listed))
+        return with_stand_in_header(reply, bool(unsure))
+
+
+def _caveat(unsure: set[int]) -> dict[str, int]:
+    return {"primaries": 0} if unsure else {}
 
 
 def as_text(name: bytes) -> str:
@@ -254,7 +267,12 @@ def _timeout_s(given: Mapping[str, str], otherwise_ms: int) -> float:
 
 
 async def _stream_pages(
-    name: str, pages: AsyncIterator[list[bytes]], first: Mapping[str, object], *, old: bool
+    name: str,
+    pages: AsyncIterator[list[bytes]],
+    unsure: set[int],
+    first: Mapping[str, object],
+    *,
+    old: bool,
 ) -> AsyncGenerator[bytes, None]:
     if old:
         yield json_bytes(first)
@@ -264,7 +282,7 @@ async def _stream_pages(
     except DynamoError as error:
         yield json_bytes(listing_failure(error))
         return
-    yield json_bytes({name: []})
+    yield json_bytes({name: [], **_caveat(unsure)})
 
 
 def listing_failure(error: DynamoError) -> Mapping[str, str]:

@@ -11,6 +11,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 from msgspec.json import Decoder
 
 from dynamo.api.api import Api
+from dynamo.api.contexts import FOREIGN_CONTEXT, is_foreign
 from dynamo.api.objects import DeleteResult, ObjectDelete, ObjectPut, PutResult
 from dynamo.api.views import ObjectView
 from dynamo.core.buckets.properties import RequestOptions
@@ -29,7 +30,7 @@ from dynamo.core.bulk import (
     value_of,
 )
 from dynamo.core.codec import decode_context
-from dynamo.core.ids import Bucket, check_key
+from dynamo.core.ids import Bucket, Key, check_key
 from dynamo.core.siblings import Context
 from dynamo.errors import (
     BadRequest,
@@ -53,6 +54,8 @@ from dynamo.http.value_headers import IF_NOT_MODIFIED, SESSION, VCLOCK
 _ONLY_FOR_ONE_KEY: Final = text(
     400, "conditions, X-Riak-Vclock, sessions, trace, returnbody and vtag need a single key\n"
 )
+
+_WRITES: Final = ObjectPut, ObjectDelete
 
 _Item = TypeVar("_Item", bound=Item)
 _Argument = TypeVar("_Argument")
@@ -136,7 +139,13 @@ class BulkRequests:
                 failures.append((result, error.with_traceback(None)))
         bucket, left_s = Bucket(target.bucket_type, target.bucket), deadline_s - self._clock_s()
         outcomes = await kind.run(bucket, arguments, wanted.asked, left_s)
-        for result, done in zip(begun, outcomes, strict=True):
+        for result, one, done in zip(begun, arguments, outcomes, strict=True):
+            if (
+                isinstance(one, _WRITES)
+                and one.context
+                and is_foreign(one.context, Key(*bucket, one.key))
+            ):
+                result.warning = FOREIGN_CONTEXT
             if isinstance(done, DynamoError):
                 failures.append((result, done))
             else:
@@ -229,6 +238,6 @@ def _render_stored(result: BulkResult, stored: PutResult) -> None:
 
 
 def _render_deleted(result: BulkResult, deleted: DeleteResult) -> None:
-    result.status = 204 if deleted.was_there else 404
+    result.status = 204 if deleted.was_there or result.warning else 404
     if deleted.is_from_stand_ins:
         result.primaries = 0

@@ -8,10 +8,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from dynamo.api.api import Api
+from dynamo.api.contexts import FOREIGN_CONTEXT, is_foreign
 from dynamo.api.datatypes import DatatypeView
 from dynamo.api.objects import Trace
 from dynamo.core.buckets.property_rules import DATATYPES, HLL_PRECISION
-from dynamo.core.codec import encode_context
 from dynamo.core.datatypes.as_objects import as_texts, to_json
 from dynamo.core.datatypes.content import NUMBERS, ContentNode, Kind, Shown
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery
@@ -92,8 +92,8 @@ class DatatypeHandlers:
             return kind._replace(status=404) if kind.status == 403 else kind
         members = members_in(query) if kind in (Kind.SET, Kind.GSET, Kind.MAP) else EVERY_MEMBER
         require_members(found := await self._fetch(target, wanted, trace, members))
-        reply = _json_reply(kind, found, wanted, is_part=members is not EVERY_MEMBER)
-        return with_stand_in_header(reply) if found.is_from_stand_ins else reply
+        reply = self._json_reply(target, kind, found, wanted, is_part=members is not EVERY_MEMBER)
+        return with_stand_in_header(reply, found.is_from_stand_ins)
 
     async def _update(
         self, request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
@@ -111,13 +111,15 @@ class DatatypeHandlers:
         made = target
         if not target.key:
             made = replace(target, key=random_name(self._api.random_bits(DRAWN_BITS)).encode())
+        if is_foreign(update.context, _key_of(made)):
+            request.warnings += (FOREIGN_CONTEXT,)
         found = await self._change(made, update, wanted, trace, returns=wanted.return_body)
         if wanted.return_body:
-            reply = _json_reply(kind, found, wanted)
+            reply = self._json_reply(made, kind, found, wanted)
         else:
             reply = HttpReply(204, CHANGED.head + ttl_line(found.left_ms))
         if target.key:
-            return reply
+            return with_stand_in_header(reply, found.is_from_stand_ins)
         return reply._replace(status=201, head=f"Location: {location(made)}\r\n{reply.head}")
 
     async def _read_counter(
@@ -125,7 +127,7 @@ class DatatypeHandlers:
     ) -> HttpReply:
         found = await self._fetch(target, wanted, trace)
         reply = NOT_FOUND if found.content is None else _number_reply(found)
-        return with_stand_in_header(reply) if found.is_from_stand_ins else reply
+        return with_stand_in_header(reply, found.is_from_stand_ins)
 
     async def _increment_counter(
         self, request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
@@ -140,9 +142,34 @@ class DatatypeHandlers:
             return _NO_AMOUNT
         update = Update((AddInteger(Kind.COUNTER, int(amount)),))
         found = await self._change(target, update, wanted, trace, returns=wanted.return_value)
-        if wanted.return_value:
-            return _number_reply(found)
-        return HttpReply(204, PLAIN + ttl_line(found.left_ms))
+        done = HttpReply(204, PLAIN + ttl_line(found.left_ms))
+        reply = _number_reply(found) if wanted.return_value else done
+        return with_stand_in_header(reply, found.is_from_stand_ins)
+
+    def _json_reply(
+        self,
+        target: PathNames,
+        kind: Kind,
+        found: DatatypeView,
+        wanted: Parameters,
+        *,
+        is_part: bool = False,
+    ) -> HttpReply:
+        if found.content is None:
+            return HttpReply(404, JSON + VARY, to_json({"type": kind, "error": "notfound"}))
+        said: dict[str, object] = {"type": kind}
+        selected = found.selected if found.content.kind is kind else None
+        # A value that is too large is omitted, since an error would hide that the update succeeded.
+        if selected is None or not selected.is_too_large:
+            said["value"] = as_texts(_value_as(kind, found))
+        if is_part or "value" not in said:
+            said["count"] = selected.size if selected else 0
+        if selected and (continuation := continuation_of(found)):
+            said["continuation"] = continuation
+        if wanted.include_context and kind in (Kind.SET, Kind.MAP):
+            context = self._api.datatypes.encoded_context(_key_of(target), found)
+            said["context"] = b2a_base64(context, newline=False).decode()
+        return HttpReply(200, JSON + VARY + ttl_line(found.left_ms), to_json(said))
 
     def _bucket_property(self, target: PathNames, name: str) -> object:
         return self._api.buckets.properties(target.bucket_type, target.bucket).everything.get(name)
@@ -154,7 +181,7 @@ class DatatypeHandlers:
         trace: Trace | None,
         members: MemberQuery = EVERY_MEMBER,
     ) -> Awaitable[DatatypeView]:
-        key, timeout_s = Key(target.bucket_type, target.bucket, target.key), self._timeout_s(wanted)
+        key, timeout_s = _key_of(target), self._timeout_s(wanted)
         return self._api.datatypes.read(
             key, wanted.asked, timeout_s, trace, wanted.session, members
         )
@@ -168,7 +195,7 @@ class DatatypeHandlers:
         *,
         returns: bool,
     ) -> Awaitable[DatatypeView]:
-        key, timeout_s = Key(target.bucket_type, target.bucket, target.key), self._timeout_s(wanted)
+        key, timeout_s = _key_of(target), self._timeout_s(wanted)
         return self._api.datatypes.change(
             key, update, wanted.asked, timeout_s, trace, wanted.session, return_content=returns
         )
@@ -200,23 +227,8 @@ def _value_as(kind: Kind, found: DatatypeView) -> Shown:
     return (content.root if content and content.kind is kind else ContentNode()).shown(kind)
 
 
-def _json_reply(
-    kind: Kind, found: DatatypeView, wanted: Parameters, *, is_part: bool = False
-) -> HttpReply:
-    if found.content is None:
-        return HttpReply(404, JSON + VARY, to_json({"type": kind, "error": "notfound"}))
-    said: dict[str, object] = {"type": kind}
-    selected = found.selected if found.content.kind is kind else None
-    # A value that is too large is omitted, since an error would hide that the update succeeded.
-    if selected is None or not selected.is_too_large:
-        said["value"] = as_texts(_value_as(kind, found))
-    if is_part or "value" not in said:
-        said["count"] = selected.size if selected else 0
-    if selected and (continuation := continuation_of(found)):
-        said["continuation"] = continuation
-    if wanted.include_context and kind in (Kind.SET, Kind.MAP):
-        said["context"] = b2a_base64(encode_context(found.context), newline=False).decode()
-    return HttpReply(200, JSON + VARY + ttl_line(found.left_ms), to_json(said))
+def _key_of(target: PathNames) -> Key:
+    return Key(target.bucket_type, target.bucket, target.key)
 
 
 def _number_reply(found: DatatypeView) -> HttpReply:

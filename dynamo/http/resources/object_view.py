@@ -5,6 +5,7 @@ from binascii import b2a_base64
 from msgspec.structs import replace
 
 from dynamo.api.views import ObjectView
+from dynamo.core.codec import encoded_context_of
 from dynamo.core.datatypes.as_objects import rendered
 from dynamo.http.negotiation import ResourceState
 from dynamo.http.paths import PathNames
@@ -49,7 +50,9 @@ def resource_state_of(view: ObjectView) -> ResourceState:
         return ResourceState(True, vtag(dot), value.modified_at_ms)
     newest_ms = max(value.modified_at_ms for _, value in view.values)
     # The ETag includes the expired count, since expiry changes the answer but not the context.
-    return ResourceState(True, siblings_tag(view.context + bytes(view.expired)), newest_ms)
+    # It is of the unbound context, which is the same at every level.
+    tag = siblings_tag(encoded_context_of(view.state) + bytes(view.expired))
+    return ResourceState(True, tag, newest_ms)
 
 
 def siblings_reply(view: ObjectView, target: PathNames, form: str, boundary: str) -> HttpReply:

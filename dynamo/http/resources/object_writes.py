@@ -8,9 +8,11 @@ import msgspec
 from msgspec.structs import replace
 
 from dynamo.api.api import Api
+from dynamo.api.contexts import FOREIGN_CONTEXT, is_foreign
 from dynamo.api.objects import ConditionFailed, PutResult, Trace
 from dynamo.api.views import ObjectView
 from dynamo.core.ids import Key
+from dynamo.core.siblings import Context
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.negotiation import choose, form_for, guards_write, precondition_status
 from dynamo.http.parameters import Parameters
@@ -38,6 +40,7 @@ from dynamo.http.resources.object_view import (
 )
 from dynamo.http.value_headers import (
     IF_NOT_MODIFIED,
+    VCLOCK,
     ValueHeaders,
     context_of,
     is_media_type,
@@ -83,7 +86,7 @@ class ObjectWrites:
         api, storing = self._api, request.derived[_parse_put_headers]
         described = storing.described
         links = links_of([described.link_line], target) if described.link_line else ()
-        context = context_of(request.headers)
+        context = _context_for(request, target)
         # Riak refuses a wrong type or quorum before it looks at anything else.
         api.buckets.properties(target.bucket_type, target.bucket).write_quorum(wanted.asked)
         if not storing.is_acceptable:
@@ -114,8 +117,9 @@ class ObjectWrites:
             return put(body, timeout_s)
 
         async def later(timeout_s: float) -> HttpReply:
+            by_stand_ins = False
             if has_conditions:
-                refusal, timeout_s = await self._check_conditions(
+                refusal, timeout_s, by_stand_ins = await self._check_conditions(
                     request, target, wanted, timeout_s, trace
                 )
                 if refusal is not None:
@@ -125,7 +129,8 @@ class ObjectWrites:
                 return text(
                     415, f'"{media_type}" is not a valid media type for the Content-type header.\n'
                 )
-            return await put(*await self._read_body(request, wanted, timeout_s))
+            reply = await put(*await self._read_body(request, wanted, timeout_s))
+            return with_stand_in_header(reply, by_stand_ins)
 
         return later(timeout_s)
 
@@ -165,18 +170,19 @@ class ObjectWrites:
         api, key = self._api, Key(target.bucket_type, target.bucket, target.key)
         timeout_s = wanted.within_s(api.config.request_timeout_s)
         touched = await api.objects.touch(key, wanted.asked, timeout_s, trace, wanted.session)
-        return NOT_FOUND if touched is None else HttpReply(204, ttl_line(touched.left_ms))
+        reply = HttpReply(204, ttl_line(touched.left_ms)) if touched else NOT_FOUND
+        return with_stand_in_header(reply, touched.is_from_stand_ins)
 
     async def delete(
         self, request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
     ) -> HttpReply:
         """DELETE of an object."""
-        context = context_of(request.headers)
+        context = _context_for(request, target)
         api = self._api
         api.buckets.properties(target.bucket_type, target.bucket).delete_quorums(wanted.asked)
         timeout_s = wanted.within_s(api.config.request_timeout_s)
         if request.method in request.derived[_conditional_methods]:
-            refusal, timeout_s = await self._check_conditions(
+            refusal, timeout_s, _ = await self._check_conditions(
                 request, target, wanted, timeout_s, trace
             )
             if refusal is not None:
@@ -185,9 +191,9 @@ class ObjectWrites:
         deleted = await api.objects.delete(
             key, context, wanted.asked, timeout_s, trace, wanted.session
         )
-        if deleted.was_there:
+        if deleted.was_there or context is not None:  # 404 would claim that the key is absent
             return DELETED
-        return with_stand_in_header(NOT_FOUND) if deleted.is_from_stand_ins else NOT_FOUND
+        return with_stand_in_header(NOT_FOUND, deleted.is_from_stand_ins)
 
     async def _check_conditions(
         self,
@@ -196,22 +202,29 @@ class ObjectWrites:
         wanted: Parameters,
         timeout_s: float,
         trace: Trace | None,
-    ) -> tuple[HttpReply | None, float]:
-        """Check a write's conditions. Returns the refusal or None, and the seconds left."""
+    ) -> tuple[HttpReply | None, float, bool]:
+        """Check a write's conditions.
+
+        Returns the refusal or None, the seconds left, and whether only stand-ins missed the key.
+        """
         key, now_ms = Key(target.bucket_type, target.bucket, target.key), self._api.wall_ms
+        by_stand_ins = False
 
         def holds(view: ObjectView) -> bool:
-            return not _is_modified(request, view) and not precondition_status(
+            nonlocal by_stand_ins
+            by_stand_ins = view.is_from_stand_ins and not view.exists
+            return not _is_modified(request, key, view) and not precondition_status(
                 request.headers, resource_state_of(view), now_ms=now_ms(), reading=False
             )
 
         try:
-            return None, await self._api.objects.require_condition(
+            left_s = await self._api.objects.require_condition(
                 key, holds, wanted.asked, timeout_s, trace, wanted.session
             )
         except ConditionFailed as failed:
-            refusal = CONFLICT if _is_modified(request, failed.view) else PRECONDITION_FAILED
-            return with_stand_in_header(refusal) if failed.view.is_from_stand_ins else refusal, 0.0
+            refusal = CONFLICT if _is_modified(request, key, failed.view) else PRECONDITION_FAILED
+            return with_stand_in_header(refusal, failed.view.is_from_stand_ins), 0.0, by_stand_ins
+        return None, left_s, by_stand_ins
 
     async def _read_body(
         self, request: HttpRequest, wanted: Parameters, timeout_s: float
@@ -229,6 +242,16 @@ class ObjectWrites:
         return random_name(self._api.random_bits(DRAWN_BITS))
 
 
+def _context_for(request: HttpRequest, target: PathNames) -> Context | None:
+    """The context of a write. One of another key adds a warning to the answer."""
+    if VCLOCK not in request.headers:
+        return None
+    context = context_of(request.headers)
+    if is_foreign(context, Key(target.bucket_type, target.bucket, target.key)):
+        request.warnings += (FOREIGN_CONTEXT,)
+    return context
+
+
 def _conditional_methods(headers: Headers) -> tuple[str, ...]:
     """The HTTP methods for which these headers contain a precondition to check."""
     if guards_write(headers):
@@ -236,7 +259,7 @@ def _conditional_methods(headers: Headers) -> tuple[str, ...]:
     return ("PUT",) if IF_NOT_MODIFIED in headers else ()
 
 
-def _is_modified(request: HttpRequest, view: ObjectView) -> bool:
+def _is_modified(request: HttpRequest, key: Key, view: ObjectView) -> bool:
     """Whether the header `X-Riak-If-Not-Modified` of a PUT names another version."""
     expected = context_of(request.headers, IF_NOT_MODIFIED) if request.method == "PUT" else None
-    return expected is not None and not view.is_version(expected)
+    return expected is not None and (is_foreign(expected, key) or not view.is_version(expected))

@@ -5,6 +5,7 @@ from typing import Final
 
 from dynamo.core.users.permissions import Permission
 from dynamo.http.openapi.answers import (
+    PRIMARIES,
     TEXT_BODY,
     WHEN_WRITING,
     WITH_BODY,
@@ -90,10 +91,10 @@ def _bucket_routes(style: str, bucket: str) -> Iterator[HttpRoute]:
         f"{bucket}/count",
         lambda on: on.buckets.count,
         f"count{style}Keys",
-        "Count the keys of a bucket exactly, which reads all of it.",
+        "Count the keys of a bucket, which reads all of it.",
         {
             **WITH_FORMS,
-            "200": json_response("The number.", "KeyTotal"),
+            "200": json_response("The number.", "KeyTotal", PRIMARIES),
             "404": response_ref("NoPath"),
         },
         needs=(Permission.LIST_KEYS,),
@@ -235,6 +236,6 @@ def _change_route(path: str, name: str) -> HttpRoute:
 def _list_responses(schema: str) -> Answers:
     return {
         **WITH_FORMS,
-        "200": json_response("The list; a stream is a run of such objects.", schema),
+        "200": json_response("The list; a stream is a run of such objects.", schema, PRIMARIES),
         "404": response_ref("NoPath"),
     }

@@ -47,7 +47,9 @@ _UPDATED: Final[Answers] = {
     "403": answer("The bucket type has no `datatype`, or the request is not allowed.", TEXT_BODY),
     "404": answer("No such bucket type.", TEXT_BODY),
     "406": answer("`Content-Type` is not `application/json`.", TEXT_BODY),
-    "412": answer("Without a context, something to remove is not present.", TEXT_BODY),
+    "412": answer(
+        "Without a context, something to remove is not present.", TEXT_BODY, (PRIMARIES,)
+    ),
 }
 _NO_SIBLINGS: Final = answer(
     "The bucket lacks `allow_mult`, or the cluster is at level 1.",

@@ -56,7 +56,11 @@ _READ: Final[Answers] = {
 }
 _DELETED: Final[Answers] = {
     **WHEN_WRITING,
-    "204": answer("A tombstone is stored.", None, ("Vary", *OF_OBJECT)),
+    "204": answer(
+        "A tombstone is stored, unless a warning says `foreign-context`.",
+        None,
+        ("Vary", *OF_OBJECT),
+    ),
     "400": response_ref("BadDelete"),
     "404": response_ref("NotFound"),
     "409": response_ref("LevelTooLow"),
@@ -65,7 +69,7 @@ _DELETED: Final[Answers] = {
 
 _TOUCHED: Final[Answers] = {
     **WHEN_WRITING,
-    "204": answer("The value has its new expiry.", None, (TTL, *OF_OBJECT)),
+    "204": answer("The value has its new expiry.", None, (TTL, PRIMARIES, *OF_OBJECT)),
     "404": response_ref("NotFound"),
     "409": response_ref("LevelTooLow"),
 }

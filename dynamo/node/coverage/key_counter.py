@@ -46,8 +46,14 @@ class KeyCounter(Part):
     def handlers(self) -> Handlers:
         return {CountKeys: self._answer}
 
-    async def count(self, bucket: Bucket, properties: Properties, timeout_s: float) -> int:
-        """The number of live keys. `timeout_s` is for each page; errors as for listings."""
+    async def count(
+        self,
+        bucket: Bucket,
+        properties: Properties,
+        timeout_s: float,
+        unsure: set[int] | None = None,
+    ) -> int:
+        """The number of live keys. `timeout_s` is for each page; all else as for listings."""
         failed = set[NodeId]()
 
         async def count_some(prefix: bytes, partitions: Iterator[int]) -> int:
@@ -66,6 +72,7 @@ class KeyCounter(Part):
                 timeout_s=timeout_s,
                 step_timeout_s=timeout_s,
                 partitions=one,
+                unsure=unsure,
             )
             async with aclosing(pages):
                 return sum([len(page) async for page in pages])

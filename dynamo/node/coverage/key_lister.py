@@ -107,13 +107,14 @@ class KeyLister(Part):
         partitions: range | None = None,
         prefix: bytes | None = None,
         step_timeout_s: float = 0.0,
+        unsure: set[int] | None = None,
     ) -> AsyncGenerator[list[bytes], None]:
         """The names of all live keys of a bucket, some at a time, each once, in no order.
 
         `partitions` and `prefix` restrict the listing. Keys with a prefix are found by a range
         query, and come in order. Where that is not possible (below level 3, with too few primaries,
         among very long keys), the rest are filtered from a full scan. With `step_timeout_s`, a full
-        scan gets that much time anew after each page and each read.
+        scan gets that much time anew after each page and each read. For `unsure` see `Coverage`.
 
         Raises:
             BadRequest: the bucket name is invalid.
@@ -138,7 +139,7 @@ class KeyLister(Part):
                     yield [*filter(query.has, page)] if prefix is not None else page
 
         coverage = self._coverage(whole.bucket, quorum, conflicts, timeout_s)
-        coverage.step_timeout_s = step_timeout_s
+        coverage.step_timeout_s, coverage.unsure = step_timeout_s, unsure
         with self.limit_concurrency():
             async with aclosing(self._in_current_generation(whole, coverage, find)) as pages:
                 async for page in pages:
@@ -226,7 +227,13 @@ class KeyLister(Part):
             yield batch
 
     async def buckets(
-        self, bucket_type: bytes, quorum: ReadQuorum, conflicts: Conflicts, *, timeout_s: float
+        self,
+        bucket_type: bytes,
+        quorum: ReadQuorum,
+        conflicts: Conflicts,
+        *,
+        timeout_s: float,
+        unsure: set[int] | None = None,
     ) -> AsyncIterator[list[bytes]]:
         """The names of all buckets of a type that hold live keys, each once, in no order.
 
@@ -239,6 +246,7 @@ class KeyLister(Part):
         """
         prefix, generations = type_prefix(bucket_type), self._view.generations
         coverage = self._coverage(prefix, quorum, conflicts, timeout_s, buckets_only=True)
+        coverage.unsure = unsure
         listed: set[bytes] = set()
         with self.limit_concurrency():
             for scan in self._scans(coverage):

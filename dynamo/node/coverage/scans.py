@@ -66,6 +66,7 @@ class Coverage:
         buckets_only: one live key of each bucket is enough.
         deadline_s: by the loop's clock.
         step_timeout_s: if not 0, each page or read has this much time, however long all take.
+        unsure: if given, collects the partitions that were scanned without any primary.
         failed: nodes that failed to answer; asked again only if nobody else is left.
         reasons: the error messages of failed nodes.
     """
@@ -80,6 +81,7 @@ class Coverage:
     deadline_s: float = field(kw_only=True)
     replica_timeout_s: float = field(kw_only=True)
     step_timeout_s: float = field(default=0.0, kw_only=True)
+    unsure: set[int] | None = field(default=None, kw_only=True)
     failed: set[NodeId] = field(default_factory=set, init=False)
     reasons: dict[NodeId, str] = field(default_factory=dict, init=False)
     _first_counts: Counts = field(init=False)
@@ -311,6 +313,9 @@ class Scan:
 
     def _merge(self) -> MergedKeys:
         """Merge the keys that all replicas have listed."""
+        primaries = {one.slot.node for one in self._replicas if one.slot.stands_in_for is None}
+        if self.coverage.unsure is not None and primaries.issubset(self._preference.newcomers):
+            self.coverage.unsure.add(self.partition)
         ends = [replica.last for replica in self._replicas if replica.last]
         until = min(ends, key=merge_order) if ends else None
         live: dict[bytes, None] = {}

@@ -62,9 +62,10 @@ class RegionPinger:
 
     async def step(self, region: RegionId) -> None:
         """Ping a region if it is linked, and pause."""
-        ctx, sent_s = self._ctx, self._ctx.clock_s()
+        ctx, sent_s, level = self._ctx, self._ctx.clock_s(), self._ctx.view.level
         pong = await ctx.link.ping(region) if region in ctx.region.config.linked else None
         if pong is not None:
+            ctx.view.regions.levels[region] = level  # only regions of equal levels connect
             await self._apply_pong(region, pong, ctx.ms_since(sent_s))
         await self._update_fence(region, has_answered=pong is not None)
         await asyncio.sleep(PING_S if pong else PING_S / 2)

@@ -6,6 +6,7 @@ from tests.simulation.features.flushes import FlushClients
 from tests.simulation.features.lists import ListClients
 from tests.simulation.features.ordering import OrderingClients
 from tests.simulation.features.pubsub import PubSubClients
+from tests.simulation.features.unseen import UnseenClients
 
 FEATURES = {
     "collections": CollectionClients,
@@ -14,4 +15,5 @@ FEATURES = {
     "ordering": OrderingClients,
     "pubsub": PubSubClients,
     "lists": ListClients,
+    "unseen": UnseenClients,
 }

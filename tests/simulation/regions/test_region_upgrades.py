@@ -7,7 +7,9 @@ import asyncio
 
 import pytest
 
+from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.cluster.levels import LEVEL_MAX
+from dynamo.core.ids import Key
 from tests.simulation.regions.globe import cart, on_globe, options_of
 from tests.simulation.test_upgrade import install, upgrade
 
@@ -57,5 +59,26 @@ def test_versions_may_differ_but_nothing_crosses_while_levels_do(has_us_the_vers
             == await globe.shown("eu1", cart("us"))
             == {"waits"}
         )
+
+    on_globe(story, options_of(10.0))
+
+
+@pytest.mark.slow
+def test_a_context_is_bound_once_all_regions_that_serve_its_key_are_at_level_5(monkeypatch):
+    monkeypatch.setattr("tests.simulation.support.world.LEVEL_MAX", 4)
+
+    async def versions(api):
+        await asyncio.sleep(5)
+        keys = cart("shared"), Key(b"default", b"local", b"k")
+        return [(await api.objects.get(key, NO_OPTIONS, 5)).context[0] for key in keys]
+
+    async def story(globe):
+        await globe.link("eu", "us")
+        await globe.share("eu", "us")
+        for name, before, after in (("eu", [1, 1], [1, 3]), ("us", [1, 3], [3, 3])):
+            await install_next(globe, name)
+            assert await globe.worlds["eu"].ask("eu2", versions) == before
+            await upgrade(globe.worlds[name], f"{name}1")
+            assert await globe.worlds["eu"].ask("eu2", versions) == after
 
     on_globe(story, options_of(10.0))

@@ -23,6 +23,7 @@ _MEANINGS: Final = {
     "status": "As for a request for this key alone.",
     "values": "One with status 200, all siblings with 300.",
     "primaries": "Only stand-ins answered, so a missing object may exist.",
+    "warning": "What had no effect, such as a context of another key.",
     "error": "Why it failed.",
     "definite": "Whether it surely had no effect; sent with each error.",
     "acks": "Nodes that are known to hold a write of unknown outcome.",

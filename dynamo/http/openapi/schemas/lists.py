@@ -5,6 +5,10 @@ from typing import Final
 
 from dynamo.http.openapi.parts import TEXT, Json, array, schema_of, schema_ref
 
+_PRIMARIES: Final = schema_of(
+    "Only stand-ins answered for some keys, which may be missing. Sent only then.", {"const": 0}
+)
+
 SCHEMAS: Final[Mapping[str, Json]] = {
     "Names": schema_of(
         "Names as text; bytes that are no UTF-8 are lone surrogates (U+DC80 to U+DCFF).",
@@ -13,7 +17,7 @@ SCHEMAS: Final[Mapping[str, Json]] = {
     "KeyTotal": {
         "type": "object",
         "description": "The number of keys in a bucket.",
-        "properties": {"count": {"type": "integer", "minimum": 0}},
+        "properties": {"count": {"type": "integer", "minimum": 0}, "primaries": _PRIMARIES},
         "required": ["count"],
     },
     "KeyList": {
@@ -22,6 +26,7 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         "properties": {
             "keys": schema_ref("Names"),
             "props": schema_ref("Properties"),
+            "primaries": _PRIMARIES,
             "error": schema_ref("ListError"),
             "reason": schema_ref("ListReason"),
         },
@@ -32,6 +37,7 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         "description": "Buckets of a type; an error instead if not all could be found.",
         "properties": {
             "buckets": schema_ref("Names"),
+            "primaries": _PRIMARIES,
             "error": schema_ref("ListError"),
             "reason": schema_ref("ListReason"),
         },

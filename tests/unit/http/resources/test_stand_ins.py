@@ -1,0 +1,87 @@
+"""What HTTP and the client say of keys whose only primary is out of reach."""
+
+import json
+
+import pytest
+
+from dynamo import TEXT, Client, StandInWarning
+from dynamo.errors import QuorumError
+from tests.unit.http.nodes import add_members, running
+from tests.unit.http.talk import PLAIN, serving
+
+IF_ABSENT = {**PLAIN, "If-None-Match": "*"}
+JSON = {"Content-Type": "application/json"}
+
+
+@pytest.fixture
+async def node():
+    async with running() as node:
+        await node.bucket_types.create(b"sets", {"datatype": "set"})
+        await node.bucket_types.activate(b"sets")
+        add_members(node, n2=tuple(range(7)))
+        yield node
+
+
+@pytest.fixture
+async def client(node):
+    async with serving(node) as server, Client([f"http://127.0.0.1:{server.port}"]) as client:
+        yield client
+
+
+@pytest.mark.parametrize(
+    ("request_", "status"),
+    [
+        (("HEAD", "/buckets/b/keys/k"), 404),
+        (("DELETE", "/buckets/b/keys/k"), 404),
+        (("POST", "/buckets/b/keys/k/touch?ttl_s=9"), 404),
+        (("PUT", "/buckets/b/keys/k", {**PLAIN, "If-Match": "*"}, b"x"), 412),
+        (("PUT", "/types/multi/buckets/b/keys/k", IF_ABSENT, b"x"), 204),
+        (("POST", "/types/sets/buckets/b/datatypes/k", JSON, b'{"remove":"x"}'), 412),
+        (("POST", "/types/counters/buckets/b/datatypes/k?returnbody=true", JSON, b"1"), 200),
+        (("GET", "/buckets/b/count"), 200),
+        (("GET", "/buckets/b/keys?keys=true&prefix=k"), 200),
+        (("GET", "/buckets?buckets=true"), 200),
+    ],
+)
+async def test_the_answer_says_that_no_primary_was_reached(talk, request_, status):
+    told = await talk.ask(*request_)
+    assert (told.status, told.headers.get("x-dynamo-primaries")) == (status, "0")
+
+
+async def test_a_stream_says_so_at_its_end(talk):
+    told = await talk.get("/buckets/b/keys?keys=stream")
+    assert json.loads(told.body) == {"keys": [], "primaries": 0}
+
+
+async def test_nothing_is_written_that_could_hide_a_value(client):
+    bucket = client.bucket("b", codec=TEXT)
+    for write in (bucket.update("k", pytest.fail), bucket.put("k", "x", if_none_match=True)):
+        with pytest.raises(QuorumError) as refused:
+            await write
+        assert (refused.value.what, refused.value.definite) == ("PR", True)
+    with pytest.warns(StandInWarning):
+        assert await bucket.get_or_load("k", lambda: "loaded") == "loaded"
+    assert not await bucket.get("k")
+
+
+async def test_an_update_goes_ahead_with_siblings_or_with_a_value(client):
+    assert await client.bucket("b", bucket_type="multi", codec=TEXT).update("k", str) == "None"
+    await (bucket := client.bucket("b", codec=TEXT)).put("k", "x")
+    assert await bucket.update("k", str.upper) == "X"
+
+
+@pytest.mark.parametrize(
+    "ask",
+    [
+        lambda client: client.bucket("b").count_keys(),
+        lambda client: anext(client.bucket("b").list_keys(), None),
+        lambda client: anext(client.list_buckets(), None),
+        lambda client: client.bucket("b", bucket_type="multi").update("k", lambda _: None),
+        lambda client: client.bucket("b", bucket_type="sets").set("k").contains("x"),
+        lambda client: client.bucket("b", bucket_type="sets").set("k").count(),
+        lambda client: client.bucket("b", bucket_type="counters").counter("k").increment(),
+    ],
+)
+async def test_a_result_that_cannot_say_so_comes_with_a_warning(client, ask):
+    with pytest.warns(StandInWarning):
+        await ask(client)
