@@ -14,6 +14,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from chaos.breakable.cluster import BreakableCluster
+from chaos.demo.page.routes import add_page
 from chaos.errors import LabError, SettingError
 from chaos.host.ports import HOST, is_free
 from chaos.toxiproxy.getting import Say
@@ -100,6 +101,7 @@ def _application(cluster: BreakableCluster) -> web.Application:
 
     app = web.Application(middlewares=[_guarded], client_max_size=_BODY_BYTES_MAX)
     app.router.add_post("/verbs", run_verb)
+    add_page(app, cluster)
     return app
 
 

@@ -1,0 +1,100 @@
+"""Reads and writes from the page, each with the shell command that does the same."""
+
+import shlex
+from collections.abc import Sequence
+from typing import Annotated, Final, Literal
+
+from msgspec import Meta, Struct
+
+from dynamo.client.client import Client
+from dynamo.client.options import KeyOptions
+from dynamo.client.values import Context
+from dynamo.errors import DynamoError
+
+SHOWN_CHARACTERS_MAX: Final = 60
+SHOWN_SIBLINGS_MAX: Final = 6
+_TIMEOUT_S: Final = 5.0
+
+_Name = Annotated[str, Meta(min_length=1, max_length=200)]
+
+
+class KeyName(Struct, frozen=True, forbid_unknown_fields=True):
+    """A key of the default bucket type."""
+
+    bucket: _Name
+    key: _Name
+
+
+class KeyRequest(KeyName, frozen=True):
+    """A request through one node. The fields are the arguments of `dynamo get` and `dynamo put`."""
+
+    action: Literal["get", "put", "delete"]
+    node: str
+    value: Annotated[str, Meta(max_length=1000)] = ""
+    context: str | None = None
+    strict: bool = False
+    w: Annotated[int, Meta(ge=1)] | None = None
+
+    @property
+    def command(self) -> str:
+        """The same request as a line for the shell."""
+        names = [self.bucket, self.key, *([self.value] if self.action == "put" else [])]
+        options = ["--node", self.node, *(["--strict"] if self.strict else [])]
+        if self.action != "get":
+            options += ["-w", str(self.w)] if self.w else []
+            options += ["--context", self.context] if self.context else []
+        elif not self.strict:
+            options.append("--clocks")
+        looks_like_option = any(name.startswith("-") for name in names)
+        words = [*options, "--", *names] if looks_like_option else [*names, *options]
+        return shlex.join(["dynamo", self.action, *words])
+
+
+class Answer(Struct, frozen=True):
+    """A shell command and its result in a line. A read also brings its values and their context."""
+
+    command: str
+    said: str
+    failed: bool = False
+    values: Sequence[str] = ()
+    context: str | None = None
+
+
+def text_of(body: bytes) -> str:
+    """The beginning of a value."""
+    text = body[: 4 * SHOWN_CHARACTERS_MAX + 1].decode(errors="replace")
+    return text if len(text) <= SHOWN_CHARACTERS_MAX else f"{text[:SHOWN_CHARACTERS_MAX]}…"
+
+
+async def send(client: Client, asked: KeyRequest) -> Answer:
+    """Send the request. A refusal is an answer too, since it is what the page wants to show."""
+    try:
+        return await _send(client, asked)
+    except DynamoError as error:
+        outcome = "Refused" if error.definite else "Failed, but may still take effect"
+        return Answer(asked.command, f"{outcome}: {error}", failed=True)
+
+
+async def _send(client: Client, asked: KeyRequest) -> Answer:
+    bucket, key, w = client.bucket(asked.bucket), asked.key, asked.w
+    how = KeyOptions(sloppy_quorum=False if asked.strict else None, timeout_s=_TIMEOUT_S)
+    context = Context.parse(asked.context) if asked.context else None
+    if asked.action == "put":
+        body = asked.value.encode()
+        await bucket.put(key, body, content_type="text/plain", context=context, w=w, dw=w, **how)
+        return Answer(asked.command, "Stored.")
+    if asked.action == "delete":
+        existed = await bucket.delete(key, context=context, w=w, dw=w, **how)
+        return Answer(asked.command, "Deleted." if existed else "Not found.")
+    found = await bucket.get(key, **how)
+    values = sorted(
+        "(deleted)" if one.deleted else text_of(one.body)
+        for one in found.siblings[:SHOWN_SIBLINGS_MAX]
+    )
+    said = " | ".join(values) if found else "Not found."
+    if len(found.siblings) > 1:
+        said = f"{len(found.siblings)} siblings: {said}"
+    if not found.reached_primary:
+        said += " (Only stand-ins answered.)"
+    token = None if found.context is None else str(found.context)
+    return Answer(asked.command, said, values=values, context=token)

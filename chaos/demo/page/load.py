@@ -1,0 +1,167 @@
+"""Runs a strict and a sloppy client on each side, and asks the lab to predict each request.
+
+The lab predicts nothing until the nodes have noticed a fault. So after each change, the totals
+begin when they have; the plots also show the requests before that.
+"""
+
+import asyncio
+import itertools
+import time
+from contextlib import suppress
+from typing import Annotated, Final
+
+from msgspec import Meta, Struct
+
+from chaos.breakable.cluster import BreakableCluster
+from chaos.demo.page.clients import BUCKET, Clients, keys_of
+from chaos.demo.page.score import Result, Score
+from chaos.demo.page.watch import Watch
+from chaos.errors import SettingError
+from chaos.model.modes import Mode, N
+from chaos.model.recording import Placement
+from chaos.predictions.availability import READ, is_answered
+from dynamo.client.reports import parse_report
+from dynamo.core.reports.members import Place
+from dynamo.errors import DynamoError
+
+REQUESTS_PER_S: Final = 50
+LINGER_S: Final = 2.0
+"""The load ends this long after a page has last asked for it."""
+
+_KINDS: Final = ("strict", "sloppy")
+_IN_FLIGHT_MAX: Final = 100
+
+_Count = Annotated[int, Meta(ge=1)]
+
+
+class LoadChange(Struct, frozen=True, forbid_unknown_fields=True):
+    """The settings to change. N belongs to the bucket; R and W come with each request."""
+
+    n: _Count | None = None
+    r: _Count | None = None
+    w: _Count | None = None
+    paused: bool | None = None
+
+
+class Load:
+    """The page's clients, which share a fixed rate of requests."""
+
+    def __init__(self, cluster: BreakableCluster, watch: Watch) -> None:
+        self._cluster = cluster
+        self._watch = watch
+        self._clients = {kind: Clients(kind) for kind in _KINDS}
+        self._scores = {kind: Score() for kind in _KINDS}
+        self._n, self._r, self._w = N, 2, 2
+        self._is_paused = False
+        self._wanted = asyncio.Event()
+        self._wanted_until_s = 0.0
+        self._placements: dict[str, Placement] = {}
+        self._placed_epoch: int | None = None
+        self._scored_conditions: object = None
+
+    def keep_running(self) -> None:
+        """A page is open."""
+        self._wanted_until_s = time.monotonic() + LINGER_S
+        self._wanted.set()
+
+    async def change(self, asked: LoadChange) -> None:
+        """Raises `SettingError` if the cluster cannot have these settings now."""
+        situation, n = self._cluster.show(), asked.n or self._n
+        if max(asked.r or 1, asked.w or 1) > n:
+            raise SettingError(f"R and W can be at most N, which is {n}")
+        if n != self._n:
+            if n > len(situation.nodes):
+                raise SettingError(f"N={n} needs {n} nodes: add a node first")
+            if situation.cuts or len(situation.serving) < len(situation.nodes):
+                raise SettingError(
+                    "A new N moves replicas, which needs all nodes and links: heal and start first."
+                    " R and W can change at any time."
+                )
+            bucket = (await self._watch.client(situation.serving[0])).bucket(BUCKET)
+            await bucket.set_properties({"n_val": n})
+        self._set_counts(n, asked.r or self._r, asked.w or self._w)
+        if asked.paused is not None:
+            self._is_paused = asked.paused
+
+    def shown(self) -> dict[str, object]:
+        """The settings, and the results of each side."""
+        self._restart_if_changed()
+        now_s = time.monotonic()
+        sides = [
+            {"nodes": side}
+            | {
+                kind: {"total": score.total(side), "seconds": score.seconds(side, now_s)}
+                for kind, score in self._scores.items()
+            }
+            for side in self._cluster.show().sides
+        ]
+        return {"n": self._n, "r": self._r, "w": self._w, "paused": self._is_paused, "sides": sides}
+
+    async def run(self) -> None:
+        """Send requests whenever they are wanted, until cancelled. None waits for another."""
+        slots = asyncio.Semaphore(_IN_FLIGHT_MAX)
+        async with asyncio.TaskGroup() as requests:
+            for turn in itertools.count():
+                await asyncio.sleep(len(_KINDS) / REQUESTS_PER_S)
+                while self._is_paused or time.monotonic() > self._wanted_until_s:
+                    self._wanted.clear()
+                    await self._wanted.wait()
+                with suppress(DynamoError):
+                    await self._locate_keys()
+                self._restart_if_changed()
+                for kind in _KINDS:
+                    await slots.acquire()
+                    request = requests.create_task(self._request(kind, turn))
+                    request.add_done_callback(lambda _: slots.release())
+
+    def _set_counts(self, n: int, r: int, w: int) -> None:
+        counts = n, min(r, n), min(w, n)
+        if counts != (self._n, self._r, self._w):
+            self._n, self._r, self._w = counts
+            for clients in self._clients.values():
+                clients.forget_writes()
+
+    async def _locate_keys(self) -> None:
+        table, answering = self._watch.table, list(self._watch.reports)
+        if table is None or table.epoch == self._placed_epoch or not answering:
+            return
+        node = table.node if table.node in answering else answering[0]
+        bucket, placements = (await self._watch.client(node)).bucket(BUCKET), {}
+        for key in itertools.chain(*map(keys_of, _KINDS)):
+            place = parse_report(await bucket.locate(key), Place)
+            placements[key] = Placement(
+                bucket=BUCKET,
+                key=key,
+                primaries=tuple(holder.node for holder in place.primaries),
+                stand_ins=tuple(holder.node for holder in place.stand_ins),
+            )
+        self._placements, self._placed_epoch = placements, table.epoch
+        self._set_counts(place.n_val, self._r, self._w)
+
+    def _restart_if_changed(self) -> None:
+        conditions = self._cluster.show(), self._placed_epoch, self._n, self._r, self._w
+        if conditions != self._scored_conditions:
+            for score in self._scores.values():
+                score.restart(time.monotonic())
+            self._scored_conditions = conditions if self._watch.is_noticed() else None
+
+    async def _request(self, kind: str, turn: int) -> None:
+        situation, clients, sent_s = self._cluster.show(), self._clients[kind], time.monotonic()
+        if not (sides := situation.sides) or not self._placements:
+            return
+        side_turn, side = divmod(turn, len(sides))
+        node = sides[side][side_turn % len(sides[side])]
+        bucket = (await self._watch.client(node)).bucket(BUCKET)
+        mode = Mode(n=self._n, r=self._r, w=self._w, sloppy=kind == "sloppy")
+        key, action = clients.next_request(side)
+        predicted = not is_answered(self._placements[key], mode, action, node, situation.reaches)
+        refused = stale = False
+        try:
+            if action == READ:
+                stale = await clients.read(bucket, mode, side, key)
+            else:
+                await clients.write(bucket, mode, side, key)
+        except DynamoError:
+            refused = True
+        result = Result(refused, predicted, reads=action == READ and not refused, stale=stale)
+        self._scores[kind].add(node, sent_s, result)

@@ -1,0 +1,160 @@
+"""The routes of the page: its files, the state that it draws, and its controls."""
+
+import asyncio
+import secrets
+import time
+from collections.abc import AsyncIterator, Iterator
+from contextlib import suppress
+from importlib.resources import files
+from importlib.resources.abc import Traversable
+from typing import Final
+
+import msgspec
+from aiohttp import web
+from aiohttp.typedefs import Handler
+from msgspec.structs import replace
+
+from chaos.breakable.cluster import BreakableCluster
+from chaos.demo.page.key import Answer, KeyName, KeyRequest, send
+from chaos.demo.page.load import Load, LoadChange
+from chaos.demo.page.watch import Watch
+
+_STATIC: Final = files("chaos.demo.page") / "static"
+_CONSOLE: Final = files("dynamo") / "http" / "console"
+_FOLDERS: Final = {
+    "/page": _STATIC,
+    "/console/lib": _CONSOLE / "lib",
+    "/console/styles": _CONSOLE / "styles",
+}
+_TYPES: Final = {"js": "text/javascript", "css": "text/css"}
+_HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
+_POLICY: Final = (
+    "default-src 'none'; script-src 'nonce-NONCE'; style-src 'nonce-NONCE'; connect-src 'self';"
+    " img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none';"
+    " require-trusted-types-for 'script'; trusted-types 'none'"
+)
+_NEWS_BUCKET: Final = "demo-news"
+
+
+def add_page(app: web.Application, cluster: BreakableCluster) -> None:
+    """Serve the page at `/`. Errors are left to the application's middleware."""
+    page = _Page(cluster)
+    app.cleanup_ctx.append(page.running)
+    app.add_routes(
+        [
+            web.get("/", _index),
+            web.get("/page/state", page.state),
+            web.post("/page/watch", page.watch_key),
+            web.post("/page/key", page.send_request),
+            web.post("/page/news", page.spread_news),
+            web.post("/page/load", page.change_load),
+            *_file_routes(),
+        ]
+    )
+
+
+class _News(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    node: str
+
+
+class _Page:
+    """What all open pages share."""
+
+    def __init__(self, cluster: BreakableCluster) -> None:
+        self._cluster = cluster
+        self._watch = Watch(cluster)
+        self._load = Load(cluster, self._watch)
+        self._last: Answer | None = None
+        self._last_verb: tuple[str, str] | None = None
+
+    async def running(self, app: web.Application) -> AsyncIterator[None]:
+        load = asyncio.create_task(self._load.run())
+        yield
+        load.cancel()
+        with suppress(asyncio.CancelledError):
+            await load
+        await self._watch.close()
+
+    async def state(self, request: web.Request) -> web.Response:
+        watch = self._watch
+        self._load.keep_running()
+        await watch.refresh()
+        self._note_verb()
+        situation, reports = self._cluster.show(), watch.reports
+        all_serving = {name: replace(one, state="serving") for name, one in situation.nodes.items()}
+        return _json(
+            {
+                "nodes": {
+                    name: {"state": node.state, "report": reports.get(name)}
+                    for name, node in situation.nodes.items()
+                },
+                "groups": replace(situation, nodes=all_serving).sides,
+                "cuts": situation.cuts,
+                "delays": situation.delays,
+                "no_toxiproxy": situation.no_toxiproxy,
+                "owners": [nodes[0] for nodes in watch.table.replicas] if watch.table else [],
+                "key": watch.key,
+                "place": watch.place,
+                "load": self._load.shown(),
+                "last": self._last,
+            }
+        )
+
+    async def watch_key(self, request: web.Request) -> web.Response:
+        await self._watch.choose(msgspec.json.decode(await request.read(), type=KeyName))
+        return _json({})
+
+    async def send_request(self, request: web.Request) -> web.Response:
+        asked = msgspec.json.decode(await request.read(), type=KeyRequest)
+        return self._answered(await send(await self._watch.client(asked.node), asked))
+
+    async def spread_news(self, request: web.Request) -> web.Response:
+        """Give gossip something to spread: a property that has no effect."""
+        node = msgspec.json.decode(await request.read(), type=_News).node
+        news = time.time_ns() // 10**6 % 10**6
+        bucket = (await self._watch.client(node)).bucket(_NEWS_BUCKET)
+        await bucket.set_properties({"news": news}, allow_unknown=True)
+        command = f"dynamo bucket update {_NEWS_BUCKET} '{{\"news\":{news}}}' --node {node}"
+        return self._answered(Answer(command, f"{node} has made a change, which gossip spreads."))
+
+    async def change_load(self, request: web.Request) -> web.Response:
+        await self._load.change(msgspec.json.decode(await request.read(), type=LoadChange))
+        return _json({})
+
+    def _note_verb(self) -> None:
+        history = self._cluster.history
+        if history and history[-1] is not self._last_verb:
+            self._last_verb, self._last = history[-1], Answer(*history[-1])
+
+    def _answered(self, answer: Answer) -> web.Response:
+        self._note_verb()  # or the next state would take an earlier verb for the last command
+        self._last = answer
+        return _json(answer)
+
+
+def _json(body: object) -> web.Response:
+    return web.json_response(body=msgspec.json.encode(body), headers=_HEADERS)
+
+
+async def _index(request: web.Request) -> web.Response:
+    nonce = secrets.token_hex(16)
+    return web.Response(
+        text=(_STATIC / "index.html").read_text("utf-8").replace("NONCE", nonce),
+        content_type="text/html",
+        headers=_HEADERS | {"Content-Security-Policy": _POLICY.replace("NONCE", nonce)},
+    )
+
+
+def _file_routes() -> Iterator[web.RouteDef]:
+    """A route for each script and style, so that no name from a request reaches the disk."""
+    for path, folder in _FOLDERS.items():
+        for file in folder.iterdir():
+            if media_type := _TYPES.get(file.name.rpartition(".")[2]):
+                yield web.get(f"{path}/{file.name}", _file_handler(file, media_type))
+
+
+def _file_handler(file: Traversable, media_type: str) -> Handler:
+    async def serve(request: web.Request) -> web.Response:
+        return web.Response(text=file.read_text("utf-8"), content_type=media_type, headers=_HEADERS)
+
+    return serve

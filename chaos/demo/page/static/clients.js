@@ -1,0 +1,115 @@
+// The strict and the sloppy client of each side: their refusals and stale reads, and N, R and W.
+
+import { h } from "../console/lib/dom.js";
+import { many, sum } from "../console/lib/format.js";
+import { run, setLoad } from "./demo.js";
+import { button, chip, select } from "./parts.js";
+
+/** A point of a plot is the share in this many seconds. */
+const WINDOW_S = 4;
+
+const upTo = (last) => Array.from({ length: last }, (_, index) => index + 1);
+
+/** Never rounds a failure away. */
+function share(part = 0, whole) {
+  if (!whole) return "–";
+  return part && part < whole / 100 ? "<1%" : `${Math.round((100 * part) / whole)}%`;
+}
+
+export function clientsPanel(state) {
+  const { load, nodes, groups } = state;
+  const count = (name, most) =>
+    select(name.toUpperCase(), upTo(most), load[name], async (chosen, field) => {
+      await run(() =>
+        setLoad({ [name]: Number(chosen) }).catch((error) => {
+          field.value = load[name];
+          throw error;
+        }),
+      );
+    });
+  const look = ([first]) =>
+    groups.length > 1 && `side-${groups.findIndex((group) => group.includes(first)) % 3}`;
+  return h(
+    "section.clients",
+    h(
+      "div.bar",
+      h("h2", "Clients"),
+      h(
+        "p.muted",
+        "Plots: the last minute, prediction dashed.",
+        h("br"),
+        "Figures: since the nodes noticed the last change.",
+      ),
+      count("n", Math.max(load.n, Object.keys(nodes).length)),
+      count("r", load.n),
+      count("w", load.n),
+      button(load.paused ? "Resume load" : "Pause load", () => setLoad({ paused: !load.paused })),
+    ),
+    h(
+      "div.side.titles",
+      h("span"),
+      h("h3", "Strict ", h("span.muted", "only primaries count")),
+      h("h3", "Sloppy ", h("span.muted", "stand-ins count too")),
+    ),
+    h(
+      "div.sides",
+      { tabindex: 0, role: "group", "aria-label": "The clients of each side" },
+      load.sides.map(({ nodes, strict, sloppy }) =>
+        h(
+          "div.side",
+          { class: look(nodes) },
+          h(
+            "p.chips",
+            nodes.map((name) => chip(name)),
+          ),
+          client("strict", strict),
+          client("sloppy", sloppy),
+        ),
+      ),
+    ),
+  );
+}
+
+function client(kind, { total, seconds }) {
+  const figure = (name, whole, text) =>
+    h("p", { class: total[name] && name }, h("b", share(total[name], total[whole])), " ", text);
+  const area = (run) => `M${run[0][0]} 100L${run.join("L")}V100z`;
+  const line = (run) => `M${run.join("L")}`;
+  const path = (name, whole, shape) =>
+    h(`path.${name}`, { d: runs(seconds, name, whole).map(shape).join("") });
+  return h(
+    `div.client.${kind}`,
+    { role: "group", "aria-label": kind, title: many(total.requests ?? 0, "request") },
+    h(
+      "svg",
+      {
+        viewBox: `0 -2 ${seconds.length - 1} 104`,
+        preserveAspectRatio: "none",
+        "aria-hidden": "true",
+      },
+      path("requests", "requests", area),
+      path("stale", "reads", area),
+      path("refused", "requests", area),
+      path("predicted", "requests", line),
+    ),
+    h("span.scale", { "aria-hidden": "true" }, "100%"),
+    h(
+      "div.figures",
+      figure("refused", "requests", "refused"),
+      h("p.lab", h("b", share(total.predicted, total.requests)), " predicted"),
+      figure("stale", "reads", "stale reads"),
+    ),
+  );
+}
+
+/** The points of `part` in percent of `whole`, in runs that end where nothing was sent. */
+function runs(seconds, part, whole) {
+  const found = [[]];
+  seconds.forEach((second, x) => {
+    const recent = seconds.slice(Math.max(x + 1 - WINDOW_S, 0), x + 1);
+    const [some, all] = [part, whole].map((name) => sum(recent, (one) => one[name] ?? 0));
+    if (second.requests && all) found.at(-1).push([x, 100 - Math.round((100 * some) / all)]);
+    else found.push([]);
+  });
+  return found.filter((run) => run.length > 0);
+}

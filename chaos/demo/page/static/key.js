@@ -1,0 +1,57 @@
+// The fields that choose the watched key, and read and write it through any node.
+
+import { h } from "../console/lib/dom.js";
+import { commands, request, run, spreadNews, watch } from "./demo.js";
+import { button, select } from "./parts.js";
+
+let chosenNode;
+
+/** Like any client, the page writes with the context of its last read. */
+let lastRead;
+
+export function keyBar({ key, nodes }) {
+  const names = Object.keys(nodes);
+  const node = () => (names.includes(chosenNode) ? chosenNode : names[0]);
+  const field = (id) => document.getElementById(id);
+
+  async function watchTyped() {
+    const [, bucket, key] = field("key").value.match(/^([^/]+)\/(.+)$/) ?? [];
+    if (!key) throw new Error("Write the key as bucket/key, such as carts/ann.");
+    await watch({ bucket, key });
+    return { bucket, key };
+  }
+
+  async function send(action) {
+    const [path, value, strict] = [
+      field("key").value,
+      field("value").value,
+      field("strict").checked,
+    ];
+    const context = lastRead?.path === path ? lastRead.context : null;
+    const fields = { action, node: node(), strict, ...(action === "put" && { value, context }) };
+    const answer = await request({ ...(await watchTyped()), ...fields });
+    if (answer.context) lastRead = { path, context: answer.context };
+  }
+
+  const input = (id, onEnter, props) =>
+    h("input", {
+      id,
+      autocomplete: "off",
+      spellcheck: "false",
+      onkeydown: (event) => {
+        if (event.key === "Enter" && !event.isComposing && !commands.running) run(onEnter);
+      },
+      ...props,
+    });
+  return h(
+    "div.bar",
+    h("h2", h("label", { for: "key" }, "Key")),
+    input("key", watchTyped, { value: `${key.bucket}/${key.key}` }),
+    select("through", names, node(), (name) => (chosenNode = name)),
+    h("label", h("input", { id: "strict", type: "checkbox" }), "strict"),
+    button("Get", () => send("get")),
+    input("value", () => send("put"), { "aria-label": "Value", placeholder: "value" }),
+    button("Put", () => send("put"), { title: "Replaces what the last Get has shown" }),
+    button("Gossip a change", () => spreadNews(node()), { class: "news" }),
+  );
+}

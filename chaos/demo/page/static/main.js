@@ -1,0 +1,94 @@
+// Draws the page whenever something may have changed. A hidden page asks for nothing.
+
+import { sweep } from "../console/lib/answers.js";
+import { h, patch } from "../console/lib/dom.js";
+import { listed, many } from "../console/lib/format.js";
+import { isolated, sign } from "../console/lib/widgets.js";
+import { clientsPanel } from "./clients.js";
+import { commands, poll, verb } from "./demo.js";
+import { nodesPanel } from "./nodes.js";
+import { absence, button, twoSides } from "./parts.js";
+import { ringPanel } from "./ring.js";
+import { tourPanel } from "./tour.js";
+
+const TICK_MS = 1000;
+
+const main = document.querySelector("main");
+let timer;
+let shownCommand;
+
+function draw() {
+  clearTimeout(timer);
+  if (document.hidden) return;
+  try {
+    const { data: state, error } = poll();
+    main.classList.toggle("outdated", Boolean(error));
+    patch(main, [
+      h(
+        "header",
+        h("h1", error ? sign("bad", "The demo does not answer") : state && headline(state)),
+        state && controls(state),
+      ),
+      state && [
+        h("section.story", { "aria-label": "Tour" }, tourPanel(state), terminal(state.last)),
+        isolated("Nodes", () => nodesPanel(state)),
+        isolated("Clients", () => clientsPanel(state)),
+        isolated("Ring", () => ringPanel(state)),
+      ],
+    ]);
+  } finally {
+    timer = setTimeout(draw, Math.min(Math.ceil(sweep()), TICK_MS));
+  }
+}
+
+function headline({ nodes, groups, cuts, delays }) {
+  const names = Object.keys(nodes);
+  const links = (ways) =>
+    many(new Set(ways.map((way) => `${way.slice(0, 2).sort()}`)).size, "link");
+  const isSplit = groups.length > 1;
+  const troubles = [
+    isSplit && `Split: ${groups.map((group) => group.join(" ")).join(" | ")}`,
+    !isSplit && cuts.length && `${links(cuts)} cut`,
+    delays.length && `${links(delays)} slow`,
+    ...[...Map.groupBy(names, (name) => absence(nodes[name]))].map(
+      ([why, some]) => why && `${listed(some)} ${why}`,
+    ),
+  ].filter(Boolean);
+  if (troubles.length) return sign(isSplit ? "bad" : "warn", troubles.join(", "));
+  if (names.some((name) => Object.keys(nodes[name].report.hints).length))
+    return sign("changing", "Healing: hints are still to be delivered");
+  return sign("ok", names.length > 1 ? `${names.length} nodes, all connected` : "1 node");
+}
+
+function controls(state) {
+  const half = Math.floor(Object.keys(state.nodes).length / 2);
+  const sides = twoSides(state, half).map(String);
+  return [
+    !state.no_toxiproxy &&
+      half > 0 && [
+        button("Split", () => verb("split", { sides }), { class: "danger" }),
+        button("Heal", () => verb("heal")),
+      ],
+    button("Add a node", () => verb("add")),
+  ];
+}
+
+/** The last command of any page or shell, with its answer; or this page's error, if that is newer. */
+function terminal(last) {
+  const isNew = shownCommand !== (shownCommand = JSON.stringify(last));
+  if (isNew && !last?.failed) commands.error = null;
+  const { running, error } = commands;
+  let shown = last ?? { said: "Each action shows its shell command here." };
+  if (running) shown = { said: "Waiting for the nodes …" };
+  else if (error && error !== shown.said) shown = { said: error, failed: true };
+  return h(
+    "div.terminal",
+    { role: "status", tabindex: 0 },
+    shown.command && h("code", shown.command),
+    h("p", { class: shown.failed && "failed" }, shown.said),
+  );
+}
+
+addEventListener("redraw", () => queueMicrotask(draw));
+document.addEventListener("visibilitychange", draw);
+draw();

@@ -1,0 +1,181 @@
+// The ring of partitions, and inside it the nodes with their links. Angles are in turns from the top.
+
+import { h } from "../console/lib/dom.js";
+import { byName, many, sum } from "../console/lib/format.js";
+import { run, verb } from "./demo.js";
+import { recentEvents } from "./events.js";
+import { absence, chip, colour, role } from "./parts.js";
+
+const RING = 372;
+const ORBIT = 250;
+
+const at = (turn, radius) => [
+  Math.round(10 * radius * Math.sin(2 * Math.PI * turn)) / 10,
+  Math.round(-10 * radius * Math.cos(2 * Math.PI * turn)) / 10,
+];
+const between = (from, to, share) => from.map((start, axis) => start + share * (to[axis] - start));
+const arc = (from, to, radius) => `${at(from, radius)}A${radius} ${radius} 0 0 0 ${at(to, radius)}`;
+const pixels = ([x, y]) => `${x}px ${y}px`;
+
+export function ringPanel(state) {
+  const { sectors, places, size } = layout(state.groups);
+  const names = Object.keys(state.nodes).sort(byName);
+  const events = recentEvents(state).filter(({ from, to }) => places[from] && places[to]);
+  return h(
+    "section.ring",
+    h("h2", "Ring"),
+    !state.no_toxiproxy && h("p.tip", "Click a link to cut it"),
+    h(
+      "svg",
+      { viewBox: "-414 -414 828 828", role: "group", "aria-label": "Nodes and links" },
+      sectors.length > 1 && sectors.map(side),
+      partitions(state.owners),
+      names.flatMap((one, index) =>
+        names.slice(index + 1).map((other) => link(state, one, other, places)),
+      ),
+      sectors.length > 1 && sectors.map(crack),
+      state.place && state.owners.length > 0 && keyMark(state),
+      events.map((event) => traveller(event, places)),
+      names.map((name) => node(state, name, places[name], size)),
+    ),
+    state.place && preferenceList(state),
+  );
+}
+
+/** Each side gets a sector of at most half a turn, so that none of its links leaves it. */
+function layout(groups) {
+  const count = sum(groups, (group) => group.length);
+  const weight = ({ length }) => Math.min(length, count - length) || 1;
+  const gap = groups.length > 1 ? 0.03 : 0;
+  const found = { sectors: [], places: {}, size: 62 };
+  let from = 0;
+  for (const group of groups) {
+    const width = weight(group) / sum(groups, weight);
+    const step = (width - gap) / group.length;
+    group.forEach((name, index) => {
+      found.places[name] = at(from - gap / 2 - (index + 0.5) * step, count > 1 ? ORBIT : 0);
+    });
+    found.size = Math.min(found.size, 2.2 * ORBIT * step);
+    found.sectors.push([from, (from -= width)]);
+  }
+  return found;
+}
+
+const side = ([from, to], index) =>
+  h(`path.sector.side-${index % 3}`, { d: `M0 0L${arc(from, to, RING - 20)}z` });
+
+function crack([turn]) {
+  const points = [0, 1, -1, 1, -1, 1, -1, 0].map((swing, step) => [12 * swing, -50 * step]);
+  return h("path.crack", { d: `M${points.join("L")}`, transform: `rotate(${360 * turn})` });
+}
+
+function partitions(owners) {
+  const piece = (index) => `M${arc((index + 1) / owners.length, index / owners.length, RING)}`;
+  return [...Map.groupBy(owners.keys(), (index) => owners[index])].map(([owner, owned]) =>
+    h("path.partitions", { key: owner, style: colour(owner), d: owned.map(piece).join("") }),
+  );
+}
+
+function keyMark({ place, owners }) {
+  const transform = `rotate(${(360 * (place.partition + 0.5)) / owners.length})`;
+  return h("path.key-mark", { transform, d: `M0 ${-RING + 4}l19 -46h-38z` });
+}
+
+function preferenceList({ place, owners, key }) {
+  const chips = (holders) =>
+    h(
+      "span.chips",
+      holders.map(({ node }) => chip(node)),
+    );
+  return h(
+    "div.place",
+    h(
+      "p",
+      h("b", "▼ ", h("bdi", `${key.bucket}/${key.key}`)),
+      `partition ${place.partition} of ${owners.length}`,
+    ),
+    h("p", chips(place.primaries), "primaries"),
+    place.stand_ins.length > 0 && h("p", chips(place.stand_ins), "stand-ins"),
+  );
+}
+
+function link(state, source, target, places) {
+  const isThis = (way) => way.includes(source) && way.includes(target);
+  const cuts = state.cuts.filter(isThis);
+  const delay = state.delays.find(isThis);
+  const [from, to] = [places[source], places[target]];
+  const isAcross = !state.groups.some(isThis);
+  const isIdle = [source, target].some((name) => state.nodes[name].state !== "serving");
+  const toggle = () => run(() => verb(cuts.length ? "heal" : "cut", { source, target }));
+  const controls = !state.no_toxiproxy && {
+    role: "switch",
+    tabindex: 0,
+    "aria-label": `Link between ${source} and ${target}`,
+    "aria-checked": `${!cuts.length}`,
+    onclick: toggle,
+    onkeydown: (event) => {
+      if (event.key !== "Enter" && event.key !== " ") return;
+      event.preventDefault();
+      if (!event.repeat) toggle();
+    },
+  };
+  const labels = [delay && `${delay[2]} ms`, `✕ ${cuts[0]?.join("→")}`, !isAcross && "✕"];
+  const [x, y] = between(from, to, 0.5);
+  const [dx, dy] = [to[0] - from[0], to[1] - from[1]];
+  const width = Math.hypot(dx, dy);
+  const transform = `translate(${from}) rotate(${(180 * Math.atan2(dy, dx)) / Math.PI})`;
+  const looks = [cuts.length && "cut", delay && "slow", (isAcross || isIdle) && "faint"];
+  return h(
+    "g.wire",
+    { key: `${source} ${target}`, class: looks.filter(Boolean).join(" "), ...controls },
+    h("rect", { transform, y: -14, width, height: 28 }),
+    h("line", { transform, x2: width }),
+    labels[cuts.length] && h("text", { x, y }, labels[cuts.length]),
+  );
+}
+
+function node(state, name, place, size) {
+  const { report } = state.nodes[name];
+  const away = absence(state.nodes[name]);
+  const held = Object.entries(report?.hints ?? {});
+  const hints = sum(held, ([, count]) => count);
+  const values = new Set(report?.copies.flatMap((copy) => copy.values.map((one) => one.text)));
+  values.delete(null);
+  const letters = [...(away || [...values].sort().join(" | "))];
+  const text = letters.length > 12 ? `${letters.slice(0, 11).join("")}…` : letters.join("");
+  return h(
+    "g.node",
+    {
+      key: name,
+      class: `${role(state, name)} ${away && "away"}`,
+      style: colour(name),
+      transform: `translate(${place}) scale(${size / 62})`,
+    },
+    h("circle", { r: 58 }),
+    h("text.name", name),
+    text && tag("value", text, 60),
+    hints > 0 && [
+      tag("hints", many(hints, "hint"), -62),
+      h(
+        "title",
+        `Hints of all keys: ${held.map(([to, count]) => `${count} for ${to}`).join(", ")}`,
+      ),
+    ],
+  );
+}
+
+function tag(look, text, y = 0) {
+  const width = 16 * text.length + 26;
+  return h(
+    `g.tag.${look}`,
+    h("rect", { x: -width / 2, y: y - 20, width, height: 40, rx: 10 }),
+    h("text", { y }, text),
+  );
+}
+
+const traveller = ({ id, from, to, hints }, places) =>
+  h(
+    "g.traveller",
+    { key: id, style: `--from: ${pixels(places[from])}; --to: ${pixels(places[to])}` },
+    hints ? tag("hints", `✉ ${hints}`) : h("circle.rumour", { r: from === to ? 76 : 14 }),
+  );

@@ -1,0 +1,109 @@
+// The shopping cart of the Dynamo paper (section 4.4), told in steps on the real cluster.
+
+import { h } from "../console/lib/dom.js";
+import { listed } from "../console/lib/format.js";
+import { request, verb, watch } from "./demo.js";
+import { button, isServing, twoSides } from "./parts.js";
+
+const CART = { bucket: "carts", key: "ann" };
+const INVITATION = "What happens to Ann’s shopping cart when the network splits?";
+
+/** Each step is the text of its button, and a function that does it and returns the caption. */
+const STEPS = [
+  ["Start the tour", begin],
+  ["Split the network", split],
+  ["Add milk", () => add("milk", 0, "The write’s dot names the node that coordinated it.")],
+  ["Add tea", () => add("tea", 1, "Both sides stay available, and now they disagree.")],
+  ["Read strictly", readStrictly],
+  ["Heal the network", heal],
+  ["Read the cart", read],
+  ["Merge the siblings", merge],
+];
+
+/** `found` is the last read of the cart, on which the next writes are based. */
+const tour = { done: 0, caption: INVITATION, sides: null, found: null };
+
+export function tourPanel(state) {
+  if (state.no_toxiproxy) {
+    return h(
+      "p.missing",
+      h("b", "No tour, splits or cuts without Toxiproxy. "),
+      state.no_toxiproxy,
+    );
+  }
+  if (Object.keys(state.nodes).length < 2) return h("p.missing", "Add a node to take the tour.");
+  const next = tour.done % STEPS.length;
+  const [name, step] = STEPS[next];
+  const advance = async () => Object.assign(tour, { caption: await step(state), done: next + 1 });
+  const end = () => Object.assign(tour, { caption: INVITATION, done: 0 });
+  return h(
+    "div.tour",
+    h(
+      "p.caption",
+      { role: "status" },
+      tour.done > 0 && h("span.muted", `${tour.done}/${STEPS.length} `),
+      tour.caption,
+    ),
+    button(name, advance, { class: "primary" }),
+    tour.done > 0 && button("End the tour", end, { class: "link" }),
+  );
+}
+
+/** A request for the cart, without which the tour cannot go on. */
+async function must(action, node, fields) {
+  const answer = await request({ ...CART, action, node, ...fields });
+  if (answer.failed) throw new Error(answer.said);
+  return answer;
+}
+
+async function begin(state) {
+  const names = Object.keys(state.nodes);
+  const away = names.filter((name) => !isServing(state, name));
+  await watch(CART);
+  if (away.length) await verb("start", { nodes: away.join() });
+  if (away.length || state.cuts.length || state.delays.length) await verb("heal");
+  await must("delete", names[0]);
+  // After an earlier tour, its context lets the writes replace the tombstone.
+  tour.found = await must("get", names[0]);
+  return "Ann’s cart is empty. The hash of its key picks a partition ▼, and so its primaries.";
+}
+
+async function split(state) {
+  tour.sides = twoSides(state, Math.min(Object.keys(state.nodes).length - 1, 2));
+  await verb("split", { sides: tour.sides.map(String) });
+  return "The network splits. All nodes still run, but each side suspects that the other is down.";
+}
+
+async function add(value, side, remark) {
+  const [node, ...others] = tour.sides[side];
+  await must("put", node, { value, context: tour.found.context, w: others.length ? null : 1 });
+  return `Ann adds ${value} through ${node}. ${remark}`;
+}
+
+async function readStrictly({ place }) {
+  for (const side of tour.sides) {
+    const { failed } = await request({ ...CART, action: "get", node: side[0], strict: true });
+    const beyond = place.primaries.map(({ node }) => node).filter((node) => !side.includes(node));
+    if (failed)
+      return `A strict read counts only primaries. Without ${listed(beyond)}, ${side[0]} refuses: consistent, but not available.`;
+  }
+  return "Both sides answered, so the cluster is no longer split as the tour left it.";
+}
+
+async function heal() {
+  await verb("heal");
+  return "The network is whole again. The hints ✉ went to the primaries that missed a write.";
+}
+
+async function read() {
+  tour.found = await must("get", tour.sides[0][0]);
+  return tour.found.values.length > 1
+    ? "Neither write had seen the other, so both are kept as siblings. Nothing is lost."
+    : "This read shows no siblings: the cart or the network was changed outside the tour.";
+}
+
+async function merge() {
+  const { values, context } = tour.found;
+  await must("put", tour.sides[0][0], { value: values.join(", "), context });
+  return "The shop writes the merged cart with the context of its read. That replaces the siblings.";
+}

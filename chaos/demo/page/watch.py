@@ -1,0 +1,154 @@
+"""Asks each node what it holds and believes. None of these requests repairs anything."""
+
+import asyncio
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import AsyncExitStack, suppress
+from typing import Final
+
+from msgspec import Struct
+
+from chaos.breakable.cluster import BreakableCluster
+from chaos.demo.page.key import SHOWN_SIBLINGS_MAX, KeyName, text_of
+from chaos.errors import SettingError
+from dynamo.client.client import Client
+from dynamo.client.reports import parse_report
+from dynamo.core.cluster.routing_table import RoutingTable, decode_table
+from dynamo.core.ids import NodeId
+from dynamo.core.reports.dots import NamedDot
+from dynamo.core.reports.gossip import Gossip
+from dynamo.core.reports.holdings import Held, HeldHint, Hints
+from dynamo.core.reports.members import Place
+from dynamo.credentials import NO_LOGIN
+from dynamo.errors import DynamoError
+
+_ANSWER_S_MAX: Final = 3.0
+_WAIT_S_MAX: Final = 0.3  # a later answer is shown by the next refresh
+
+
+class ShownValue(Struct, frozen=True):
+    """A sibling; a tombstone has no text."""
+
+    text: str | None
+    dot: NamedDot | None
+
+
+class ShownCopy(Struct, frozen=True):
+    """A node's replica of the watched key, or its hint for another node, with `more` siblings."""
+
+    hint_for: str | None
+    clock: Sequence[NamedDot]
+    values: Sequence[ShownValue]
+    more: int
+
+
+class Report(Struct, frozen=True):
+    """What a node has answered. `hints` counts those of all keys, by target."""
+
+    copies: Sequence[ShownCopy]
+    hints: Mapping[NodeId, int]
+    gossip: Gossip
+
+
+class Watch:
+    """The last answers of the nodes.
+
+    Attributes:
+        key: the watched key, which all open pages share.
+        place: where that key lives.
+        table: the newest placement that a node has told.
+    """
+
+    def __init__(self, cluster: BreakableCluster) -> None:
+        self.key = KeyName("carts", "ann")
+        self.place: Place | None = None
+        self.table: RoutingTable | None = None
+        self._cluster = cluster
+        self._clients: dict[str, Client] = {}
+        self._open = AsyncExitStack()
+        self._asking: dict[str, asyncio.Task[None]] = {}
+        self._reports: dict[str, tuple[float, Report]] = {}
+
+    async def close(self) -> None:
+        await asyncio.gather(*self._cancel(), return_exceptions=True)
+        await self._open.aclose()
+
+    async def client(self, node: str) -> Client:
+        """A lasting client of one node. Raises `SettingError` if there is no such node."""
+        if node not in self._cluster.nodes:
+            raise SettingError(f"there is no node {node!r:.40}")
+        url = self._cluster.url(node)
+        if url not in self._clients:
+            client = Client([url], timeout_s=_ANSWER_S_MAX, rest_s=0, **NO_LOGIN)
+            self._clients[url] = await self._open.enter_async_context(client)
+        return self._clients[url]
+
+    @property
+    def reports(self) -> dict[str, Report]:
+        """Those of the serving nodes that have answered lately."""
+        serving, fresh_from_s = self._cluster.show().serving, time.monotonic() - _ANSWER_S_MAX
+        return {
+            node: report
+            for node, (at_s, report) in self._reports.items()
+            if node in serving and at_s > fresh_from_s
+        }
+
+    def is_noticed(self) -> bool:
+        """Whether every serving node knows whom it reaches."""
+        situation, reports = self._cluster.show(), self.reports
+        return len(reports) == len(situation.serving) and all(
+            situation.expects_up(node, belief.node) in (None, belief.opinion == "up")
+            for node, report in reports.items()
+            for belief in report.gossip.members
+        )
+
+    async def choose(self, key: KeyName) -> None:
+        """Watch another key. Raises `DynamoError` if no node says where it lives."""
+        if key != self.key:
+            async with self._cluster.client(*self.reports) as client:
+                place = parse_report(await client.bucket(key.bucket).locate(key.key), Place)
+            self._cancel()
+            self.key, self.place, self._reports = key, place, {}
+
+    async def refresh(self) -> None:
+        """Ask the nodes that owe no answer, and wait a moment for them."""
+        self._asking = {node: task for node, task in self._asking.items() if not task.done()}
+        asked = {
+            node: asyncio.create_task(self._ask(node, await self.client(node)))
+            for node in self._cluster.show().serving
+            if node not in self._asking
+        }
+        self._asking |= asked
+        if asked:
+            await asyncio.wait(asked.values(), timeout=_WAIT_S_MAX)
+
+    def _cancel(self) -> list[asyncio.Task[None]]:
+        return [task for task in self._asking.values() if task.cancel()]
+
+    async def _ask(self, node: str, client: Client) -> None:
+        bucket, before = client.bucket(self.key.bucket), self.reports.get(node)
+        with suppress(DynamoError):
+            gossip = parse_report(await client.gossip(), Gossip)
+            if before is None or before.gossip.digest != gossip.digest:
+                table = decode_table(await client.placement())
+                place = parse_report(await bucket.locate(self.key.key), Place)
+                if self.table is None or table.epoch >= self.table.epoch:
+                    self.table, self.place = table, place
+            held = parse_report(await bucket.local(self.key.key), Held)
+            copies: list[Held | HeldHint] = [held, *held.hints]
+            hints = parse_report(await client.hints(), Hints).hints
+            counts = {kept.target: kept.hints for kept in hints if kept.hints}
+            report = Report([_shown(copy) for copy in copies if copy.held], counts, gossip)
+            self._reports[node] = time.monotonic(), report
+
+
+def _shown(copy: Held | HeldHint) -> ShownCopy:
+    values = [
+        ShownValue(
+            None if value.deleted or value.expires_in_ms == 0 else text_of(value.body),
+            value.named_dot,
+        )
+        for value in copy.values[:SHOWN_SIBLINGS_MAX]
+    ]
+    hint_for = copy.target if isinstance(copy, HeldHint) else None
+    return ShownCopy(hint_for, copy.clock, values, more=len(copy.values) - len(values))

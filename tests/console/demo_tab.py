@@ -1,0 +1,30 @@
+"""A tab on the demo's page."""
+
+from playwright.async_api import expect
+
+from tests.console.browser import Tab
+
+FULL_HD = {"width": 1920, "height": 1080}
+SMALL = {"width": 1280, "height": 720}
+
+
+class DemoTab(Tab):
+    async def open(self):
+        await self.page.set_viewport_size(FULL_HD)
+        await self.page.goto(self.url)
+        await self.shows("partition", ".place")
+
+    async def do(self, *buttons):
+        """Click each button, and wait until its command has ended."""
+        for name in buttons:
+            await self.click(name)
+            await self.idle()
+
+    async def idle(self):
+        await expect(self.page.locator("[aria-disabled]")).to_have_count(0, timeout=60_000)
+
+    def row(self, node):
+        return self.page.locator(f"tr:has(th .chip:text-is('{node}'))")
+
+    def link(self, source, target):
+        return self.page.get_by_role("switch", name=f"Link between {source} and {target}")

@@ -1,0 +1,270 @@
+"""The demo's page in Chromium, on one demo of five nodes. Each test leaves it whole."""
+
+import asyncio
+import os
+import re
+import signal
+from collections import Counter
+
+import pytest
+import pytest_asyncio
+from axe_playwright_python.async_playwright import Axe
+from playwright.async_api import expect
+
+from chaos.demo.page import load
+from chaos.demo.page.clients import BUCKET, keys_of
+from chaos.demo.server import running_demo
+from chaos.host.waiting import until
+from chaos.model.modes import Mode
+from chaos.model.recording import Placement
+from chaos.predictions.availability import READ, Asked, all_but, predicted_percent
+from tests.cluster.harness import free_base_port
+from tests.console.demo_tab import FULL_HD, SMALL, DemoTab
+from tests.console.test_accessibility import CHECK, WCAG
+
+pytestmark = [pytest.mark.cluster, pytest.mark.chaos, pytest.mark.asyncio(loop_scope="session")]
+
+SIDES = ["n1", "n2"], ["n3", "n4", "n5"]
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="session")
+async def demo(tmp_path_factory):
+    data = tmp_path_factory.mktemp("demo") / "data"
+    async with running_demo(data, nodes=5, base_port=free_base_port(12)) as demo:
+        assert not demo.cluster.show().no_toxiproxy
+        yield demo
+
+
+@pytest_asyncio.fixture(loop_scope="session")
+async def tab(page, demo):
+    """Without load. Every test fails on an error in the page, and on a request to another host."""
+    tab = DemoTab(page, demo.url)
+    await post(tab, "load", n=3, r=2, w=2, paused=True)
+    await tab.open()
+    yield tab
+    await tab.leave()
+    if demo.cluster.show().faults():
+        await demo.cluster.start()
+        await demo.cluster.heal()
+    assert [error for error in tab.errors if not any(part in error for part in tab.excused)] == []
+    assert [sent.url for sent in tab.requests if not sent.url.startswith(f"{tab.url}/")] == []
+
+
+async def post(tab, path, **body):
+    return await tab.page.request.post(f"{tab.url}/page/{path}", data=body)
+
+
+async def totals(tab, kind):
+    state = await (await tab.page.request.get(f"{tab.url}/page/state")).json()
+    return [Counter(side[kind]["total"]) for side in state["load"]["sides"]]
+
+
+async def totals_after(tab, kind, requests):
+    async with asyncio.timeout(120):
+        while sum(found := await totals(tab, kind), Counter())["requests"] < requests:  # noqa: ASYNC110
+            await asyncio.sleep(0.5)
+    return found
+
+
+async def test_the_tour_tells_the_cart_on_the_real_nodes_and_can_be_repeated(tab, demo):
+    async def step(button, command, said=""):
+        await tab.do(button)
+        await tab.shows(command, ".terminal code")
+        await tab.shows(said, ".terminal p")
+
+    for _ in range(2):
+        await step("Start the tour", "dynamo get carts ann", "Not found")
+        await step("Split the network", "dynamo demo split n1,n2 n3,n4,n5")
+        await step("Add milk", "dynamo put carts ann milk --node n1")
+        await step("Add tea", "dynamo put carts ann tea --node n3")
+        await tab.shows(re.compile(r"milkn[12]\S*:\d"), "tbody.side-0")
+        await tab.shows(re.compile(r"tean[345]\S*:\d"), "tbody.side-1")
+        await expect(tab.page.locator("tbody.side-0")).not_to_contain_text("tea")
+        await tab.shows("✉ for n", "table")
+        await step("Read strictly", "--strict", "Refused")
+        assert await tab.page.locator(".traveller .hints").count() == 0
+        await asyncio.gather(
+            tab.page.locator(".traveller .hints").first.wait_for(),
+            step("Heal the network", "dynamo demo heal"),
+        )
+        await step("Read the cart", "--clocks", "2 siblings: milk | tea")
+        await step("Merge the siblings", "dynamo put carts ann 'milk, tea' --node n1 --context")
+        await expect(tab.page.locator(".sibling bdi")).to_have_text(["milk, tea"] * 3)
+        async with demo.cluster.client() as client:
+            assert (await client.bucket("carts").get("ann")).value.body == b"milk, tea"
+
+
+async def test_a_click_cuts_a_link_and_the_keyboard_restores_it(tab, demo):
+    link = tab.link("n1", "n3")
+    await link.click()
+    await expect(link).not_to_be_checked()
+    await expect(tab.row("n1").get_by_role("img", name="n3 suspected")).to_be_visible()
+    await expect(tab.row("n2").get_by_role("img", name="n3 up")).to_be_visible()
+    assert demo.cluster.show().cuts == [("n1", "n3"), ("n3", "n1")]
+
+    await tab.page.get_by_role("button", name="Resume load").focus()
+    for _ in range(3):
+        await tab.page.keyboard.press("Tab")
+    await tab.page.keyboard.press("Enter")
+    await tab.shows("dynamo demo heal n1 n3", ".terminal")
+    await expect(link).to_be_checked()
+    await expect(link).to_be_focused()
+
+
+async def test_strict_clients_are_refused_as_predicted_and_sloppy_ones_never(
+    tab, demo, monkeypatch
+):
+    monkeypatch.setattr(load, "REQUESTS_PER_S", 200)
+    await tab.do("Resume load", "Split")
+    await totals_after(tab, "strict", 1000)
+    await tab.do("Pause load")
+    strict, sloppy = await totals(tab, "strict"), await totals(tab, "sloppy")
+
+    # The prediction is for the whole ring. The clients ask for a key of each partition in turn.
+    async with demo.cluster.client() as client:
+        placements = [
+            Placement(bucket="", key=str(partition), primaries=tuple(nodes[:3]), stand_ins=())
+            for partition, nodes in enumerate((await client.placement())["replicas"])
+        ]
+    mode, reaches = Mode(r=2, w=2, sloppy=False), all_but(demo.cluster.show().cuts)
+    for index, side in enumerate(SIDES):
+        asked = {Asked(("", one.key), node): 1 for one in placements for node in side}
+        predicted = 100 - predicted_percent(asked, placements, mode, READ, reaches)
+        figures = await tab.page.locator(f".side-{index} .strict b").all_inner_texts()
+        shown = [int(figure.removesuffix("%")) for figure in figures]
+        assert 5 < predicted < 95
+        assert shown[:2] == pytest.approx([predicted, predicted], abs=5)
+        assert (strict[index]["stale"], sloppy[index]["refused"]) == (0, 0)
+        assert sloppy[index]["stale"] > sloppy[index]["reads"] / 2 > 100
+
+    await tab.do("Heal")
+    async with demo.cluster.client() as client:
+        found = await client.bucket(BUCKET).get_many(keys_of("sloppy"))
+    assert 2 <= max(len(one.siblings) for one in found) <= 6
+
+
+async def test_n_r_and_w_reach_the_nodes_and_a_new_n_needs_them_all(tab, demo):
+    tab.excused.append("400")
+    n, r, w = (tab.page.get_by_role("combobox", name=name, exact=True) for name in "NRW")
+    for field in (n, r, w):
+        await field.select_option("5")
+        await tab.idle()
+
+    async def is_resized(count):
+        async with demo.cluster.client("n1") as client:
+            table = await client.placement()
+        return not table["moving"] and {*map(len, table["replicas"])} == {count}
+
+    assert await until(lambda: is_resized(5), within_s=60)
+    await tab.do("Resume load", "kill n2")
+    await expect(tab.row("n2")).to_contain_text("down")
+    await expect(tab.page.locator(".strict b")).to_have_text(["100%", "100%", "–"])  # noqa: RUF001
+    await n.select_option("3")
+    await tab.shows("heal and start first", ".terminal")
+    await expect(n).to_have_value("5")
+    for field in (r, w):
+        await field.select_option("4")
+    await expect(tab.page.locator(".strict b")).to_have_text(["0%"] * 3)
+    await tab.do("start n2")
+    await n.select_option("3")
+    await expect(r).to_have_value("3")
+    assert await until(lambda: is_resized(3), within_s=60)
+
+
+async def test_gossip_crosses_a_split_when_it_heals_and_the_page_meets_wcag(tab, demo):
+    await demo.cluster.split("n1,n2")
+    await tab.shows("dynamo demo split n1,n2", ".terminal")
+    await tab.do("Resume load", "Gossip a change")
+    await expect(tab.row("n2")).to_contain_text("from n1")
+    await expect(tab.page.locator(".side-1 .learned")).to_contain_text(["not yet"] * 3)
+    await tab.page.locator("p.stale").first.wait_for()
+    await tab.do("Pause load")
+
+    await tab.page.evaluate(Axe().axe_script)
+    for scheme, size in (("light", FULL_HD), ("dark", SMALL)):
+        await tab.page.emulate_media(color_scheme=scheme)
+        await tab.page.set_viewport_size(size)
+        found = await tab.page.evaluate(CHECK, WCAG)
+        assert found == {"violations": [], "has_contrast": True, "fits": True}
+        assert await tab.page.locator("html, .rows, .sides").evaluate_all(
+            "all => all.every(one => one.scrollHeight <= one.clientHeight + 1)"
+        )
+
+    await tab.do("Heal")
+    await expect(tab.page.locator("table")).not_to_contain_text("not yet")
+
+
+async def test_markup_in_a_key_and_a_value_stays_text(tab, demo):
+    key, value = "<img src=x>/?#%", "</td><img src=x onerror=alert(1)>"
+    await tab.page.get_by_label("Key", exact=True).fill(f"<b>/{key}")
+    await tab.page.get_by_label("through").select_option("n4")
+    await tab.page.get_by_label("Value").press_sequentially(f"{value}\n")
+    await tab.shows(f"dynamo put '<b>' '{key}' '{value}' --node n4", ".terminal")
+    await expect(tab.page.locator(".sibling bdi")).to_have_text([value] * 3)
+    await tab.shows(f"<b>/{key}", ".place")
+    assert await tab.page.locator("img").count() == 0
+
+    await tab.page.get_by_label("Value").fill("plain")
+    await tab.do("Get", "Put")
+    await expect(tab.page.locator(".sibling bdi")).to_have_text(["plain"] * 3)
+
+
+async def test_the_policy_is_that_of_the_console(tab, demo):
+    answers = [
+        await tab.page.request.get(url) for url in (demo.url, f"{demo.cluster.url('n1')}/console")
+    ]
+    own, consoles = (
+        re.sub(r"nonce-\w+", "", one.headers["content-security-policy"]) for one in answers
+    )
+    assert own == consoles
+
+
+async def test_a_frozen_node_does_not_stall_the_others(tab, demo):
+    pid = demo.cluster.nodes["n5"].pid
+    os.kill(pid, signal.SIGSTOP)  # not by the verb, after which the node would not be asked
+    try:
+        await expect(tab.row("n1").get_by_role("img", name="n5 suspected")).to_be_visible()
+        await tab.shows("n5 no answer", "h1")
+    finally:
+        os.kill(pid, signal.SIGCONT)
+        await demo.cluster.start()
+
+
+async def test_the_load_ends_when_the_page_is_closed(tab, demo):
+    await tab.do("Resume load")
+    async with demo.cluster.client("n1") as client:
+
+        async def reads_in_a_second():
+            before = (await client.stats())["node_gets_total"]
+            await asyncio.sleep(1)
+            return (await client.stats())["node_gets_total"] - before
+
+        async def is_quiet():
+            return not await reads_in_a_second() and not await reads_in_a_second()
+
+        assert await until(reads_in_a_second, within_s=20)
+        await tab.page.goto("about:blank")
+        assert await until(is_quiet, within_s=20)
+
+
+async def test_wrong_requests_are_refused_with_a_reason(tab):
+    for path, body in [
+        ("load", {"n": 6}),
+        ("load", {"r": 4}),
+        ("load", {"w": 0}),
+        ("watch", {"bucket": "", "key": "a"}),
+        ("news", {"node": "n9"}),
+        ("key", {"bucket": "a", "key": "b", "action": "get", "node": "n9"}),
+        ("key", {"bucket": "a", "key": "b", "action": "get", "node": "n1,n2"}),
+    ]:
+        answer = await post(tab, path, **body)
+        assert (answer.status, list(await answer.json())) == (400, ["error"]), body
+
+
+async def test_without_toxiproxy_the_page_says_what_is_missing(tab):
+    state = await (await tab.page.request.get(f"{tab.url}/page/state")).json()
+    await tab.can("/page/state", state | {"no_toxiproxy": "It could not be downloaded."})
+    await tab.shows("without Toxiproxy. It could not be downloaded.")
+    await expect(tab.page.get_by_role("switch")).to_have_count(0)
+    await expect(tab.page.locator("header button")).to_have_text(["Add a node"])
+    await expect(tab.page.get_by_role("button", name="kill n1")).to_be_enabled()
