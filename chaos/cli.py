@@ -24,7 +24,6 @@ from chaos.experiments.matrix import FAULTS, Matrix
 from chaos.experiments.soak import Soak
 from chaos.model.findings import Verdict
 from chaos.model.links import CutKind, Link
-from chaos.model.recording import read_run
 from chaos.report.build import write
 from chaos.report.checked import show_checked
 from chaos.report.rebalancing import rebalancing
@@ -194,7 +193,7 @@ def soak(duration_s: float, **options: Unpack[_Options]) -> None:
 @main.command()
 @click.argument("directory", type=click.Path(exists=True, file_okay=False, path_type=Path))
 def report(directory: Path) -> None:
-    """Judge the run in DIRECTORY again, from its files, and rewrite its report."""
+    """Judge the run or set in DIRECTORY again, from its files, and rewrite its report."""
     raise SystemExit(STATUS[batch.report(directory, Console())])
 
 
@@ -205,13 +204,7 @@ def replay(directory: Path) -> None:
 
     Load and faults are the same, but the timing of processes differs.
     """
-    command = read_run(directory).command
-    try:
-        arguments = shlex.split(command)
-        typed = arguments[arguments.index("chaos") + 1 :]
-    except ValueError:
-        raise RecordingError(f"{directory} does not say what was run: {command!r}") from None
-    main(typed)
+    main(batch.arguments_of(directory))
 
 
 @main.command()

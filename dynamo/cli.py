@@ -19,7 +19,8 @@ import click
 
 from dynamo.core.ids import PROCESSES_MAX
 from dynamo.errors import DynamoError
-from dynamo.terminal.options import NODES_VARIABLE, URL_DEFAULT, blames_variable
+from dynamo.local_clusters import running_clusters
+from dynamo.terminal.options import NODES_VARIABLE, URL_DEFAULT, blames_variable, for_same_nodes
 from dynamo.terminal.text import guard_terminal
 from dynamo.version import VERSION
 
@@ -48,6 +49,7 @@ _DECLARED_IN = {
     "dump": "dynamo.commands.dump:dump",
     "export": "dynamo.commands.transfer.commands:export",
     "get": "dynamo.commands.key_commands:get",
+    "gossip": "dynamo.commands.gossip:gossip",
     "grant": "dynamo.commands.users:grant",
     "hints": "dynamo.commands.hints:hints",
     "hll": "dynamo.commands.datatypes:hll",
@@ -92,7 +94,9 @@ class Commands(click.Group):
                 said.append(f"The address is from {NODES_VARIABLE}; change that, or give --node.")
             elif said[0].startswith(f"cannot connect to {URL_DEFAULT}:"):
                 said.append("If that node is down, ask another with --node URL.")
-            raise click.ClickException("\n".join(said)) from error
+                if len(local := running_clusters()) > 1:
+                    said.append(f"Or change into one of {', '.join(map(str, local))}, which run.")
+            raise click.ClickException(for_same_nodes("\n".join(said))) from error
 
     def main(self, *args: Any, **extra: Any) -> Any:  # noqa: ANN401  as click has it
         guard_terminal()

@@ -37,7 +37,7 @@ def build(
     with rules():
         gallery = gallery_of(recording, judgement, notes or {})
         page = page_of(recording, judgement, gallery)
-        pictures = {chart.name: png_of(chart) for chart in gallery.charts}
+        pictures = {chart.name: png_of(chart, judgement.verdict) for chart in gallery.charts}
     files = {
         PAGE: page.encode(),
         "summary.json": summary_of(judgement),

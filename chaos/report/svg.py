@@ -8,12 +8,21 @@ from contextlib import contextmanager
 from html import escape
 from typing import Final
 
-from chaos.report.style import THEMED, WIDTH_IN, Chart, rules
+from matplotlib.transforms import Bbox
+
+from chaos.model.findings import Verdict
+from chaos.report.style import INK, THEMED, WIDTH_IN, Chart, rules
 
 _RASTER_DPI = 150
 _PNG_DPI = 130
 
 _NO_METADATA: Final[dict[str, None]] = dict.fromkeys(("Creator", "Date", "Format", "Type"))
+
+_MARKS: Final = {
+    Verdict.PASS: ("PASS", INK),
+    Verdict.FAIL: ("FAIL: a rule broke in this run", "firebrick"),
+    Verdict.INVALID: ("INVALID: this run did not go as planned, and proves nothing", "firebrick"),
+}
 
 _NAMED = re.compile(r'(\bid="|url\(#|href="#)')
 _UNPRINTABLE = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
@@ -36,11 +45,28 @@ def svg_of(chart: Chart) -> str:
     return _UNPRINTABLE.sub("·", _themed(_titled(_sized(named, chart), chart)))
 
 
-def png_of(chart: Chart) -> bytes:
-    """The same picture, as a file to put elsewhere."""
+def png_of(chart: Chart, verdict: Verdict | None = None) -> bytes:
+    """The same picture, as a file to put elsewhere; headed by the verdict, if it is of a run."""
     drawn = io.BytesIO()
     with _quietly():
-        chart.figure.savefig(drawn, format="png", dpi=_PNG_DPI, metadata={"Software": None})
+        figure = chart.figure
+        width_in, height_in = figure.get_size_inches()
+        text, colour = _MARKS[verdict] if verdict else ("", INK)
+        mark = figure.text(
+            0.1,
+            height_in + 0.08,
+            text,
+            color=colour,
+            size=11,
+            weight="bold",
+            transform=figure.dpi_scale_trans,
+            in_layout=False,
+        )
+        whole = Bbox.from_bounds(0, 0, width_in, height_in + 0.3 * bool(text))
+        figure.savefig(
+            drawn, format="png", dpi=_PNG_DPI, bbox_inches=whole, metadata={"Software": None}
+        )
+        mark.remove()
     return drawn.getvalue()
 
 

@@ -1,5 +1,6 @@
 """Several experiments one after the other, each judged and reported; what the commands do."""
 
+import shlex
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
@@ -9,11 +10,11 @@ from pathlib import Path
 from rich.console import Console
 
 from chaos.errors import RecordingError, SettingError
-from chaos.experiments.catalogue import named
+from chaos.experiments.catalogue import SETS, named
 from chaos.experiments.experiment import Experiment
 from chaos.model.findings import Judgement, Verdict, overall
 from chaos.model.links import all_links
-from chaos.model.recording import Recording, load
+from chaos.model.recording import Recording, load, read_run
 from chaos.report import terminal
 from chaos.report.build import build
 from chaos.report.overview import build_overview
@@ -82,9 +83,14 @@ async def perform(batch: Batch, console: Console) -> Verdict:
             )
             bar.say("judging, and drawing the report")
             judgements.append(_report(order.experiment, recording, order.directory, console))
+    return _conclude(batch.title, judgements, batch.directory, console)
+
+
+def _conclude(
+    title: str, judgements: Sequence[Judgement], directory: Path, console: Console
+) -> Verdict:
     if len(judgements) > 1:
-        overview = build_overview(batch.title, judgements, batch.directory)
-        terminal.summarise(console, batch.title, judgements, overview)
+        terminal.summarise(console, title, judgements, build_overview(title, judgements, directory))
     return overall(judgement.verdict for judgement in judgements)
 
 
@@ -106,17 +112,53 @@ def _make(directory: Path) -> None:
         raise SettingError(f"nothing can be kept in {directory}: {error.strerror}") from error
 
 
+def _runs_in(directory: Path) -> tuple[str, list[Path]]:
+    """The name of the set ("" if none) and the runs, for the directory of a set, run or trial."""
+    if (directory / "take.json").exists():
+        return "", [directory.resolve().parent]
+    for name in SETS:
+        runs = [directory / experiment.name for experiment in named(name)]
+        if kept := [run for run in runs if (run / "run.json").exists()]:
+            return name, kept
+    return "", [directory]
+
+
+def arguments_of(directory: Path) -> list[str]:
+    """The arguments of `dynamo chaos` that repeat a run or a set.
+
+    Raises:
+        RecordingError: the directory does not tell.
+    """
+    name, runs = _runs_in(directory)
+    command = read_run(runs[0]).command
+    try:
+        words = shlex.split(command)
+        typed = words[words.index("chaos") + 1 :]
+        return ["run", name, *typed[typed.index("--seed") :]] if name else typed
+    except ValueError:
+        raise RecordingError(f"{directory} does not say what was run: {command!r}") from None
+
+
 def report(directory: Path, console: Console) -> Verdict:
-    """Judge a run again from its files, and rewrite its report.
+    """Judge a run or a set again from its files, and rewrite its reports.
 
     Raises:
         RecordingError: the files are missing or broken, or are not what the experiment records.
         SettingError: this lab has no such experiment.
     """
+    name, runs = _runs_in(directory)
+    judgements = [_report_again(run, console) for run in runs]
+    if name and len(runs) < len(named(name)):
+        console.print(f"\n{name} is incomplete: {len(runs)} of {len(named(name))} experiments ran")
+        return overall([Verdict.INVALID, *(judgement.verdict for judgement in judgements)])
+    return _conclude(name, judgements, directory, console)
+
+
+def _report_again(directory: Path, console: Console) -> Judgement:
     recording = load(directory)
     [experiment] = named(recording.run.experiment)
     try:
-        return _report(experiment, recording, directory, console).verdict
+        return _report(experiment, recording, directory, console)
     except (AssertionError, LookupError, RuntimeError, StopIteration, ValueError) as error:
         raise RecordingError(
             f"{directory} is not what {experiment.name} leaves behind now: {error!r}"

@@ -15,12 +15,14 @@ from msgspec.structs import replace
 
 from dynamo.api.buckets import Buckets
 from dynamo.api.contexts import Contexts
+from dynamo.api.views import ObjectView
 from dynamo.core.cluster.ring import Slot
 from dynamo.core.cluster.routing_table import RoutingTable
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key, NodeId, encode_key
 from dynamo.core.reports.divergence import Comparison, comparison_of
-from dynamo.core.reports.gossip import Belief, Gossip
+from dynamo.core.reports.gossip import Gossip
 from dynamo.core.reports.holdings import Held, Hints, held_of
+from dynamo.core.reports.key_clocks import KeyClocks, named_state
 from dynamo.core.reports.key_copies import KeyCopies
 from dynamo.core.reports.members import Holder, Member, MemberList, Place, RingTable, ring_table_of
 from dynamo.core.reports.tombstones import Tombstones
@@ -65,6 +67,7 @@ class Admin:
         reports, ask = node.reports, node.reports.report_requests.ask
         self.statistics = node.statistics
         self.resident_bytes = resident_bytes
+        self.gossip = reports.gossip
         self.hints = reports.own.hints
         self.tombstones = reports.own.tombstones
         self.wait_for_hints = node.maintenance.handoff.wait
@@ -77,6 +80,7 @@ class Admin:
             "comparison": self._compare_replicas,
             "partitions": reports.partitions,
             "each/stats": partial(ask, "stats", dict[str, Any]),
+            "each/gossip": partial(ask, "gossip", Gossip),
             "each/hints": partial(ask, "hints", Hints),
             "each/tombstones": partial(ask, "tombstones", Tombstones),
         }
@@ -128,21 +132,6 @@ class Admin:
         ]
         name = self._node.cluster.name
         return MemberList(node=view.me, cluster=name, level=view.level, members=members)
-
-    def gossip(self) -> Gossip:
-        """This node's opinion of each member, and the last changes that it has learned."""
-        view, journal = self._view, self._node.reports.journal
-        since_ms = journal.opinion_since_ms
-        return Gossip(
-            node=view.me,
-            now_ms=self._node.wall_ms(),
-            digest=view.facts.hash.hex(),
-            members=[
-                Belief(node=node, opinion=self._liveness_of(node), since_ms=since_ms.get(node))
-                for node in sorted({view.me, *view.peers()})
-            ],
-            changes=[*journal.changes],
-        )
 
     def _liveness_of(self, node: NodeId) -> str:
         return str(self._node.links.heartbeats.opinion(node))
@@ -224,3 +213,17 @@ class Admin:
         properties = self._buckets.properties(key.bucket_type, key.bucket)
         copies = await self._node.reports.copies(self._view.generations.encode(key), properties)
         return replace(copies, context=self._bound(key, copies.context))
+
+    def clocks(self, key: Key, read: ObjectView) -> KeyClocks:
+        """The dots and the vector clock that a read of a key has seen."""
+        conflicts = self._buckets.properties(key.bucket_type, key.bucket).conflicts
+        origins, now_ms = self._node.reports.origins(), read.now_ms or self._node.cluster_ms()
+        siblings, hidden, clock = named_state(read.state, conflicts, origins, now_ms)
+        return KeyClocks(
+            siblings=siblings,
+            hidden=hidden,
+            clock=clock,
+            context=read.context if clock else None,
+            values=len(read.values) if read.exists else 0,
+            reached_primary=not read.is_from_stand_ins,
+        )

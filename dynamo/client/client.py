@@ -187,7 +187,7 @@ class Client:
         """The hints that a node holds for other nodes."""
         return await self._get_report("/admin/hints")
 
-    async def each(self, report: Literal["stats", "hints", "tombstones"]) -> JsonObject:
+    async def each(self, report: Literal["stats", "hints", "tombstones", "gossip"]) -> JsonObject:
         """This report from every member, by node name; None for a member that did not answer."""
         return await self._get_report(f"/admin/each/{report}")
 

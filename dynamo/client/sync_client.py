@@ -124,6 +124,7 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
     count_keys = _blocking_method(BucketClient.count_keys)
     flush = _blocking_method(BucketClient.flush)
     locate = _blocking_method(BucketClient.locate)
+    clocks = _blocking_method(BucketClient.clocks)
     local = _blocking_method(BucketClient.local)
 
 

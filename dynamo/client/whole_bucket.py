@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import AsyncIterator, Mapping
+from typing import Unpack
 
 from dynamo.client.answers import (
     Json,
@@ -10,7 +11,7 @@ from dynamo.client.answers import (
     json_object,
 )
 from dynamo.client.bucket_requests import LISTING_S, BucketRequests
-from dynamo.client.errors import BadAnswer, Denied
+from dynamo.client.errors import BadAnswer, Denied, Unsupported
 from dynamo.client.indexes import Page, Query, Term
 from dynamo.client.mistakes import (
     warn_of_dropped_expiry,
@@ -19,6 +20,7 @@ from dynamo.client.mistakes import (
     warn_of_stand_ins,
     why_no_siblings,
 )
+from dynamo.client.options import ReadOptions
 from dynamo.client.paths import Name, admin_path, bucket_path, name_bytes
 from dynamo.client.requests import ClientRequest
 from dynamo.errors import DynamoError
@@ -127,6 +129,15 @@ class WholeBucket:
     async def local(self, key: Name) -> JsonObject:
         """The copy of `key` on the node that answers."""
         return await self._get_report("local", key)
+
+    async def clocks(self, key: Name, **options: Unpack[ReadOptions]) -> JsonObject:
+        """Read `key`, and report its siblings' dots and its vector clock by the names of nodes."""
+        full_key = self._requests.key(key)
+        request = ClientRequest(method="GET", path=admin_path("clocks", full_key))
+        answer = await self._requests.ask(full_key, request, options, ReadOptions)
+        if answer.status == 404 and b"bucket type" not in answer.body:
+            raise Unsupported("clocks cannot be shown", definite=True)
+        return json_object(answer)
 
     async def _get_report(self, report: str, key: Name) -> JsonObject:
         path = admin_path(report, self._requests.key(key))

@@ -4,10 +4,12 @@ They use `dynamo.client`, like any application. Siblings and a missing key have 
 their own, so that scripts notice them.
 """
 
+import asyncio
 import base64
 import shlex
 import sys
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -24,7 +26,10 @@ from dynamo.client.reports import Holder, Located, parse_report
 from dynamo.client.values import Context, Found
 from dynamo.commands.printing import Exit, one_line, print_json, print_receipt, table_of
 from dynamo.core.values import Value
-from dynamo.terminal.options import credentials
+from dynamo.errors import DynamoError, QuorumError
+from dynamo.terminal.options import credentials, repeated_options
+
+_LOCATE_S_MAX = 1.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,6 +39,7 @@ class KeyTarget:
     Attributes:
         urls: nodes to ask; if one does not answer, the next is tried.
         timeout_s: for the whole command.
+        sloppy: whether stand-ins count; None leaves this, `pr` and `pw` to the bucket.
     """
 
     urls: Sequence[str]
@@ -41,6 +47,9 @@ class KeyTarget:
     bucket: str
     key: str
     timeout_s: float
+    sloppy: bool | None = None
+    pr: Quorum | None = None
+    pw: Quorum | None = None
 
     def client(self) -> Client:
         """A new client, to be used with `async with`."""
@@ -50,6 +59,30 @@ class KeyTarget:
         """The bucket of the key. Receipts of its requests are printed to `trace`."""
         on_receipt = None if trace is None else partial(print_receipt, trace)
         return client.bucket(self.bucket, bucket_type=self.bucket_type, on_receipt=on_receipt)
+
+    @asynccontextmanager
+    async def opened(self, trace: Console | None = None) -> AsyncIterator[BucketClient]:
+        """The bucket on a new client. The error of a missed quorum names the key's primaries."""
+        async with self.client() as client:
+            try:
+                yield self.bucket_of(client, trace)
+            except QuorumError as error:
+                with suppress(DynamoError, TimeoutError):  # the user may lack the permission
+                    async with asyncio.timeout(_LOCATE_S_MAX):
+                        report = await self.bucket_of(client).locate(self.key)
+                    for note in self._why_refused(parse_report(report, Located).primaries):
+                        error.add_note(note)
+                raise
+
+    def _why_refused(self, primaries: Sequence[Holder]) -> Iterator[str]:
+        if not (lost := [one.node for one in primaries if one.opinion != "up"]):
+            return
+        names = ", ".join(one.node for one in primaries)
+        yield f"The key's primaries are {names}; the asked node cannot reach {', '.join(lost)}."
+        yield "Ask a node that reaches more of them (--node), or wait until they are back."
+        given = {"--strict": self.sloppy is False, "--pr": self.pr, "--pw": self.pw}
+        if flags := " and ".join(flag for flag in given if given[flag]):
+            yield f"Or leave out {flags} to let stand-ins count; reads may then miss writes."
 
 
 async def locate(target: KeyTarget, console: Console, *, as_json: bool) -> Exit:
@@ -88,8 +121,8 @@ async def get(
     Raises:
         DynamoError: the read failed.
     """
-    async with target.client() as client:
-        found = await target.bucket_of(client, trace).get(target.key, r=r)
+    async with target.opened(trace) as bucket:
+        found = await bucket.get(target.key, r=r, pr=target.pr, sloppy_quorum=target.sloppy)
     if as_json:
         siblings: list[Json] = list(map(_value_json, found.siblings, found.ttls_s))
         context = None if found.context is None else str(found.context)
@@ -105,11 +138,14 @@ async def get(
             click.echo(expiry_text(found.ttl_s), err=True)
     else:
         _print_siblings(target, found)
-    if not found.reached_primary:
-        warn_of_stand_ins(has_value=bool(found.values))
-    if not found.values:
-        return Exit.NOT_FOUND
-    return Exit.SIBLINGS if len(found.siblings) > 1 else Exit.DONE
+    return exit_of_read(len(found.siblings) if found else 0, reached_primary=found.reached_primary)
+
+
+def exit_of_read(siblings: int, *, reached_primary: bool) -> Exit:
+    """The exit status of a read, after a warning if only stand-ins answered it."""
+    if not reached_primary:
+        warn_of_stand_ins(has_value=siblings > 0)
+    return {0: Exit.NOT_FOUND, 1: Exit.DONE}.get(siblings, Exit.SIBLINGS)
 
 
 def warn_of_stand_ins(*, has_value: bool) -> None:
@@ -128,9 +164,16 @@ def _print_siblings(target: KeyTarget, found: Found) -> None:
         click.echo(f"--- sibling {number} of {count}: {what}")
         if not value.deleted:
             click.echo(value.body, nl=not value.body.endswith(b"\n"))
+    print_how_to_resolve(target, count, found.context)
+
+
+def print_how_to_resolve(target: KeyTarget, count: int, context: Context | None) -> None:
+    """Print the command that replaces `count` siblings."""
     click.echo(f"--- {count} concurrent writes; a write with this context replaces them:")
-    key = ["--type", target.bucket_type, target.bucket, target.key]
-    click.echo(shlex.join(["dynamo", "put", "--context", str(found.context), *key, "VALUE"]))
+    options = [*repeated_options(), "--context", str(context), "--type", target.bucket_type]
+    if target.bucket.startswith("-") or target.key.startswith("-"):
+        options.append("--")
+    click.echo(shlex.join(["dynamo", "put", *options, target.bucket, target.key, "VALUE"]))
 
 
 def expiry_text(ttl_s: float) -> str:
@@ -177,9 +220,9 @@ async def put(
         DynamoError: the write failed, or its outcome is unknown.
     """
     seen = None if context is None else Context.parse(context)
-    async with target.client() as client:
-        bucket = target.bucket_of(client, trace)
+    async with target.opened(trace) as bucket:
         options = write_options(w, ttl_s, ttl_jitter)
+        options |= PutOptions(pw=target.pw, sloppy_quorum=target.sloppy)
         await bucket.put(
             target.key, body, content_type=content_type, context=seen, indexes=indexes, **options
         )
@@ -203,9 +246,9 @@ async def touch(
     Raises:
         DynamoError: the touch failed, or its outcome is unknown.
     """
-    async with target.client() as client:
+    async with target.opened() as bucket:
         options = write_options(w, ttl_s, ttl_jitter)
-        return _exit_for(was_there=await target.bucket_of(client).touch(target.key, **options))
+        return _exit_for(was_there=await bucket.touch(target.key, **options))
 
 
 async def delete(
@@ -222,14 +265,24 @@ async def delete(
         DynamoError: the delete failed, or its outcome is unknown.
     """
     seen = None if context is None else Context.parse(context)
-    async with target.client() as client:
-        bucket = target.bucket_of(client, trace)
-        was_there = await bucket.delete(target.key, context=seen, r=r, w=w, dw=w)
-    return _exit_for(was_there=was_there)
+    async with target.opened(trace) as bucket:
+        was_there = await bucket.delete(
+            target.key,
+            context=seen,
+            r=r,
+            w=w,
+            dw=w,
+            pr=target.pr,
+            pw=target.pw,
+            sloppy_quorum=target.sloppy,
+        )
+    return _exit_for(
+        was_there=was_there, otherwise="nothing was deleted" if context else "not found"
+    )
 
 
-def _exit_for(*, was_there: bool) -> Exit:
+def _exit_for(*, was_there: bool, otherwise: str = "not found") -> Exit:
     if not was_there:
-        click.echo("not found", err=True)
+        click.echo(otherwise, err=True)
         return Exit.NOT_FOUND
     return Exit.DONE

@@ -30,7 +30,8 @@ from rich.progress import (
 from dynamo.core.backups import Backup
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.errors import StartupError, StorageError
-from dynamo.local.cluster_directory import DATA, HISTORY, MARKER, SHARED
+from dynamo.local.cluster_directory import DATA, SHARED
+from dynamo.local_clusters import HISTORY, MARKER
 from dynamo.process.installation import own_command
 from dynamo.process.private_files import DIRECTORY_MODE, private_opener
 from dynamo.storage.disk.backup_file import BACKUP_FILE, encode_backup

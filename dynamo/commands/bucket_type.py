@@ -26,7 +26,7 @@ from dynamo.commands.properties_option import (
     text_of,
 )
 from dynamo.errors import BadRequest
-from dynamo.terminal.options import asks_nodes, credentials
+from dynamo.terminal.options import asks_nodes, command_line, credentials
 
 ANSWER_S_MAX = 30.0
 """The request timeout. It is long, because an activation waits for all nodes to answer."""
@@ -173,7 +173,7 @@ async def _without_http_status(work: Coroutine[object, object, Exit]) -> Exit:
 async def _create(urls: Sequence[str], name: str, properties: JsonObject) -> Exit:
     async with Client(urls, timeout_s=ANSWER_S_MAX, **credentials()) as client:
         await client.create_bucket_type(name, properties, allow_unknown=True)
-    click.echo(f"{name} created; `dynamo bucket-type activate {name}` makes it usable")
+    click.echo(f"{name} created; `{command_line('bucket-type', 'activate', name)}` makes it usable")
     return Exit.DONE
 
 

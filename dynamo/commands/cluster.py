@@ -1,7 +1,6 @@
 """`dynamo cluster`: plans, commits, watches and aborts changes of the members."""
 
 import asyncio
-import shlex
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
@@ -16,7 +15,13 @@ from dynamo.commands.upgrade import upgrade
 from dynamo.core.cluster.placement import WEIGHT_MAX
 from dynamo.core.ids import is_node_id
 from dynamo.core.moves.report import MoveStatus, Preview
-from dynamo.terminal.options import FiniteRange, asks_nodes, credentials, repeated_options
+from dynamo.terminal.options import (
+    FiniteRange,
+    asks_nodes,
+    command_line,
+    credentials,
+    for_same_nodes,
+)
 
 TIMEOUT_S: Final = 30.0
 POLL_S: Final = 0.5
@@ -181,7 +186,9 @@ def abort(urls: list[str]) -> None:
     nodes and for a changed n_val are made anyway.
     """
     now = parse_report(_ask(urls, Client.abort_move), MoveStatus)
-    click.echo("the move is given up; `dynamo cluster change` plans to even out the shares")
+    click.echo(
+        for_same_nodes("the move is given up; `dynamo cluster change` plans to even out the shares")
+    )
     print_status(now)
 
 
@@ -209,4 +216,4 @@ def _is_settled(now: MoveStatus) -> bool:
 
 def _suggested_command(*arguments: str) -> str:
     """A `dynamo cluster` command line to suggest, with this command's connection options."""
-    return shlex.join(["dynamo", "cluster", *arguments, *repeated_options()])
+    return command_line("cluster", *arguments)

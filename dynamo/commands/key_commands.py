@@ -12,18 +12,28 @@ from dynamo.client.paths import Quorum
 from dynamo.commands import ask
 from dynamo.commands import key_options as options
 from dynamo.commands.ask import KeyTarget
+from dynamo.commands.clocks import get_clocks
 from dynamo.commands.key_options import examples
 from dynamo.terminal.console import plain_console
 
 
 @click.command(
-    epilog=examples("dynamo get fruit apple", "dynamo get --type carts -r all carts alice --json")
+    epilog=examples(
+        "dynamo get fruit apple",
+        "dynamo get carts ann --node n3 --strict --clocks",
+        "dynamo get --type carts -r all carts alice --json",
+    )
 )
 @options.target
 @options.r
+@options.pr
+@options.strict
+@click.option("--clocks", is_flag=True, help="Show each sibling's dot, and the vector clock.")
 @options.trace
 @options.as_json
-def get(target: KeyTarget, r: Quorum | None, trace: Console | None, as_json: bool) -> None:
+def get(
+    target: KeyTarget, r: Quorum | None, clocks: bool, trace: Console | None, as_json: bool
+) -> None:
     """Print the value of a key.
 
     Prints the value of KEY in BUCKET: unchanged to a pipe or a file, and with control characters
@@ -32,7 +42,8 @@ def get(target: KeyTarget, r: Quorum | None, trace: Console | None, as_json: boo
     If concurrent writes left siblings, prints all of them and the context that a write needs to
     replace them; the exit status is 3. If there is no value, it is 4.
     """
-    raise SystemExit(asyncio.run(ask.get(target, r=r, as_json=as_json, trace=trace)))
+    read = get_clocks if clocks else ask.get
+    raise SystemExit(asyncio.run(read(target, r=r, as_json=as_json, trace=trace)))
 
 
 @click.command(
@@ -56,6 +67,8 @@ def get(target: KeyTarget, r: Quorum | None, trace: Console | None, as_json: boo
 @options.ttl_jitter
 @options.context
 @options.w
+@options.pw
+@options.strict
 @options.trace
 def put(
     target: KeyTarget,
@@ -118,6 +131,9 @@ def touch(
 @options.context
 @options.r
 @options.w
+@options.pr
+@options.pw
+@options.strict
 @options.trace
 def delete(
     target: KeyTarget,

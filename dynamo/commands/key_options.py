@@ -98,6 +98,23 @@ w = click.option(
     metavar="QUORUM",
     help="Number of replicas that must have stored it on disk; default: the bucket's.",
 )
+strict = click.option(
+    "--strict",
+    is_flag=True,
+    help="Count only the key's primaries, and fail rather than use stand-ins.",
+)
+pr = click.option(
+    "--pr",
+    callback=_parse_quorum,
+    metavar="QUORUM",
+    help="Number of primaries that must answer; default: the bucket's.",
+)
+pw = click.option(
+    "--pw",
+    callback=_parse_quorum,
+    metavar="QUORUM",
+    help="Number of primaries that must have stored it; default: the bucket's.",
+)
 trace = click.option(
     "--trace",
     is_flag=True,
@@ -131,7 +148,10 @@ def timeout(default_s: float) -> Callable[[Command], Command]:
 
 
 def target(command: Command) -> Command:
-    """The arguments BUCKET and KEY and the options that locate them, as one `KeyTarget`."""
+    """The arguments BUCKET and KEY and the options that locate them, as one `KeyTarget`.
+
+    It also takes in `strict`, `pr` and `pw`, if the command has them.
+    """
 
     @asks_nodes
     @bucket_type
@@ -140,10 +160,25 @@ def target(command: Command) -> Command:
     @click.argument("key")
     @functools.wraps(command)
     def with_target(
-        urls: list[str], bucket_type: str, timeout_s: float, bucket: str, key: str, **others: object
+        urls: list[str],
+        bucket_type: str,
+        timeout_s: float,
+        bucket: str,
+        key: str,
+        strict: bool = False,
+        pr: Quorum | None = None,
+        pw: Quorum | None = None,
+        **others: object,
     ) -> None:
         where = KeyTarget(
-            urls=urls, bucket_type=bucket_type, bucket=bucket, key=key, timeout_s=timeout_s
+            urls=urls,
+            bucket_type=bucket_type,
+            bucket=bucket,
+            key=key,
+            timeout_s=timeout_s,
+            sloppy=False if strict else None,
+            pr=pr,
+            pw=pw,
         )
         command(where, **others)
 

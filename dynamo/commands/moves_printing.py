@@ -9,6 +9,7 @@ from dynamo.commands.printing import printable, table_of
 from dynamo.core.moves.report import MoveStatus, NodeShare, Preview, State
 from dynamo.core.reports.wording import duration, group_by_machine
 from dynamo.terminal.console import plain_console
+from dynamo.terminal.options import command_line, for_same_nodes
 
 _PARTITIONS_SHOWN_MAX: Final = 12
 
@@ -35,7 +36,8 @@ def print_status(status: MoveStatus) -> None:
         for held_up in [f" with {wait.partitions} partitions"]
     ]
     if any(wait.reason == "does not answer" for wait in status.waits):
-        notes.append(("", "if a node will never return: dynamo cluster change --dead NODE"))
+        dead = command_line("cluster", "change", "--dead", "NODE")
+        notes.append(("", f"if a node will never return: {dead}"))
     needed, reached = status.majority.needed, status.majority.reached
     if reached < needed:
         notes.append(("no majority", f"changes need {needed} members, and {reached} answer"))
@@ -44,7 +46,8 @@ def print_status(status: MoveStatus) -> None:
         if silent := ",".join(node.node for node in status.nodes if node.bytes_now is None):
             notes.append(("", f"no answer from {silent}"))
     if waiting := ",".join(sorted({*status.waiting} - {*_nodes_in_state(status, "joining")})):
-        notes.append(("not taken in", f"{waiting}: dynamo cluster change --join {waiting}"))
+        join = command_line("cluster", "change", "--join", waiting)
+        notes.append(("not taken in", f"{waiting}: {join}"))
     if shared := status.zones_shared:
         shown = " ".join(map(str, shared[:_PARTITIONS_SHOWN_MAX]))
         more = " ..." if len(shared) > _PARTITIONS_SHOWN_MAX else ""
@@ -88,7 +91,7 @@ def _print(headline: str, nodes: Sequence[NodeShare], notes: list[tuple[str, str
     console.print(headline)
     console.print(table)
     for label, note in (*_zone_lines(nodes), *notes):
-        console.print(printable(f"{label:<12}  {note}"))
+        console.print(printable(f"{label:<12}  {for_same_nodes(note)}"))
 
 
 def _state_text(node: NodeShare) -> str:

@@ -19,7 +19,7 @@ from dynamo.core.regions.changes import leaving_risk, takeover_risk
 from dynamo.core.regions.region_config import Card, Deletes
 from dynamo.core.reports.regions import Regions
 from dynamo.process.text_files import NotText, read_text
-from dynamo.terminal.options import asks_nodes, credentials
+from dynamo.terminal.options import asks_nodes, credentials, for_same_nodes
 
 TIMEOUT_S: Final = 60.0
 CARD_BYTES_MAX: Final = 64 * 1024
@@ -226,7 +226,11 @@ def share(
             warn_of_other_deletes(shared)
     here = report.name
     others = ", ".join(name for name in among if name != here)
-    click.echo(f"{here} shares it with {others}; `dynamo region status` shows when all regions do")
+    click.echo(
+        for_same_nodes(
+            f"{here} shares it with {others}; `dynamo region status` shows when all regions do"
+        )
+    )
 
 
 @region.command(epilog=examples("dynamo region unshare --type carts"))

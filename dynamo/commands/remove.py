@@ -32,7 +32,8 @@ def remove(urls: list[str], force: bool, yes: bool, node: str) -> None:
 
     Use this for a machine that is gone. Other nodes take over its partitions and copy them from the
     remaining replicas. The name NODE cannot be used again: to serve again, the machine needs a new
-    node_id and an empty data directory.
+    node_id and an empty data directory. A node that still runs should hand its data over instead:
+    `dynamo cluster change --leave NODE`.
 
     This needs no majority. If keys are lost it only warns; `dynamo cluster change --dead` refuses.
     """

@@ -29,7 +29,7 @@ from dynamo.core.dumps.states import Outcome, checked_states
 from dynamo.core.dumps.tries import ChunkOrderCheck
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import BadRequest, CodecError, DynamoError
-from dynamo.terminal.options import asks_nodes
+from dynamo.terminal.options import asks_nodes, command_line
 
 _OTHER_OUTCOMES: Final[dict[Outcome, tuple[str, str]]] = {
     "kept": ("key has this value or a newer one", "keys have these values or newer ones"),
@@ -212,8 +212,8 @@ def _print_notes(prepared: RestoreNotes) -> None:
                 [
                     "nothing was restored, because reads would not return what was dumped:",
                     *(f"  {printable(conflict)}" for conflict in prepared.conflicts),
-                    "Change that with `dynamo bucket-type update` or `dynamo bucket update`, or"
-                    " accept it with --keep-properties.",
+                    f"Change that with `{command_line('bucket-type', 'update')}` or"
+                    f" `{command_line('bucket', 'update')}`, or accept it with --keep-properties.",
                 ]
             )
         )

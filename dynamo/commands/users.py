@@ -20,7 +20,14 @@ from dynamo.core.users.permissions import Permission
 from dynamo.credentials import meant_password, write_login
 from dynamo.process.text_files import NotText, text_of
 from dynamo.terminal.console import plain_console
-from dynamo.terminal.options import STANDARD_OUTPUT, OutputPath, asks_nodes, credentials
+from dynamo.terminal.options import (
+    STANDARD_OUTPUT,
+    OutputPath,
+    asks_nodes,
+    command_line,
+    credentials,
+    for_same_nodes,
+)
 
 _choose = click.option(
     "--choose",
@@ -130,7 +137,9 @@ def list_users(urls: list[str], as_json: bool) -> None:
     table = table_of("user", "grants", "requests/s")
     for one in found:
         table.add_row(one.name, str(len(one.grants)), str(one.requests_per_s or "no limit"))
-    plain_console().print(table if found else "there are no users; `dynamo user add` adds one")
+    plain_console().print(
+        table if found else for_same_nodes("there are no users; `dynamo user add NAME` adds one")
+    )
 
 
 @user.command(epilog=examples("dynamo user show shop"))
@@ -241,7 +250,7 @@ def _output_password(
         except OSError as error:
             raise click.ClickException(
                 f"the password of {name} is set, but {save} cannot be written: {error.strerror};"
-                " set another with `dynamo user password`"
+                f" set another with `{command_line('user', 'password', name)}`"
             ) from error
         click.echo(f"the login is in {save}", err=True)
     elif changed.password:

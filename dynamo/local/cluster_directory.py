@@ -26,14 +26,11 @@ import msgspec
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import StartupError
+from dynamo.local_clusters import HISTORY, MARKER
 from dynamo.process.private_files import DIRECTORY_MODE
 from dynamo.settings import replace_file
 
-MARKER: Final = "dynamo-up.json"
-
 SHARED: Final = "dynamo-up.toml"
-
-HISTORY: Final = "members.json"
 
 CERTS: Final = "certs"
 

@@ -20,7 +20,8 @@ from dynamo.core.users.registry import LOCAL_ADMIN
 from dynamo.credentials import NO_LOGIN, CredentialOptions
 from dynamo.errors import DynamoError, StartupError
 from dynamo.local.server_process import READY_S_MAX, STOP_S_MAX, ProcessState, ServerProcess
-from dynamo.local_admin import local_address, local_url
+from dynamo.local_admin import local_url
+from dynamo.local_clusters import node_url
 from dynamo.process.installation import own_command
 from dynamo.settings import Settings, write
 from dynamo.variables import without_settings
@@ -80,9 +81,8 @@ class NodeProcess(ServerProcess):
 
     @property
     def url(self) -> str:
-        """The node's URL; https if it serves a certificate from the cluster's own CA."""
-        has_tls = self.config.certs_dir and not self.config.http_cert
-        return f"{'https' if has_tls else 'http'}://{local_address(self.config)}"
+        """The node's URL."""
+        return node_url(self.config)
 
     def client(self, timeout_s: float, *, as_admin: bool = False) -> Client:
         """A client with full access to the node, valid until the node's next start.

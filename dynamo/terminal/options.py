@@ -5,15 +5,20 @@ Imports little, because `dynamo serve` loads this module too.
 
 import math
 import os
+import re
+import shlex
+import socket
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TypeVar, cast
+from urllib.parse import urlsplit
 
 import click
 from click.core import ParameterSource
 
 from dynamo.credentials import PASSWORD_VARIABLE, CredentialOptions
+from dynamo.local_clusters import node_urls, running_cluster, running_clusters
 
 NODES_VARIABLE = "DYNAMO_NODES"
 """The environment variable with the default for `--node`."""
@@ -25,6 +30,12 @@ STANDARD_OUTPUT = Path("-")
 
 # Keys of `Context.meta`.
 _CREDENTIALS, _LOCAL_URL, _TYPED = "dynamo.credentials", "dynamo.local_url", "dynamo.typed"
+
+_ADVICE = re.compile(
+    r"`(dynamo (?:bucket|cluster|dump|gossip|grant|hints|region|restore|status|user)\b"
+    r"(?:(?!--config|--node)[^`])*)`(?! there| in )"
+)
+"""A quoted command that asks a cluster, unless it is to be run in another region."""
 
 _F = TypeVar("_F", bound=Callable[..., object])
 
@@ -72,13 +83,36 @@ def quorum_text(ctx: click.Context, param: click.Parameter, given: str | None) -
 def node_list(given: Sequence[str]) -> list[str]:
     """The URLs in an option that may be repeated and may contain commas.
 
+    A name such as `n3` is that node of the local cluster, if there is one, and else a host.
+
     Raises:
         click.BadParameter: a URL is empty.
+        ConfigError: a node is named while several local clusters run.
     """
     urls = [url.strip() for several in given for url in several.split(",")]
     if not urls or not all(urls):
         raise click.BadParameter("empty node URL (should look like http://127.0.0.1:8098)")
-    return [url if "//" in url else f"http://{url}" for url in urls]
+    local = _local_nodes({url for url in urls if url.isalnum()})
+    return [local.get(url) or (url if "//" in url else f"http://{url}") for url in urls]
+
+
+def _local_nodes(names: set[str]) -> dict[str, str]:
+    """The URLs of the local cluster's nodes, if it has any of these names."""
+    is_local = names and any(names & node_urls(one).keys() for one in running_clusters())
+    return node_urls(directory) if is_local and (directory := running_cluster()) else {}
+
+
+def _default_urls() -> list[str]:
+    """The default port; or the only local cluster, if nothing listens there."""
+    if len(clusters := running_clusters()) == 1:
+        default = urlsplit(URL_DEFAULT)
+        try:
+            socket.create_connection((default.hostname, default.port or 80), timeout=1).close()
+        except ConnectionRefusedError:
+            return [*node_urls(clusters[0]).values()] or [URL_DEFAULT]
+        except OSError:
+            pass  # the request reports it
+    return [URL_DEFAULT]
 
 
 def _node_urls(ctx: click.Context, param: click.Parameter, given: Sequence[str]) -> list[str]:
@@ -86,9 +120,11 @@ def _node_urls(ctx: click.Context, param: click.Parameter, given: Sequence[str])
     if source is ParameterSource.COMMANDLINE:
         if _LOCAL_URL in ctx.meta:
             raise click.UsageError("--config names the node to ask: leave out --node")
-        _remember_option(ctx, param, ",".join(node_list(given)))
+        _remember_option(ctx, param, ",".join(given))
     if _LOCAL_URL in ctx.meta:
         return [ctx.meta[_LOCAL_URL]]
+    if source is ParameterSource.DEFAULT:
+        return _default_urls()
     if source is not ParameterSource.ENVIRONMENT:
         return node_list(given)
     try:
@@ -113,8 +149,20 @@ def credentials() -> CredentialOptions:
 
 def repeated_options() -> list[str]:
     """The options with which another command asks the same nodes. They have no password."""
-    words: list[str] = click.get_current_context().meta.get(_TYPED, [])
+    ctx = click.get_current_context(silent=True)
+    words: list[str] = ctx.meta.get(_TYPED, []) if ctx else []
     return words
+
+
+def command_line(*arguments: str) -> str:
+    """A command that asks the same nodes as the current one, to be pasted into a shell."""
+    return shlex.join(["dynamo", *arguments, *repeated_options()])
+
+
+def for_same_nodes(advice: str) -> str:
+    """Add `repeated_options` to the commands that a text quotes, also one written by a node."""
+    options = shlex.join(repeated_options())
+    return _ADVICE.sub(lambda found: f"`{found[1]} {options}`", advice) if options else advice
 
 
 def _remember_option(ctx: click.Context, param: click.Parameter, text: object) -> None:
@@ -173,6 +221,7 @@ def asks_nodes(command: _F, *, several: str = "are tried in turn") -> _F:
         envvar=NODES_VARIABLE,
         default=(URL_DEFAULT,),
         callback=_node_urls,
-        help=f"The node to ask. Several, separated by commas, {several}. The variable"
-        f" {NODES_VARIABLE} sets the default.  [default: {URL_DEFAULT}]",
+        help="The node to ask, or its name in the local cluster, such as n3. Several, separated by"
+        f" commas, {several}. The variable {NODES_VARIABLE} sets the default."
+        f"  [default: {URL_DEFAULT}, or else the local cluster]",
     )(command)

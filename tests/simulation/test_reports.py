@@ -6,11 +6,13 @@ from dataclasses import replace
 import pytest
 
 from dynamo.api.api import Api
+from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.codec import decode_context
-from dynamo.core.ids import Bucket, encode_key
+from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.reports.history import STEPS
+from dynamo.core.values import Value
 from dynamo.errors import DynamoError, QuorumError
 from tests.simulation.support.asking import get, key_of, put
 from tests.simulation.support.links import Cut
@@ -63,6 +65,25 @@ def test_the_verdict_foretells_the_requests_that_fail():
             await get(world, "n1", KEY, ReadQuorum(n=3, r=2))
 
     in_world(1, Options(), scenario)
+
+
+@pytest.mark.parametrize("has_key", [False, True])
+def test_the_redis_type_counts_once_it_is_used(has_key):
+    async def scenario(world):
+        await world.start_all()
+        await until(lambda: world.node("n1").view.level == LEVEL_MAX, within_s=10)
+        if has_key:
+            write = Key(b"redis", b"0", b"k"), Value(body=b"v"), {}, NO_OPTIONS, 5
+            await world.ask("n1", lambda api: api.objects.put(*write))
+        world.crash("n4")
+        world.crash("n5")
+        await asyncio.sleep(3)
+        found = await verdict(world)
+        before, redis, _ = found.clients.partition("'redis'")
+        assert bool(redis) is ("'default'" in before) is has_key
+        assert found.to_do.index("network") < found.to_do.index("start")
+
+    in_world(1, Options(nodes=5, settings=replace(Options().settings, redis_port=6379)), scenario)
 
 
 def test_the_quorums_of_a_single_bucket_count():

@@ -81,7 +81,7 @@ def disk_findings(seen: Evidence) -> Iterator[Finding]:
             "Hints were refused",
             f"{list_nodes(crowded)} had no space for hints {LATELY}.",
             "No. Writes that need a stand-in may fail.",
-            "Start the nodes that are away, or raise `hints_bytes_max`.",
+            "Bring back the nodes that are away, or raise `hints_bytes_max`.",
         )
 
 
@@ -97,7 +97,7 @@ def expired_keys(seen: Evidence) -> Iterator[Finding]:
             f"{min(stuck)} cannot collect {pluralize(expired.keys, 'expired key')}:"
             f" {expired.obstacle}.",
             f"No. On {list_nodes(stuck)} they take over a quarter as much space as is free.",
-            "Start the nodes that are away, or remove those that will not return.",
+            "Bring back the nodes that are away, or remove those that will not return.",
         )
 
 
@@ -139,7 +139,7 @@ def identity_findings(seen: Evidence) -> Iterator[Finding]:
             f"{subject_and_verb(waiting, 'is', 'are')} not refilled and cannot vote without"
             f" {awaited}.",
             "At a cost. Replicas are missing meanwhile.",
-            f"Start {awaited} or check the network. Declare dead what will not return.",
+            f"Check the network, and whether {awaited} stopped. Declare dead what will not return.",
         )
 
 

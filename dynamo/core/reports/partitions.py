@@ -1,7 +1,7 @@
 """Reports about all partitions: who serves them, and who stands in."""
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from typing import Final
@@ -9,11 +9,13 @@ from typing import Final
 from msgspec import Struct
 
 from dynamo.core.buckets.properties import Properties
+from dynamo.core.buckets.property_registry import PropertyRegistry
+from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.cluster.placement import Placement, SeatState
 from dynamo.core.cluster.replica_counts import NVals, ReplicaCount, ReplicaCountOverrides, entry_of
 from dynamo.core.cluster.ring import PreferenceList, Ring
 from dynamo.core.ids import Bucket, NodeId
-from dynamo.core.reports.vitals import Quorums, ReplicaSets, State
+from dynamo.core.reports.vitals import Quorums, ReplicaSets, State, Vitals
 from dynamo.errors import BadRequest
 
 _NAME_CHARS_MAX: Final = 60
@@ -62,6 +64,19 @@ def fewest_placed(
             least = fewest.get(n, count)
             fewest[n] = ReplicaCount(min(count.n, least.n), min(count.former, least.former))
     return fewest
+
+
+def buckets_in_use(
+    registry: PropertyRegistry, vitals: Iterable[Vitals | None]
+) -> dict[Bucket, Properties]:
+    """The types and buckets that the verdict is about; the built-in type only if it is used."""
+    found, redis = registry.in_use(), Bucket(REDIS_TYPE, b"")
+    said = {one.has_redis_use for one in vitals if one}
+    if said == {False} and registry.is_built_in(REDIS_TYPE):
+        return {bucket: one for bucket, one in found.items() if bucket.bucket_type != REDIS_TYPE}
+    if True in said and (properties := registry.of(redis)):
+        found[redis] = properties  # also if this node has no Redis port
+    return found
 
 
 def quorums_in_use(properties: Mapping[Bucket, Properties]) -> dict[Quorums, list[str]]:

@@ -19,6 +19,9 @@ from dynamo.core.reports.wording import list_nodes
 
 _Quorum = ReadQuorum | WriteQuorum
 
+_Failing = dict[tuple[str, Quorums], bool]
+"""The "reads" and "writes" that fail, and whether they do for all keys."""
+
 _STAND_IN_STATES: Final = ("joining", "receiving", "member")
 """The states of nodes that can stand in."""
 
@@ -126,6 +129,7 @@ class QuorumOutlook:
     Attributes:
         now: the requests that fail now; empty if none does.
         after_a_failure: the same if one more machine fails.
+        working: the requests that work although others fail now; empty if none does.
     """
 
     def __init__(self, seen: Evidence) -> None:
@@ -143,8 +147,9 @@ class QuorumOutlook:
             "reads": self._supplies_without(lost, seen.refilling),
             "writes": self._supplies_without(lost | seen.full, set()),
         }
-        self.now = self._failing_requests(failures=0)
-        self.after_a_failure = self._failing_requests(failures=1)
+        failing = self._failing_requests(failures=0)
+        self.now, self.working = self._failing_text(failing), self._working_text(failing)
+        self.after_a_failure = self._failing_text(self._failing_requests(failures=1))
 
     def _supplies_without(
         self, lost: set[NodeId], refilling: set[NodeId]
@@ -158,9 +163,9 @@ class QuorumOutlook:
             for n, sets in situation.replica_sets.items()
         }
 
-    def _failing_requests(self, *, failures: int) -> str:
+    def _failing_requests(self, *, failures: int) -> _Failing:
         by_quorums = self._evidence.situation.quorums
-        is_total: dict[tuple[str, Quorums], bool] = {}
+        is_total: _Failing = {}
         for quorums in by_quorums:
             both: dict[str, _Quorum] = {"reads": quorums.read, "writes": quorums.write}
             for kind, quorum in both.items():
@@ -174,6 +179,18 @@ class QuorumOutlook:
                     sizes = self._running_per_machine[failures:]
                     too_few = sum(sizes) < quorum.needed or len(sizes) < quorum.node_confirms
                     is_total[kind, quorums] = too_few or not (failures or any(met))
+        return is_total
+
+    def _working_text(self, is_total: _Failing) -> str:
+        by_quorums, hit = self._evidence.situation.quorums, {quorums for _, quorums in is_total}
+        if names := [name for quorums in by_quorums.keys() - hit for name in by_quorums[quorums]]:
+            return f"reads and writes in {list_nodes(names, 'types and buckets')}"
+        if kinds := {"reads", "writes"} - {kind for kind, _ in is_total}:
+            return min(kinds)
+        return "" if sum(is_total.values()) == 2 * len(hit) else "some requests"
+
+    def _failing_text(self, is_total: _Failing) -> str:
+        by_quorums = self._evidence.situation.quorums
         if not is_total:
             return ""
         kinds, hit = sorted({kind for kind, _ in is_total}), {quorums for _, quorums in is_total}

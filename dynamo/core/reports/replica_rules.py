@@ -27,7 +27,7 @@ def missing_replicas(seen: Evidence, outlook: QuorumOutlook) -> Iterator[Finding
                 _safety_text(seen),
                 said,
                 "Yes.",
-                f"Start {list_nodes(seen.as_machines(seen.away))} again.",
+                _bring_back(seen),
             )
         return
     n = min(short, key=lambda n: (min(seen.live[n]), n != usual, n))
@@ -85,9 +85,7 @@ def shared_machines(seen: Evidence) -> Iterator[Finding]:
             "No. If that machine fails, they are out of reach."
             if seen.away
             else "For trying things out, yes. If that machine fails, they are out of reach.",
-            f"Start {list_nodes(seen.as_machines(seen.away))} again."
-            if seen.away
-            else "Run nodes on three machines or more.",
+            _bring_back(seen) if seen.away else "Run nodes on three machines or more.",
         )
 
 
@@ -98,8 +96,7 @@ def _cause(seen: Evidence, n: int) -> tuple[str, str]:
         seen.refilling, "lost its disk", "lost their disks"
     )
     if seen.away:
-        away = list_nodes(seen.as_machines(seen.away))
-        to_do = f"Start {away} again, empty if a disk is lost; what is missing follows by itself."
+        to_do = f"{_bring_back(seen)} What is missing follows by itself."
         if 2 * len(seen.away) >= len(situation.nodes):
             to_do = f"Check the network first: {situation.me} may be cut off. {to_do}"
         return (f"{_away_text(seen)}, and {refills}" if refills else _away_text(seen)), to_do
@@ -110,6 +107,15 @@ def _cause(seen: Evidence, n: int) -> tuple[str, str]:
         nodes = pluralize(count, "node") + " besides gateways" * bool(gateways)
         return f"The cluster has only {nodes}", f"Run {n} nodes or more, or lower n_val."
     return "Replicas have yet to be copied", "Follow the move with `dynamo cluster status`."
+
+
+def _bring_back(seen: Evidence) -> str:
+    """No node can tell a peer that has stopped from one that is cut off."""
+    away = seen.as_machines(seen.away)
+    return (
+        f"Check whether {subject_and_verb(away, 'runs', 'run')}. If so, repair the network; if not,"
+        f" start {pronoun_for(away)}, empty if a disk is lost."
+    )
 
 
 def _away_text(seen: Evidence) -> str:

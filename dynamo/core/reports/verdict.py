@@ -124,12 +124,16 @@ def _effect_on_clients(seen: Evidence, outlook: QuorumOutlook) -> str:
     counted = f"{failed:,} of {pluralize(requests, 'request')} failed {node_rules.LATELY}."
     if expired := node_rules.uncertified_nodes(seen):
         return f"Yes: {list_nodes(expired)} cannot be reached with TLS."
+    missed = 'stand-in answers "not found" for a key that exists'
+    if outlook.now and outlook.working:
+        said = f"Some do: {outlook.working} work, but {outlook.now} fail."
+        return said if seen.fewest_replicas else f"{said} Also, a {missed}."
     if outlook.now:
         return f"Yes: {outlook.now} fail."
     if failed > node_rules.NOTICED_FRACTION * requests:
         return f"Yes: {counted}"
     if not seen.fewest_replicas:
-        return f'They may: a stand-in answers "not found" for a key that exists. {counted}'
+        return f"They may: a {missed}. {counted}"
     if not requests:
         return f"Requests can meet their quorums; none was counted {node_rules.LATELY}."
     if any(map(node_rules.is_slow, seen.situation.nodes)):

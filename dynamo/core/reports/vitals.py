@@ -82,6 +82,7 @@ class Vitals(Struct, frozen=True, kw_only=True):
         refill_bytes_per_s: how fast that data arrives; 0 if none does, and before 0.4.0.
         refill_left_s: the estimated time until the refill is complete; null if unknown.
         is_empty: it surely holds no key.
+        has_redis_use: it holds a Redis key, or has had a Redis client; null before 0.5.0.
         keys_repaired: the keys fixed by read repair and anti-entropy since the node started.
         evicted_keys: the keys deleted to free space since the node started; null before 0.4.0.
         pacing_rate: units of background work that it allows a second.
@@ -115,6 +116,7 @@ class Vitals(Struct, frozen=True, kw_only=True):
     refill_bytes_per_s: Whole = 0
     refill_left_s: Whole | None = None
     is_empty: bool = False
+    has_redis_use: bool | None = None
     keys_repaired: Whole = 0
     evicted_keys: Whole | None = None
     pacing_rate: Amount = 0

@@ -5,11 +5,13 @@ from collections.abc import Awaitable, Callable, Mapping
 from urllib.parse import parse_qs
 
 from dynamo.api.api import Api
+from dynamo.api.objects import Trace
+from dynamo.core.datatypes.members.queries import ByName
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.reports.fields import encode_report
 from dynamo.errors import BadRequest
 from dynamo.http.negotiation import form_for
-from dynamo.http.parameters import parse_query, timeout_of
+from dynamo.http.parameters import Parameters, parse_query, timeout_of
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import CHANGED, JSON, NOT_ACCEPTABLE, RETRY, VARY, HttpReply
 from dynamo.http.request import HttpRequest
@@ -42,6 +44,7 @@ class AdminRequests:
     """The `/admin` handlers that need query parameters or headers, unlike plain reports."""
 
     def __init__(self, api: Api) -> None:
+        self._api = api
         self._admin = api.admin
         self._cluster = api.cluster
 
@@ -67,6 +70,17 @@ class AdminRequests:
         timeout_s = min(timeout_of(given) or DIVERGENCE_TIMEOUT_MS, DIVERGENCE_TIMEOUT_MS) / 1000
         compare = self._admin.divergence.report
         return report_reply(await compare(keys_max=_keys_max(given), timeout_s=timeout_s))
+
+    async def clocks(
+        self, request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
+    ) -> HttpReply:
+        """GET of a key's dots and clock, by a read like any other."""
+        key, timeout_s = _key(target), wanted.within_s(self._api.config.request_timeout_s)
+        no_members = ByName(None, ())  # a large collection is only counted
+        read = await self._api.objects.get(
+            key, wanted.asked, timeout_s, trace, wanted.session, no_members
+        )
+        return report_reply(self._admin.clocks(key, read))
 
     async def preflist(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of the nodes that serve a key now, in the format of Riak 2.1.

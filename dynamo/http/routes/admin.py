@@ -7,6 +7,7 @@ from typing import Final
 from dynamo.api.admin import FRESH_S, Admin
 from dynamo.core.users.permissions import Permission
 from dynamo.http.openapi.answers import (
+    OF_OBJECT,
     TEXT_BODY,
     WHEN_WRITING,
     WITH_BODY,
@@ -17,6 +18,7 @@ from dynamo.http.openapi.answers import (
     json_response,
     response_ref,
 )
+from dynamo.http.openapi.parameters import ANY_OBJECT, READING
 from dynamo.http.openapi.parts import Json
 from dynamo.http.resources.admin import key_report_handler, report_handler
 from dynamo.http.routes.route import HttpRoute, report_responses
@@ -29,6 +31,7 @@ _CLUSTER_REPORTS: Final = {
     "moves": ("MoveStatus", "Poll how far the current move is"),
     "comparison": ("Comparison", "Read how many partitions have equal replicas"),
     "each/stats": ("EachStats", "Read the metrics of all nodes"),
+    "each/gossip": ("EachGossip", "Read what all nodes have heard"),
     "each/hints": ("EachHints", "Read the hints of all nodes"),
     "each/tombstones": ("EachTombstones", "Read the deleted keys that all nodes keep"),
 }
@@ -49,6 +52,13 @@ _HINTS_WAITED: Final[Answers] = {
         {**json_of("HintsWaited"), **TEXT_BODY},
         ("Retry-After", "X-Dynamo-Acks", "X-Dynamo-Definite", "Vary"),
     ),
+}
+
+_CLOCKS: Final[Answers] = {
+    **report_responses("KeyClocks"),
+    "200": answer("What the read saw.", json_of("KeyClocks"), ("Vary", *OF_OBJECT)),
+    "400": response_ref("BadRead"),
+    "409": response_ref("LevelTooLow"),
 }
 
 
@@ -75,7 +85,7 @@ def _report_routes() -> Iterator[HttpRoute]:
         )
 
     yield own("members", "Members", "Read the members of the cluster.", Admin.members)
-    yield own("gossip", "Gossip", "Read what the asked node has heard, and when.", Admin.gossip)
+    yield own("gossip", "Gossip", "Read what the asked node has heard.", lambda of: of.gossip())
     yield own("ring", "RingTable", "Read the owner of each partition.", Admin.ring)
     yield own("placement", "Placement", "Read who serves which keys.", Admin.placement)
     yield own("hints", "Hints", "Read the hints of the asked node.", lambda of: of.hints())
@@ -160,6 +170,16 @@ def _key_report_routes(form: str, key: str) -> Iterator[HttpRoute]:
         "Read all copies of a key side by side, and their merge; nothing is repaired.",
         {**report_responses("KeyCopies"), **unknown},
         needs=(Permission.OBSERVE, Permission.GET),
+    )
+    yield HttpRoute(
+        "GET",
+        f"/admin/clocks/{key}",
+        lambda on: partial(on.objects.run_handler, on.admin.clocks, takes_ttl=False),
+        f"readClocks{form}",
+        "Read a key with its dots and vector clock, by the names of nodes.",
+        {**_CLOCKS, **unknown},
+        (*READING, *ANY_OBJECT),
+        needs=(Permission.GET,),
     )
 
 

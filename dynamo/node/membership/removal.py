@@ -78,12 +78,13 @@ class Removal(Part):
             raise BadRequest(f"{node} is not known here")
         if record.state is MemberState.REMOVED:
             return
+        leave = f"`dynamo cluster change --leave {node}` hands its data over, and then removes it"
         if node == view.me:
-            raise BadRequest(f"{node} cannot remove itself: ask another node")
+            raise BadRequest(f"{node} cannot remove itself: {leave}")
         others = {other for other in view.placement.voters if not view.is_removed(other)} - {node}
         if not others:
             raise BadRequest(f"{node} is the last node that holds a part of the ring")
         if node in view.reachable and not even_if_up:
-            raise BadRequest(f"{node} is up: stop it first, or what only it holds is lost")
+            raise BadRequest(f"{node} is up, and what only it holds would be lost: {leave}")
         log.warning("a node is removed", extra={"member": node})
         await self._publisher.publish(record.removed().to_fact())

@@ -4,16 +4,20 @@ from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace
 
-from dynamo.core.ids import NodeId, decode_key
+from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.ids import NodeId, decode_key, type_prefix
 from dynamo.core.reports.holdings import Hints, KeptHints
 from dynamo.core.reports.key_copies import Excerpt, excerpt_of
 from dynamo.core.reports.regions import Regions
 from dynamo.core.reports.tombstones import Tombstones
 from dynamo.core.reports.vitals import RECENT_MIN, Vitals
+from dynamo.errors import StorageError
 from dynamo.node.context import NodeContext
 from dynamo.node.maintenance import Maintenance
 from dynamo.node.peers.links import Links
 from dynamo.node.reports.recorder import Recorder
+from dynamo.storage.engine import Table
+from dynamo.storage.records import after_prefix, partition_prefix
 
 
 class OwnReports:
@@ -66,6 +70,7 @@ class OwnReports:
             refill_bytes_per_s=int(recorder.read("refill_bytes_per_second")),
             refill_left_s=int(recorder.read("refill_left_seconds")) or None,
             is_empty=not (trees.ns() or trees.unloaded()),
+            has_redis_use=self._has_redis_use(),
             keys_repaired=int(sum(map(recorder.read, repairs))),
             evicted_keys=int(recorder.read("evicted_keys")),
             pacing_rate=round(recorder.read("pacing_rate")),
@@ -82,6 +87,18 @@ class OwnReports:
             certificate_is_refused=recorder.has(refused) and bool(recorder.read(refused)),
             regions=self._regions(),
         )
+
+    def _has_redis_use(self) -> bool | None:
+        if self.recorder.read("redis_connections") or self.recorder.read("redis_commands"):
+            return True
+        start = type_prefix(REDIS_TYPE)
+        end = after_prefix(start) or b""
+        partitions = map(partition_prefix, range(self._view.ring.partitions))
+        ranges = [(one + start, one + end) for one in partitions]
+        try:
+            return any(self._stores.engine.may_hold(Table.OBJECTS, ranges))
+        except StorageError:
+            return None
 
     def duplicates(self) -> Mapping[NodeId, str]:
         """The node ids that a second process was seen using, with that process's address."""

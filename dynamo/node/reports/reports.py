@@ -13,11 +13,13 @@ from dynamo.core.cluster.ring import hash_of
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId, type_prefix
 from dynamo.core.moves.report import MoveStatus
 from dynamo.core.reports.dots import Origins
+from dynamo.core.reports.gossip import Belief, Gossip
 from dynamo.core.reports.history import History, NodeStep, history_of
 from dynamo.core.reports.key_copies import Excerpt, KeyCopies, copies_of
 from dynamo.core.reports.keyspace import KeyCount, KeySample, extrapolate_count
 from dynamo.core.reports.partitions import (
     Partitions,
+    buckets_in_use,
     fewest_placed,
     partitions_of,
     quorums_in_use,
@@ -86,6 +88,7 @@ class Reports(Part):
         self.report_requests = ReportRequests(ctx.view, ctx.send, ctx.clock_s)
         self.report_requests.offers |= {
             "vitals": lambda _: own.vitals(),
+            "gossip": lambda _: self.gossip(),
             "hints": lambda _: own.hints(),
             "tombstones": lambda _: own.tombstones(),
             "history": lambda _: recorder.steps(),
@@ -125,7 +128,7 @@ class Reports(Part):
             nodes=self._node_healths(vitals, programs),
             n_val=self._n_val(),
             replica_sets={n: replica_sets(view.ring, n, count) for n, count in counts.items()},
-            quorums=quorums_in_use(view.properties.in_use()),
+            quorums=quorums_in_use(buckets_in_use(view.properties, vitals.values())),
             moving=moving,
         )
         return Health(
@@ -225,3 +228,18 @@ class Reports(Part):
         """The members and regions by which actors are named."""
         members = [record.node_id for record in self._view.membership.all()]
         return Origins(self._cluster_name, members, self._view.regions.region_config)
+
+    def gossip(self) -> Gossip:
+        """This node's opinion of each member, and the last changes that it has learned."""
+        view, opinion, journal = self._view, self._heartbeats.opinion, self.journal
+        since_ms = journal.opinion_since_ms
+        return Gossip(
+            node=view.me,
+            now_ms=self._wall_ms(),
+            digest=view.facts.hash.hex(),
+            members=[
+                Belief(node=node, opinion=str(opinion(node)), since_ms=since_ms.get(node))
+                for node in sorted({view.me, *view.peers()})
+            ],
+            changes=[*journal.changes],
+        )

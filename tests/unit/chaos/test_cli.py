@@ -199,6 +199,24 @@ def test_the_command_of_a_run_repeats_it(
     assert [repeated(order) for order in second] == [repeated(order) for order in first]
 
 
+def test_a_set_is_repeated_as_a_whole(asked, tmp_path):
+    typed("run", "quick", "--secure")
+    first = orders(asked)
+    kept(first[0].directory, first[0].command)
+    assert typed("replay", str(asked[0].directory)).exit_code == 0
+    assert [*map(repeated, orders(asked[1:]))] == [*map(repeated, first)]
+
+
+def test_a_set_gets_its_overview_again_if_it_is_complete(asked):
+    typed("run", "quick")
+    for order in orders(asked):
+        assert not (asked[0].directory / "index.html").exists()
+        kept(order.directory, order.command)
+        assert typed("report", str(asked[0].directory)).exit_code == 3
+        assert (order.directory / "report.html").exists()
+    assert (asked[0].directory / "index.html").exists()
+
+
 def repeated(order: Order) -> tuple[object, ...]:
     """All of an order that a second run must have in common with the first."""
     plans = order.experiment.trials(order.cuts, order.seed)

@@ -19,6 +19,7 @@ from dynamo.core.reports.divergence import Comparison, Divergence
 from dynamo.core.reports.gossip import Gossip
 from dynamo.core.reports.history import History
 from dynamo.core.reports.holdings import Held, Hints, HintsWaited
+from dynamo.core.reports.key_clocks import KeyClocks
 from dynamo.core.reports.key_copies import KeyCopies
 from dynamo.core.reports.members import MemberList, Place, Rights, RingTable
 from dynamo.core.reports.partitions import Partitions
@@ -42,7 +43,7 @@ _REQUESTS: Final = (
 )
 _REPORTS: Final = (
     *(MemberList, RingTable, RoutingTable, Place, Partitions, Rights, Gossip),
-    *(Held, Hints, HintsWaited, Tombstones, KeyCopies, Divergence, Comparison),
+    *(Held, Hints, HintsWaited, Tombstones, KeyCopies, KeyClocks, Divergence, Comparison),
     *(TypeList, TypeStatus, TypeActivated, UserInfo, UserList, UserChanged),
     *(Health, History, Traffic, MoveStatus, Preview, UpgradeStatus, Regions),
 )
@@ -67,7 +68,7 @@ def schemas() -> Mapping[str, Json]:
         f"Each{name}": map_of(
             or_null(schema_ref(name)), "Node to its answer; null if it gave none."
         )
-        for name in ("Stats", "Hints", "Tombstones")
+        for name in ("Stats", "Hints", "Tombstones", "Gossip")
     }
     return {
         **reports,

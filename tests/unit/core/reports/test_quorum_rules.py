@@ -31,7 +31,8 @@ def test_requests_that_must_fail_are_told_before_any_was_sent():
     assert verdict.tone == "bad"
     assert "some reads and writes" in verdict.clients
     assert "strict" in verdict.clients
-    assert "type default" not in verdict.clients
+    working, _, failing = verdict.clients.partition("but")
+    assert ("type default" in working, "type default" in failing) == (True, False)
 
 
 def test_a_node_that_refills_takes_writes_and_counts_for_no_read():

@@ -1,0 +1,63 @@
+"""`dynamo get --clocks`: the siblings of a key with their dots, and its vector clock."""
+
+from typing import Final
+
+import click
+from rich.console import Console
+
+from dynamo.client.paths import Quorum
+from dynamo.client.reports import parse_report
+from dynamo.client.values import Context
+from dynamo.commands.ask import KeyTarget, exit_of_read, print_how_to_resolve
+from dynamo.commands.printing import Exit, one_line, print_json, printable, table_of
+from dynamo.core.reports.key_clocks import KeyClocks
+from dynamo.core.reports.key_copies import Sibling
+from dynamo.terminal.console import plain_console
+
+_SHOWN_CHARS_MAX: Final = 60
+
+
+async def get_clocks(
+    target: KeyTarget, *, r: Quorum | None, as_json: bool, trace: Console | None = None
+) -> Exit:
+    """Read a key, and print what that read saw.
+
+    Raises:
+        DynamoError: the read failed.
+    """
+    async with target.opened(trace) as bucket:
+        report = await bucket.clocks(target.key, r=r, pr=target.pr, sloppy_quorum=target.sloppy)
+    seen = parse_report(report, KeyClocks)
+    if as_json:
+        print_json(report)
+    else:
+        if seen.clock:
+            _print(seen)
+        if not seen.values:
+            click.echo("not found", err=True)
+        elif seen.values > 1:
+            print_how_to_resolve(target, seen.values, Context(seen.context or b""))
+    return exit_of_read(seen.values, reached_primary=seen.reached_primary)
+
+
+def _print(seen: KeyClocks) -> None:
+    console, table = plain_console(), table_of("value", "dot", "")
+    for one in seen.siblings:
+        is_part = one.datatype and len(seen.siblings) > 1
+        note = f"merged into one {one.datatype}" if is_part else ""
+        table.add_row(*_cells(one), "expired" if one.expires_in_ms == 0 else note)
+    for one in seen.hidden:
+        table.add_row(*_cells(one), "hidden: the newest value wins in this bucket")
+    console.print(table)
+    shared = ", shared by all siblings" if table.row_count > 1 else ""
+    console.print(printable(f"vector clock [{', '.join(map(str, seen.clock))}]{shared}"))
+
+
+def _cells(one: Sibling) -> tuple[str, str]:
+    text = one.body.decode(errors="backslashreplace")
+    shown = "(tombstone)" if one.deleted else one_line(text[:_SHOWN_CHARS_MAX]) or '""'
+    if one.members is not None:
+        shown = f"({one.members:,} members)"
+    elif len(text) > _SHOWN_CHARS_MAX or len(one.body) < one.size_bytes:
+        shown += f"... ({one.size_bytes:,} bytes)"
+    return shown, printable(str(one.named_dot))

@@ -1,0 +1,184 @@
+"""`dynamo gossip`: who believes whom up, and when each node learned the last changes.
+
+In a split no node can ask all others. So this asks every node whose URL it can trust: those that
+were given, and those of their local cluster. It dials no advertised address (`one_node.py`).
+"""
+
+import asyncio
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import click
+import msgspec
+from rich.table import Table
+
+from dynamo.client.client import Client
+from dynamo.client.errors import Refused
+from dynamo.client.reports import members_of, parse_report
+from dynamo.commands import key_options as options
+from dynamo.commands.one_node import ANSWER_S_MAX
+from dynamo.commands.printing import print_json, printable, table_of
+from dynamo.core.ids import NodeId
+from dynamo.core.reports.gossip import Belief, Gossip, LearnedChange
+from dynamo.core.reports.wording import duration
+from dynamo.errors import DynamoError
+from dynamo.local_clusters import node_urls, running_clusters
+from dynamo.terminal.console import plain_console
+from dynamo.terminal.options import asks_nodes, credentials
+
+_COLUMNS_MAX: Final = 9
+"""A larger cluster gets summaries instead of a column for each node."""
+
+_Reports = Mapping[NodeId, Gossip]
+
+
+@click.command(epilog=options.examples("dynamo gossip", "dynamo gossip --node db1:8098,db4:8098"))
+@partial(asks_nodes, several="are all asked")
+@click.option(
+    "--last", type=click.IntRange(min=1), default=5, show_default=True, help="Changes to show."
+)
+@options.as_json
+def gossip(urls: list[str], last: int, as_json: bool) -> None:
+    """Show who believes whom up, and how the last changes spread.
+
+    Each node forms its opinions from its own heartbeats. Gossip spreads the changes of members,
+    ring, buckets and users. Times are by each node's wall clock; "known" means that the node has
+    the change, but no record of when it came.
+
+    To see both sides of a split, give a node of each. All nodes of a local cluster are asked
+    anyway.
+    """
+    for directory in running_clusters():
+        if {*urls} <= {*(local := node_urls(directory).values())}:
+            urls = [*dict.fromkeys([*urls, *local])]
+    reports = asyncio.run(_ask(urls))
+    nodes = _in_order(one.node for report in reports.values() for one in report.members)
+    if as_json:
+        print_json(msgspec.to_builtins({node: reports.get(node) for node in nodes}))
+        return
+    console, reports = plain_console(), {node: reports[node] for node in _in_order(reports)}
+    is_small = len(nodes) <= _COLUMNS_MAX
+    console.print(_matrix(nodes, reports) if is_small else _sides(reports))
+    if (changes := _changes(nodes if is_small else [], reports, last)).row_count:
+        console.print()
+        console.print(changes)
+    console.print()
+    for line in _notes(nodes, reports):
+        console.print(printable(line))
+
+
+async def _ask(urls: Sequence[str]) -> _Reports:
+    """The reports of these nodes, and of all that they reach."""
+    answers = await asyncio.gather(*map(_own_report, urls))
+    asked = {url: one for url, one in zip(urls, answers, strict=True) if isinstance(one, Gossip)}
+    if not asked:
+        raise next(one for one in answers if isinstance(one, DynamoError))
+    reports = {one.node: one for one in asked.values()}
+    tried = {*reports}
+    for url, report in asked.items():
+        if report.digest and not (reached := _believed_up(report)) <= tried:
+            with suppress(DynamoError):
+                async with Client([url], timeout_s=ANSWER_S_MAX, **credentials()) as client:
+                    each = parse_report(await client.each("gossip"), dict[NodeId, Gossip | None])
+                reports |= {node: one for node, one in each.items() if one}
+                tried |= reached
+    return reports
+
+
+async def _own_report(url: str) -> Gossip | DynamoError:
+    """A node's report. That of a release before 0.5.0 has only opinions, and no digest."""
+    async with Client([url], timeout_s=ANSWER_S_MAX, **credentials()) as client:
+        try:
+            with suppress(Refused):
+                return parse_report(await client.gossip(), Gossip)
+            known = await members_of(client)
+        except DynamoError as error:
+            return error
+    members = [Belief(node=one.node, opinion=one.opinion) for one in known.present]
+    return Gossip(node=known.node, now_ms=0, digest="", members=members, changes=[])
+
+
+def _in_order(nodes: Iterable[NodeId]) -> list[NodeId]:
+    return sorted({*nodes}, key=lambda node: (len(node), node))
+
+
+def _believed_up(report: Gossip) -> frozenset[NodeId]:
+    return frozenset(one.node for one in report.members if one.opinion == "up")
+
+
+def _matrix(nodes: Sequence[NodeId], reports: _Reports) -> Table:
+    table = table_of("", *nodes)
+    for node, report in reports.items():
+        cells = {one.node: _opinion_text(one, report.now_ms) for one in report.members}
+        table.add_row(f"{node} believes", *(cells.get(other, "-") for other in nodes))
+    return table
+
+
+def _opinion_text(belief: Belief, now_ms: int) -> str:
+    if belief.opinion == "up" or belief.since_ms is None:
+        return belief.opinion
+    return f"{belief.opinion} {duration((now_ms - belief.since_ms) / 1000)}"
+
+
+def _sides(reports: _Reports) -> str:
+    """The matrix in words: a line for each group of nodes with the same opinions."""
+    sides: dict[str, list[NodeId]] = {}
+    for node, report in reports.items():
+        lost = _in_order(one.node for one in report.members if one.opinion != "up")
+        said = f"{len(report.members) - len(lost)} of {len(report.members)} up"
+        sides.setdefault(said + f", but not {','.join(lost)}" * bool(lost), []).append(node)
+    return "\n".join(
+        f"{','.join(side) if len(sides) > 1 else 'all that report'}: {said}"
+        for said, side in sides.items()
+    )
+
+
+def _changes(columns: Sequence[NodeId], reports: _Reports, last: int) -> Table:
+    learned: dict[str, dict[NodeId, LearnedChange]] = {}  # both in the order of time
+    entries = [(node, change) for node, report in reports.items() for change in report.changes]
+    for node, change in sorted(entries, key=lambda entry: entry[1].learned_at_ms):
+        learned.setdefault(change.id, {}).setdefault(node, change)
+    table = table_of("change", "age", *(columns or ("first", "last", "known to")))
+    for by_node in [*learned.values()][-last:]:
+        (origin, first), *later = by_node.items()
+        # A node that knows the same as one that lists the change has it too.
+        digests = {reports[node].digest for node in by_node}
+        cells = {node: "known" for node, one in reports.items() if one.digest in digests}
+        cells[origin] = "first" + _source_text(first)
+        for node, one in later:
+            cells[node] = _delay_text(one.learned_at_ms - first.learned_at_ms) + _source_text(one)
+        told = {node for node, one in reports.items() if one.digest}
+        row = [cells.get(node, "-" if node in told else "?") for node in columns]
+        if not columns:
+            slowest = f"{later[-1][0]} {cells[later[-1][0]]}" if later else ""
+            row = [origin, slowest, f"{len(cells)} of {len(told)}"]
+        age = duration((reports[origin].now_ms - first.learned_at_ms) / 1000)
+        table.add_row(printable(first.text), age, *row)
+    return table
+
+
+def _delay_text(delay_ms: int) -> str:
+    return f"+{delay_ms} ms" if delay_ms < 2000 else f"+{duration(delay_ms / 1000)}"
+
+
+def _source_text(change: LearnedChange) -> str:
+    return f" via {change.learned_from}" if change.learned_from else ""
+
+
+def _notes(nodes: Sequence[NodeId], reports: _Reports) -> Iterator[str]:
+    groups: dict[str, list[NodeId]] = {}
+    for node, report in reports.items():
+        groups.setdefault(report.digest, []).append(node)
+    if old := groups.pop("", None):
+        yield f"The release of {','.join(old)} is too old to report changes, or to ask other nodes."
+    if len(groups) > 1:
+        yield f"These know different changes: {' | '.join(map(','.join, groups.values()))}."
+    elif groups:
+        yield "All nodes that report know the same changes."
+    if silent := [node for node in nodes if node not in reports]:
+        yield (
+            f"No report from {','.join(silent)}. Add the URL of a node to --node if it is only cut"
+            " off, or runs an older release."
+        )

@@ -1,0 +1,47 @@
+"""What one read of a key saw: its siblings with their dots, and its vector clock."""
+
+from collections.abc import Sequence
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from dynamo.core.codec import encode_siblings
+from dynamo.core.conflicts import visible_values
+from dynamo.core.quorum import Conflicts
+from dynamo.core.reports.dots import ActorNames, NamedDot, Origins
+from dynamo.core.reports.key_copies import Sibling, excerpt_of
+from dynamo.core.siblings import Siblings
+
+
+class KeyClocks(Struct, frozen=True, kw_only=True):
+    """The result of a read, as the dotted version vector set that the replicas store.
+
+    Attributes:
+        siblings: the values and tombstones that the result is made of, the oldest first. Those of a
+            data type are merged into one value.
+        hidden: those that are stored too, but have lost against a newer one.
+        clock: the writes seen, replaced ones included. A sibling has no clock of its own.
+        context: the clock as `X-Riak-Vclock`; null if the key was not found.
+        values: how many siblings a plain read returns; 0 if none of them is alive.
+        reached_primary: false if only stand-ins answered.
+    """
+
+    siblings: Sequence[Sibling]
+    hidden: Sequence[Sibling]
+    clock: Sequence[NamedDot]
+    context: bytes | None
+    values: int
+    reached_primary: bool
+
+
+def named_state(
+    state: Siblings, conflicts: Conflicts, origins: Origins, now_ms: int
+) -> tuple[list[Sibling], list[Sibling], list[NamedDot]]:
+    """The `siblings`, `hidden` and `clock` of a state. Large values are truncated."""
+    names = ActorNames(state.entries, origins)
+    visible = {dot for dot, _ in visible_values(state, conflicts)}
+    stored = excerpt_of(encode_siblings(state), now_ms).siblings()
+    shown, hidden = list[Sibling](), list[Sibling]()
+    for dot in sorted(stored, key=lambda dot: (stored[dot].modified_at_ms, dot)):
+        (shown if dot in visible else hidden).append(replace(stored[dot], named_dot=names.dot(dot)))
+    return shown, hidden, names.clock(state.seen())

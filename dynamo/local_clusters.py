@@ -1,0 +1,74 @@
+"""Finds the local clusters that run from a directory; `local/cluster_directory.py` makes them."""
+
+import fcntl
+import json
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from dynamo.config import NodeConfig
+from dynamo.errors import ConfigError
+from dynamo.local_admin import local_address
+from dynamo.settings import load
+
+MARKER: Final = "dynamo-up.json"
+
+HISTORY: Final = "members.json"
+
+_UNREADABLE: Final = (OSError, ValueError, LookupError, TypeError, OverflowError)
+
+
+def running_clusters(under: Path = Path()) -> list[Path]:
+    """The directories of this user's running clusters: `under`, and those directly below it."""
+    with suppress(OSError):
+        found = [one for one in (under, *sorted(under.iterdir())) if _runs(one / MARKER)]
+        return [*{one.resolve(): one for one in found}.values()]  # a link names no second one
+    return []
+
+
+def running_cluster(under: Path = Path()) -> Path | None:
+    """The only one of `running_clusters`, or None.
+
+    Raises:
+        ConfigError: there are several.
+    """
+    found = running_clusters(under)
+    if len(found) > 1:
+        raise ConfigError(
+            f"several local clusters run here, in {', '.join(map(str, found))}: change into the"
+            " directory of one of them"
+        )
+    return found[0] if found else None
+
+
+def _runs(marker: Path) -> bool:
+    # Another user's files, as in /tmp, must not decide where requests and passwords go.
+    with suppress(*_UNREADABLE):
+        if marker.is_file() and marker.stat().st_uid == os.geteuid():
+            with marker.open("rb") as file:
+                # The process first, since trying the lock could refuse a cluster that starts.
+                os.kill(json.loads(file.read(256))["process"], 0)
+                try:
+                    fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+                except BlockingIOError:
+                    return True
+    return False
+
+
+def node_urls(directory: Path) -> dict[str, str]:
+    """The URLs of a local cluster's nodes by name, in order, without removed nodes."""
+    removed, urls = set(), {}
+    with suppress(*_UNREADABLE):
+        removed = set(json.loads((directory / HISTORY).read_bytes())["removed"])
+    names = {path.parent.name for path in directory.glob("n*/node.toml")} - removed
+    for name in sorted(names, key=lambda name: (len(name), name)):
+        with suppress(ConfigError):
+            urls[name] = node_url(load(directory / name / "node.toml").node)
+    return urls
+
+
+def node_url(config: NodeConfig) -> str:
+    """A local node's URL; https if it serves a certificate from the cluster's own CA."""
+    has_tls = config.certs_dir and not config.http_cert
+    return f"{'https' if has_tls else 'http'}://{local_address(config)}"

@@ -1,0 +1,90 @@
+"""Dots by the names of nodes, and the report of gossip, across a split."""
+
+import asyncio
+from itertools import product
+
+import pytest
+
+from dynamo.core.buckets.properties import NO_OPTIONS
+from dynamo.core.ids import Bucket, Key
+from dynamo.core.values import Value
+from tests.simulation.support.links import Cut
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options
+
+pytestmark = pytest.mark.simulation
+
+CARTS = Bucket(b"default", b"carts")
+ANN = Key(*CARTS, b"ann")
+
+
+async def split(world, side):
+    for one, other in product(side, sorted({*world.names} - {*side})):
+        world.network.cut(one, other, Cut.DROP)
+        world.network.cut(other, one, Cut.DROP)
+    await asyncio.sleep(5)
+
+
+async def heal(world):
+    world.network.heal_all()
+    await world.all_well()
+    await asyncio.sleep(10)
+
+
+def put(world, node, body):
+    return world.ask(node, lambda api: api.objects.put(ANN, Value(body=body), {}, NO_OPTIONS, 5))
+
+
+async def clocks(api):
+    return api.admin.clocks(ANN, await api.objects.get(ANN, NO_OPTIONS, 5))
+
+
+def test_dots_name_a_stand_in_that_was_removed_and_a_primary_that_restarted():
+    async def scenario(world):
+        await world.start_all()
+        place = await world.ask("n1", lambda api: api.admin.locate(ANN))
+        primary, (stand_in, asked) = place.primaries[0].node, (one.node for one in place.stand_ins)
+        await split(world, [stand_in, asked])
+        await put(world, stand_in, b"milk")
+        await put(world, primary, b"tea")
+        await heal(world)
+        seen = await world.ask(asked, clocks)
+        assert [(one.body, one.named_dot.name) for one in seen.siblings] == [(b"tea", primary)]
+        assert [(one.body, one.named_dot.name) for one in seen.hidden] == [(b"milk", stand_in)]
+
+        await world.stop(primary)
+        await world.start_all()
+        await put(world, primary, b"rice")
+        world.crash(stand_in)
+        await world.ask(asked, lambda api: api.cluster.removal.remove(stand_in, even_if_up=True))
+        clock = (await world.ask(asked, lambda api: api.admin.copies(ANN))).clock
+        assert sorted(dot.node for dot in clock) == sorted([primary, primary, stand_in])
+        assert len({dot.name for dot in clock}) == 3
+
+    in_world(1, Options(nodes=5), scenario)
+
+
+def test_a_change_reaches_the_other_side_when_the_split_ends():
+    async def scenario(world):
+        async def heard(node):
+            each = await world.ask(node, lambda api: api.admin.cluster_reports["each/gossip"]())
+            return each[node], [one for one in each[node].changes if "carts" in one.text]
+
+        await world.start_all()
+        await split(world, ["n3"])
+        await world.call("n1", lambda node: node.bucket_properties.change(CARTS, {"r": 1}))
+        (near, [made]), (far, unheard) = await heard("n1"), await heard("n3")
+        assert (made.learned_from, unheard, near.digest == far.digest) == (None, [], False)
+        assert [one.opinion == "up" for one in far.members] == [False, False, True]
+        assert 0 < far.now_ms - far.members[0].since_ms < 5000
+
+        await heal(world)
+        _, [learned] = await heard("n3")
+        assert (learned.id, learned.learned_from in ("n1", "n2")) == (made.id, True)
+        assert learned.learned_at_ms >= far.now_ms
+
+        await world.stop("n3")
+        await world.start_all()
+        assert (await heard("n3"))[1] == []  # what it reads from its disk is no news
+
+    in_world(1, Options(), scenario)

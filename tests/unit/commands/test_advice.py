@@ -1,0 +1,58 @@
+"""Printed advice reaches the cluster that was asked, and a refusal says what to do."""
+
+import shlex
+
+import pytest
+
+from tests.unit.commands import running
+from tests.unit.commands.asked import fake_node
+from tests.unit.commands.reporting import run
+from tests.unit.commands.test_ask import CONTEXT, SIBLINGS, TWO, VALUE
+
+
+async def test_the_command_that_resolves_siblings_can_be_pasted(node):
+    node.says("GET /buckets/b/keys/-k", status=300, body=TWO, headers=SIBLINGS)
+    async with fake_node() as default:
+        done = await running.run(default, "get", "--node", node.url, "--", "b", "-k")
+        await running.run(default, *shlex.split(done.stdout.splitlines()[-1])[1:])
+    assert (default.asked, node.asked[-1][:2]) == ([], ("PUT", "/buckets/b/keys/-k"))
+    assert node.headers[-1]["x-riak-vclock"] == CONTEXT
+
+
+@pytest.mark.parametrize(
+    ("advice", "is_for_here"),
+    [
+        ("run `dynamo cluster upgrade`", True),
+        ("see `dynamo bucket-type list`, and", True),
+        ("see `dynamo status` there", False),
+        ("run `dynamo region unshare` in us", False),
+        ("run `dynamo user add NAME --config node.toml`", False),
+        ("run `dynamo cert create`", False),
+    ],
+)
+async def test_a_command_in_an_error_gets_the_address_if_it_is_for_here(node, advice, is_for_here):
+    node.says(VALUE, status=400, body=advice.encode())
+    assert (f" --node {node.url}`" in (await run("get b k", node.url)).stderr) is is_for_here
+
+
+@pytest.mark.parametrize(
+    ("line", "query"),
+    [
+        ("get b k --pr 1", {"pr=1"}),
+        ("put b k v --pw all", {"pw=all"}),
+        ("delete b k --pr 1 --pw 2", {"pr=1", "pw=2"}),
+    ],
+)
+async def test_a_strict_request_that_is_refused_names_the_primaries(node, line, query):
+    method = line.split()[0].upper()
+    node.says(f"{method} /buckets/b/keys/k", status=503, body=b"R-value unsatisfied: 1/2\n")
+    assert "unsatisfied" in (await run(line, node.url)).stderr  # also if it cannot be located
+    assert "sloppy_quorum" not in node.asked[0][2]
+    opinions = {"n1": "up", "n4": "down", "n3": "suspect"}
+    primaries = [{"node": name, "http": None, "opinion": opinions[name]} for name in opinions]
+    place = {"partition": 1, "primaries": primaries, "stand_ins": []}
+    node.reports("/admin/locate/types/default/buckets/b/keys/k", place)
+    done = await run(f"{line} --strict", node.url)
+    assert {*node.asked[-2][2].split("&")} >= {"sloppy_quorum=false", *query}
+    assert done.exit_code == 1
+    assert all(part in done.stderr for part in ("n1, n4, n3", "reach n4, n3", "out --strict"))

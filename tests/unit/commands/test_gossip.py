@@ -1,0 +1,54 @@
+"""What `dynamo gossip` makes of the reports of nodes."""
+
+from tests.unit.commands.asked import fake_node
+from tests.unit.commands.reporting import knows, run, words
+
+
+def report(number, side, *, nodes=4, learned_ms=None, digest="aa"):
+    change = {"id": "01", "text": "news", "learned_at_ms": learned_ms}
+    members = [
+        {"node": f"n{one}", "opinion": "up" if one in side else "down"}
+        for one in range(1, nodes + 1)
+    ]
+    changes = [change] if learned_ms else []
+    return {
+        "node": f"n{number}",
+        "now_ms": 9000,
+        "digest": digest,
+        "members": members,
+        "changes": changes,
+    }
+
+
+def reaches(node, *reports):
+    node.reports("/admin/gossip", reports[0])
+    node.reports("/admin/each/gossip", {one["node"]: one for one in reports})
+
+
+async def test_a_node_of_each_side_shows_a_whole_split(node):
+    reaches(node, report(1, {1, 2}, learned_ms=1040), report(2, {1, 2}, learned_ms=1000))
+    assert "No report from n3,n4" in (await run("gossip", node.url)).stdout
+    async with fake_node() as other, fake_node() as broken:
+        reaches(other, report(3, {3, 4}), report(4, {3, 4}, digest="bb"))
+        shown = words(await run("gossip", broken.url, node.url, other.url))
+    assert ["n2", "believes", "up", "up", "down", "down"] in shown
+    assert ["n4", "believes", "down", "down", "up", "up"] in shown
+    assert ["news", "8", "s", "+40", "ms", "first", "known", "-"] in shown
+
+
+async def test_an_older_release_tells_its_opinions(node):
+    knows(node, 2, n2={"opinion": "down"})
+    assert ["n1", "believes", "up", "down"] in words(await run("gossip", node.url))
+
+
+async def test_a_hundred_nodes_fit_on_a_screen(node):
+    up = range(1, 100)
+    reaches(node, *(report(one, up, nodes=100, learned_ms=1000 + one) for one in up))
+    done = await run("gossip", node.url)
+    assert ["news", "8", "s", "n1", "n99", "+98", "ms", "99", "of", "99"] in words(done)
+    assert "99 of 100 up, but not n100" in done.stdout
+    assert (len(done.stdout) < 500, len(node.asked)) == (True, 2)
+
+
+async def test_it_fails_without_any_report(node):
+    assert (await run("gossip", node.url)).exit_code == 1
