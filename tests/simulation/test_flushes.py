@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import replace
+from itertools import combinations
 
 import pytest
 
@@ -229,13 +230,18 @@ def test_a_minority_refuses_without_effect():
 
 def test_nodes_that_could_make_a_sloppy_quorum_are_not_left_out():
     async def scenario(world):
-        await isolate(world, "n5")
+        # Two that share no partition, so that they make a quorum only with a stand-in.
+        ring = world.node("n1").view.ring
+        sets = [{*ring.preference_list(one, 3).primaries} for one in range(ring.partitions)]
+        pairs = combinations(world.names[1:], 2)
+        first, second = next(two for two in pairs if not any({*two} <= one for one in sets))
+        await isolate(world, second)
         await flush(world)
-        await isolate(world, "n4", "n5")
-        with pytest.raises(NotReady, match="n4 and n5"):
+        await isolate(world, first, second)
+        with pytest.raises(NotReady, match=f"{first} and {second}"):
             await flush(world)
 
-    run(scenario, replace(THREE, nodes=5))
+    run(scenario, replace(THREE, nodes=7))
 
 
 def test_a_loose_database_in_a_split_deletes_what_its_side_has():

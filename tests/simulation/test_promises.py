@@ -9,16 +9,19 @@ from dynamo.api.databases import DATABASES
 from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.cluster.levels import LEVEL_MAX
+from dynamo.core.codec import stamps_in
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, AddInteger, Update
 from dynamo.core.dumps.contents import DumpCursor, PageWanted, Selection
 from dynamo.core.ids import Key
+from dynamo.core.stamps import latest_instant
 from dynamo.core.values import Value
 from dynamo.errors import NotReady
 from tests.simulation.support.copies import held, holders, primaries
 from tests.simulation.support.links import Cut, Weather
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.scenario import in_world
+from tests.simulation.support.sockets import RedisSocket
 from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
@@ -464,3 +467,24 @@ def test_a_set_goes_to_the_first_primary_unless_every_read_finds_it(r, forwarded
         await world.ask(second, lambda api: api.buckets.change(DATABASES[0], {"r": r}))
         assert await say(world, second, "SET k v") == "OK"
         assert world.counted()["coord_redirs"] == forwarded
+
+
+def test_an_exec_does_not_run_after_its_watched_key_has_expired():
+    @story(level=4)
+    async def _(world, first, *_):
+        client = RedisSocket(world, first)
+        await client.pipeline(("SET", "k", "mine", "PX", 500), ("WATCH", "k"))
+        await asyncio.sleep(1)
+        assert (await client.pipeline(("MULTI",), ("SET", "k", "again"), ("EXEC",)))[-1] is None
+
+
+def test_a_plain_object_that_replaces_a_stamp_raises_the_floor():
+    @story(level=4)
+    async def _(world, first, *_):
+        await say(world, first, "SET k stamped")
+        await asyncio.sleep(0.1)
+        stamped_us = latest_instant(stamps_in(held(world, KEY)[first][0]))
+        view = await world.ask(first, lambda api: api.objects.get(KEY, NO_OPTIONS, 5))
+        put = KEY, Value(body=b"plain"), view.state.context(), NO_OPTIONS, 5
+        await world.ask(first, lambda api: api.objects.put(*put))
+        assert world.node(first).stores.promises.floor_us >= stamped_us > 0

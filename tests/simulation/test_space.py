@@ -416,3 +416,16 @@ def test_a_primary_that_cannot_store_a_promise_leaves_its_keys_to_the_next(full,
         assert [await say(world, at, "INCR k") for at in [*world.names] * 2] == [*range(1, 7)]
         disk.full = disk.exhausted = False
         assert [await say(world, at, "INCR k") for at in world.names] == [7, 8, 9]
+
+
+def test_a_cache_keeps_a_key_whose_ttl_another_replica_has_removed():
+    @story(NO_REPAIR)
+    async def _(world):
+        kept = key("nearest")
+        await put(world, "n1", kept, ttl_s=1000, w=3)
+        await only(world, "n2", "n3")
+        assert await touch(world, "n2", kept, ttl_s=0)
+        await only(world, "n1", "n2")
+        fill(world, "n1")
+        await asyncio.sleep(5)
+        assert await shown(world, "n1", kept) == [BODY]

@@ -11,6 +11,8 @@ it is asked, and nothing repairs a copy unless a step says so. Steps are separat
     collect ab      after a spread, these collect the key if it is dead
     floor a         a has collected another key, of this instant
     restart a, wipe a, leave a, wait SECONDS, clocks SECONDS, loosen, tighten
+    withhold ab     these tell nobody their promises, so a later wipe or leave stays unfinished
+    stored d        d must have a copy
     expect VALUE    the reply of the last command
 """
 
@@ -28,7 +30,7 @@ from dynamo.core.ids import encode_key
 from dynamo.core.moves.changes import Changes
 from dynamo.errors import PeerLost, PeerUnreachable
 from dynamo.node.calls import committed
-from dynamo.rpc.messages.ordering import EndTerm
+from dynamo.rpc.messages.ordering import EndTerm, ReadPromises
 from dynamo.rpc.messages.replicas import (
     ForwardUpdate,
     ReplicaGet,
@@ -54,6 +56,9 @@ from tests.simulation.support.world import until
 TTL_S = 0.3
 HELD_AFTER_S = 0.06
 """By then a command has come to the message that is held back."""
+
+STUCK_AFTER_S = 2.0
+"""By then a refill or a move has done all that it can without the promises that are withheld."""
 
 _SMALL = OrderingPlan(repairs=False).options
 OPTIONS = replace(
@@ -97,6 +102,7 @@ class SchedulePlayer:
     def __init__(self):
         self._ways, self._held, self._running = None, defaultdict(list), defaultdict(list)
         self._holds, self._last, self._error_s = {}, None, 0.01
+        self._withholding = []
 
     async def run(self, world, schedules):
         self._world, violations = world, []
@@ -120,7 +126,7 @@ class SchedulePlayer:
                 await self._command(self._names[verb], *words)
             else:
                 await getattr(self, f"_{verb}")(*words)
-        self._ways = None
+        self._ways, self._withholding = None, []
         await key.read_at_last()
         if "loosen" not in schedule:
             key.judge(self._error_s)
@@ -135,6 +141,8 @@ class SchedulePlayer:
         is_write = kind in (ReplicaPut, ReplicaPuts)
         if self._ways is not None and kind in (ForwardUpdate, EndTerm):
             soon(on_reply, node, PeerUnreachable(f"{node} is being dialled"))
+        elif kind is ReadPromises and node in self._withholding:
+            soon(on_reply, node, PeerLost(f"the connection to {node} has ended"))
         elif self._ways is None or not (is_write or kind in (ReplicaGet, ReplicaGets)):
             go(on_reply)
         elif node not in self._ways.get((source, is_write), ()):
@@ -183,6 +191,13 @@ class SchedulePlayer:
         if str((last := self._last.result()).reply) != reply:
             self._key.broken([("expected", f"{last}, not {reply}")])
 
+    async def _stored(self, letter):
+        if not held(self._world, self._key.key)[self._names[letter]][0]:
+            self._key.broken([("expected", f"{letter} has no copy")])
+
+    async def _withhold(self, letters):
+        self._withholding = self._nodes(letters)
+
     async def _store(self, node, change):
         await self._world.call(node, lambda it: committed(partial(change, it)))
 
@@ -212,6 +227,10 @@ class SchedulePlayer:
         self._held.pop(name, None)
         if wipes:
             world.wipe(name)
+        if self._withholding:
+            await world.start(name)
+            await asyncio.sleep(STUCK_AFTER_S)
+            return
         await world.start_all()
         await until(lambda: world.node(name).stores.refill.is_over, within_s=60)
 
@@ -221,6 +240,9 @@ class SchedulePlayer:
     async def _leave(self, letter):
         world, name = self._world, self._names[letter]
         await changed(world, Changes(leave=[name]))
+        if self._withholding:
+            await asyncio.sleep(STUCK_AFTER_S)
+            return
         await until(
             lambda: all(name not in primaries(one, self._key.key) for one in world.running()),
             within_s=60,

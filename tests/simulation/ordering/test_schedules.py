@@ -61,6 +61,14 @@ def test_a_write_that_has_lost_stays_hidden_after_its_database_is_loosened():
     assert not [*map(str, play(f"{lost}, loosen, b nx c c, tighten, spread, a read b b, expect 4"))]
 
 
+def test_a_wiped_replica_acknowledges_nothing_until_it_has_the_promises_of_all_others():
+    assert not [*map(str, play("a incr b b?, c incr b b, withhold c, wipe b"))]
+
+
+def test_a_failed_set_that_a_new_replica_lacks_is_written_again_before_it_is_shown():
+    assert not [*map(str, play("withhold abc, leave c, a set cd c, a read cd cd, stored d"))]
+
+
 @pytest.mark.parametrize("seed", range(4))
 def test_drawn_schedules_are_linearizable(seed):
     schedules = [draw_schedule(f"{seed}/{number}") for number in range(sized(40, thorough=400))]

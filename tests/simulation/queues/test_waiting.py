@@ -6,7 +6,11 @@ from dataclasses import replace
 import pytest
 
 from dynamo.core.moves.changes import Changes
+from dynamo.errors import PeerLost
 from dynamo.node.waiting.wait_queues import LEASE_S
+from dynamo.rpc.messages.replicas import ForwardUpdate
+from dynamo.rpc.peers import Peers
+from tests.planted.replacing import replaced
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.links import Cut
 from tests.simulation.support.redis_clients import redis
@@ -149,3 +153,24 @@ def test_below_level_4_there_are_no_lists_and_no_pop_blocks():
     async def _(world, first, *_):
         for command in "BZPOPMIN k 1", "RPUSH k 1":
             assert "needs level 4" in await say(world, first, command)
+
+
+def test_a_blocking_pop_whose_reply_is_lost_takes_no_second_job():
+    lost = []
+
+    def losing_one_reply(send):
+        def sent(peers, node, request, timeout_s, on_reply):
+            if type(request) is not ForwardUpdate or lost:
+                return send(peers, node, request, timeout_s, on_reply)
+            lost.append(request)
+            return send(peers, node, request, timeout_s, lambda *_: on_reply(node, PeerLost("cut")))
+
+        return sent
+
+    with replaced(Peers, "send", losing_one_reply):
+
+        @story(level=4)
+        async def _(world, first, second, _third):
+            await say(world, first, "RPUSH k one two")
+            assert str(await say(world, second, "BLPOP k 5")).startswith("ERR outcome unknown")
+            assert await say(world, first, "LRANGE k 0 -1") == ["two"]

@@ -225,3 +225,11 @@ def test_a_place_that_cannot_be_written_to_is_named(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(RecordingError, match="cannot write"):
         build(recording, nothing_found(recording, Verdict.PASS), tmp_path / "file")
+
+
+def test_each_picture_carries_the_verdict(tmp_path: Path) -> None:
+    recording, _ = recording_of(rate=5)
+    for verdict in (Verdict.PASS, Verdict.INVALID):
+        build(recording, nothing_found(recording, verdict), tmp_path / verdict)
+    pictures = [path.read_bytes() for path in tmp_path.glob("*/charts/*.png")]
+    assert len({*pictures}) == len(pictures) > 0

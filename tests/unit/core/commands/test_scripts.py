@@ -7,7 +7,7 @@ import pytest
 from dynamo.core.commands.scripts import run_script
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import content_of, values_of
-from dynamo.core.datatypes.operations import AddInteger, Script, SetText, Touch, Update
+from dynamo.core.datatypes.operations import Add, AddInteger, Script, SetText, Touch, Update
 from dynamo.core.datatypes.updates import CLAIMED_MS, SETTLED_MS, Moment, state_after_update
 from dynamo.core.siblings import EMPTY
 from dynamo.core.users.permissions import Permission
@@ -76,12 +76,17 @@ def test_a_script_has_one_winner_unless_it_only_counts(commands, has_decided):
     assert update(EMPTY, b"a", script(*commands), 10).has_won == has_decided
 
 
-def test_a_script_that_fails_keeps_what_had_expired():
-    expired = update(EMPTY, b"a", SetText(b"5", expires_at_ms=100), 10).state
+@pytest.mark.parametrize(
+    ("first", "undone", "last", "kept"),
+    [
+        (SetText(b"5"), "set k new", AddInteger(Kind.STRING, 1), b"6"),
+        (Add(Kind.SET, (b"x", b"y")), "srem k x", Add(Kind.SET, (b"z",)), [b"x", b"y", b"z"]),
+    ],
+)
+def test_a_script_that_fails_keeps_what_had_expired(first, undone, last, kept):
+    expired = update(update(EMPTY, b"a", first, 10).state, b"a", Touch(100), 20).state
     extended = update(expired, b"b", Touch(9000), 50).state
-    failing, counting = script("set k new", "hset k wrong kind"), AddInteger(Kind.STRING, 1)
+    failing = script(undone, "incrby k no-number")
     moment, run = Moment(200, 200, 0, 3), partial(run_script, Sandbox())
-    after = state_after_update(
-        expired, b"a" * 8, 5, Update((failing, counting)), moment, 2**20, run
-    )
-    assert shown(after.state, extended) == b"6"
+    after = state_after_update(expired, b"a" * 8, 5, Update((failing, last)), moment, 2**20, run)
+    assert shown(after.state, extended) == kept
