@@ -7,6 +7,7 @@ import pytest
 
 from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import RequestOptions
+from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.values import Value
 from dynamo.errors import OutOfSpace
@@ -42,7 +43,7 @@ BODY = b"v" * 10_000
 TEXT = BODY.decode()
 
 
-def story(options=THREE, level=4):
+def story(options=THREE, level=LEVEL_MAX):
     def run(told):
         async def scenario(world):
             for machine in world.machines.values():
@@ -113,7 +114,7 @@ async def replaced(world, count=1):
 # -- expired keys --------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("level", [3, 4])
+@pytest.mark.parametrize("level", [3, LEVEL_MAX])
 @pytest.mark.slow
 def test_expired_keys_make_way_while_a_node_is_down(level):
     @story(level=level)
@@ -415,3 +416,16 @@ def test_a_primary_that_cannot_store_a_promise_leaves_its_keys_to_the_next(full,
         assert [await say(world, at, "INCR k") for at in [*world.names] * 2] == [*range(1, 7)]
         disk.full = disk.exhausted = False
         assert [await say(world, at, "INCR k") for at in world.names] == [7, 8, 9]
+
+
+def test_a_cache_keeps_a_key_whose_ttl_another_replica_has_removed():
+    @story(NO_REPAIR)
+    async def _(world):
+        kept = key("nearest")
+        await put(world, "n1", kept, ttl_s=1000, w=3)
+        await only(world, "n2", "n3")
+        assert await touch(world, "n2", kept, ttl_s=0)
+        await only(world, "n1", "n2")
+        fill(world, "n1")
+        await asyncio.sleep(5)
+        assert await shown(world, "n1", kept) == [BODY]

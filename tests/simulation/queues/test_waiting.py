@@ -6,7 +6,11 @@ from dataclasses import replace
 import pytest
 
 from dynamo.core.moves.changes import Changes
+from dynamo.errors import PeerLost
 from dynamo.node.extensions.waiting.wait_queues import LEASE_S
+from dynamo.rpc.messages.replicas import ForwardUpdate
+from dynamo.rpc.peers import Peers
+from tests.planted.replacing import replaced
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.links import Cut
 from tests.simulation.support.redis_clients import redis
@@ -43,7 +47,7 @@ def messages(world):
 
 
 def test_waiters_of_all_nodes_are_served_in_the_order_of_their_arrival_and_one_for_each_push():
-    @story(FOUR, level=4)
+    @story(FOUR)
     async def _(world, *nodes):
         tasks = [await waiting(world, node) for node in [*world.names, *world.names[::-1]]]
         for number, task in enumerate(tasks):
@@ -53,7 +57,7 @@ def test_waiters_of_all_nodes_are_served_in_the_order_of_their_arrival_and_one_f
 
 
 def test_a_waiter_that_takes_from_one_key_passes_on_its_turn_at_the_other():
-    @story(level=4)
+    @story()
     async def _(world, first, second, third):
         for number in range(4):
             both = await waiting(world, first, f"a{number} b{number}")
@@ -66,7 +70,7 @@ def test_a_waiter_that_takes_from_one_key_passes_on_its_turn_at_the_other():
 
 @pytest.mark.parametrize("is_silent", [False, True])
 def test_a_waiter_survives_the_loss_of_the_coordinator(is_silent):
-    @story(FOUR, level=4)
+    @story(FOUR)
     async def _(world, *nodes):
         task = await waiting(world, without_copy(world, nodes))
         world.crash(nodes[0], silent=is_silent)
@@ -77,7 +81,7 @@ def test_a_waiter_survives_the_loss_of_the_coordinator(is_silent):
 
 
 def test_a_waiter_survives_a_restart_of_all_primaries():
-    @story(FOUR, level=4)
+    @story(FOUR)
     async def _(world, *nodes):
         task = await waiting(world, without_copy(world, nodes))
         for node in nodes:
@@ -87,7 +91,7 @@ def test_a_waiter_survives_a_restart_of_all_primaries():
 
 
 def test_a_waiter_follows_its_key_to_other_nodes():
-    @story(replace(THREE, nodes=5), level=4)
+    @story(replace(THREE, nodes=5))
     async def _(world, first, second, third):
         task = await waiting(world, third)
         await changed(world, Changes(leave=(first, second)))
@@ -98,7 +102,7 @@ def test_a_waiter_follows_its_key_to_other_nodes():
 
 
 def test_a_push_that_misses_the_first_primary_wakes_its_waiter():
-    @story(level=4)
+    @story()
     async def _(world, first, second, third):
         task = await waiting(world, third)
         world.network.cut(first, second, Cut.REFUSE)
@@ -108,7 +112,7 @@ def test_a_push_that_misses_the_first_primary_wakes_its_waiter():
 
 
 def test_the_waiter_of_a_paused_node_holds_up_nobody_and_goes_on_afterwards():
-    @story(FOUR, level=4)
+    @story(FOUR)
     async def _(world, *nodes):
         paused = without_copy(world, nodes)
         older, younger = await waiting(world, paused), await waiting(world, nodes[2])
@@ -121,7 +125,7 @@ def test_the_waiter_of_a_paused_node_holds_up_nobody_and_goes_on_afterwards():
 
 
 def test_a_waiter_survives_a_flush():
-    @story(level=4)
+    @story()
     async def _(world, first, second, third):
         task = await waiting(world, third)
         assert await redis(world, first, "SET other 1", "FLUSHDB") == ["OK", "OK"]
@@ -129,7 +133,7 @@ def test_a_waiter_survives_a_flush():
 
 
 def test_idle_waiters_cost_no_messages_of_their_own():
-    @story(level=4)
+    @story()
     async def _(world, first, *_):
         async def in_ten_seconds():
             before = messages(world)
@@ -149,3 +153,24 @@ def test_below_level_4_there_are_no_lists_and_no_pop_blocks():
     async def _(world, first, *_):
         for command in "BZPOPMIN k 1", "RPUSH k 1":
             assert "needs level 4" in await say(world, first, command)
+
+
+def test_a_blocking_pop_whose_reply_is_lost_takes_no_second_job():
+    lost = []
+
+    def losing_one_reply(send):
+        def sent(peers, node, request, timeout_s, on_reply):
+            if type(request) is not ForwardUpdate or lost:
+                return send(peers, node, request, timeout_s, on_reply)
+            lost.append(request)
+            return send(peers, node, request, timeout_s, lambda *_: on_reply(node, PeerLost("cut")))
+
+        return sent
+
+    with replaced(Peers, "send", losing_one_reply):
+
+        @story(level=4)
+        async def _(world, first, second, _third):
+            await say(world, first, "RPUSH k one two")
+            assert str(await say(world, second, "BLPOP k 5")).startswith("ERR outcome unknown")
+            assert await say(world, first, "LRANGE k 0 -1") == ["two"]
