@@ -73,6 +73,18 @@ _HostNames = Annotated[
     tuple[Annotated[str, msgspec.Meta(pattern=r"\A[^\s/@:]{1,253}\Z")], ...],
     msgspec.Meta(description="a list of host names, no ports"),
 ]
+# Exactly as browsers send it, since another spelling would match no request.
+_ORIGIN = (
+    r"\A(?!http:.*:80\Z|https:.*:443\Z)"
+    r"[a-z][a-z0-9+.-]*://([a-z0-9._-]+|\[[0-9a-f:]+\])(:[1-9][0-9]{0,4})?\Z"
+)
+_Origins = Annotated[
+    tuple[Annotated[str, msgspec.Meta(pattern=_ORIGIN)], ...],
+    msgspec.Meta(
+        description='a list of origins such as "http://localhost:5173": in lower case, without a'
+        " wildcard, a final slash or a default port"
+    ),
+]
 _Port = Annotated[
     int, msgspec.Meta(ge=1, le=65535, description="a port, a whole number from 1 to 65535")
 ]
@@ -245,6 +257,7 @@ class NodeConfig:
             besides addresses, `localhost`, `http_host` and `advertise_host`. Requests with other
             names are refused, because a web page may have sent them: its own name can be made to
             resolve to this machine (DNS rebinding).
+        http_origins: origins whose web pages may use buckets and keys (CORS), but not `/admin`.
         redis_port: port of `http_host` on which it listens for Redis clients; 0 for none.
         redis_advertise_host: the host that nodes, as Sentinels, name to Redis clients for this
             node; "" for `advertise_host` or `http_host`. Set it behind address translation.
@@ -336,6 +349,7 @@ class NodeConfig:
     http_host: _Host = "127.0.0.1"
     http_port: _Port = 8098
     http_names: _HostNames = ()
+    http_origins: _Origins = ()
     redis_port: _OptionalPort = 0
     redis_advertise_host: _AdvertiseHost = ""
     redis_advertise_port: _OptionalPort = 0

@@ -25,7 +25,9 @@ _ABOUT = """\
 A leaderless key-value store after Amazon's Dynamo, with the HTTP interface of Riak KV.
 
 Any node takes any request. `Accept` chooses between forms of an answer, `Accept-Encoding: gzip` is
-honoured, and an unknown query parameter is ignored. A method that a path does not have is answered
+honoured, and an unknown query parameter is ignored and named in `X-Dynamo-Warning`.
+Pages of the origins in the setting `http_origins` may use `/buckets`, `/types` and `/riak` (CORS).
+A method that a path does not have is answered
 `405` with `Allow`, a path that does not exist `404`, a method that HTTP does not have `501`.
 Names in paths are bytes: each part is percent-decoded by itself, and `+` is a blank.
 Before its path is looked at, a request may be answered `400`, if it is none; `411`, if it is of

@@ -13,6 +13,7 @@ from dynamo.api.api import Api
 from dynamo.api.large_answers import LARGE_BYTES
 from dynamo.core.metrics import Count, Gauge, Metric
 from dynamo.errors import CodecError, DynamoError, NotReady, Overloaded, QuorumError
+from dynamo.http import cors
 from dynamo.http.epoch_header import EPOCH, known_epoch
 from dynamo.http.failures import WRITING, reply_to, with_retry_headers, without_challenge
 from dynamo.http.flow.compression import Compressor
@@ -52,6 +53,7 @@ class Dispatcher:
         self.admission = api.admission
         self.large_answers = api.large_answers
         self._api = api
+        self._origins = frozenset(api.config.http_origins)
         self._requests = 0
         self._refused_count = 0
         self._shed_count = 0
@@ -236,6 +238,8 @@ class Dispatcher:
         if request is None:
             return self._date_lines
         lines, known = self._date_lines, request.derived[known_epoch]
+        if self._origins:
+            lines += cors.answer_lines(request, self._origins)
         if request.warnings:
             lines += f"X-Dynamo-Warning: {'; '.join(request.warnings)}\r\n"
         if (

@@ -8,6 +8,7 @@ from dynamo.api.api import Api
 from dynamo.core.metrics import Metric
 from dynamo.core.users.permissions import ANY
 from dynamo.errors import NotReady
+from dynamo.http import cors
 from dynamo.http.credentials import credentials_in
 from dynamo.http.description import document_bytes
 from dynamo.http.failures import WRITING
@@ -25,7 +26,8 @@ from dynamo.http.request import HttpRequest
 from dynamo.http.resources.resources import Handler, Resources
 from dynamo.http.routes.route import HttpRoute
 from dynamo.http.routes.table import ROUTES
-from dynamo.net.browser_guard import hosts_of, refusal_reason
+from dynamo.http.unknown_parameters import warnings_for
+from dynamo.net.browser_guard import host_refusal_reason, hosts_of, refusal_reason
 from dynamo.version import VERSION
 
 _KNOWN_METHODS: Final = WRITING | {"GET", "HEAD", "OPTIONS", "TRACE", "CONNECT"}
@@ -39,6 +41,8 @@ class Router:
         self._api = api
         self._logins = api.logins
         self._guard = partial(refusal_reason, hosts=hosts_of(api.config))
+        self._host_guard = partial(host_refusal_reason, hosts=hosts_of(api.config))
+        self._origins = frozenset(api.config.http_origins)
         resources = Resources(api, metrics, partial(document_bytes, VERSION))
         by_path: dict[str, dict[str, tuple[HttpRoute, Handler]]] = {}
         for route in ROUTES:
@@ -59,15 +63,20 @@ class Router:
         if found is None:
             return as_awaitable(NO_PATH)
         methods, target = found
+        is_allowed_page = self._origins and cors.is_allowed(request, self._origins)
         if request.method not in methods:
+            if is_allowed_page and request.method == "OPTIONS":
+                return as_awaitable(cors.preflight_reply(methods))
             if request.method not in _KNOWN_METHODS:
                 return as_awaitable(NOT_IMPLEMENTED)
             allowed = [method for method, (route, _) in methods.items() if route.is_advertised]
             return as_awaitable(html_page(405, f"Allow: {', '.join(allowed)}\r\n"))
         route, handler = methods[request.method]
-        refused = request.derived[self._guard]
+        refused = request.derived[self._host_guard if is_allowed_page else self._guard]
         if refused is not None and not route.any_site:
             return as_awaitable(text(403, f"{refused}\n"))
+        if query:
+            request.warnings = warnings_for(query, tuple(route.parameters))
         if not (self._api.serving or route.before_join):
             raise NotReady("joining")
         if self._logins.applies_to(route.needs or ()):

@@ -62,6 +62,12 @@ def refusal_reason(headers: Headers, hosts: frozenset[str] | None) -> str | None
             page = headers.get(name)
             if page is not None and not _matches_host(page, host):
                 return _other_site(name)
+    return host_refusal_reason(headers, hosts)
+
+
+def host_refusal_reason(headers: Headers, hosts: frozenset[str] | None) -> str | None:
+    """`refusal_reason` for a request whose page is allowed, wherever it is from."""
+    host = headers.get("Host", "")
     if hosts is not None and host and not _is_known(host, hosts):
         return _UNKNOWN_HOST
     return None

@@ -4,10 +4,12 @@ import asyncio
 
 import pytest
 
+from dynamo.api.databases import DATABASES
 from dynamo.config import ClusterConfig
 from tests.planted import unseen_bugs
 from tests.simulation import swarm
-from tests.simulation.features.unseen import NAMES, TYPES, UnseenClients
+from tests.simulation.features.unseen import ANY_NODE, NAMES, TYPES, UnseenClients
+from tests.simulation.support.redis_clients import Error, send
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import split
 from tests.simulation.support.world import Options, until
@@ -56,3 +58,22 @@ def test_the_rules_hold_in_the_swarm(seed):
     result = swarm.run(seed, only="unseen")
     assert not result.violations, f"{result.trace}\n{result}"
     assert result.seen["foreign contexts taken"]
+
+
+@pytest.mark.parametrize("primaries", [0, 1])
+def test_a_loose_redis_database_misses_keys_unless_it_asks_for_a_primary(primaries):
+    async def story(world):
+        await world.start_all()
+        names = [name.decode() for name in NAMES]
+        await send(world, "n1", *(f"SET {name} x" for name in names))
+        loose = {**ANY_NODE, "sloppy_quorum": True, "pr": primaries, "pw": primaries}
+        assert not await world.ask("n1", lambda api: api.buckets.change(DATABASES[0], loose))
+        await until(lambda: not world.unsettled(), within_s=30)
+        split(world, ["n1"], world.names[1:])
+        await until(lambda: world.node("n1").view.reachable == {"n1"}, within_s=30)
+        for line in ("DBSIZE", "EXISTS {}", "EXPIRE {} 99", "DEL {}"):
+            replies = await send(world, "n1", *map(line.format, names))
+            right = len(names) if line == "DBSIZE" else 1
+            assert {isinstance(one, Error) for one in replies if one != right} == {bool(primaries)}
+
+    in_world(1, FIVE, story)

@@ -148,7 +148,7 @@ RESPONSES: Final[Mapping[str, Json]] = {
         {**TEXT_BODY, **PAGE_BODY},
         ("X-Riak-Deleted", "X-Dynamo-Expired", "X-Riak-Vclock", PRIMARIES, *OF_OBJECT),
     ),
-    "NotAcceptable": answer("`Accept` admits none of the formats.", PAGE_BODY),
+    "NotAcceptable": answer("`Accept` admits none of the formats.", {**TEXT_BODY, **PAGE_BODY}),
     "BodyTooSlow": answer("The body did not arrive in time.", TEXT_BODY),
     "LevelTooLow": answer(
         "The request needs `dynamo cluster upgrade` first.",

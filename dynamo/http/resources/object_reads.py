@@ -46,6 +46,7 @@ from dynamo.http.resources.object_view import (
 )
 
 _TEXT_OR_PARTS = ("text/plain", "multipart/mixed")
+_JSON = ("application/json",)
 
 
 class ObjectReads:
@@ -119,7 +120,8 @@ class ObjectReads:
     def _read_siblings(
         self, request: HttpRequest, target: PathNames, view: ObjectView
     ) -> HttpReply:
-        form = form_for(request.headers, _TEXT_OR_PARTS)
+        # Riak has no JSON form, so a client that accepts one of its forms expects that.
+        form = form_for(request.headers, _TEXT_OR_PARTS) or form_for(request.headers, _JSON)
         if form is None:
             return NOT_ACCEPTABLE
         if refusal := self._precondition_reply(request, view, VARY_SIBLINGS):

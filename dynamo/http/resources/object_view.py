@@ -5,8 +5,10 @@ from binascii import b2a_base64
 from msgspec.structs import replace
 
 from dynamo.api.views import ObjectView
+from dynamo.core.bulk import BYTES_MAX, sibling_of, to_json
 from dynamo.core.codec import encoded_context_of
 from dynamo.core.datatypes.as_objects import rendered
+from dynamo.core.values import value_bytes
 from dynamo.http.negotiation import ResourceState
 from dynamo.http.paths import PathNames
 from dynamo.http.render import (
@@ -19,7 +21,7 @@ from dynamo.http.render import (
     value_lines,
     vtag,
 )
-from dynamo.http.reply import PLAIN, VARY_SIBLINGS, HttpReply
+from dynamo.http.reply import JSON, PLAIN, VARY_SIBLINGS, HttpReply, text
 
 _INERT_TYPES = frozenset(
     {"text/plain", "application/json", "application/octet-stream", "application/pdf"}
@@ -61,13 +63,18 @@ def siblings_reply(view: ObjectView, target: PathNames, form: str, boundary: str
     Args:
         view: an object with siblings.
         target: the names in the path.
-        form: `text/plain` for their tags, `multipart/mixed` for the whole values.
+        form: `text/plain` for their tags, `multipart/mixed` or `application/json` for the values.
         boundary: between the parts of `multipart/mixed`.
     """
     current = resource_state_of(view)
     lines = version_lines(view, current.tag, current.modified_at_ms) + VARY_SIBLINGS
     if form == "text/plain":
         return HttpReply(300, PLAIN + lines, siblings_text(dot for dot, _ in view.values))
+    if form == "application/json":
+        if sum(value_bytes(value) for _, value in view.values) > BYTES_MAX:
+            return text(406, f"JSON holds {BYTES_MAX} bytes of siblings: accept multipart/mixed\n")
+        values = [sibling_of(value, value.left_ms(view.now_ms)) for _, value in view.values]
+        return HttpReply(300, JSON + lines, to_json({"values": values, "context": view.context}))
     return HttpReply(
         300,
         f"Content-Type: multipart/mixed; boundary={boundary}\r\n{lines}",

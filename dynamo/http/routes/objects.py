@@ -38,7 +38,7 @@ from dynamo.http.value_headers import IF_NOT_MODIFIED, VCLOCK
 _ONE: Final = answer("The one value, with what was stored along with it.", ANY, VERSION)
 _SEVERAL: Final = answer(
     "Concurrent values: write one that supersedes them all, with this answer's context.",
-    bodies(text_plain="SiblingTags", multipart_mixed="Siblings"),
+    bodies(text_plain="SiblingTags", multipart_mixed="Siblings", application_json="SiblingValues"),
     SIBLINGS,
 )
 _READ: Final[Answers] = {

@@ -19,7 +19,7 @@ _HEAD: Final = re.compile(
     (GET|HEAD|PUT|POST|DELETE) [ ] (?:%b) [!-~]* [ ] HTTP/1\.1 \r\n
     (?i:
         (?! content-length | transfer-encoding | (?:proxy-)?connection | expect | upgrade
-          | x-dynamo-epoch ) (?-i: [\w-]+ : [ -~]* ) \r\n
+          | origin | x-dynamo-epoch ) (?-i: [\w-]+ : [ -~]* ) \r\n
       | content-length: [ ] (?(2)(?!)) (\d{1,9}) \r\n  # only once
       | x-dynamo-epoch: [ ] (\d{1,9}) \r\n
       | connection: [ ] keep-alive \r\n
@@ -34,7 +34,7 @@ _HEAD: Final = re.compile(
 def method_if_plain(data: bytes, epoch: int) -> str | None:
     """The HTTP method, if `data` is exactly one simple data request; else None.
 
-    A request with an outdated epoch is not simple, since its refusal needs an extra header.
+    A request with an origin or an outdated epoch is not simple: its refusal needs extra headers.
     """
     if (head := _HEAD.match(data, 0, HEAD_BYTES_MAX)) is None:
         return None

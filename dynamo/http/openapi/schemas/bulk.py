@@ -6,7 +6,7 @@ from typing import Final
 import msgspec
 
 from dynamo.core import bulk
-from dynamo.http.openapi.parts import TEXT, Json, array, record, schema_of
+from dynamo.http.openapi.parts import BASE64, TEXT, Json, array, record, schema_of
 from dynamo.http.openapi.schemas.properties import TTL_S
 
 _MEANINGS: Final = {
@@ -68,6 +68,10 @@ _RESULT: Final = _struct_schema(
 )
 
 SCHEMAS: Final[Mapping[str, Json]] = {
+    "SiblingValues": record(
+        "All siblings, for a read that accepts none of their other forms.",
+        {"values": array(_SIBLING), "context": schema_of(_MEANINGS["context"], BASE64)},
+    ),
     "BulkGet": _request_schema(
         "Keys to read.", {"anyOf": [TEXT, _struct_schema(bulk.Item, "A key.")]}
     ),

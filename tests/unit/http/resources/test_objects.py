@@ -1,5 +1,6 @@
 import asyncio
 import base64
+import json
 import re
 
 import pytest
@@ -262,7 +263,7 @@ async def test_siblings_come_whole_if_parts_are_preferred(talk):
         assert "\r\nX-Riak-Meta-who: bob\r\n" in told.text
     for accept in ("*/*", "text/plain", "*/*, multipart/mixed;q=0.5"):
         assert (await talk.get(M, Accept=accept)).headers["content-type"] == "text/plain"
-    assert (await talk.get(M, Accept="application/json")).status == 406
+    assert (await talk.get(M, Accept="image/png")).status == 406
     head = await talk.ask("HEAD", M, PARTS)
     assert (head.status, int(head.headers["content-length"]) > 100) == (300, True)
 
@@ -313,6 +314,18 @@ async def test_what_is_deleted_is_gone_and_says_so(talk):
     context = gone.headers["x-riak-vclock"]
     await talk.put(K, b"again", X_Riak_Vclock=context)
     assert (await talk.get(K)).body == b"again"
+
+
+async def test_siblings_come_as_json_if_no_other_form_is_accepted_and_they_are_small(talk):
+    await talk.put(M, b"milk")
+    await talk.put(M, b"\xff")
+    told = await talk.get(M, Accept="application/json")
+    said = json.loads(told.body)
+    assert (told.status, said["context"]) == (300, told.headers["x-riak-vclock"])
+    assert {one.get("value") or one["value_base64"] for one in said["values"]} == {"milk", "/w=="}
+    assert (await talk.get(M, Accept="application/json, */*;q=0.1")).text.startswith("Siblings:")
+    await talk.put(M, bytes(2**22))
+    assert (await talk.get(M, Accept="application/json")).status == 406
 
 
 async def test_a_delete_with_a_context_is_done_even_where_nothing_is(talk):

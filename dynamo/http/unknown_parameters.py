@@ -1,0 +1,41 @@
+"""Warns of query parameters that have no effect, such as `W=1`. Pure.
+
+They are not refused, because programs send cache busters, and parameters that only Riak has.
+"""
+
+from functools import lru_cache
+from typing import Final
+from urllib.parse import quote
+
+from dynamo.core.typos import suspected_name
+from dynamo.http.openapi.parameters import PARAMETERS
+from dynamo.http.parameters import parse_query
+
+_NAMES_MAX: Final = 8
+_NAME_CHARS_MAX: Final = 40
+_CACHED_CHARS_MAX: Final = 128
+
+_KNOWN: Final = frozenset(name for name, said in PARAMETERS.items() if said["in"] == "query")
+
+
+def warnings_for(query: str, accepted: tuple[str, ...]) -> tuple[str, ...]:
+    """The warnings for a query to a route that has the `accepted` parameters."""
+    return (_warnings if len(query) > _CACHED_CHARS_MAX else _warnings_cached)(query, accepted)
+
+
+def _warnings(query: str, accepted: tuple[str, ...]) -> tuple[str, ...]:
+    own = _KNOWN.intersection(accepted)
+    others = [name[:_NAME_CHARS_MAX] for name in parse_query(query) if name and name not in own]
+    return tuple(filter(None, [_warning(name, own) for name in others[:_NAMES_MAX]]))
+
+
+_warnings_cached = lru_cache(maxsize=256)(_warnings)
+
+
+@lru_cache(maxsize=256)
+def _warning(name: str, own: frozenset[str]) -> str | None:
+    said = f"unknown-parameter: {quote(name, errors='replace')} has no effect"
+    if meant := suspected_name(name, sorted(own)):
+        return f"{said} (did you mean {meant}?)"
+    # Clients send one set of quorums with all requests, and a conditional write does use `r`.
+    return None if name in _KNOWN else said

@@ -1,0 +1,44 @@
+"""The manual's JavaScript, in a page of another origin."""
+
+import re
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
+from playwright.async_api import Error
+
+from dynamo.local.cluster import LocalCluster
+from tests.cluster.harness import free_base_port
+
+pytestmark = [pytest.mark.cluster, pytest.mark.asyncio(loop_scope="session")]
+
+MANUAL = Path(__file__).parents[2] / "docs/http/javascript.md"
+
+
+async def blank(_request):
+    return web.Response(text="<!doctype html><link rel=icon href=data:,>", content_type="text/html")
+
+
+async def test_the_example_resolves_a_conflict_from_the_allowed_origin_only(browser, tmp_path):
+    blocks, printed = dict(re.findall(r"```(\w+)\n(.*?)```", MANUAL.read_text(), re.DOTALL)), []
+
+    def allow(config):
+        return replace(config, http_origins=(f"http://localhost:{site.port}",))
+
+    async with (
+        RawTestServer(blank) as site,
+        LocalCluster(tmp_path / "data", nodes=1, base_port=free_base_port(1), adjust=allow) as one,
+        await browser.new_page() as page,
+    ):
+        example = f"async () => {{ {blocks['js'].replace('http://127.0.0.1:8098', one.urls[0])} }}"
+        page.on("console", lambda said: said.type == "log" and printed.append(said.text))
+        await page.goto(f"http://127.0.0.1:{site.port}")
+        with pytest.raises(Error, match="Failed to fetch"):
+            await page.evaluate(example)
+        await page.goto(f"http://localhost:{site.port}")
+        await page.evaluate(example)
+        with pytest.raises(Error, match="Failed to fetch"):
+            await page.evaluate("url => fetch(url)", f"{one.urls[0]}/admin/members")
+    assert printed == blocks["text"].splitlines()

@@ -1,0 +1,65 @@
+"""What the pages of allowed origins may ask, and what all others still may not."""
+
+import aiohttp
+import pytest
+
+from dynamo.http.paths import DATA_PATHS
+from dynamo.http.routes.route import ADMIN
+from dynamo.http.routes.table import ROUTES
+from dynamo.http.server.shedding import method_if_plain
+from tests.unit.http.nodes import running
+from tests.unit.http.talk import serving
+
+SHOP, K = "https://shop.example", "/buckets/b/keys/k"
+ALLOW = "Access-Control-Allow-Origin"
+
+
+async def asked(method, path, headers, origins=(SHOP,), **settings):
+    async with running(http_origins=origins, **settings) as node, serving(node) as server:
+        url = f"http://127.0.0.1:{server.port}{path}"
+        sent = {"Origin": SHOP, "Sec-Fetch-Site": "cross-site", **headers}
+        async with aiohttp.request(method, url, headers=sent) as answer:
+            return answer
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "headers", "status", "allowed"),
+    [
+        ("PUT", K, {}, 204, SHOP),
+        ("GET", f"{K}?r=x", {}, 400, SHOP),
+        ("PUT", "/types/two/buckets/b/keys/k", {}, 503, SHOP),
+        ("GET", "/buckets?buckets=stream", {}, 200, SHOP),
+        ("GET", K, {"Host": "other.example"}, 403, SHOP),
+        ("GET", "/admin/members", {}, 403, None),
+        ("OPTIONS", "/admin/members", {}, 405, None),
+        ("PUT", K, {"Origin": f"{SHOP}:8443"}, 403, None),
+        ("OPTIONS", K, {"Origin": "null"}, 405, None),
+    ],
+)
+async def test_only_data_is_open_and_only_to_that_origin(method, path, headers, status, allowed):
+    answer = await asked(method, path, headers)
+    assert (answer.status, answer.headers.get(ALLOW)) == (status, allowed)
+    assert "Origin" in answer.headers.getall("Vary")
+
+
+def test_no_route_for_operators_has_a_data_path():
+    assert not [one.path for one in ROUTES if one.tag == ADMIN and one.path.startswith(DATA_PATHS)]
+
+
+async def test_no_origin_is_allowed_without_the_setting():
+    answer = await asked("GET", K, {}, origins=())
+    assert (answer.status, answer.headers.get(ALLOW)) == (403, None)
+
+
+async def test_a_preflight_needs_no_login_but_the_request_does():
+    answer = await asked("OPTIONS", K, {"Access-Control-Request-Method": "PUT"}, logins="required")
+    assert (answer.status, answer.headers[ALLOW]) == (204, SHOP)
+    assert "PUT" in answer.headers["Access-Control-Allow-Methods"]
+    assert "Authorization" in answer.headers["Access-Control-Allow-Headers"]
+    answer = await asked("PUT", K, {}, logins="required")
+    assert (answer.status, answer.headers[ALLOW]) == (401, SHOP)
+    assert "Access-Control-Allow-Credentials" not in answer.headers
+
+
+def test_an_overloaded_node_parses_the_request_of_a_page_so_that_it_can_read_the_refusal():
+    assert method_if_plain(f"GET {K} HTTP/1.1\r\nOrigin: {SHOP}\r\n\r\n".encode(), 0) is None
