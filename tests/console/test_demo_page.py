@@ -82,7 +82,7 @@ async def test_the_tour_tells_the_cart_on_the_real_nodes_and_can_be_repeated(tab
         await expect(tab.page.locator("tbody.side-0")).not_to_contain_text("tea")
         await tab.shows("✉ for n", "table")
         await step("Read strictly", "--strict", "Refused")
-        assert await tab.page.locator(".traveller .hints").count() == 0
+        await expect(tab.page.locator(".traveller .hints")).to_have_count(0)
         await asyncio.gather(
             tab.page.locator(".traveller .hints").first.wait_for(),
             step("Heal the network", "dynamo demo heal"),
@@ -207,6 +207,15 @@ async def test_markup_in_a_key_and_a_value_stays_text(tab, demo):
     await tab.page.get_by_label("Value").fill("plain")
     await tab.do("Get", "Put")
     await expect(tab.page.locator(".sibling bdi")).to_have_text(["plain"] * 3)
+
+
+async def test_a_read_gives_the_tour_whole_values_to_merge_and_shows_short_ones(tab):
+    where, values = {"bucket": "b", "key": "k", "node": "n1"}, [str(at) * 500 for at in range(8)]
+    for value in values:
+        await post(tab, "key", action="put", value=value, **where)
+    answer = await (await post(tab, "key", action="get", **where)).json()
+    assert answer["values"] == values
+    assert len(answer["said"]) < 500
 
 
 async def test_the_policy_is_that_of_the_console(tab, demo):

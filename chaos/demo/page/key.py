@@ -13,6 +13,7 @@ from dynamo.errors import DynamoError
 
 SHOWN_CHARACTERS_MAX: Final = 60
 SHOWN_SIBLINGS_MAX: Final = 6
+_TEXT: Final = "text/plain; charset=utf-8"
 _TIMEOUT_S: Final = 5.0
 
 _Name = Annotated[str, Meta(min_length=1, max_length=200)]
@@ -51,7 +52,7 @@ class KeyRequest(KeyName, frozen=True):
 
 
 class Answer(Struct, frozen=True):
-    """A shell command and its result in a line. A read also brings its values and their context."""
+    """A shell command and its result in a line. A read adds its whole values and context."""
 
     command: str
     said: str
@@ -81,20 +82,21 @@ async def _send(client: Client, asked: KeyRequest) -> Answer:
     context = Context.parse(asked.context) if asked.context else None
     if asked.action == "put":
         body = asked.value.encode()
-        await bucket.put(key, body, content_type="text/plain", context=context, w=w, dw=w, **how)
+        await bucket.put(key, body, content_type=_TEXT, context=context, w=w, dw=w, **how)
         return Answer(asked.command, "Stored.")
     if asked.action == "delete":
         existed = await bucket.delete(key, context=context, w=w, dw=w, **how)
         return Answer(asked.command, "Deleted." if existed else "Not found.")
     found = await bucket.get(key, **how)
-    values = sorted(
+    shown = sorted(
         "(deleted)" if one.deleted else text_of(one.body)
         for one in found.siblings[:SHOWN_SIBLINGS_MAX]
     )
-    said = " | ".join(values) if found else "Not found."
+    said = " | ".join(shown) if found else "Not found."
     if len(found.siblings) > 1:
         said = f"{len(found.siblings)} siblings: {said}"
     if not found.reached_primary:
         said += " (Only stand-ins answered.)"
+    values = sorted(value.body.decode(errors="replace") for value in found.values)
     token = None if found.context is None else str(found.context)
     return Answer(asked.command, said, values=values, context=token)

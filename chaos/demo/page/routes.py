@@ -128,7 +128,7 @@ class _Page:
 
     def _answered(self, answer: Answer) -> web.Response:
         self._note_verb()  # or the next state would take an earlier verb for the last command
-        self._last = answer
+        self._last = replace(answer, values=())
         return _json(answer)
 
 

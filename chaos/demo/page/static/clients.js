@@ -76,7 +76,7 @@ function client(kind, { total, seconds }) {
   const area = (run) => `M${run[0][0]} 100L${run.join("L")}V100z`;
   const line = (run) => `M${run.join("L")}`;
   const path = (name, whole, shape) =>
-    h(`path.${name}`, { d: runs(seconds, name, whole).map(shape).join("") });
+    h(`path.${name}.${shape.name}`, { d: runs(seconds, name, whole).map(shape).join("") });
   return h(
     `div.client.${kind}`,
     { role: "group", "aria-label": kind, title: many(total.requests ?? 0, "request") },
@@ -90,6 +90,7 @@ function client(kind, { total, seconds }) {
       path("requests", "requests", area),
       path("stale", "reads", area),
       path("refused", "requests", area),
+      path("stale", "reads", line),
       path("predicted", "requests", line),
     ),
     h("span.scale", { "aria-hidden": "true" }, "100%"),

@@ -120,7 +120,7 @@ function link(state, source, target, places) {
     },
   };
   const labels = [delay && `${delay[2]} ms`, `✕ ${cuts[0]?.join("→")}`, !isAcross && "✕"];
-  const [x, y] = between(from, to, 0.5);
+  const [x, y] = between(from, to, 0.42); // many links cross in the middle
   const [dx, dy] = [to[0] - from[0], to[1] - from[1]];
   const width = Math.hypot(dx, dy);
   const transform = `translate(${from}) rotate(${(180 * Math.atan2(dy, dx)) / Math.PI})`;

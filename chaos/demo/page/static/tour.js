@@ -6,7 +6,8 @@ import { request, verb, watch } from "./demo.js";
 import { button, isServing, twoSides } from "./parts.js";
 
 const CART = { bucket: "carts", key: "ann" };
-const INVITATION = "What happens to Ann’s shopping cart when the network splits?";
+const INVITATION =
+  "What happens to Ann’s shopping cart when the network splits? The tour first empties carts/ann.";
 
 /** Each step is the text of its button, and a function that does it and returns the caption. */
 const STEPS = [
@@ -27,6 +28,7 @@ export function tourPanel(state) {
   if (state.no_toxiproxy) {
     return h(
       "p.missing",
+      { tabindex: 0 },
       h("b", "No tour, splits or cuts without Toxiproxy. "),
       state.no_toxiproxy,
     );
@@ -85,7 +87,7 @@ async function readStrictly({ place }) {
     const { failed } = await request({ ...CART, action: "get", node: side[0], strict: true });
     const beyond = place.primaries.map(({ node }) => node).filter((node) => !side.includes(node));
     if (failed)
-      return `A strict read counts only primaries. Without ${listed(beyond)}, ${side[0]} refuses: consistent, but not available.`;
+      return `A strict read counts only primaries, and ${side[0]} cannot reach ${listed(beyond)}. It refuses: consistent, but not available.`;
   }
   return "Both sides answered, so the cluster is no longer split as the tour left it.";
 }
