@@ -32,10 +32,10 @@ STANDARD_OUTPUT = Path("-")
 _CREDENTIALS, _LOCAL_URL, _TYPED = "dynamo.credentials", "dynamo.local_url", "dynamo.typed"
 
 _ADVICE = re.compile(
-    r"`(dynamo (?:bucket|cluster|dump|gossip|grant|hints|region|restore|status|user)\b"
+    r"`(dynamo (?:bucket|cluster|dump|gossip|hints|region|restore|status|user)\b"
     r"(?:(?!--config|--node)[^`])*)`(?! there| in )"
 )
-"""A quoted command that asks a cluster, unless it is to be run in another region."""
+"""A quoted command that asks a cluster, unless it is for another region or another user."""
 
 _F = TypeVar("_F", bound=Callable[..., object])
 

@@ -28,6 +28,7 @@ async def test_the_command_that_resolves_siblings_can_be_pasted(node):
         ("run `dynamo region unshare` in us", False),
         ("run `dynamo user add NAME --config node.toml`", False),
         ("run `dynamo cert create`", False),
+        ("an administrator can allow it with `dynamo grant`", False),
     ],
 )
 async def test_a_command_in_an_error_gets_the_address_if_it_is_for_here(node, advice, is_for_here):
