@@ -3,6 +3,7 @@
 import fcntl
 import json
 import os
+from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -66,6 +67,12 @@ def node_urls(directory: Path) -> dict[str, str]:
         with suppress(ConfigError):
             urls[name] = node_url(load(directory / name / "node.toml").node)
     return urls
+
+
+def local_peers(urls: Collection[str]) -> dict[str, str]:
+    """The `node_urls` of the running cluster that has all of `urls`; empty if there is none."""
+    clusters = map(node_urls, running_clusters())
+    return next((nodes for nodes in clusters if {*urls} <= {*nodes.values()}), {})
 
 
 def node_url(config: NodeConfig) -> str:

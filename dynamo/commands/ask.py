@@ -25,6 +25,7 @@ from dynamo.client.paths import Quorum
 from dynamo.client.reports import Holder, Located, parse_report
 from dynamo.client.values import Context, Found
 from dynamo.commands.printing import Exit, one_line, print_json, print_receipt, table_of
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError, QuorumError
 from dynamo.terminal.options import credentials, repeated_options
@@ -170,7 +171,9 @@ def _print_siblings(target: KeyTarget, found: Found) -> None:
 def print_how_to_resolve(target: KeyTarget, count: int, context: Context | None) -> None:
     """Print the command that replaces `count` siblings."""
     click.echo(f"--- {count} concurrent writes; a write with this context replaces them:")
-    options = [*repeated_options(), "--context", str(context), "--type", target.bucket_type]
+    options = [*repeated_options(), "--context", str(context)]
+    if target.bucket_type != DEFAULT_BUCKET_TYPE.decode():
+        options += ["--type", target.bucket_type]
     if target.bucket.startswith("-") or target.key.startswith("-"):
         options.append("--")
     click.echo(shlex.join(["dynamo", "put", *options, target.bucket, target.key, "VALUE"]))

@@ -48,7 +48,8 @@ def _print(seen: KeyClocks) -> None:
         table.add_row(*_cells(one), "expired" if one.expires_in_ms == 0 else note)
     for one in seen.hidden:
         table.add_row(*_cells(one), "hidden: the newest value wins in this bucket")
-    console.print(table)
+    for line in console.render_lines(table, pad=False):
+        console.print("".join(segment.text for segment in line).rstrip())
     shared = ", shared by all siblings" if table.row_count > 1 else ""
     console.print(printable(f"vector clock [{', '.join(map(str, seen.clock))}]{shared}"))
 

@@ -24,7 +24,7 @@ from dynamo.core.ids import NodeId
 from dynamo.core.reports.gossip import Belief, Gossip, LearnedChange
 from dynamo.core.reports.wording import duration
 from dynamo.errors import DynamoError
-from dynamo.local_clusters import node_urls, running_clusters
+from dynamo.local_clusters import local_peers
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import asks_nodes, credentials
 
@@ -50,10 +50,7 @@ def gossip(urls: list[str], last: int, as_json: bool) -> None:
     To see both sides of a split, give a node of each. All nodes of a local cluster are asked
     anyway.
     """
-    for directory in running_clusters():
-        if {*urls} <= {*(local := node_urls(directory).values())}:
-            urls = [*dict.fromkeys([*urls, *local])]
-    reports = asyncio.run(_ask(urls))
+    reports = asyncio.run(_ask([*local_peers(urls).values()] or urls))
     nodes = _in_order(one.node for report in reports.values() for one in report.members)
     if as_json:
         print_json(msgspec.to_builtins({node: reports.get(node) for node in nodes}))

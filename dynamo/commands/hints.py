@@ -2,21 +2,24 @@
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 
 import click
 import msgspec
 
+from dynamo.client.client import Client
 from dynamo.client.reports import parse_report
 from dynamo.commands import key_options as options
-from dynamo.commands.one_node import POLL_S, one_node, warn_of_silent_nodes
+from dynamo.commands.one_node import PING_S_MAX, POLL_S, one_node, warn_of_silent_nodes
 from dynamo.commands.printing import Exit, print_json, table_of
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.holdings import Hints
 from dynamo.core.reports.wording import subject_and_verb
 from dynamo.errors import DynamoError
+from dynamo.local_clusters import local_peers
 from dynamo.terminal.console import plain_console
-from dynamo.terminal.options import FiniteRange, asks_nodes, repeated_options
+from dynamo.terminal.options import FiniteRange, asks_nodes, credentials, repeated_options
 
 OLD_AGE_S_MAX: Final = 2.8
 """How stale a hints report of release 0.1.0 can be: 1 s to collect, plus 1.8 s in its cache."""
@@ -50,7 +53,17 @@ def hints(ctx: click.Context, urls: list[str], as_json: bool) -> None:
 
 async def _ask(urls: Sequence[str]) -> _HintsByNode:
     async with one_node(urls) as asked:
-        return parse_report(await asked.each("hints"), _HintsByNode)
+        each = parse_report(await asked.each("hints"), _HintsByNode)
+    # The nodes of a local cluster can be asked directly, also across a split.
+    silent = [url for node, url in local_peers(urls).items() if node in each and not each[node]]
+    return each | {one.node: one for one in await asyncio.gather(*map(_own_hints, silent)) if one}
+
+
+async def _own_hints(url: str) -> Hints | None:
+    with suppress(DynamoError):
+        async with Client([url], timeout_s=PING_S_MAX, **credentials()) as client:
+            return parse_report(await client.hints(), Hints)
+    return None
 
 
 def _print(each: _HintsByNode) -> None:

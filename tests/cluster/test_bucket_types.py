@@ -58,7 +58,7 @@ async def test_a_type_goes_from_its_creation_to_use_and_waits_for_nodes_that_are
     assert "logs has been created, but cannot be activated yet: not known by n3 (" in status
     refused = await said(n1, "activate", "logs", status=1)
     assert refused.startswith("Error: logs cannot be activated yet: not every node knows it. n3: ")
-    assert "Start these nodes, or remove those that are gone for good" in refused
+    assert "Bring these nodes back, or remove those that are gone for good" in refused
     await last.start()
     await last.ready()
 

@@ -121,7 +121,7 @@ async def old_keys(region, bucket):
 async def is_refused_at_level_2(region, *arguments):
     status, said = await region.command("region", *arguments)
     assert status != 0
-    assert re.search(r"needs level 3.* at level 2.*`dynamo cluster upgrade`", said), said
+    assert re.search(r"needs level 3.* at level 2.*`dynamo cluster upgrade[ `]", said), said
 
 
 async def test_clusters_of_the_last_release_become_regions_and_restart_in_turn(regions, tmp_path):

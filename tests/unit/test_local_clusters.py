@@ -16,6 +16,8 @@ from dynamo.local_clusters import MARKER
 from dynamo.settings import Settings, write
 from dynamo.terminal.options import node_list
 from tests.unit.commands.asked import fake_node
+from tests.unit.commands.reporting import knows, run, words
+from tests.unit.commands.test_hints import hold, kept
 
 
 def lay_out(name, *ports):
@@ -75,3 +77,14 @@ async def test_the_local_cluster_is_asked_only_if_the_default_port_is_closed(
             start("data", port, int(n2.url.rpartition(":")[2]))
             await asyncio.to_thread(CliRunner(env={"DYNAMO_NODES": None}).invoke, main, "get b k")
     assert (bool(default.asked), bool(n2.asked)) == (listens, not listens)
+
+
+async def test_hints_and_gossip_show_the_other_side_of_a_split(start):
+    async with fake_node() as n1, fake_node() as n2:
+        start("data", *(int(node.url.rpartition(":")[2]) for node in (n1, n2)))
+        knows(n1, 2)
+        hold(n1, n1=[], n2=None)
+        n2.reports("/admin/hints", {"node": "n2", "hints": [kept("n1", 7)]})
+        assert words(await run("hints", n1.url))[1][:3] == ["n2", "n1", "7"]
+        await run("gossip", n1.url)
+        assert "/admin/gossip" in [path for _, path, *_ in n2.asked]

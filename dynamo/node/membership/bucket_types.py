@@ -130,7 +130,7 @@ class BucketTypes(Part):
             raise BadRequest(
                 f"{name.decode()} cannot be activated yet: not every node knows it."
                 f" {_listed(unconfirmed)}."
-                " Start these nodes, or remove those that are gone for good"
+                " Bring these nodes back, or remove those that are gone for good"
             )
         # Store the activation before the type is used. Otherwise a crash could forget it, and a
         # type that already has keys could be created again with other properties.

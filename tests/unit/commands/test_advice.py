@@ -11,11 +11,11 @@ from tests.unit.commands.test_ask import CONTEXT, SIBLINGS, TWO, VALUE
 
 
 async def test_the_command_that_resolves_siblings_can_be_pasted(node):
-    node.says("GET /buckets/b/keys/-k", status=300, body=TWO, headers=SIBLINGS)
+    node.says("GET /types/t/buckets/b/keys/-k", status=300, body=TWO, headers=SIBLINGS)
     async with fake_node() as default:
-        done = await running.run(default, "get", "--node", node.url, "--", "b", "-k")
+        done = await running.run(default, "get", "--node", node.url, "--type=t", "--", "b", "-k")
         await running.run(default, *shlex.split(done.stdout.splitlines()[-1])[1:])
-    assert (default.asked, node.asked[-1][:2]) == ([], ("PUT", "/buckets/b/keys/-k"))
+    assert (default.asked, node.asked[-1][:2]) == ([], ("PUT", "/types/t/buckets/b/keys/-k"))
     assert node.headers[-1]["x-riak-vclock"] == CONTEXT
 
 

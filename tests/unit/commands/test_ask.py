@@ -86,7 +86,7 @@ async def test_siblings_are_all_shown_with_the_write_that_settles_them(
         "--- sibling 2 of 2: text/plain, 5 bytes",
         "green",
         "--- 2 concurrent writes; a write with this context replaces them:",
-        f"dynamo put --context {CONTEXT} --type default b 'a key' VALUE",
+        f"dynamo put --context {CONTEXT} b 'a key' VALUE",
     ]
 
 

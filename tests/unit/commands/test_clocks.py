@@ -32,6 +32,7 @@ async def test_each_sibling_is_shown_with_its_dot(node, keeps_siblings, writes, 
         assert (await talk.get(f"{CLOCKS}?r=9")).status == 400
     done = await run("get b k --clocks --strict -r 1", node.url)
     assert (done.exit_code, words(done)[1 : 1 + len(rows)]) == (status, rows)
+    assert " \n" not in done.stdout
     assert (f"[n1:{len(writes)}]" in done.stdout) is bool(writes)
     assert {*node.asked[0][2].split("&")} >= {"r=1", "sloppy_quorum=false"}
 
